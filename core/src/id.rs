@@ -274,9 +274,9 @@ name!(
 );
 
 fn check_name(what: &'static str, text: &str, max: usize) -> Result<(), NameError> {
-    let edge_ok = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-    let is_inner = |c| c == '-' || c == '/' && what == RoleName::WHAT;
-    let inner_ok = text.chars().all(|c| edge_ok(Some(c)) || is_inner(c));
+    let edge_ok = |c: Option<u8>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
+    let is_inner = |c| c == b'-' || c == b'/' && what == RoleName::WHAT;
+    let inner_ok = text.bytes().all(|c| edge_ok(Some(c)) || is_inner(c));
     if text.is_empty() {
         return Err(NameError::Empty { what });
     }
@@ -287,7 +287,7 @@ fn check_name(what: &'static str, text: &str, max: usize) -> Result<(), NameErro
             max,
         });
     }
-    if !inner_ok || !edge_ok(text.chars().next()) || !edge_ok(text.chars().last()) {
+    if !inner_ok || !edge_ok(text.bytes().next()) || !edge_ok(text.bytes().next_back()) {
         return Err(NameError::Malformed { what });
     }
     Ok(())

@@ -2,38 +2,81 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::fmt;
+use core::hash::{Hash, Hasher};
 use core::ops::Deref;
 
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Immutable shared bytes.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Payload(
-    /// `None` if there are none: nothing is shared then.
-    Option<Arc<[u8]>>,
-);
+#[derive(Clone, Default)]
+pub struct Payload {
+    /// `None` if there are no bytes: nothing is shared then.
+    block: Option<Arc<[u8]>>,
+    /// Where they begin in the block.
+    start: usize,
+}
 
 impl Payload {
     /// Copies `bytes` into a new shared block.
     #[must_use]
     pub fn copy_from(bytes: &[u8]) -> Payload {
-        Payload((!bytes.is_empty()).then(|| Arc::from(bytes)))
+        let block = (!bytes.is_empty()).then(|| Arc::from(bytes));
+        Payload { block, start: 0 }
+    }
+
+    /// The last `len` bytes, without a copy. They keep the whole block alive.
+    pub(crate) fn tail(&self, len: usize) -> Payload {
+        if len == 0 {
+            return Payload::default();
+        }
+        let (block, start) = (self.block.clone(), self.start + self.len() - len);
+        Payload { block, start }
     }
 }
 
 impl From<Vec<u8>> for Payload {
     fn from(bytes: Vec<u8>) -> Payload {
-        Payload((!bytes.is_empty()).then(|| Arc::from(bytes)))
+        Payload::copy_from(&bytes)
     }
 }
 
 impl Deref for Payload {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
-        self.0.as_deref().unwrap_or_default()
+        self.block
+            .as_ref()
+            .map_or(&[], |block| &block[self.start..])
+    }
+}
+
+impl PartialEq for Payload {
+    fn eq(&self, other: &Payload) -> bool {
+        core::ptr::eq(&**self, &**other) || **self == **other
+    }
+}
+
+impl Eq for Payload {}
+
+impl PartialOrd for Payload {
+    fn partial_cmp(&self, other: &Payload) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Payload {
+    fn cmp(&self, other: &Payload) -> Ordering {
+        (**self).cmp(other)
+    }
+}
+
+impl Hash for Payload {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (**self).hash(state);
     }
 }
 
@@ -69,10 +112,6 @@ impl<'de> Deserialize<'de> for Payload {
 
             fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Payload, E> {
                 Ok(Payload::copy_from(bytes))
-            }
-
-            fn visit_byte_buf<E: de::Error>(self, bytes: Vec<u8>) -> Result<Payload, E> {
-                Ok(Payload::from(bytes))
             }
         }
 

@@ -55,7 +55,15 @@ pub fn reached<T: Ord + Copy + Default>(
     voters: &BTreeSet<NodeId>,
     mut value: impl FnMut(NodeId) -> T,
 ) -> T {
-    let mut values: Vec<T> = voters.iter().map(|voter| value(*voter)).collect();
+    // A leader asks this after each acknowledgement, so the usual cluster allocates nothing.
+    let (mut few, mut many) = ([T::default(); 9], Vec::new());
+    let values = few.get_mut(..voters.len()).unwrap_or_else(|| {
+        many.resize(voters.len(), T::default());
+        &mut many
+    });
+    for (slot, voter) in values.iter_mut().zip(voters) {
+        *slot = value(*voter);
+    }
     values.sort_unstable_by(|a, b| b.cmp(a));
     values
         .get(majority(values.len()) - 1)

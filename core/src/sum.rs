@@ -33,3 +33,35 @@ mod tests {
         assert_eq!(crc32c(b"123456789"), 0xE306_9283);
     }
 }
+
+/// A hash of a sequence of fields. Snapshots hold such hashes, so it must not change.
+#[derive(Default)]
+pub(crate) struct Digest(u64);
+
+impl Digest {
+    /// XXH3 is fastest up to this length, unless it may use vector instructions.
+    const PIECE_BYTES: usize = 128;
+
+    #[inline]
+    pub(crate) fn add(&mut self, field: &[u8]) {
+        if field.len() <= 8 {
+            let word = field
+                .iter()
+                .fold(0, |word, byte| word << 8 | u64::from(*byte));
+            return self.mix(word);
+        }
+        for piece in field.chunks(Digest::PIECE_BYTES) {
+            self.mix(XxHash3_64::oneshot(piece));
+        }
+    }
+
+    /// Each step can be undone, so two sequences that differ in one word never collide.
+    fn mix(&mut self, word: u64) {
+        let mixed = (self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.0 = mixed ^ (mixed >> 32);
+    }
+
+    pub(crate) fn finish(&self) -> u64 {
+        self.0
+    }
+}

@@ -53,6 +53,7 @@ impl Add<Duration> for Time {
     type Output = Time;
 
     /// Saturates at the end of time (584 years).
+    #[inline]
     fn add(self, span: Duration) -> Time {
         let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
         Time(self.0.saturating_add(nanos))
@@ -83,6 +84,7 @@ impl Deadline {
     }
 
     /// The earlier of two optional deadlines.
+    #[inline]
     #[must_use]
     pub fn earliest(a: Option<Deadline>, b: Option<Deadline>) -> Option<Deadline> {
         match (a, b) {
@@ -214,8 +216,9 @@ impl<K: Ord> Default for Timers<K> {
 impl<K: Ord + Clone> Timers<K> {
     /// Arms or re-arms `key`.
     pub fn set(&mut self, key: K, at: Time) {
-        self.stop(&key);
-        self.moments.insert(key.clone(), at);
+        if let Some(before) = self.moments.insert(key.clone(), at) {
+            self.queue.remove(&(before, key.clone()));
+        }
         self.queue.insert((at, key));
     }
 

@@ -4,77 +4,76 @@ use alloc::vec::Vec;
 
 use super::state::{Applied, State};
 use super::{
-    Answer, Command, Control, Effect, Envelope, Key, Message, Outcome, Output, ProposalResult,
-    Refused, TransactionEffect, key_of,
+    Answer, Command, Control, Effect, Envelope, Key, Message, Outcome, Output, PlacementCommand,
+    ProposalResult, Refused, TransactionCommand, key_of,
 };
 use crate::id::LogIndex;
 
 impl Control {
-    pub(super) fn on_committed(
-        &mut self,
-        entry: LogIndex,
-        envelope: &Envelope,
-        out: &mut Vec<Output>,
-    ) {
-        let ended = self.state.transactions().ended_by(&envelope.command);
-        let Applied {
-            index,
-            outcome,
-            role,
-        } = self.state.apply(entry, envelope);
-        self.stats.applied += 1;
-        self.stats.refused += u64::from(outcome.is_err());
-        if let Some((role, state)) = role {
-            out.push(Output::RoleChanged { role, state });
-        }
-        if outcome == Ok(Effect::PlacementChanged) {
-            out.push(Output::PlacementChanged);
-        }
-        if matches!(outcome, Ok(Effect::Removed { .. } | Effect::Admitted)) {
-            out.push(Output::RemovedChanged);
-        }
-        // A repeated request has the index of its first entry, where the machine got the command.
-        if let Command::Machine(command) = &envelope.command
-            && outcome == Ok(Effect::Ordered)
-            && index == entry
-        {
-            let (client, command) = (envelope.client, command.clone());
-            out.push(Output::Machine {
-                index,
-                client,
-                command,
-            });
-        }
-        if outcome == Ok(Effect::LevelRaised) {
-            out.push(Output::LevelRaised(self.state.level()));
-        }
-        if outcome == Ok(Effect::StrategySet) {
-            out.extend(self.state.strategy().map(Output::StrategySet));
-        }
-        if matches!(outcome, Ok(Effect::Sessions(_))) {
-            let epoch = self.state.epoch_of(index);
-            let changed = self.state.buckets().changed_at(epoch);
-            out.push(Output::BucketsChanged(changed));
-        }
-        let opened = match outcome {
-            Ok(Effect::Transactions(TransactionEffect::Opened { epoch })) => {
-                self.state.transactions().coordinator(epoch)
-            }
-            Ok(_) => ended,
-            Err(_) => None,
+    /// Applies the next committed entry; `None` for one without a command. This is no [`Input`]:
+    /// the entry stays where it is.
+    ///
+    /// [`Input`]: super::Input
+    pub fn apply(&mut self, entry: LogIndex, envelope: Option<&Envelope>, out: &mut Vec<Output>) {
+        let Some(envelope) = envelope else {
+            return self.state.skip(entry);
         };
-        if let Some(process) = opened {
+        let ended = self.state.transactions().ended_by(&envelope.command);
+        let Applied { index, outcome } = self.state.apply(entry, envelope);
+        self.stats.applied += 1;
+        match &outcome {
+            // A repeated request has the index of its first entry, where it took effect.
+            Ok(effect) if index == entry => self.report(index, envelope, effect, out),
+            Ok(_) => {}
+            Err(_) => self.stats.refused += 1,
+        }
+        if let Some(process) = ended.filter(|_| outcome.is_ok()) {
             let epoch = self.state.epoch_of(index);
             out.push(Output::Coordinators([(process, epoch)].into()));
         }
         let key = key_of(envelope);
-        let own = self.waiting.get(&key).map(|it| &it.envelope.command);
-        if own.is_some_and(|own| *own != envelope.command) {
-            // Another node has used the number of this proposal for something else.
-            let outcome = Err(Refused::Superseded);
-            self.end(key, &ProposalResult::Applied { index, outcome }, out);
+        self.answer_proposer(key, index, &outcome, out);
+        if let Some(own) = self.waiting.remove(&key) {
+            // Another node may have used the number of this proposal for something else.
+            let is_own = core::ptr::eq(&*own.envelope, envelope) || *own.envelope == *envelope;
+            let outcome = if is_own {
+                outcome
+            } else {
+                Err(Refused::Superseded)
+            };
+            self.reply(own, ProposalResult::Applied { index, outcome }, out);
         }
-        self.answer(key, index, outcome, out);
+    }
+
+    /// Reports what a command has changed.
+    fn report(&self, index: LogIndex, envelope: &Envelope, effect: &Effect, out: &mut Vec<Output>) {
+        let (state, epoch) = (&self.state, self.state.epoch_of(index));
+        if let Command::GrantRole { role, .. }
+        | Command::ReleaseRole { role, .. }
+        | Command::Placement(PlacementCommand::ExpireRole { role, .. }) = &envelope.command
+            && let Some(state) = state.role(role)
+        {
+            let role = role.clone();
+            out.push(Output::RoleChanged { role, state });
+        }
+        match (effect, &envelope.command) {
+            (Effect::Ordered, Command::Machine(command)) => out.push(Output::Machine {
+                index,
+                client: envelope.client,
+                command: command.clone(),
+            }),
+            (Effect::PlacementChanged, _) => out.push(Output::PlacementChanged),
+            (Effect::Removed { .. } | Effect::Admitted, _) => out.push(Output::RemovedChanged),
+            (Effect::LevelRaised, _) => out.push(Output::LevelRaised(state.level())),
+            (Effect::StrategySet, _) => out.extend(state.strategy().map(Output::StrategySet)),
+            (Effect::Sessions(_), _) => {
+                out.push(Output::BucketsChanged(state.buckets().changed_at(epoch)));
+            }
+            (_, Command::Transactions(TransactionCommand::Open { coordinator })) => {
+                out.push(Output::Coordinators([(*coordinator, epoch)].into()));
+            }
+            _ => {}
+        }
     }
 
     /// The entries up to the snapshot were not applied here one by one: roles may have moved, and
@@ -114,7 +113,7 @@ impl Control {
         });
         let done: Vec<(Key, (LogIndex, Outcome))> = waiting.collect();
         for (key, (index, outcome)) in done {
-            self.end(key, &ProposalResult::Applied { index, outcome }, out);
+            self.end(key, ProposalResult::Applied { index, outcome }, out);
         }
     }
 
@@ -124,6 +123,7 @@ impl Control {
         refused: Refused,
         out: &mut Vec<Output>,
     ) {
+        self.on_not_appended(key_of(envelope));
         self.answer(key_of(envelope), LogIndex(0), Err(refused), out);
     }
 
@@ -149,7 +149,7 @@ impl Control {
             ) if !is_certain && index == LogIndex(0) => ProposalResult::Unknown,
             outcome => ProposalResult::Applied { index, outcome },
         };
-        self.end(key, &result, out);
+        self.end(key, result, out);
     }
 
     /// Answers all waiting proposers, here and on other nodes.
@@ -158,6 +158,18 @@ impl Control {
         key: Key,
         index: LogIndex,
         outcome: Outcome,
+        out: &mut Vec<Output>,
+    ) {
+        self.answer_proposer(key, index, &outcome, out);
+        self.on_leader_answer(key, index, outcome, out);
+    }
+
+    /// Answers the node that forwarded a proposal, if one did.
+    fn answer_proposer(
+        &mut self,
+        key: Key,
+        index: LogIndex,
+        outcome: &Outcome,
         out: &mut Vec<Output>,
     ) {
         let (client, request, epoch) = key;
@@ -176,7 +188,6 @@ impl Control {
                 message: Message::Answer(answer),
             });
         }
-        self.on_leader_answer(key, index, outcome, out);
     }
 }
 

@@ -1,22 +1,20 @@
 //! The commands of the control log and their typed results.
 
 use alloc::string::String;
-use alloc::vec::Vec;
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::PlacementCommand;
-use super::machines::{Guard, MACHINE_COMMAND_MAX, MachineCommand};
+use super::machines::{MACHINE_COMMAND_MAX, MachineCommand, Order};
 use super::sessions::{SessionCommand, SessionEffect};
 use super::strategy::Strategy;
 use super::transactions::{TransactionCommand, TransactionEffect};
 use crate::id::{ClientId, Epoch, Generation, LogIndex, NodeId, Peer, RequestId, RoleName};
 use crate::level::{Level, RaiseRefused};
 use crate::payload::Payload;
-use crate::sum::xxh3_of;
 use crate::voters::{ChangeRefused, VOTERS_MAX, VoterChange};
-use crate::wire::codec;
+use crate::wire::codec::{self, DecodeError};
 
 /// Longest register key, in bytes.
 pub const KEY_MAX: usize = 128;
@@ -33,6 +31,53 @@ pub struct Envelope {
     pub request: RequestId,
     /// What is asked.
     pub command: Command,
+}
+
+impl Envelope {
+    /// Decodes the data of a log entry, with the same result as [`codec::decode`]. The two frequent
+    /// commands end with bytes of the host, up to a megabyte. Those are shared with the entry, so
+    /// no node copies them when it applies it.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    pub fn of_entry(data: &Payload) -> Result<Envelope, DecodeError> {
+        // The positions of `Command::Write`, `Command::Machine` and `Order::Apply`.
+        const WRITE: u32 = 2;
+        const MACHINE: u32 = 10;
+        const APPLY: u32 = 0;
+        let Some(((client, request, variant), fields)) = codec::borrow_first::<(_, _, u32)>(data)
+        else {
+            return Err(DecodeError::Malformed);
+        };
+        let command = if variant == WRITE
+            && let Some(((role, epoch, key, value), [])) =
+                codec::borrow_first::<(_, _, &str, &[u8])>(fields)
+        {
+            Command::Write {
+                role,
+                epoch,
+                key: key.into(),
+                value: data.tail(value.len()),
+            }
+        } else if variant == MACHINE
+            && let Some(((machine, guard, APPLY, bytes), [])) =
+                codec::borrow_first::<(_, _, u32, &[u8])>(fields)
+        {
+            let order = Order::Apply(data.tail(bytes.len()));
+            Command::Machine(MachineCommand {
+                machine,
+                guard,
+                order,
+            })
+        } else {
+            return codec::decode(data);
+        };
+        Ok(Envelope {
+            client,
+            request,
+            command,
+        })
+    }
 }
 
 /// A change of the control state.
@@ -141,28 +186,24 @@ impl Command {
 
     /// A hash of all but the epoch, which a retry may replace.
     pub(super) fn content(&self) -> u64 {
-        let mut command = self.clone();
-        if let Command::Write { epoch, .. }
-        | Command::GrantRole {
-            expected: epoch, ..
-        }
-        | Command::ReleaseRole {
-            expected: epoch, ..
-        }
-        | Command::Placement(PlacementCommand::ExpireRole {
-            expected: epoch, ..
-        })
-        | Command::Machine(MachineCommand {
-            guard: Some(Guard { epoch, .. }),
-            ..
-        }) = &mut command
+        if let Command::Write {
+            role, key, value, ..
+        } = self
         {
-            *epoch = Epoch(0);
+            return codec::digest(&(0_u8, role, key, value));
         }
-        // Room for most commands, so that it does not grow with each of their fields.
-        let mut bytes = Vec::with_capacity(512);
-        codec::encode(&command, &mut bytes);
-        xxh3_of(0, &bytes)
+        if let Command::Machine(command) = self {
+            let role = command.guard.as_ref().map(|guard| &guard.role);
+            return codec::digest(&(1_u8, &command.machine, role, &command.order));
+        }
+        let mut command = self.clone();
+        if let Command::GrantRole { expected, .. }
+        | Command::ReleaseRole { expected, .. }
+        | Command::Placement(PlacementCommand::ExpireRole { expected, .. }) = &mut command
+        {
+            *expected = Epoch(0);
+        }
+        codec::digest(&(2_u8, command))
     }
 
     /// Checks what can be checked without the state.
@@ -374,3 +415,129 @@ impl fmt::Display for Refused {
 }
 
 impl core::error::Error for Refused {}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::*;
+    use crate::control::Guard;
+    use crate::id::MachineName;
+
+    fn write(role: &str, epoch: u64, key: &str, value: &[u8]) -> Command {
+        Command::Write {
+            role: RoleName::new(role).unwrap(),
+            epoch: Epoch(epoch),
+            key: key.into(),
+            value: Payload::copy_from(value),
+        }
+    }
+
+    fn to_machine(epoch: Option<u64>, order: Order) -> Command {
+        let guard = epoch.map(|epoch| Guard {
+            role: RoleName::new("primary").unwrap(),
+            epoch: Epoch(epoch),
+        });
+        let machine = MachineName::new("catalog").unwrap();
+        Command::Machine(MachineCommand {
+            machine,
+            guard,
+            order,
+        })
+    }
+
+    fn apply(bytes: &[u8]) -> Order {
+        Order::Apply(Payload::copy_from(bytes))
+    }
+
+    fn entry_of(command: Command) -> Vec<u8> {
+        let (client, request) = (ClientId(7), RequestId(9));
+        let mut bytes = Vec::new();
+        codec::encode(
+            &Envelope {
+                client,
+                request,
+                command,
+            },
+            &mut bytes,
+        );
+        bytes
+    }
+
+    #[test]
+    fn bytes_of_the_host_are_shared_with_the_entry() {
+        for command in [
+            write("primary", 5, "k", b"value"),
+            to_machine(Some(5), apply(b"value")),
+        ] {
+            let data = Payload::from(entry_of(command));
+            let (Command::Write { value, .. }
+            | Command::Machine(MachineCommand {
+                order: Order::Apply(value),
+                ..
+            })) = Envelope::of_entry(&data).unwrap().command
+            else {
+                panic!("another command")
+            };
+            assert_eq!(&*value, b"value");
+            assert_eq!(value.as_ptr_range().end, data.as_ptr_range().end);
+        }
+    }
+
+    #[test]
+    fn entry_is_decoded_like_any_envelope_also_when_it_is_damaged() {
+        let (from, sum) = (LogIndex(0), 0);
+        for command in [
+            write("primary", 5, "k", b"value"),
+            write("primary", 5, "k", b""),
+            to_machine(Some(5), apply(b"value")),
+            to_machine(None, apply(b"")),
+            to_machine(None, Order::Check { from, sum }),
+            Command::Barrier,
+        ] {
+            let bytes = entry_of(command);
+            let mut all = Vec::from([bytes.clone(), [&bytes[..], &[0]].concat()]);
+            for at in 0..bytes.len() {
+                all.push(bytes[..at].to_vec());
+                for bit in 0..8 {
+                    let mut flipped = bytes.clone();
+                    flipped[at] ^= 1 << bit;
+                    all.push(flipped);
+                }
+            }
+            for bytes in all {
+                let read = Envelope::of_entry(&Payload::copy_from(&bytes));
+                assert_eq!(read, codec::decode(&bytes), "{bytes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn content_covers_every_field_but_the_epoch() {
+        let long = [7; 300];
+        let mut other = long;
+        other[299] = 8;
+        let all = |epoch| {
+            [
+                write("primary", epoch, "k", b"ab"),
+                write("backup", epoch, "k", b"ab"),
+                write("primary", epoch, "ka", b"b"),
+                write("primary", epoch, "k", b"\0ab"),
+                write("primary", epoch, "k", &long),
+                write("primary", epoch, "k", &other),
+                to_machine(Some(epoch), apply(b"ab")),
+                to_machine(Some(epoch), apply(b"ba")),
+                to_machine(None, apply(b"ab")),
+                Command::ReleaseRole {
+                    role: RoleName::new("primary").unwrap(),
+                    expected: Epoch(epoch),
+                },
+                Command::Barrier,
+            ]
+            .map(|command| command.content())
+        };
+        assert_eq!(all(5), all(9));
+        let distinct: alloc::collections::BTreeSet<u64> = all(5).into();
+        assert_eq!(distinct.len(), all(5).len());
+    }
+}

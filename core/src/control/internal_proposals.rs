@@ -38,14 +38,14 @@ impl Control {
         let orders = self.waiting.iter().filter(|(_, it)| it.is_internal());
         let orders: Vec<Key> = orders.map(|(key, _)| *key).collect();
         for key in orders {
-            self.end(key, &ProposalResult::Unknown, out);
+            self.end(key, ProposalResult::Unknown, out);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{ME, OTHER, control, step};
+    use super::super::tests::{ME, OTHER, append, control, step};
     use super::super::{Envelope, Input};
     use super::*;
     use crate::id::Ticket;
@@ -53,7 +53,7 @@ mod tests {
     fn propose_internally(control: &mut Control, millis: u64) -> Vec<Envelope> {
         let out = step(control, millis, Input::InternalProposal(Command::Barrier));
         let appended = out.into_iter().filter_map(|output| match output {
-            Output::Append(envelope) => Some(Envelope::clone(&envelope)),
+            Output::Append { envelope, .. } => Some(Envelope::clone(&envelope)),
             Output::Send { .. }
             | Output::Reply { .. }
             | Output::RoleChanged { .. }
@@ -107,9 +107,9 @@ mod tests {
         let mut control = control();
         step(&mut control, 0, Input::Leader(Some(ME)));
         let given = propose_internally(&mut control, 1).remove(0);
-        step(&mut control, 1, Input::NotAppended(given.clone()));
+        step(&mut control, 1, Input::NotAppended(given.clone().into()));
         assert_eq!(propose_internally(&mut control, 50), []);
         let out = step(&mut control, 101, Input::Tick);
-        assert_eq!(out, [Output::Append(given.into())]);
+        assert_eq!(out, [append(given, ME)]);
     }
 }

@@ -31,8 +31,7 @@ mod strategy;
 pub mod transactions;
 
 use alloc::boxed::Box;
-use alloc::collections::btree_map::Entry;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -115,30 +114,28 @@ pub enum Input {
     /// Who leads, as far as is known.
     Leader(Option<NodeId>),
     /// Raft could not append this now; its proposer repeats it.
-    NotAppended(Envelope),
+    NotAppended(Arc<Envelope>),
     /// Raft rejects this for good.
     Refused {
         /// What was proposed.
-        envelope: Envelope,
+        envelope: Arc<Envelope>,
         /// Why not.
         refused: Refused,
     },
     /// A snapshot of the leader takes the place of the state.
     Restored(Box<State>),
-    /// The next entry is committed; `None` for one without a command.
-    Committed {
-        /// Its place.
-        index: LogIndex,
-        /// The command.
-        envelope: Option<Envelope>,
-    },
 }
 
 /// What the control plane wants done, and the facts it has established.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
     /// Append to the log; this node believes to lead. May come to nothing.
-    Append(Arc<Envelope>),
+    Append {
+        /// The proposal.
+        envelope: Arc<Envelope>,
+        /// The node that forwarded it, or this node.
+        proposer: NodeId,
+    },
     /// Send to a node; may be lost.
     Send {
         /// To whom.
@@ -233,6 +230,8 @@ struct Waiting {
     tries: u64,
     /// When it is answered with "unknown".
     give_up_at: Time,
+    /// This node leads, and has appended it.
+    is_appended: bool,
 }
 
 impl Waiting {
@@ -252,10 +251,10 @@ pub struct Control {
     state: State,
     client_ids: ClientIdPool,
     waiting: BTreeMap<Key, Waiting>,
-    /// The same proposals, by when they are given up.
-    by_age: BTreeSet<(Time, Key)>,
+    /// None of them is given up before this fires.
+    give_up_timer: Timer,
     forward_timer: Timer,
-    /// What this leader has appended and not yet applied, and whom to answer.
+    /// What else this leader has appended and not yet applied, and who proposed it.
     forwarded: BTreeMap<Key, NodeId>,
     stats: Stats,
 }
@@ -273,7 +272,7 @@ impl Control {
             state,
             client_ids: ClientIdPool::new(me, random.word()),
             waiting: BTreeMap::new(),
-            by_age: BTreeSet::new(),
+            give_up_timer: Timer::stopped(),
             forward_timer: Timer::stopped(),
             forwarded: BTreeMap::new(),
             stats: Stats::default(),
@@ -309,20 +308,11 @@ impl Control {
             }
             Input::NotAppended(envelope) => {
                 self.forwarded.remove(&key_of(&envelope));
+                self.on_not_appended(key_of(&envelope));
             }
             Input::Refused { envelope, refused } => self.on_refused(&envelope, refused, out),
             Input::Leader(leader) => self.on_leader(now, leader, out),
             Input::Restored(state) => self.on_restored(*state, out),
-            Input::Committed {
-                index,
-                envelope: None,
-            } => self.state.skip(index),
-            Input::Committed {
-                index,
-                envelope: Some(envelope),
-            } => {
-                self.on_committed(index, &envelope, out);
-            }
         }
     }
 
@@ -330,7 +320,7 @@ impl Control {
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         let why = Wake::Proposal;
-        let give_up = self.by_age.first().map(|(at, _)| Deadline { at: *at, why });
+        let give_up = self.give_up_timer.deadline(why);
         Deadline::earliest(give_up, self.forward_timer.deadline(why))
     }
 
@@ -347,12 +337,25 @@ impl Control {
     }
 
     fn on_tick(&mut self, now: Time, out: &mut Vec<Output>) {
-        while let Some((_, key)) = self.by_age.first().copied().filter(|(at, _)| *at <= now) {
-            self.stats.unknown += 1;
-            self.end(key, &ProposalResult::Unknown, out);
+        if self.give_up_timer.fire(now) {
+            self.give_up_late(now, out);
         }
         if self.forward_timer.fire(now) {
             self.forward_all(now, out);
+        }
+    }
+
+    fn give_up_late(&mut self, now: Time, out: &mut Vec<Output>) {
+        let late = self.waiting.iter().filter(|(_, it)| it.give_up_at <= now);
+        for key in late.map(|(key, _)| *key).collect::<Vec<Key>>() {
+            if self.is_appended(key) {
+                self.forwarded.insert(key, self.me);
+            }
+            self.stats.unknown += 1;
+            self.end(key, ProposalResult::Unknown, out);
+        }
+        if let Some(next) = self.waiting.values().map(|it| it.give_up_at).min() {
+            self.give_up_timer.set(next);
         }
     }
 
@@ -419,19 +422,20 @@ impl Control {
         });
         let key = key_of(&envelope);
         let give_up_at = now + self.config.proposal_timeout;
-        if !self.forward_timer.is_set() {
+        if self.waiting.is_empty() {
             self.forward_timer.set(now + self.config.forward_interval);
+            self.give_up_timer.set(give_up_at);
         }
-        let waiting = Waiting {
+        let mut waiting = Waiting {
             ticket,
             repeated: Vec::new(),
-            envelope: envelope.clone(),
-            tries: u64::from(self.leader.is_some()),
+            envelope,
+            tries: 0,
             give_up_at,
+            is_appended: false,
         };
-        self.by_age.insert((give_up_at, key));
+        self.forward(key, &mut waiting, out);
         self.waiting.insert(key, waiting);
-        self.forward_one(&envelope, out);
     }
 
     /// Only a leader appends; any other node ignores the proposal, and its proposer repeats it.
@@ -448,22 +452,27 @@ impl Control {
             self.forwarded.insert(key, from);
             return self.answer(key, index, outcome, out);
         }
-        let room = self.forwarded.len() < FORWARDED_MAX;
         // A repetition while the first is still in flight must not be appended again. The answer
         // goes to the first node alone: another one may have asked for something else.
-        if room && let Entry::Vacant(first) = self.forwarded.entry(key) {
-            first.insert(from);
+        if self.forwarded.len() < FORWARDED_MAX && !self.is_appended(key) {
+            self.forwarded.insert(key, from);
             if mutant!(AnswersWhenAppended) {
                 out.push(self.premature_answer(from, key));
             }
-            out.push(Output::Append(forward.envelope));
+            let (envelope, proposer) = (forward.envelope, from);
+            out.push(Output::Append { envelope, proposer });
         }
     }
 
-    /// The node that forwarded a proposal which this leader is about to append, or this node.
-    #[must_use]
-    pub fn proposer(&self, envelope: &Envelope) -> Option<NodeId> {
-        self.forwarded.get(&key_of(envelope)).copied()
+    /// Whether this leader has appended a proposal, and not yet applied it.
+    fn is_appended(&self, key: Key) -> bool {
+        self.forwarded.contains_key(&key) || self.waiting.get(&key).is_some_and(|it| it.is_appended)
+    }
+
+    fn on_not_appended(&mut self, key: Key) {
+        if let Some(waiting) = self.waiting.get_mut(&key) {
+            waiting.is_appended = false;
+        }
     }
 
     /// The wrong answer of the mutant `answers-when-appended`.
@@ -488,64 +497,72 @@ impl Control {
         self.leader = leader;
         self.last_leader = leader.or(self.last_leader);
         self.forwarded.clear();
+        for waiting in self.waiting.values_mut() {
+            waiting.is_appended = false;
+        }
         self.drop_internal_proposals(leader, out);
         if leader.is_some() {
             self.forward_all(now, out);
         }
     }
 
-    fn end(&mut self, key: Key, result: &ProposalResult, out: &mut Vec<Output>) {
-        let Some(waiting) = self.waiting.remove(&key) else {
-            return;
-        };
-        self.by_age.remove(&(waiting.give_up_at, key));
-        self.client_ids.give_back(key.0);
-        if *result == ProposalResult::Unknown && mutant!(GivesUpSilently) {
-            return;
-        }
-        let times = if mutant!(AnswersTwice) { 2 } else { 1 };
-        let tickets = waiting.ticket.into_iter().chain(waiting.repeated);
-        for ticket in tickets.flat_map(|ticket| core::iter::repeat_n(ticket, times)) {
-            out.push(Output::Reply {
-                ticket,
-                result: result.clone(),
-            });
-        }
-        if self.waiting.is_empty() {
-            self.forward_timer.stop();
+    fn end(&mut self, key: Key, result: ProposalResult, out: &mut Vec<Output>) {
+        if let Some(waiting) = self.waiting.remove(&key) {
+            self.reply(waiting, result, out);
         }
     }
 
-    /// Repeats every unanswered proposal to the leader. A leader does not repeat to itself what it
-    /// has appended: its entries commit, or it stops leading and the next leader is asked.
-    fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
-        let mut book = core::mem::take(&mut self.waiting);
-        for waiting in book.values_mut() {
-            waiting.tries += u64::from(self.leader.is_some());
-            self.forward_one(&waiting.envelope, out);
+    /// Answers the tickets of a proposal that waits no longer.
+    fn reply(&mut self, waiting: Waiting, result: ProposalResult, out: &mut Vec<Output>) {
+        self.client_ids.give_back(waiting.envelope.client);
+        if self.waiting.is_empty() {
+            self.forward_timer.stop();
+            self.give_up_timer.stop();
         }
-        self.waiting = book;
+        if result == ProposalResult::Unknown && mutant!(GivesUpSilently) {
+            return;
+        }
+        let again = waiting.ticket.filter(|_| mutant!(AnswersTwice));
+        for ticket in waiting
+            .ticket
+            .into_iter()
+            .chain(again)
+            .chain(waiting.repeated)
+        {
+            let result = result.clone();
+            out.push(Output::Reply { ticket, result });
+        }
+    }
+
+    /// Repeats every unanswered proposal to the leader.
+    fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
+        let mut all = core::mem::take(&mut self.waiting);
+        for (key, waiting) in &mut all {
+            self.forward(*key, waiting, out);
+        }
+        self.waiting = all;
         if !self.waiting.is_empty() {
             self.forward_timer.set(now + self.config.forward_interval);
         }
     }
 
-    fn forward_one(&mut self, envelope: &Arc<Envelope>, out: &mut Vec<Output>) {
+    /// A leader does not repeat to itself what it has appended: its entries commit, or it stops
+    /// leading and the next leader is asked.
+    fn forward(&mut self, key: Key, waiting: &mut Waiting, out: &mut Vec<Output>) {
         let Some(leader) = self.leader else { return };
         self.stats.forwarded_count += 1;
+        waiting.tries += 1;
+        let envelope = waiting.envelope.clone();
         if leader != self.me {
-            let message = Message::Forward(Forward {
-                envelope: envelope.clone(),
-            });
+            let message = Message::Forward(Forward { envelope });
             out.push(Output::Send {
                 to: leader,
                 message,
             });
-            return;
-        }
-        let key = key_of(envelope);
-        if self.forwarded.insert(key, self.me).is_none() {
-            out.push(Output::Append(envelope.clone()));
+        } else if !waiting.is_appended && !self.forwarded.contains_key(&key) {
+            waiting.is_appended = true;
+            let proposer = self.me;
+            out.push(Output::Append { envelope, proposer });
         }
     }
 }
@@ -605,11 +622,15 @@ mod tests {
         Output::Send { to, message }
     }
 
-    fn committed(index: u64, request: u64) -> Input {
-        Input::Committed {
-            index: LogIndex(index),
-            envelope: Some(envelope(request)),
-        }
+    fn commit(control: &mut Control, index: u64, envelope: &Envelope) -> Vec<Output> {
+        let mut out = Vec::new();
+        control.apply(LogIndex(index), Some(envelope), &mut out);
+        out
+    }
+
+    pub(super) fn append(envelope: Envelope, proposer: NodeId) -> Output {
+        let envelope = Arc::new(envelope);
+        Output::Append { envelope, proposer }
     }
 
     fn reply(ticket: u64, result: ProposalResult) -> Output {
@@ -645,7 +666,7 @@ mod tests {
             [forward_to(third, 1)],
             "until answered"
         );
-        let out = step(&mut control, 110, committed(4, 1));
+        let out = commit(&mut control, 4, &envelope(1));
         assert_eq!(out, [reply(1, passed(4))], "answered by the log itself");
         assert_eq!(control.deadline(), None);
     }
@@ -662,7 +683,7 @@ mod tests {
         };
         assert_eq!(
             step(&mut control, 1, forward(1)),
-            [Output::Append(envelope(1).into())]
+            [append(envelope(1), OTHER)]
         );
         assert_eq!(step(&mut control, 2, forward(1)), []);
         let answer = Answer {
@@ -674,14 +695,17 @@ mod tests {
         };
         let message = Message::Answer(answer);
         let answered = [Output::Send { to: OTHER, message }];
-        assert_eq!(step(&mut control, 3, committed(3, 1)), answered);
+        assert_eq!(commit(&mut control, 3, &envelope(1)), answered);
         let again = step(&mut control, 4, forward(1));
         assert_eq!(again, answered, "what is done is not appended again");
         step(&mut control, 4, forward(2));
-        assert_eq!(step(&mut control, 5, Input::NotAppended(envelope(2))), []);
+        assert_eq!(
+            step(&mut control, 5, Input::NotAppended(envelope(2).into())),
+            []
+        );
         assert_eq!(
             step(&mut control, 6, forward(2)),
-            [Output::Append(envelope(2).into())],
+            [append(envelope(2), OTHER)],
             "asked again"
         );
     }
@@ -752,17 +776,13 @@ mod tests {
         let mut leader = control();
         step(&mut leader, 0, Input::Leader(Some(ME)));
         for (from, epoch) in [(OTHER, 5), (NodeId(3), 9)] {
+            let appended = [append(envelope(epoch), from)];
             let envelope = Arc::new(envelope(epoch));
-            let appended = [Output::Append(envelope.clone())];
             let message = Message::Forward(Forward { envelope });
             let out = step(&mut leader, 1, Input::Received { from, message });
             assert_eq!(out, appended, "epoch {epoch}");
         }
-        let committed = Input::Committed {
-            index: LogIndex(10),
-            envelope: Some(envelope(5)),
-        };
-        let out = step(&mut leader, 2, committed);
+        let out = commit(&mut leader, 10, &envelope(5));
         let (to, message) = (OTHER, answer(5, 10, Err(Refused::UnknownRole)));
         assert_eq!(out, [Output::Send { to, message }]);
     }
@@ -838,7 +858,7 @@ mod tests {
         let unknown = |ticket| reply(ticket, ProposalResult::Unknown);
         assert_eq!(out, [unknown(1), unknown(2), unknown(4)]);
         assert_eq!(
-            step(&mut control, 1001, committed(1, 1)),
+            commit(&mut control, 1, &envelope(1)),
             [],
             "answered exactly once"
         );
@@ -848,7 +868,7 @@ mod tests {
     fn proposal_rejected_by_a_full_leader_is_busy_unless_another_leader_may_have_it() {
         let refused = Refused::Backlog;
         let full = |request| Input::Refused {
-            envelope: envelope(request),
+            envelope: envelope(request).into(),
             refused: refused.clone(),
         };
         let told = |request| {
@@ -891,7 +911,7 @@ mod tests {
         let message = told(2);
         let out = step(&mut follower, 4, Input::Received { from, message });
         assert_eq!(out, [], "the first leader may have appended it");
-        let out = step(&mut follower, 5, committed(7, 2));
+        let out = commit(&mut follower, 7, &envelope(2));
         assert_eq!(out, [reply(2, passed(7))]);
     }
 
@@ -908,24 +928,54 @@ mod tests {
                 command,
             };
             let out = step(&mut control, 1, input);
-            let [Output::Append(envelope)] = &out[..] else {
+            let [Output::Append { envelope, .. }] = &out[..] else {
                 panic!("{out:?}")
             };
             appended.push(Envelope::clone(envelope));
         }
         // The later one is applied first, and neither supersedes the other.
         for (index, ticket) in [(1, 2), (2, 1)] {
-            let envelope = appended.pop();
-            let out = step(
-                &mut control,
-                2,
-                Input::Committed {
-                    index: LogIndex(index),
-                    envelope,
-                },
-            );
+            let out = commit(&mut control, index, &appended.pop().unwrap());
             assert_eq!(out, [reply(ticket, passed(index))]);
         }
+    }
+
+    /// A second entry would begin a change of the voters again.
+    #[test]
+    fn leader_appends_its_own_proposal_once_though_it_timed_out_and_is_repeated() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        let out = step(&mut control, 0, propose(1, 1));
+        assert_eq!(out, [append(envelope(1), ME)]);
+        let forwarded = || Input::Received {
+            from: OTHER,
+            message: Message::Forward(Forward {
+                envelope: envelope(1).into(),
+            }),
+        };
+        assert_eq!(step(&mut control, 1, forwarded()), []);
+        assert_eq!(step(&mut control, 500, Input::Tick), []);
+        let out = step(&mut control, 1000, Input::Tick);
+        assert_eq!(out, [reply(1, ProposalResult::Unknown)]);
+        assert_eq!(step(&mut control, 1001, forwarded()), []);
+        assert_eq!(step(&mut control, 1002, propose(2, 1)), []);
+        let out = commit(&mut control, 4, &envelope(1));
+        assert_eq!(out, [reply(2, passed(4))]);
+    }
+
+    #[test]
+    fn each_proposal_times_out_at_its_own_moment() {
+        let mut control = control();
+        step(&mut control, 0, propose(1, 1));
+        step(&mut control, 400, propose(2, 2));
+        commit(&mut control, 1, &envelope(1));
+        step(&mut control, 700, propose(3, 3));
+        for (millis, tickets) in [(1000, &[][..]), (1399, &[]), (1400, &[2]), (1700, &[3])] {
+            let unknown = tickets.iter().map(|it| reply(*it, ProposalResult::Unknown));
+            let out = step(&mut control, millis, Input::Tick);
+            assert_eq!(out, unknown.collect::<Vec<_>>(), "at {millis} ms");
+        }
+        assert_eq!(control.deadline(), None);
     }
 
     #[test]
@@ -943,16 +993,12 @@ mod tests {
             request: RequestId(1),
             command,
         };
-        let input = Input::Committed {
-            index: LogIndex(2),
-            envelope: Some(envelope),
-        };
         let state = RoleState {
             epoch: Epoch(2),
             holder: Some(holder),
         };
         assert_eq!(
-            step(&mut control, 0, input),
+            commit(&mut control, 2, &envelope),
             [Output::RoleChanged { role, state }]
         );
     }

@@ -11,6 +11,7 @@
 //! * I4: the feature level only rises.
 
 use alloc::boxed::Box;
+use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -73,6 +74,19 @@ pub struct Remembered {
 }
 
 impl Remembered {
+    /// What a request gets that is not its client's next one: it must not take effect again.
+    fn repeated(
+        &self,
+        applied: LogIndex,
+        request: RequestId,
+        command: &Command,
+    ) -> Option<(LogIndex, Outcome)> {
+        match self.request > request && !mutant!(NoDedup) {
+            true => Some((applied, Err(Refused::Superseded))),
+            false => self.answer(request, command),
+        }
+    }
+
     /// What a request gets, if it is this one.
     fn answer(&self, request: RequestId, command: &Command) -> Option<(LogIndex, Outcome)> {
         if self.request != request || mutant!(NoDedup) {
@@ -113,8 +127,6 @@ pub struct Applied {
     pub index: LogIndex,
     /// The outcome.
     pub outcome: Outcome,
-    /// The role that changed hands, with its new state.
-    pub role: Option<(RoleName, RoleState)>,
 }
 
 impl State {
@@ -126,45 +138,55 @@ impl State {
     /// Applies the command at `index`.
     pub fn apply(&mut self, index: LogIndex, envelope: &Envelope) -> Applied {
         self.applied = index;
-        let Envelope {
-            client,
-            request,
-            command,
-        } = envelope;
-        if let Some((index, outcome)) = self.repeated((*client, *request), command) {
-            return Applied {
-                index,
-                outcome,
-                role: None,
-            };
+        // No command reads the clients. Without them in `self`, one search serves both uses.
+        let mut clients = core::mem::take(&mut self.clients);
+        let applied = self.apply_once(index, envelope, clients.entry(envelope.client));
+        self.clients = clients;
+        if self.clients.len() > CLIENTS_MAX {
+            self.forget_clients();
         }
-        let (outcome, role) = self.execute(index, &envelope.command);
+        applied
+    }
+
+    fn apply_once(
+        &mut self,
+        index: LogIndex,
+        envelope: &Envelope,
+        last: Entry<'_, ClientId, Remembered>,
+    ) -> Applied {
+        let (request, command) = (envelope.request, &envelope.command);
+        if let Entry::Occupied(last) = &last
+            && let Some((index, outcome)) = last.get().repeated(index, request, command)
+        {
+            return Applied { index, outcome };
+        }
+        let outcome = self.execute(index, command);
         // Example: n1 writes request 7 under epoch 5 while epoch 9 is granted to n2. The write is
         // refused, the client retries request 7 at n2 under epoch 9, and that must take effect.
         let epoch = self.epoch_of(index);
-        if !is_final_for_epoch(epoch, &envelope.command, &outcome)
-            || mutant!(RemembersStaleRefusals)
-        {
-            self.remember(envelope, index, outcome.clone());
+        if !is_final_for_epoch(epoch, command, &outcome) || mutant!(RemembersStaleRefusals) {
+            let remembered = Remembered {
+                request,
+                content: command.content(),
+                index,
+                outcome: outcome.clone(),
+            };
+            match last {
+                Entry::Occupied(mut last) => *last.get_mut() = remembered,
+                Entry::Vacant(first) => _ = first.insert(remembered),
+            }
         }
-        Applied {
-            index,
-            outcome,
-            role,
-        }
+        Applied { index, outcome }
     }
 
-    /// What a request gets that is not its client's next one: it must not take effect again.
+    /// What a request gets that is not its client's next one.
     pub(super) fn repeated(
         &self,
         (client, request): (ClientId, RequestId),
         command: &Command,
     ) -> Option<(LogIndex, Outcome)> {
         let last = self.clients.get(&client)?;
-        match last.request > request && !mutant!(NoDedup) {
-            true => Some((self.applied, Err(Refused::Superseded))),
-            false => last.answer(request, command),
-        }
+        last.repeated(self.applied, request, command)
     }
 
     /// The outcome of a request, if it is its client's last one.
@@ -254,106 +276,72 @@ impl State {
         self.applied
     }
 
-    fn execute(
-        &mut self,
-        index: LogIndex,
-        command: &Command,
-    ) -> (Outcome, Option<(RoleName, RoleState)>) {
+    fn execute(&mut self, index: LogIndex, command: &Command) -> Outcome {
         let epoch = self.epoch_of(index);
-        if let Err(refused) = command.check() {
-            return (Err(refused), None);
-        }
+        command.check()?;
         match command {
             Command::GrantRole {
                 role,
                 holder,
                 expected,
             } => {
-                let granted = RoleState {
-                    epoch,
-                    holder: Some(*holder),
-                };
-                match self.replace_role(role, *expected, granted) {
-                    Ok(()) => {
-                        self.placement.expired.remove(role);
-                        (Ok(Effect::Granted { epoch }), Some((role.clone(), granted)))
-                    }
-                    Err(refused) => (Err(refused), None),
-                }
+                let holder = Some(*holder);
+                self.replace_role(role, *expected, RoleState { epoch, holder })?;
+                self.placement.expired.remove(role);
+                Ok(Effect::Granted { epoch })
             }
             Command::ReleaseRole { role, expected } => {
-                let released = self.release(epoch, role, *expected);
-                if released.0.is_ok() {
-                    self.placement.expired.remove(role);
-                }
-                released
+                self.release(epoch, role, *expected)?;
+                self.placement.expired.remove(role);
+                Ok(Effect::Released { epoch })
+            }
+            Command::Placement(command @ PlacementCommand::ExpireRole { role, expected }) => {
+                self.release(epoch, role, *expected)?;
+                self.placement.apply(index, command)?;
+                Ok(Effect::Released { epoch })
             }
             Command::Placement(command) => {
-                let mut released = (Ok(Effect::PlacementChanged), None);
-                if let PlacementCommand::ExpireRole { role, expected } = command {
-                    released = self.release(epoch, role, *expected);
-                }
-                let applied = released.0.and_then(|effect| {
-                    self.placement.apply(index, command)?;
-                    Ok(effect)
-                });
-                (applied, released.1)
+                self.placement.apply(index, command)?;
+                Ok(Effect::PlacementChanged)
             }
             Command::Write {
                 role,
                 epoch,
                 key,
                 value,
-            } => (self.write(role, *epoch, key, value), None),
-            Command::ChangeVoters(_) | Command::ForceVoters(_) => (Ok(Effect::VotersChanged), None),
-            Command::Barrier => (Ok(Effect::Passed), None),
-            Command::RemoveNode { node } => (self.remove(index, *node), None),
+            } => self.write(role, *epoch, key, value),
+            Command::ChangeVoters(_) | Command::ForceVoters(_) => Ok(Effect::VotersChanged),
+            Command::Barrier => Ok(Effect::Passed),
+            Command::RemoveNode { node } => self.remove(index, *node),
             Command::AdmitNode { node } => {
                 self.removed.remove(node);
-                (Ok(Effect::Admitted), None)
+                Ok(Effect::Admitted)
             }
-            Command::DemoteVoter { node: _ } => (Ok(Effect::VoterDemoted), None),
-            Command::RaiseLevel { to } => (self.raise(*to), None),
-            Command::Machine(command) => (self.order(command), None),
+            Command::DemoteVoter { node: _ } => Ok(Effect::VoterDemoted),
+            Command::RaiseLevel { to } => self.raise(*to),
+            Command::Machine(command) => self.order(command),
             Command::SetStrategy(strategy) => {
                 self.strategy = Some(*strategy);
-                (Ok(Effect::StrategySet), None)
+                Ok(Effect::StrategySet)
             }
             Command::Transactions(command) => {
                 let effect = self.transactions.apply(epoch, command);
-                (effect.map(Effect::Transactions), None)
+                effect.map(Effect::Transactions)
             }
-            Command::Sessions(command) => {
-                let effect = self.buckets.apply(epoch, command);
-                (Ok(Effect::Sessions(effect)), None)
-            }
+            Command::Sessions(command) => Ok(Effect::Sessions(self.buckets.apply(epoch, command))),
             Command::Recover { generation } => {
                 self.generation = self.generation.max(*generation);
-                (Ok(Effect::Passed), None)
+                Ok(Effect::Passed)
             }
         }
     }
 
-    fn release(
-        &mut self,
-        epoch: Epoch,
-        role: &RoleName,
-        expected: Epoch,
-    ) -> (Outcome, Option<(RoleName, RoleState)>) {
-        let released = RoleState {
-            epoch,
-            holder: None,
-        };
+    fn release(&mut self, epoch: Epoch, role: &RoleName, expected: Epoch) -> Result<(), Refused> {
         if !self.roles.contains_key(role) {
-            return (Err(Refused::UnknownRole), None);
+            return Err(Refused::UnknownRole);
         }
-        match self.replace_role(role, expected, released) {
-            Ok(()) => (
-                Ok(Effect::Released { epoch }),
-                Some((role.clone(), released)),
-            ),
-            Err(refused) => (Err(refused), None),
-        }
+        let holder = None;
+        self.replace_role(role, expected, RoleState { epoch, holder })
     }
 
     fn replace_role(
@@ -425,19 +413,6 @@ impl State {
         }
         self.level = to;
         Ok(Effect::LevelRaised)
-    }
-
-    fn remember(&mut self, envelope: &Envelope, index: LogIndex, outcome: Outcome) {
-        let remembered = Remembered {
-            request: envelope.request,
-            content: envelope.command.content(),
-            index,
-            outcome,
-        };
-        self.clients.insert(envelope.client, remembered);
-        if self.clients.len() > CLIENTS_MAX {
-            self.forget_clients();
-        }
     }
 
     /// A holder that takes thousands of ids makes the state forget its own, so that no command of

@@ -391,11 +391,15 @@ impl Transactions {
     fn make_room(&mut self, epoch: Epoch) -> Result<usize, Refused> {
         let node = self.coordinator(epoch).map(|it| it.node);
         loop {
-            let own = self.coordinators.values();
-            let own = own.filter(|it| Some(it.process.node) == node);
-            let own: usize = own.map(|it| it.decisions.len()).sum();
+            let (mut own, mut all) = (0, 0);
+            for it in self.coordinators.values() {
+                all += it.decisions.len();
+                if Some(it.process.node) == node {
+                    own += it.decisions.len();
+                }
+            }
             let room = SHARE_MAX.saturating_sub(own);
-            let room = room.min(DECISIONS_MAX.saturating_sub(self.len()));
+            let room = room.min(DECISIONS_MAX.saturating_sub(all));
             if room > 0 {
                 return Ok(room);
             }
@@ -427,14 +431,13 @@ impl Transactions {
     /// Drops a coordinator that has ended, with its decisions: the oldest of the node that has most
     /// of them.
     fn forget_oldest(&mut self) -> bool {
-        let mut ended: BTreeMap<NodeId, Vec<Epoch>> = BTreeMap::new();
+        let mut ended: BTreeMap<NodeId, (usize, Reverse<Epoch>)> = BTreeMap::new();
         for (epoch, it) in self.coordinators.iter().filter(|(_, it)| !it.is_open) {
-            ended.entry(it.process.node).or_default().push(*epoch);
+            let of_node = ended.entry(it.process.node);
+            of_node.or_insert((0, Reverse(*epoch))).0 += 1;
         }
-        let most = ended.values();
-        let most = most.max_by_key(|epochs| (epochs.len(), Reverse(epochs.first())));
-        let oldest = most.and_then(|epochs| epochs.first().copied());
-        oldest.is_some_and(|oldest| self.forget(oldest))
+        let most = ended.into_values().max();
+        most.is_some_and(|(_, Reverse(oldest))| self.forget(oldest))
     }
 
     fn forget(&mut self, epoch: Epoch) -> bool {

@@ -360,7 +360,8 @@ impl Writer {
                 wal::encode(lsn, record, bytes);
             }
             Some(Write::Forget { .. }) | None => {
-                let mut bytes = Vec::new();
+                // Room for most records, so that it does not grow with each of their fields.
+                let mut bytes = Vec::with_capacity(256);
                 wal::encode(lsn, record, &mut bytes);
                 self.writes.push(Write::Append(bytes));
             }

@@ -324,7 +324,9 @@ impl Gossip {
         value: Payload,
         out: &mut Vec<Output>,
     ) -> Result<u64, StateRefused> {
-        self.own().check_write(&key, &value)?;
+        let new = NodeState::new(self.me);
+        let own = self.states.get(&self.me.node).unwrap_or(&new);
+        own.check_write(&key, &value)?;
         Ok(self.write(now, key, Some(value), out))
     }
 
@@ -339,7 +341,7 @@ impl Gossip {
         out: &mut Vec<Output>,
     ) -> Result<bool, StateRefused> {
         state::check_owner(&key)?;
-        let existed = self.own().value(&key).is_some();
+        let existed = self.own_entry(&key).is_some_and(|it| it.value.is_some());
         self.write(now, key, None, out);
         Ok(existed)
     }
@@ -352,16 +354,22 @@ impl Gossip {
         value: Option<Payload>,
         out: &mut Vec<Output>,
     ) -> u64 {
-        let mut own = self.own();
-        if own.value(&key) == value.as_ref() {
-            return own.entries.get(&key).map_or(0, |entry| entry.version);
+        let held = self.own_entry(&key);
+        if held.and_then(|entry| entry.value.as_ref()) == value.as_ref() {
+            return held.map_or(0, |entry| entry.version);
         }
-        if mutant!(StateVersionReused) {
-            own.version = own.version.saturating_sub(1);
-        }
-        own.write(key, value);
-        let version = own.version;
-        self.replace_own(now, own, out);
+        let version = self.change_own(now, |own| {
+            if mutant!(StateVersionReused) {
+                own.version = own.version.saturating_sub(1);
+            }
+            own.write(key.clone(), value.clone());
+        });
+        out.push(Output::Event(StateEvent::Changed {
+            owner: self.me,
+            key,
+            version,
+            value,
+        }));
         version
     }
 
@@ -640,23 +648,32 @@ impl Gossip {
     /// it is far ahead.
     fn refute(&mut self, now: Time, from: NodeId, version: u64, out: &mut Vec<Output>) {
         self.report(from, PeerFault::ForgedVersion, out);
-        let mut own = self.own();
-        let reachable = own.version.saturating_add(VERSION_LEAP_MAX);
-        own.version = version.min(reachable).saturating_add(1);
-        // Above every copy, so that each is replaced as a whole.
-        own.drop_tombstones(own.version);
-        self.replace_own(now, own, out);
+        self.change_own(now, |own| {
+            let reachable = own.version.saturating_add(VERSION_LEAP_MAX);
+            own.version = version.min(reachable).saturating_add(1);
+            // Above every copy, so that each is replaced as a whole.
+            own.drop_tombstones(own.version);
+        });
     }
 
-    fn own(&self) -> NodeState {
-        let own = self.states.get(&self.me.node).cloned();
-        own.unwrap_or_else(|| NodeState::new(self.me))
+    fn own_entry(&self, key: &str) -> Option<&Entry> {
+        self.states.get(&self.me.node)?.entries.get(key)
     }
 
-    fn replace_own(&mut self, now: Time, own: NodeState, out: &mut Vec<Output>) {
+    /// Changes the state of this node, and returns its new version.
+    fn change_own(&mut self, now: Time, change: impl FnOnce(&mut NodeState)) -> u64 {
+        let me = self.me;
+        if let Some(own) = self.states.get(&me.node) {
+            self.fingerprints.toggle(me.node, own.version);
+        }
+        let own = self.states.entry(me.node);
+        let own = own.or_insert_with(|| NodeState::new(me));
+        change(own);
+        let version = own.version;
+        self.fingerprints.toggle(me.node, version);
         self.stats.writes += 1;
-        self.replace(own, out);
-        self.announce_soon(now, self.me.node);
+        self.announce_soon(now, me.node);
+        version
     }
 
     /// Replaces what is stored of a live node, and reports the keys whose value changed.
@@ -668,11 +685,7 @@ impl Gossip {
         }
         self.fingerprints.toggle(owner.node, new.version);
         let old = old.unwrap_or_else(|| NodeState::new(owner));
-        let keys: BTreeSet<&String> = old.entries.keys().chain(new.entries.keys()).collect();
-        for key in keys
-            .into_iter()
-            .filter(|key| old.value(key) != new.value(key))
-        {
+        for key in new.keys_changed_from(&old) {
             let entry = new.entries.get(key);
             out.push(Output::Event(StateEvent::Changed {
                 owner,

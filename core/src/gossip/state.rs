@@ -15,6 +15,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -85,6 +86,25 @@ impl NodeState {
     /// The value of a key.
     pub(super) fn value(&self, key: &str) -> Option<&Payload> {
         self.entries.get(key)?.value.as_ref()
+    }
+
+    /// The keys that have another value in `old`, or in only one of the two, in order.
+    pub(super) fn keys_changed_from<'a>(&'a self, old: &'a NodeState) -> Vec<&'a String> {
+        let values = |state: &'a NodeState| {
+            let entries = state.entries.iter();
+            entries.filter_map(|(key, entry)| Some((key, entry.value.as_ref()?)))
+        };
+        let (mut old, mut changed) = (values(old).peekable(), Vec::new());
+        for (key, value) in values(self) {
+            while let Some((deleted, _)) = old.next_if(|(other, _)| *other < key) {
+                changed.push(deleted);
+            }
+            if old.next_if(|(other, _)| *other == key) != Some((key, value)) {
+                changed.push(key);
+            }
+        }
+        changed.extend(old.map(|(deleted, _)| deleted));
+        changed
     }
 
     /// Bytes of all entries on the wire.

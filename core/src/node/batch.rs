@@ -8,8 +8,11 @@
 //! * I1. They reach consensus in the order in which they came, whatever else is proposed.
 //! * I2. No more wait than one message takes.
 
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::control::Envelope;
 use crate::payload::Payload;
 use crate::raft;
 use crate::time::{Deadline, Time, Wake};
@@ -33,14 +36,50 @@ impl Batch {
 
     /// All that wait, if any do.
     pub(super) fn take(&mut self) -> Option<raft::Input> {
-        let Batch { commands: data, .. } = core::mem::take(self);
-        (!data.is_empty()).then_some(raft::Input::Propose { data })
+        if self.commands.is_empty() {
+            return None;
+        }
+        // The next batch is probably as large.
+        let room = Vec::with_capacity(self.commands.len());
+        let data = core::mem::replace(&mut self.commands, room);
+        self.bytes = 0;
+        Some(raft::Input::Propose { data })
     }
 
     /// At once while some wait, whatever the clock says.
     pub(super) fn deadline(&self) -> Option<Deadline> {
         let (at, why) = (Time::ZERO, Wake::Append);
         (!self.commands.is_empty()).then_some(Deadline { at, why })
+    }
+}
+
+/// The proposals that this leader has passed to consensus, beside their bytes: it decodes none of
+/// them again. They leave when they are applied or rejected, or when it steps down.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Proposed(VecDeque<(Payload, Arc<Envelope>)>);
+
+impl Proposed {
+    pub(super) fn push(&mut self, data: Payload, envelope: Arc<Envelope>) {
+        self.0.push_back((data, envelope));
+    }
+
+    /// The proposal of a committed entry, if this leader has appended it.
+    pub(super) fn take(&mut self, data: &Payload) -> Option<Arc<Envelope>> {
+        let at = self.0.iter().position(|(own, _)| own == data)?;
+        self.0.remove(at).map(|(_, envelope)| envelope)
+    }
+
+    /// The proposal that consensus has rejected: one of the last.
+    pub(super) fn take_rejected(&mut self, data: &Payload) -> Option<Arc<Envelope>> {
+        match self.0.iter().rposition(|(own, _)| own == data) {
+            Some(at) => self.0.remove(at).map(|(_, envelope)| envelope),
+            // It waited in the batch while the leader stepped down.
+            None => Envelope::of_entry(data).ok().map(Arc::new),
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
     }
 }
 

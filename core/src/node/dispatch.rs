@@ -5,19 +5,20 @@
 //! receives an event, all earlier outputs have taken effect. Every match is exhaustive: a new
 //! output breaks the build exactly where a decision is due.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Action, Answer, Node, Refusal, links, log};
-use crate::control::{self, Envelope};
+use crate::control;
 use crate::durable::Record;
 use crate::id::{LinkId, LogIndex, NodeId, Peer, Ticket};
 use crate::membership::JoinOutcome;
 use crate::notice::Notice;
 use crate::placement::Cluster;
 use crate::time::Time;
-use crate::wire::{Message, codec};
+use crate::wire::Message;
 use crate::{balance, gossip, health, membership, placement, raft};
 use log::OWN_ROLES;
 
@@ -34,7 +35,8 @@ pub(super) enum Work {
     Gossip(gossip::Input),
     Health(health::Input),
     Raft(raft::Input),
-    Control(control::Input),
+    /// Boxed, since commands are large. Frequent inputs go to [`Node::dispatch_control`].
+    Control(Box<control::Input>),
     Placement(placement::Input),
     Balance(balance::Input),
     Links(links::Input),
@@ -62,6 +64,12 @@ pub(super) enum Work {
     },
 }
 
+impl From<control::Input> for Work {
+    fn from(input: control::Input) -> Work {
+        Work::Control(Box::new(input))
+    }
+}
+
 /// What the gate holds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Held {
@@ -75,8 +83,8 @@ pub(super) enum Held {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Buffers {
     stack: Vec<Work>,
-    led_to: Vec<Work>,
     raft: Vec<raft::Output>,
+    links: Vec<links::Output>,
     pub(super) control: Vec<control::Output>,
     pub(super) bytes: Vec<u8>,
 }
@@ -84,23 +92,51 @@ pub(super) struct Buffers {
 impl Node {
     /// Handles `work` and everything it leads to.
     pub(super) fn dispatch(&mut self, now: Time, work: Work, actions: &mut Vec<Action>) {
-        // A stack whose top is the next piece: what a piece leads to goes on top, reversed.
+        self.dispatch_after(now, actions, |node, next, actions| {
+            node.handle(now, work, next, actions);
+        });
+    }
+
+    /// The same for an input of control.
+    pub(super) fn dispatch_control(
+        &mut self,
+        now: Time,
+        input: control::Input,
+        actions: &mut Vec<Action>,
+    ) {
+        self.dispatch_after(now, actions, |node, next, actions| {
+            node.step_control(now, input, next, actions);
+        });
+    }
+
+    fn dispatch_after(
+        &mut self,
+        now: Time,
+        actions: &mut Vec<Action>,
+        first: impl FnOnce(&mut Node, &mut Vec<Work>, &mut Vec<Action>),
+    ) {
+        if self.halted.is_some() {
+            return;
+        }
+        // The top of the stack is the next piece: what a piece leads to goes on top, reversed.
         let mut stack = core::mem::take(&mut self.buffers.stack);
-        let mut led_to = core::mem::take(&mut self.buffers.led_to);
-        stack.push(work);
+        first(self, &mut stack, actions);
+        stack.reverse();
         while let Some(work) = stack.pop() {
             if self.halted.is_some() {
                 return;
             }
-            self.handle(now, work, &mut led_to, actions);
-            stack.extend(led_to.drain(..).rev());
+            let below = stack.len();
+            self.handle(now, work, &mut stack, actions);
+            stack[below..].reverse();
         }
-        (self.buffers.stack, self.buffers.led_to) = (stack, led_to);
+        self.buffers.stack = stack;
         if core::mem::take(&mut self.routes_changed) {
             actions.push(Action::PublishRoutes(self.balance.snapshot()));
         }
     }
 
+    /// Appends to `next` what `work` leads to.
     fn handle(&mut self, now: Time, work: Work, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
         match work {
             Work::Membership(input) => {
@@ -133,7 +169,7 @@ impl Node {
                 }
                 self.buffers.raft = out;
             }
-            Work::Control(input) => self.step_control(now, input, next, actions),
+            Work::Control(input) => self.step_control(now, *input, next, actions),
             Work::Placement(input) => {
                 let (state, mut out) = (self.control.state(), Vec::new());
                 let (members, gossip, raft) = (&self.membership, &self.gossip, &self.raft);
@@ -145,11 +181,12 @@ impl Node {
             }
             Work::Balance(input) => self.routes_changed |= self.balance.step(input),
             Work::Links(input) => {
-                let mut out = Vec::new();
+                let mut out = core::mem::take(&mut self.buffers.links);
                 self.links.step(now, input, &mut out);
-                for output in out {
+                for output in out.drain(..) {
                     self.on_links(output, next, actions);
                 }
+                self.buffers.links = out;
             }
             Work::Read { ticket, index } => self.on_readable(ticket, index, next, actions),
             Work::Apply { up_to } => self.apply(now, up_to, next, actions),
@@ -263,7 +300,7 @@ impl Node {
     ) {
         match output {
             placement::Output::Propose(command) => {
-                next.push(Work::Control(control::Input::InternalProposal(command)));
+                next.push(control::Input::InternalProposal(command).into());
             }
             placement::Output::ConfirmRoles => next.push(match self.read_too_early() {
                 Some(_) => Work::Placement(placement::Input::RolesConfirmed(false)),
@@ -386,7 +423,8 @@ impl Node {
                 snapshot,
             } => self.on_assembled(from, round, snapshot, next, actions),
             raft::Output::Rejected { data, why } => {
-                next.extend(log::rejected(&data, why).map(Work::Control));
+                let envelope = self.proposed.take_rejected(&data);
+                next.extend(envelope.map(|it| log::rejected(it, why).into()));
             }
             // Not before what was committed in the same step is applied.
             raft::Output::Readable { ticket, index } => next.push(Work::Read { ticket, index }),
@@ -394,9 +432,9 @@ impl Node {
                 self.deny_read(ticket, why, next, actions);
             }
             raft::Output::ChangeRefused { data, why } => {
-                if let Ok(envelope) = codec::decode::<Envelope>(&data) {
+                if let Some(envelope) = self.proposed.take_rejected(&data) {
                     let refused = control::Refused::Voters(why);
-                    next.push(Work::Control(control::Input::Refused { envelope, refused }));
+                    next.push(control::Input::Refused { envelope, refused }.into());
                 }
                 next.push(Work::Placement(placement::Input::Refused(why)));
             }
@@ -414,8 +452,9 @@ impl Node {
             raft::Output::Transferred(outcome) => self.on_transferred(outcome, actions),
             raft::Output::Changed(soft_state) => {
                 actions.push(Action::Notify(Notice::Leadership(soft_state)));
-                next.push(Work::Control(control::Input::Leader(soft_state.leader)));
+                next.push(control::Input::Leader(soft_state.leader).into());
                 if soft_state.role != raft::Role::Leader {
+                    self.proposed.clear();
                     next.push(Work::Placement(placement::Input::Changed));
                 }
             }

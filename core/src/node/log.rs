@@ -102,7 +102,7 @@ impl Node {
                 }
                 // Proposals that the state answers find their replies in the machines (I2 there).
                 Node::restore_machines(snapshot.meta().index, machines, actions);
-                next.push(Work::Control(control::Input::Restored(state.into())));
+                next.push(control::Input::Restored(state.into()).into());
                 next.push(Work::Raft(raft::Input::Install {
                     from,
                     round,
@@ -126,7 +126,8 @@ impl Node {
         next: &mut Vec<Work>,
         actions: &mut Vec<Action>,
     ) {
-        while next.is_empty() && self.halted.is_none() {
+        let earlier = next.len();
+        while next.len() == earlier && self.halted.is_none() {
             let index = self.control.state().applied().next();
             if index > up_to {
                 let reads = self.early_reads.drain(..);
@@ -155,22 +156,26 @@ impl Node {
         let places = is_led && (begins_term || entry.voters.is_some());
         // A change of the voters takes effect when it is over.
         let is_half = entry.voters.as_ref().is_some_and(|it| it.is_joint());
-        let envelope = if entry.data.is_empty() || is_half {
-            None
-        } else {
-            match codec::decode::<Envelope>(&entry.data) {
-                Ok(envelope) => Some(envelope),
-                Err(error) => {
+        let has_command = !entry.data.is_empty() && !is_half;
+        let own = has_command.then(|| self.proposed.take(&entry.data));
+        let decoded;
+        let envelope = match &own {
+            None => None,
+            Some(Some(own)) => Some(&**own),
+            Some(None) => {
+                decoded = Envelope::of_entry(&entry.data);
+                if let Err(error) = decoded.as_ref().map_err(Clone::clone) {
                     actions.push(Action::Notify(Notice::UnknownEntry { index, error }));
-                    None
                 }
+                decoded.as_ref().ok()
             }
         };
-        if let Some(incompatible) = self.incompatibility_with(envelope.as_ref()) {
+        if let Some(incompatible) = self.incompatibility_with(envelope) {
             return self.halt(incompatible, actions);
         }
-        let committed = control::Input::Committed { index, envelope };
-        self.step_control(now, committed, next, actions);
+        self.control
+            .apply(index, envelope, &mut self.buffers.control);
+        self.on_control_outputs(now, next, actions);
         if places {
             next.push(Work::Placement(placement::Input::Changed));
         }
@@ -183,8 +188,15 @@ impl Node {
         next: &mut Vec<Work>,
         actions: &mut Vec<Action>,
     ) {
+        self.control.step(now, input, &mut self.buffers.control);
+        self.on_control_outputs(now, next, actions);
+    }
+
+    fn on_control_outputs(&mut self, now: Time, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
+        if self.buffers.control.is_empty() {
+            return;
+        }
         let mut out = core::mem::take(&mut self.buffers.control);
-        self.control.step(now, input, &mut out);
         for output in out.drain(..) {
             self.on_control(now, output, next, actions);
         }
@@ -199,7 +211,9 @@ impl Node {
         actions: &mut Vec<Action>,
     ) {
         match output {
-            control::Output::Append(envelope) => self.on_append(envelope, next),
+            control::Output::Append { envelope, proposer } => {
+                self.on_append(envelope, proposer, next)
+            }
             control::Output::Send { to, message } => next.push(send(to, Message::Control(message))),
             control::Output::Reply {
                 ticket: REBUILD,
@@ -260,7 +274,7 @@ impl Node {
     /// Why the leader rejects a proposal of `len` bytes before it is appended: it would remove a
     /// voter, or promote a removed node, or no message could carry its entry, which would hold up
     /// all that follow.
-    fn refusal(&self, envelope: &Envelope, len: usize) -> Option<Refused> {
+    fn refusal(&self, envelope: &Envelope, by: NodeId, len: usize) -> Option<Refused> {
         let command = &envelope.command;
         if len.saturating_add(FRAME_MARGIN) > self.config.transport.node_bytes_max() {
             return Some(Refused::OutOfBounds);
@@ -269,13 +283,11 @@ impl Node {
             return Some(refused);
         }
         let (me, state) = (self.me.node, self.control.state());
-        let proposer = self.control.proposer(envelope).filter(|by| *by != me);
-        let is_allowed = |by| {
-            self.raft.names_voter(by)
-                || control::may_use(by, envelope.client, envelope.request)
-                    && control::may_propose(by, command, state)
-        };
-        if proposer.is_some_and(|by| !is_allowed(by)) {
+        let is_allowed = by == me
+            || self.raft.names_voter(by)
+            || control::may_use(by, envelope.client, envelope.request)
+                && control::may_propose(by, command, state);
+        if !is_allowed {
             return Some(Refused::NeedsVoter { leader: me });
         }
         match command {
@@ -309,14 +321,14 @@ impl Node {
 
     /// Passes a proposal to consensus: writes of the host wait for others of the same moment, the
     /// rest goes by itself.
-    fn on_append(&mut self, envelope: Arc<Envelope>, next: &mut Vec<Work>) {
+    fn on_append(&mut self, envelope: Arc<Envelope>, proposer: NodeId, next: &mut Vec<Work>) {
         self.buffers.bytes.clear();
         codec::encode(&*envelope, &mut self.buffers.bytes);
-        if let Some(refused) = self.refusal(&envelope, self.buffers.bytes.len()) {
-            let envelope = Envelope::clone(&envelope);
-            return next.push(Work::Control(control::Input::Refused { envelope, refused }));
+        if let Some(refused) = self.refusal(&envelope, proposer, self.buffers.bytes.len()) {
+            return next.push(control::Input::Refused { envelope, refused }.into());
         }
         let data = Payload::copy_from(&self.buffers.bytes);
+        let kept = data.clone();
         let alone = match &envelope.command {
             control::Command::ChangeVoters(change) => {
                 let change = change.clone();
@@ -346,19 +358,20 @@ impl Node {
             | control::Command::Transactions(_)
             | control::Command::Sessions(_)
             | control::Command::Barrier => {
+                self.proposed.push(kept, envelope);
                 let full = self.batch.push(data, &self.config.raft);
                 return next.extend(full.map(Work::Raft));
             }
         };
+        self.proposed.push(kept, envelope);
         let earlier = self.batch.take();
         next.extend(earlier.into_iter().chain([alone]).map(Work::Raft));
     }
 }
 
 /// The input for control about a proposal that was not appended.
-pub(super) fn rejected(data: &[u8], why: raft::Rejection) -> Option<control::Input> {
-    let envelope = codec::decode::<Envelope>(data).ok()?;
-    Some(match why {
+pub(super) fn rejected(envelope: Arc<Envelope>, why: raft::Rejection) -> control::Input {
+    match why {
         raft::Rejection::NotLeading | raft::Rejection::LearnerNotReady => {
             control::Input::NotAppended(envelope)
         }
@@ -366,5 +379,5 @@ pub(super) fn rejected(data: &[u8], why: raft::Rejection) -> Option<control::Inp
             let refused = control::Refused::Backlog;
             control::Input::Refused { envelope, refused }
         }
-    })
+    }
 }

@@ -31,7 +31,7 @@ pub use machines::MachineWork;
 pub use view::View;
 
 use self::admission::Admission;
-use self::batch::Batch;
+use self::batch::{Batch, Proposed};
 use self::dispatch::{Buffers, Held, Work};
 use self::duplicate_ids::{Arrival, DuplicateIds};
 use self::faults::Faults;
@@ -201,6 +201,7 @@ pub struct Node {
     faults: Faults,
     gate: Gate<Held>,
     batch: Batch,
+    proposed: Proposed,
     buffers: Buffers,
     /// Commands that came before the node had started.
     early: Vec<(Ticket, Command)>,
@@ -389,7 +390,7 @@ impl Node {
             self.dispatch(now, Work::Health(health::Input::Tick), actions);
         }
         if due(self.control.deadline()) {
-            self.dispatch(now, Work::Control(control::Input::Tick), actions);
+            self.dispatch_control(now, control::Input::Tick, actions);
         }
         if due(self.placement.deadline()) {
             self.dispatch(now, Work::Placement(placement::Input::Tick), actions);
@@ -432,7 +433,10 @@ impl Node {
                 Work::Membership(membership::Input::Received { from, message })
             }
             Message::Raft(message) => Work::Raft(raft::Input::Received { from, message }),
-            Message::Control(message) => Work::Control(control::Input::Received { from, message }),
+            Message::Control(message) => {
+                let received = control::Input::Received { from, message };
+                return self.dispatch_control(now, received, actions);
+            }
             Message::Gossip(message) => Work::Gossip(gossip::Input::Received { from, message }),
         };
         self.dispatch(now, work, actions);
@@ -478,7 +482,7 @@ impl Node {
                         request,
                         command,
                     };
-                    return self.dispatch(now, Work::Control(propose), actions);
+                    return self.dispatch_control(now, propose, actions);
                 }
                 Err(refused) => Err(Refusal::Invalid(refused)),
             },

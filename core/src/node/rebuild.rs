@@ -21,7 +21,7 @@ impl Node {
     /// A leader is known: proposes the demotion, unless that is pending.
     pub(super) fn demote_self(&mut self, now: Time, token: u64) -> Option<Work> {
         self.asks_at.take_if(|at| *at <= now)?;
-        Some(Work::Control(control::Input::Propose {
+        Some(Work::from(control::Input::Propose {
             ticket: REBUILD,
             request: Some((ClientId(token), RequestId(1))),
             command: Command::DemoteVoter { node: self.me.node },

@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::admission::Admission;
-use super::batch::Batch;
+use super::batch::{Batch, Proposed};
 use super::dispatch::Buffers;
 use super::duplicate_ids::DuplicateIds;
 use super::faults::Faults;
@@ -95,6 +95,7 @@ impl Node {
             backups: Vec::new(),
             started_in,
             batch: Batch::default(),
+            proposed: Proposed::default(),
             buffers: Buffers::default(),
             asks_at: Some(Time::ZERO),
             halted: config.levels.incompatibility_with(level),

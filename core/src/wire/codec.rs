@@ -19,8 +19,10 @@ use core::fmt;
 use bincode::config::{self, Configuration, Fixint, LittleEndian};
 use bincode::enc::write::Writer;
 use bincode::error::EncodeError;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::sum::Digest;
 
 /// Why bytes are not a value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -86,6 +88,17 @@ pub fn try_encode<T: Serialize>(value: &T, bytes: &mut Vec<u8>) -> Result<(), St
     })
 }
 
+/// A hash of what [`encode`] would append, without a buffer.
+pub(crate) fn digest<T: Serialize>(value: &T) -> u64 {
+    let mut digest = Digest::default();
+    let written = bincode::serde::encode_into_writer(value, &mut digest, CONFIG);
+    debug_assert!(
+        written.is_ok(),
+        "a value that cannot be encoded: {written:?}"
+    );
+    digest.finish()
+}
+
 /// Reads exactly one value.
 ///
 /// # Errors
@@ -104,6 +117,14 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
         0 => Ok(value),
         len => Err(DecodeError::Trailing { len }),
     }
+}
+
+/// Reads a value from the beginning of `bytes`, and returns it with the rest. `T` must borrow its
+/// texts and bytes: no limit bounds what it allocates.
+#[inline]
+pub(crate) fn borrow_first<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<(T, &'a [u8])> {
+    let (value, read) = bincode::serde::borrow_decode_from_slice(bytes, CONFIG).ok()?;
+    Some((value, bytes.get(read..)?))
 }
 
 /// Reads exactly one value, such as a whole state of the host, of up to 128 MiB.
@@ -136,8 +157,17 @@ fn limited<T: DeserializeOwned, const N: usize>(bytes: &[u8]) -> Result<(T, usiz
 struct Append<'a>(&'a mut Vec<u8>);
 
 impl Writer for Append<'_> {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+impl Writer for Digest {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        self.add(bytes);
         Ok(())
     }
 }

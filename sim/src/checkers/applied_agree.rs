@@ -1,7 +1,6 @@
 //! State machine safety: no two nodes apply different entries at one index (Raft thesis §3.6.3,
 //! figure 3.2). A node that applies again after a restart must apply the same.
 
-use quorate_core::control::Envelope;
 use quorate_core::id::{ClientId, LogIndex, NodeId, RequestId};
 use quorate_core::raft::Entry;
 use quorate_core::wire::codec;
@@ -18,6 +17,12 @@ pub struct Checker {
 struct Applied {
     digest: u64,
     request: Option<(ClientId, RequestId)>,
+}
+
+/// The request that an entry carries: the first two fields of its envelope.
+#[must_use]
+pub fn request_of(entry: &Entry) -> Option<(ClientId, RequestId)> {
+    codec::decode(entry.data.get(..size_of::<(ClientId, RequestId)>())?).ok()
 }
 
 impl Checker {
@@ -38,8 +43,7 @@ impl Checker {
                 entry.index, entry.term
             )),
             Some((slot, None)) if slot == self.applied.len() => {
-                let envelope = codec::decode::<Envelope>(&entry.data).ok();
-                let request = envelope.map(|it| (it.client, it.request));
+                let request = request_of(entry);
                 self.applied.push(Applied { digest, request });
                 Ok(true)
             }

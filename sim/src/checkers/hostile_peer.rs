@@ -48,11 +48,11 @@ impl Checker {
     pub fn observes(
         &self,
         by: Peer,
-        live: &BTreeSet<Peer>,
+        is_live: impl Fn(Peer) -> bool,
         honest: &[Peer],
         all: usize,
     ) -> Verdict {
-        if let Some(missing) = honest.iter().find(|peer| !live.contains(peer)) {
+        if let Some(missing) = honest.iter().find(|peer| !is_live(**peer)) {
             return Err(format!("{by} does not hold {missing} live, which is well"));
         }
         must!(
@@ -66,8 +66,11 @@ impl Checker {
     /// # Errors
     /// They are others than at the beginning.
     pub fn goes_by(&self, by: Peer, voters: &Voters, initial: &BTreeSet<NodeId>) -> Verdict {
-        let voters: BTreeSet<NodeId> = voters.iter().collect();
-        must!(voters == *initial, "{by} goes by the voters {voters:?}")
+        must!(
+            voters.iter().eq(initial.iter().copied()),
+            "{by} goes by the voters {:?}",
+            voters.iter().collect::<BTreeSet<_>>()
+        )
     }
 
     /// A node knows this hostile peer as the holder of the clients' role, if there is one.
@@ -106,10 +109,8 @@ mod tests {
         checker.decided(5);
         assert_eq!(checker.check(5 + GAP_NS), Ok(()));
         assert!(checker.check(6 + GAP_NS).is_err());
-        let observes = |live: &[Peer], all| {
-            let live = live.iter().copied().collect();
-            checker.observes(one, &live, &[one, two], all)
-        };
+        let observes =
+            |live: &[Peer], all| checker.observes(one, |it| live.contains(&it), &[one, two], all);
         assert_eq!(observes(&[one, two, peer(9)], 2 + INVENTED_MAX), Ok(()));
         assert!(observes(&[one, two], 3 + INVENTED_MAX).is_err());
         assert!(observes(&[one], 2).is_err());

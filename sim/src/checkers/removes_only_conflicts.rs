@@ -45,9 +45,8 @@ impl Checker {
         let Some(log) = self.logs.get_mut(&node) else {
             return;
         };
-        let first = log.entries.first_key_value();
-        if first.is_some_and(|(first, _)| *first <= seen) {
-            log.entries = log.entries.split_off(&seen.next());
+        while let Some(first) = log.entries.first_entry().filter(|it| *it.key() <= seen) {
+            first.remove();
         }
     }
 

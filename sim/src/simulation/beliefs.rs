@@ -93,7 +93,10 @@ impl Simulation {
                 rise.concluded(believer, member.node, true);
             }
             risen = risen.and(rise.believes(believer, member.node, held(&member)));
-            owned = owned.and(own.believed(believer, member.node, member.incarnation));
+            // Liars invent incarnations, so that this verdict would not count.
+            if !self.is_lied_to {
+                owned = owned.and(own.believed(believer, member.node, member.incarnation));
+            }
         }
         self.demand("beliefs_rise", risen);
         self.demand("incarnation_is_own", owned);

@@ -337,7 +337,7 @@ impl Simulation {
         let process = self.hosts[host].process.as_mut()?;
         let traffic = process.sessions.get_mut(peer)?;
         let (now, before) = (process.clock.at(self.now), Tie::of(&traffic.session));
-        let mut heard = Vec::new();
+        let mut heard = std::mem::take(&mut self.heard);
         traffic.receive(now, &mut to.link, bytes, &mut |output| {
             heard.push(keep(output));
         });
@@ -406,7 +406,7 @@ impl Simulation {
         let process = self.hosts[host].process.as_mut()?;
         let traffic = process.sessions.get_mut(state.ends[1 - end].host)?;
         let (now, before) = (process.clock.at(self.now), Tie::of(&traffic.session));
-        let mut heard = Vec::new();
+        let mut heard = std::mem::take(&mut self.heard);
         let own = &mut state.ends[end].link;
         traffic.admit(now, own, &mut |output| heard.push(keep(output)));
         traffic.on_connected(now);
@@ -454,7 +454,7 @@ impl Simulation {
         let now = self.hosts[to.host].process.as_ref()?.clock.at(self.now);
         let deadline = to.link.deadline();
         if deadline.is_some_and(|deadline| deadline.at <= now) {
-            let mut heard = Vec::new();
+            let mut heard = std::mem::take(&mut self.heard);
             to.link.tick(now, &mut |output| {
                 heard.push(keep(TrafficOutput::Link(output)))
             });

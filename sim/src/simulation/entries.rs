@@ -13,10 +13,12 @@ use crate::marks::Mark;
 impl Simulation {
     /// A leader appends an entry of its own.
     pub(super) fn observe_own_entry(&mut self, index: usize, entry: &Entry) {
-        self.observe_grant(index, entry);
-        self.observe_backlog(index, entry);
+        if let Ok(envelope) = codec::decode::<Envelope>(&entry.data) {
+            self.observe_grant(index, entry, &envelope);
+            self.observe_backlog(index, entry, &envelope.command);
+            self.observe_raise(index, entry, &envelope.command);
+        }
         self.observe_change(index, entry);
-        self.observe_raise(index, entry);
     }
 
     fn observe_change(&mut self, index: usize, entry: &Entry) -> Option<()> {
@@ -44,38 +46,36 @@ impl Simulation {
 
     /// Whether there was room for a command. What was committed in the same step may have been
     /// uncommitted when it was appended, which only adds to it.
-    fn observe_backlog(&mut self, index: usize, entry: &Entry) -> Option<()> {
+    fn observe_backlog(&mut self, index: usize, entry: &Entry, command: &Command) -> Option<()> {
         let view = self.hosts[index].view()?;
         let (raft, config) = (view.raft(), &view.config().raft);
-        if entry.data.is_empty() || entry.voters.is_some() || raft.commit() >= entry.index {
+        if entry.voters.is_some() || raft.commit() >= entry.index {
             return None;
         }
         let waiting = raft.commit().0 + 1..=entry.index.0;
-        let waiting: Vec<_> = waiting.filter_map(|at| raft.entry(LogIndex(at))).collect();
+        let waiting = waiting.filter_map(|at| raft.entry(LogIndex(at)));
         let backlog = Backlog {
-            entries: waiting.len(),
-            bytes: waiting.iter().map(|entry| entry.data.len()).sum(),
+            entries: waiting.clone().count(),
+            bytes: waiting.map(|entry| entry.data.len()).sum(),
         };
         let bounds = (config.uncommitted_max, config.uncommitted_bytes_max);
-        let command = codec::decode::<Envelope>(&entry.data).map(|it| it.command);
-        let times = match command {
-            Ok(Command::Write { .. } | Command::Machine(_) | Command::Barrier) => 1,
-            Ok(_) | Err(_) => 2,
-        };
+        let is_write = matches!(
+            command,
+            Command::Write { .. } | Command::Machine(_) | Command::Barrier
+        );
+        let times = if is_write { 1 } else { 2 };
         demand!(self: backlog_bounded::check(self.hosts[index].id, backlog, bounds, times));
         Some(())
     }
 
     /// Times by the leader's own clock: it may jump.
-    fn observe_grant(&mut self, index: usize, entry: &Entry) -> Option<()> {
-        let envelope = codec::decode::<Envelope>(&entry.data).ok()?;
-        if let Command::GrantRole { role, expected, .. } = envelope.command {
-            let attempt = (entry.term, role, expected);
+    fn observe_grant(&mut self, index: usize, entry: &Entry, envelope: &Envelope) {
+        if let Command::GrantRole { role, expected, .. } = &envelope.command {
+            let attempt = (entry.term, role.clone(), *expected);
             let request = (envelope.client, envelope.request);
             let process = self.hosts[index].process.as_ref();
             let now = process.map_or(0, |process| process.clock.at(self.now).as_nanos());
             demand!(self: roles_stay.appended(attempt, request, now));
         }
-        Some(())
     }
 }

@@ -19,18 +19,18 @@ mod attacks;
 
 use std::collections::BTreeSet;
 
-use quorate_core::control::{self, Envelope};
+use quorate_core::control;
 use quorate_core::id::{ClientId, Incarnation, LogIndex, NodeId, Peer, RequestId, Ticket};
 use quorate_core::membership::{State, Update};
 use quorate_core::node::access::{Kind, Right};
 use quorate_core::node::{Command, Event};
 use quorate_core::seed::{Random, Stream};
-use quorate_core::wire::{Message, codec};
+use quorate_core::wire::Message;
 
 use self::attacks::{ATTACKS, Attack, Knowledge};
 use super::host::Condition;
 use super::{Simulation, host_states, services};
-use crate::checkers::hostile_peer;
+use crate::checkers::{applied_agree, hostile_peer};
 use crate::engine::des::Due;
 use crate::plan::{Fault, Hostile, Part, Who};
 use crate::scenario;
@@ -284,10 +284,10 @@ impl Simulation {
         let state = states.find(|state| state.owner.node == NodeId(victim));
         let last = raft.last_index();
         let read = LogIndex(last.0.saturating_sub(random.below(READ_MAX)));
-        let read = raft.entry(read);
-        let read = read.and_then(|entry| codec::decode::<Envelope>(&entry.data).ok());
+        let read = raft.entry(read).and_then(applied_agree::request_of);
         // The ids of clients from outside can be taken: `docs/security.md`.
-        let read = read.filter(|it| !control::may_use(view.me().node, it.client, RequestId(2)));
+        let read =
+            read.filter(|(client, _)| !control::may_use(view.me().node, *client, RequestId(2)));
         let (role, own_request) = (self.primary.clone(), (ClientId(serial), RequestId(1)));
         let knowledge = Knowledge {
             me: view.me(),
@@ -307,7 +307,7 @@ impl Simulation {
             version: state.map_or(0, |state| state.version),
             role: (role, self.epoch_seen_by(host)),
             machine: host_states::name(),
-            request: read.map_or(own_request, |it| (it.client, it.request)),
+            request: read.unwrap_or(own_request),
             own_request,
             transaction: self.known_transaction(to, &mut random),
             session: self.known_session(to, &mut random),
@@ -337,10 +337,12 @@ impl Simulation {
             };
             let view = process.node.view();
             let (me, members) = (view.me(), view.membership());
-            let live = members.members().filter(|member| member.state.is_live());
-            let live: BTreeSet<Peer> = live.map(|member| member.peer()).collect();
+            let is_live = |peer: Peer| {
+                let member = members.member(peer.node);
+                member.is_some_and(|it| it.state.is_live() && it.peer() == peer)
+            };
             let checker = &self.checkers.hostile_peer;
-            let stays = checker.observes(me, &live, &truth, members.members().count());
+            let stays = checker.observes(me, is_live, &truth, members.members().count());
             let votes = checker.goes_by(me, view.raft().voters(), &initial);
             let role = view.control().state().role(&self.primary);
             let holder = role.and_then(|role| role.holder);

@@ -2,14 +2,13 @@
 //! build until its process ends: whoever starts it again starts the newest, unless the plan says
 //! `older`. Its operator does, too, when the cluster has no place for the older one any more.
 
-use quorate_core::control::{Command, Envelope};
+use quorate_core::control::Command;
 use quorate_core::id::NodeId;
 use quorate_core::level::{Incompatible, Level, LevelRange};
 use quorate_core::membership::{self, Reason};
 use quorate_core::node::{Action, Config};
 use quorate_core::notice::Notice;
 use quorate_core::raft::Entry;
-use quorate_core::wire::codec;
 
 use super::Simulation;
 use crate::marks::Mark;
@@ -72,10 +71,13 @@ impl Simulation {
 
     /// A leader appends that the level shall be raised. It may not know yet that a voter has come
     /// back older than it was; the plan does.
-    pub(super) fn observe_raise(&mut self, index: usize, entry: &Entry) -> Option<()> {
-        let envelope = codec::decode::<Envelope>(&entry.data).ok();
-        let command = envelope.map(|envelope| envelope.command);
-        let (Some(Command::RaiseLevel { to }), true) = (command, entry.index.0 > 1) else {
+    pub(super) fn observe_raise(
+        &mut self,
+        index: usize,
+        entry: &Entry,
+        command: &Command,
+    ) -> Option<()> {
+        let (&Command::RaiseLevel { to }, true) = (command, entry.index.0 > 1) else {
             return None;
         };
         let is_older =

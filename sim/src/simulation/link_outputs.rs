@@ -16,15 +16,15 @@ impl Simulation {
         conn: usize,
         end: usize,
         [before, after]: [Tie; 2],
-        heard: Vec<LinkOutput>,
+        mut heard: Vec<LinkOutput>,
     ) -> Option<()> {
         let state = self.conns[conn].as_ref()?;
         let (host, peer) = (state.ends[end].host, state.ends[1 - end].host);
         let (boot, mut tie) = (self.hosts[host].boot, before);
-        let mut all_news = Vec::new();
+        let is_for_host = |it: &mut LinkOutput| !matches!(it, LinkOutput::NodeInput(_));
         // What a session has brought is the host's, even if the connection is closed now, and
         // before what the node is told ends the process.
-        for heard in heard {
+        for heard in heard.extract_if(.., is_for_host) {
             match heard {
                 LinkOutput::Resumed | LinkOutput::Lost => {
                     tie = after;
@@ -40,14 +40,17 @@ impl Simulation {
                         self.on_session_output(directions, session_output);
                     }
                 }
-                LinkOutput::NodeInput(news) => all_news.push(news),
+                LinkOutput::NodeInput(_) => {}
             }
         }
-        for news in all_news {
-            if self.is_life(host, boot) {
+        for heard in heard.drain(..) {
+            if let LinkOutput::NodeInput(news) = heard
+                && self.is_life(host, boot)
+            {
                 self.on_news(conn, end, news);
             }
         }
+        self.heard = heard;
         self.on_session_outputs_taken(host, peer);
         Some(())
     }

@@ -140,6 +140,7 @@ pub struct Simulation {
     /// Who sends its messages next.
     next_talker: usize,
     actions: Vec<Action>,
+    heard: Vec<sessions::LinkOutput>,
     touched: Vec<(usize, usize)>,
     scratch: Vec<u8>,
     primary: RoleName,
@@ -234,6 +235,7 @@ impl Simulation {
             next_look: 0,
             next_talker: 0,
             actions: Vec::new(),
+            heard: Vec::new(),
             touched: Vec::new(),
             scratch: Vec::new(),
             primary: name(PRIMARY),

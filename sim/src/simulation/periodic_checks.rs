@@ -9,18 +9,16 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::control::Envelope;
 use quorate_core::id::{LogIndex, NodeId, Peer};
 use quorate_core::membership::{Membership, State};
 use quorate_core::raft::Role;
-use quorate_core::wire::codec;
 
 use super::Simulation;
 use super::host::{Host, Process};
 use super::hostile;
 use super::states::TURN_NS;
 use crate::checkers::elected_by_majority::sides;
-use crate::checkers::{Verdict, outbox_bounded};
+use crate::checkers::{Verdict, applied_agree, outbox_bounded};
 use crate::engine::des::Due;
 use crate::span::Span;
 
@@ -271,9 +269,7 @@ impl Simulation {
                 // A snapshot stands for it, and tells the same as all others of its index.
                 return self.checkers.applied_agree.request(at);
             }
-            let entry = raft.entry(at).filter(|_| at <= commit)?;
-            let envelope = codec::decode::<Envelope>(&entry.data).ok()?;
-            Some((envelope.client, envelope.request))
+            applied_agree::request_of(raft.entry(at).filter(|_| at <= commit)?)
         };
         let missing = self.checkers.acknowledged_survive.missing(has);
         missing.filter(|at| should(*at, commit)).collect()
