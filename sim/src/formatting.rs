@@ -4,12 +4,14 @@ mod messages;
 mod notices;
 
 use quorate_core::durable::Record as Durable;
+use quorate_core::gossip::StateEntry;
 use quorate_core::id::NodeId;
-use quorate_core::node::{Action, Command, Event, MachineWork};
+use quorate_core::node::{Action, Answer, Command, Event, MachineWork, Refusal};
 use quorate_core::raft;
 use quorate_core::recording::Tail;
 use quorate_core::time::Wake;
 
+use crate::expect::belief;
 use crate::plan::{Moment, ScheduledFault, Who};
 use crate::record::{TraceEvent, What};
 
@@ -50,6 +52,7 @@ pub fn trace_event(this: &TraceEvent) -> String {
         } => format!("fault: {}", fault(scheduled, hits)),
         What::Started { boot, .. } => format!("process starts, boot {boot}"),
         What::Crashed { moment } => format!("process crashes ({})", reached(*moment)),
+        What::Stopped(why) => format!("process ends ({why})"),
         What::Ended(tail) => format!("recording {}", tail_of(*tail)),
         What::WentOn => "process goes on after its pause".to_string(),
         What::Healed => "everything heals".to_string(),
@@ -113,7 +116,7 @@ fn asked(command: &Command) -> String {
         Command::TransferLeadership { to: Some(to) } => format!("hand over to {to}"),
         Command::TransferLeadership { to: None } => "hand over".to_string(),
         Command::Members => "list its members".to_string(),
-        Command::Status => "tell its standing".to_string(),
+        Command::Status => "tell its status".to_string(),
         Command::Role { role } => format!("tell who holds {role}"),
         Command::ReadLatest { key } => format!("read {key} as of now"),
         Command::ConfirmRead => "confirm a read of its host".to_string(),
@@ -133,6 +136,67 @@ fn asked(command: &Command) -> String {
         Command::Backup { offset } => format!("back its state up from byte {offset} on"),
         Command::AddNode { node, address } => format!("add {node} at {address}"),
     }
+}
+
+/// An answer to a command in one phrase.
+#[must_use]
+pub fn answer(answer: &Result<Answer, Refusal>) -> String {
+    let or_nobody = |it: Option<String>| it.unwrap_or_else(|| "nobody".to_string());
+    let list = |items: Vec<String>| format!("[{}]", items.join(", "));
+    let answer = match answer {
+        Ok(answer) => answer,
+        Err(refusal) => return format!("refuses: {refusal}"),
+    };
+    #[allow(
+        clippy::wildcard_enum_match_arm,
+        reason = "the others are short as they are"
+    )]
+    let words = match answer {
+        Answer::Applied {
+            outcome: Err(refused),
+            ..
+        } => return format!("refuses: {refused}"),
+        Answer::Applied {
+            index,
+            outcome: Ok(effect),
+        } => format!("{effect:?} at entry {index}"),
+        Answer::Transferred { to } => format!("{to} leads"),
+        Answer::Status(it) => format!(
+            "{:?} in term {}, led by {}, voters {}, commit {}, applied {}",
+            it.role,
+            it.term,
+            or_nobody(it.leader.map(|it| it.to_string())),
+            it.voters,
+            it.commit,
+            it.applied
+        ),
+        Answer::Members(members) => {
+            let members = members.iter();
+            list(
+                members
+                    .map(|it| format!("{} {}", it.peer(), belief(it.state)))
+                    .collect(),
+            )
+        }
+        Answer::Role(Some(role)) => {
+            let holder = or_nobody(role.holder.map(|it| it.to_string()));
+            format!("held by {holder} under {}", role.epoch)
+        }
+        Answer::Register(Some(it)) => {
+            let value = String::from_utf8_lossy(&it.value);
+            format!("{value:?}, version {} under {}", it.version, it.epoch)
+        }
+        Answer::Role(None) | Answer::Register(None) => "there is none".to_string(),
+        Answer::State(entries) => {
+            let entry = |it: &StateEntry| {
+                let value = String::from_utf8_lossy(&it.value);
+                format!("{} of {} = {value:?}", it.key, it.owner)
+            };
+            list(entries.iter().map(entry).collect())
+        }
+        other => format!("{other:?}"),
+    };
+    format!("answers: {words}")
 }
 
 fn machine_work(work: &MachineWork) -> String {

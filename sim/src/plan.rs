@@ -394,13 +394,15 @@ impl Plan {
     }
 
     /// Whether a node is there from the beginning: one that is first heard of when it joins is not.
+    /// Faults of the network do not count. They may be drawn to come before the join or after it,
+    /// and need no process.
     #[must_use]
     pub fn is_there(&self, node: u64) -> bool {
         let mut faults: Vec<&ScheduledFault> = self.faults.iter().collect();
         faults.sort_by_key(|scheduled| scheduled.at);
         let first = faults
             .into_iter()
-            .find(|it| it.fault.names().contains(&Who::Node(node)));
+            .find(|it| !it.fault.is_of_network() && it.fault.names().contains(&Who::Node(node)));
         !first.is_some_and(|first| matches!(first.fault, Fault::Join(_)))
     }
 

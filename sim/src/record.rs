@@ -63,7 +63,9 @@ pub enum What {
         /// What the node starts from.
         start: Box<Start>,
     },
-    /// A process ended.
+    /// A process ended by itself, for this reason.
+    Stopped(&'static str),
+    /// A process crashed.
     Crashed {
         /// At which moment of its work.
         moment: Moment,
@@ -274,7 +276,7 @@ impl Record {
                 node.map(|node| self.ended.insert(node, number));
                 cause
             }
-            What::Ended(_) => {
+            What::Stopped(_) | What::Ended(_) => {
                 node.map(|node| self.ended.insert(node, number));
                 None
             }

@@ -45,6 +45,8 @@ pub struct Totals {
     pub progress_after_ns: Option<u64>,
     /// The same for the last node that clients wrote at, if all have acknowledged a write.
     pub all_serve_after_ns: Option<u64>,
+    /// When the longest gap began.
+    pub longest_gap_from_ns: u64,
     last_acknowledged_ns: u64,
 }
 
@@ -57,8 +59,9 @@ impl Totals {
 
     /// A write was acknowledged.
     pub fn gap(&mut self, now: u64) {
-        if self.last_acknowledged_ns > 0 {
-            self.longest_gap_ns = self.longest_gap_ns.max(now - self.last_acknowledged_ns);
+        let last = self.last_acknowledged_ns;
+        if last > 0 && now - last > self.longest_gap_ns {
+            (self.longest_gap_ns, self.longest_gap_from_ns) = (now - last, last);
         }
         self.last_acknowledged_ns = now;
     }

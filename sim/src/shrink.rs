@@ -1,11 +1,16 @@
-//! Shrinking: from a failing plan to a small one that fails the same checker.
+//! Shrinking: from a failing plan to a small one that fails the same checker, or the same
+//! expectation.
 //!
 //! First everything behind the violation goes. Then faults are dropped in chunks and one by one
 //! (delta debugging: Zeller, Hildebrandt 2002), and the rest is simplified. Each smaller plan is
 //! tried under several timings, because a plan that merely lost its luck looks like one that lost
 //! its cause: without that, shrinking stalls at many faults.
 //!
-//! * I1: the result was run, and failed the same checker.
+//! An expectation names nodes and moments, so these stay as they are. Some expectations need a
+//! fault to be met at all, such as `new leader`: then the faults stay that they follow or whose node
+//! they name. Otherwise the plan would shrink to one in which nothing happens.
+//!
+//! * I1: the result was run, and failed in the same way.
 //! * I2: the result is a function of the plan and the order, however many threads work.
 //!
 //! Deliberately absent: a proof that no smaller plan fails.
@@ -20,11 +25,16 @@ use serde::Serialize;
 
 use crate::checkers::Violation;
 use crate::engine::des::{self, Options};
-use crate::plan::Plan;
+use crate::expect::{Claim, Expectation};
+use crate::plan::{Plan, ScheduledFault};
+use crate::report::Report;
 use crate::span::Span;
 
 /// Clients begin nothing so shortly before the end; a trimmed run must leave them that much.
 const TAIL: Span = Span::from_ms(3_001);
+
+/// What stands for the checker in a violation that is an unmet expectation.
+pub const UNMET: &str = "unmet";
 
 /// How to shrink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,11 +79,15 @@ pub struct Shrunk {
     pub wall_ns: u64,
 }
 
-/// Shrinks a plan; nothing if it violates nothing.
+/// Shrinks a plan; nothing if it violates nothing and meets its expectations.
 #[must_use]
 pub fn shrink(plan: &Plan, order: Order) -> Option<Shrunk> {
     let begun = Instant::now();
-    let violation = des::run(plan, Options::default()).violation?;
+    let report = des::run(plan, Options::default());
+    let judged = plan.expect.iter().zip(&report.expectations);
+    let mut unmet = judged.filter(|(_, it)| !it.met && report.violation.is_none());
+    let expect: Vec<Expectation> = unmet.next().map(|(it, _)| it.clone()).into_iter().collect();
+    let violation = failure(report)?;
     let mut search = Search {
         order,
         base: plan.seed % 1_000_000,
@@ -81,11 +95,19 @@ pub fn shrink(plan: &Plan, order: Order) -> Option<Shrunk> {
         runs: 1,
         best: Plan {
             fingerprint: None,
-            expect: Vec::new(),
+            expect,
             ..plan.clone()
         },
         violation,
+        needed: None,
     };
+    if search.violation.checker == UNMET {
+        let mut calm = search.best.clone();
+        calm.faults.clear();
+        search.runs += 1;
+        let needs_faults = !des::run(&calm, Options::default()).is_ok();
+        search.needed = calm.expect.pop().filter(|_| needs_faults);
+    }
     search.trim();
     search.jump();
     search.drop_faults();
@@ -112,6 +134,26 @@ pub fn shrink(plan: &Plan, order: Order) -> Option<Shrunk> {
     })
 }
 
+/// The violation of a run, or else its first unmet expectation.
+fn failure(report: Report) -> Option<Violation> {
+    let unmet = report.unmet().next().map(|unmet| Violation {
+        checker: UNMET,
+        at_ns: unmet.at_ns,
+        what: unmet.to_string(),
+    });
+    report.violation.or(unmet)
+}
+
+/// Whether an expectation follows a fault, or names its node.
+fn is_about(expectation: &Expectation, scheduled: &ScheduledFault) -> bool {
+    let (Claim::Belief(_, who, _) | Claim::Process(_, who) | Claim::Leader(Some(who))) =
+        expectation.claim
+    else {
+        return scheduled.at == expectation.since;
+    };
+    scheduled.at == expectation.since || scheduled.fault.names().contains(&who)
+}
+
 /// A search for a smaller plan.
 struct Search {
     order: Order,
@@ -121,6 +163,8 @@ struct Search {
     runs: usize,
     best: Plan,
     violation: Violation,
+    /// The unmet expectation, if it is not met without faults either.
+    needed: Option<Expectation>,
 }
 
 impl Search {
@@ -138,6 +182,9 @@ impl Search {
 
     /// Ends the run right behind the violation, if it still happens then.
     fn close(&mut self) {
+        if self.violation.checker == UNMET {
+            return;
+        }
         let plan = trimmed(&self.best, &self.violation, Span::from_ms(1));
         if let Some((plan, violation)) = self.first_failing(&[plan], &[self.best.seed]) {
             (self.best, self.violation) = (plan, violation);
@@ -147,8 +194,11 @@ impl Search {
     /// Tries one, two or three neighbouring faults alone, near the start. Most bugs need no more,
     /// and such short runs cost next to nothing.
     fn jump(&mut self) {
-        // These two speak only long after the heal, where no short run gets.
-        if matches!(self.violation.checker, "progress" | "membership_converges") {
+        // Two checkers speak only long after the heal, where no short run gets.
+        if matches!(
+            self.violation.checker,
+            "progress" | "membership_converges" | UNMET
+        ) {
             return;
         }
         let candidates = simpler::openings(&self.best);
@@ -164,12 +214,18 @@ impl Search {
     fn drop_faults(&mut self) {
         let mut size = self.best.faults.len().div_ceil(2);
         while size > 0 && !self.is_spent() {
+            let stays =
+                |it: &ScheduledFault| self.needed.as_ref().is_some_and(|of| is_about(of, it));
             let faults = self.best.faults.len();
             let chunks = (0..faults).step_by(size).map(|from| {
                 let mut plan = self.best.clone();
-                plan.faults.drain(from..(from + size).min(faults));
+                let chunk = from..(from + size).min(faults);
+                plan.faults
+                    .extract_if(chunk, |it| !stays(it))
+                    .for_each(drop);
                 plan
             });
+            let chunks = chunks.filter(|plan| plan.faults.len() < faults);
             let chunks: Vec<Plan> = chunks.collect();
             if self.accept_first(&chunks) {
                 self.trim();
@@ -182,7 +238,12 @@ impl Search {
 
     /// Takes every simplification that keeps the violation, until none does.
     fn simplify(&mut self) {
-        for step in simpler::STEPS {
+        let steps: &[simpler::Step] = match (self.violation.checker, &self.needed) {
+            (UNMET, Some(_)) => &simpler::SURROUNDINGS,
+            (UNMET, None) => &simpler::IN_PLACE,
+            _ => &simpler::STEPS,
+        };
+        for step in steps {
             while !self.is_spent() {
                 let candidates: Vec<Plan> = step(&self.best).collect();
                 if !self.accept_first(&candidates) {
@@ -225,7 +286,7 @@ impl Search {
                 }
                 let mut plan = plans[attempt % plans.len()].clone();
                 plan.seed = timings[attempt / plans.len()];
-                let violation = des::run(&plan, Options::default()).violation;
+                let violation = failure(des::run(&plan, Options::default()));
                 let Some(violation) = violation.filter(|v| v.checker == checker) else {
                     continue;
                 };
@@ -255,7 +316,8 @@ fn trimmed(plan: &Plan, violation: &Violation, tail: Span) -> Plan {
     let last = Span::from_ms(violation.at_ns / 1_000_000);
     let mut plan = plan.clone();
     plan.faults.retain(|scheduled| scheduled.at <= last);
-    plan.end_at_the_latest(last.plus(tail));
+    let deadlines = plan.expect.iter().map(Expectation::deadline);
+    plan.end_at_the_latest(deadlines.fold(last, Span::max).plus(tail));
     plan
 }
 
@@ -263,6 +325,7 @@ fn trimmed(plan: &Plan, violation: &Violation, tail: Span) -> Plan {
 mod tests {
     use super::*;
     use crate::plan::{Fault, Part, Who};
+    use crate::scenario::Scenario;
 
     const ORDER: Order = Order {
         retime: 4,
@@ -275,6 +338,41 @@ mod tests {
         let mut plan = Plan::quiet("q", 1, 3);
         plan.end = Span::from_ms(21_000);
         assert!(shrink(&plan, ORDER).is_none());
+    }
+
+    fn shrunk(events: &str) -> (Shrunk, String) {
+        let text = format!("nodes 3\n{events}\nend at 12s");
+        let plan = Scenario::parse("test", &text).unwrap().plan(1).unwrap();
+        let shrunk = shrink(&plan, ORDER).unwrap();
+        assert_eq!(shrunk.violation.checker, UNMET);
+        let text = shrunk.plan.to_text();
+        let again = Scenario::parse("shrunk", &text)
+            .unwrap()
+            .plan(shrunk.plan.seed)
+            .unwrap();
+        assert_eq!(des::run(&again, Options::default()).unmet().count(), 1);
+        (shrunk, text)
+    }
+
+    #[test]
+    fn unmet_expectation_shrinks_to_the_fault_that_causes_it() {
+        let (shrunk, text) = shrunk(
+            "at 2s reset n1 <-> n2\nat 3s pause all for 2s\nat 6s crash follower\n\
+             expect acknowledged lost 0\nexpect gap <= 1s",
+        );
+        assert!(shrunk.faults_after <= 2 && text.contains("pause"), "{text}");
+        assert!(!text.contains("crash") && !text.contains("lost"), "{text}");
+    }
+
+    #[test]
+    fn expectation_that_needs_a_fault_keeps_the_one_it_follows() {
+        let (shrunk, text) = shrunk(
+            "at 2s reset n1 <-> n2\nat 4s crash leader silently\nexpect new leader within 20ms",
+        );
+        assert!(
+            shrunk.faults_after == 1 && text.contains("crash leader"),
+            "{text}"
+        );
     }
 
     #[test]

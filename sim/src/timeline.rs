@@ -4,11 +4,14 @@
 //! t=12.431s n3  term 4 Follower→PreCandidate         (no heartbeat 287 ms)
 //! ```
 
+use quorate_core::gossip::StateEvent;
 use quorate_core::id::NodeId;
-use quorate_core::node::Event;
+use quorate_core::node::{Action, Event};
+use quorate_core::notice::Notice;
 
 use crate::formatting::{self, Change};
 use crate::record::{Record, TraceEvent};
+use crate::simulation::is_of_plan;
 
 /// One line.
 #[must_use]
@@ -20,7 +23,8 @@ pub fn line(at_ns: u64, node: Option<NodeId>, change: &Change) -> String {
     formatting::line(at_ns, node, &words)
 }
 
-/// The lines of one trace event: each change of state it brought.
+/// The lines of one trace event: each change of state it brought, and each answer to a command of
+/// the plan. Writes to gossiped keys are left out: every node reports each of them.
 #[must_use]
 pub fn lines(this: &TraceEvent) -> Vec<String> {
     let Some(event) = this.event() else {
@@ -29,9 +33,21 @@ pub fn lines(this: &TraceEvent) -> Vec<String> {
     };
     let is_told = matches!(event, Event::Received { .. });
     let told_by = this.peer.filter(|_| is_told);
-    this.notices()
-        .map(|notice| line(this.at_ns, this.node, &formatting::notice(notice, told_by)))
-        .collect()
+    let change = |action: &Action| {
+        if let Action::Reply { ticket, answer } = action
+            && is_of_plan(*ticket)
+        {
+            let (what, why) = (formatting::answer(answer), String::new());
+            return Some(Change { what, why });
+        }
+        let Action::Notify(notice) = action else {
+            return None;
+        };
+        let is_write = matches!(notice, Notice::State(StateEvent::Changed { .. }));
+        (!is_write).then(|| formatting::notice(notice, told_by))
+    };
+    let changes = this.actions().iter().filter_map(change);
+    changes.map(|it| line(this.at_ns, this.node, &it)).collect()
 }
 
 /// All events, as lines.
@@ -43,6 +59,26 @@ pub fn all(record: &Record) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::des;
+    use crate::plan::Plan;
+
+    #[test]
+    fn timeline_shows_answers_and_orderly_ends_and_no_gossiped_writes() {
+        let text = "nodes 4\nvoters 3\nat 2s ask n1 write colour blue\nat 3s ask n2 read colour\n\
+                    at 3s ask n2 status\nat 3s ask n2 members\nat 4s leave n4\nend at 8s";
+        let plan = Plan::from_text("t", text).unwrap();
+        let lines = all(&des::record(&plan).1).join("\n");
+        for words in [
+            "n1  answers: Written { version: 1 } at entry",
+            "n2  answers: \"blue\", version 1",
+            "voters n1 n2 n3",
+            "n2  answers: [n1#1 alive, n2#1 alive, n3#1 alive, n4#1 alive]",
+            "n4  process ends (it is out of the cluster)",
+        ] {
+            assert!(lines.contains(words), "{words}: {lines}");
+        }
+        assert!(!lines.contains("crash") && !lines.contains("is written"));
+    }
 
     #[test]
     fn a_line_names_moment_node_and_cause_in_columns() {

@@ -1,11 +1,12 @@
-//! Why a node was held dead, was suspected, or leads: the recorded events that led to it.
+//! Why a node was held dead, was suspected, left, leads or has no leader: the recorded events that
+//! led to it.
 //!
 //! The answer is walked back from the fact: to whoever told it, to the suspicion, to the probe that
 //! failed, to its relays, connections and the faults of the plan that were in force. Every piece of
 //! evidence is a trace event of the record; nothing is inferred beyond its place in that order.
 //!
-//! `death` and `lead` walk back from their facts, `circumstances` looks around two nodes, `telling`
-//! puts a piece of evidence into words.
+//! `death` and `lead` walk back from their facts, `circumstances` looks around two nodes,
+//! `evidence_text` puts a piece of evidence into words.
 
 mod circumstances;
 mod death;
@@ -24,17 +25,21 @@ use serde::Serialize;
 
 use self::evidence_text::told;
 use crate::formatting;
-use crate::record::{Record, TraceEvent};
+use crate::record::{Record, TraceEvent, What};
 
 /// What is asked about a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fact {
     /// Somebody holds it dead.
     Dead,
     /// Somebody suspects it.
     Suspect,
+    /// Somebody saw it leave.
+    Left,
     /// It leads.
     Leader,
+    /// It knows no leader.
+    NoLeader,
 }
 
 /// One recorded event that speaks for a fact.
@@ -62,10 +67,15 @@ pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec
         .enumerate()
         .filter(|(_, h)| says(h, node, fact).is_some());
     let found = match after {
+        // A leader is missing for a while, so that may have begun before.
+        Some(after) if fact == Fact::NoLeader => facts.find(|(number, _)| {
+            let found = lead::next_leader(record, *number, node);
+            found.is_none_or(|found| record.all[found].at_ns >= after)
+        }),
         Some(after) => facts.find(|(_, this)| this.at_ns >= after),
         None => facts.next_back(),
     };
-    let Some((number, this)) = found else {
+    let Some((mut number, this)) = found else {
         return Vec::new();
     };
     let mut case = Case {
@@ -76,6 +86,8 @@ pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec
         Some(Said::Died(peer)) => case.of_death(number, peer),
         Some(Said::Suspected(peer)) => case.of_suspicion(number, peer, number),
         Some(Said::Leads(term)) => case.of_leader(number, node, term),
+        Some(Said::Left(peer)) => case.of_leave(number, peer),
+        Some(Said::NoLeader) => number = case.of_missing_leader(number, node),
         None => {}
     }
     case.found.insert(number, "the fact");
@@ -97,10 +109,16 @@ pub fn line(evidence: &Evidence) -> String {
 enum Said {
     Died(Peer),
     Suspected(Peer),
+    Left(Peer),
     Leads(Term),
+    NoLeader,
 }
 
 fn says(this: &TraceEvent, node: NodeId, fact: Fact) -> Option<Said> {
+    let is_own = this.node == Some(node);
+    if fact == Fact::NoLeader && is_own && matches!(this.what, What::Started { .. }) {
+        return Some(Said::NoLeader);
+    }
     this.notices().find_map(|notice| match (fact, notice) {
         (Fact::Dead, Notice::Member(MemberEvent::Died { peer, .. })) => {
             (peer.node == node).then_some(Said::Died(*peer))
@@ -115,8 +133,14 @@ fn says(this: &TraceEvent, node: NodeId, fact: Fact) -> Option<Said> {
                 term,
                 ..
             }),
-        ) => (this.node == Some(node)).then_some(Said::Leads(*term)),
-        (Fact::Dead | Fact::Suspect | Fact::Leader, _) => None,
+        ) => is_own.then_some(Said::Leads(*term)),
+        (Fact::Left, Notice::Member(MemberEvent::Left { peer })) => {
+            (peer.node == node).then_some(Said::Left(*peer))
+        }
+        (Fact::NoLeader, Notice::Leadership(state)) => {
+            (is_own && state.leader.is_none()).then_some(Said::NoLeader)
+        }
+        _ => None,
     })
 }
 
@@ -126,7 +150,7 @@ struct Case<'a> {
     found: BTreeMap<usize, &'static str>,
 }
 
-impl Case<'_> {
+impl<'a> Case<'a> {
     fn add(&mut self, number: usize, part: &'static str) {
         self.found.entry(number).or_insert(part);
     }
@@ -136,9 +160,12 @@ impl Case<'_> {
         self.record.all[..until].iter().rposition(is)
     }
 
-    fn between(&self, from: usize, until: usize) -> impl Iterator<Item = (usize, &TraceEvent)> {
-        let until = until.min(self.record.all.len());
-        (from..until).map(|number| (number, &self.record.all[number]))
+    fn between(
+        &self,
+        from: usize,
+        until: usize,
+    ) -> impl Iterator<Item = (usize, &'a TraceEvent)> + use<'a> {
+        self.record.all.iter().enumerate().take(until).skip(from)
     }
 }
 
@@ -147,6 +174,7 @@ mod tests {
     use super::*;
     use crate::engine::des;
     use crate::plan::{Crash, Fault, Plan, Who};
+    use crate::scenario::Scenario;
 
     fn crashed() -> Record {
         let mut plan = Plan::quiet("q", 3, 5);
@@ -177,6 +205,40 @@ mod tests {
                 .iter()
                 .any(|piece| piece.words.contains("crash n4"))
         );
+    }
+
+    fn explained(events: &str, node: u64, fact: Fact, at_ms: Option<u64>) -> String {
+        let text = format!("nodes 3\n{events}\nend at 9s");
+        let plan = Scenario::parse("test", &text).unwrap().plan(1).unwrap();
+        let at = at_ms.map(|it| it * 1_000_000);
+        let evidence = why(&des::record(&plan).1, NodeId(node), fact, at);
+        assert_eq!(parts(&evidence).first(), Some(&"the fact"));
+        assert!(evidence.len() < 30, "{evidence:#?}");
+        evidence.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn missing_leader_is_explained_by_the_voters_that_are_gone() {
+        let events = "at 2s crash n1\nat 4s isolate n2";
+        let text = explained(events, 3, Fact::NoLeader, None);
+        for words in ["crash n1", "n2", "leader lost", "the others silent"] {
+            assert!(text.contains(words), "{words}: {text}");
+        }
+        let events = "at 2s crash n1 n2\nat 5s restart all";
+        let text = explained(events, 3, Fact::NoLeader, Some(4_000));
+        assert!(
+            text.contains("crash n1") && text.contains("crash n2"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn leave_is_explained_by_its_command_and_its_orderly_end() {
+        let text = explained("at 3s leave n2", 2, Fact::Left, None);
+        for words in ["is asked to leave", "fault: leave n2", "saw n2#1 leave"] {
+            assert!(text.contains(words), "{words}: {text}");
+        }
+        assert!(!text.contains("crash"), "{text}");
     }
 
     #[test]

@@ -63,7 +63,7 @@ fn recorded_boots(record: &Record, skew: impl Fn(NodeId) -> i64) -> BTreeMap<Pee
                     recorded_boot.bytes.extend(recorded_boot.writer.take());
                 }
             }
-            What::Crashed { .. } => {
+            What::Crashed { .. } | What::Stopped(_) => {
                 let recorded_boot = recorded_boots.get_mut(&running[&node]).expect("it ran");
                 recorded_boot.bytes.extend(recorded_boot.writer.take());
                 running.remove(&node);
@@ -399,7 +399,7 @@ fn what_does_not_replay_is_named_with_its_file_and_place() {
                 }
                 writer.after(if is_forged { &[] } else { actions });
             }
-            What::Crashed { .. } => break,
+            What::Crashed { .. } | What::Stopped(_) => break,
             What::Started { .. }
             | What::Ended(_)
             | What::Struck { .. }

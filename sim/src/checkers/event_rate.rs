@@ -8,39 +8,60 @@ use super::Verdict;
 const WINDOW_SECONDS: u64 = 5;
 
 /// Steps of one node in a window: some of its own, and some for each node it may hear from, as a
-/// leader does that replicates writes to all of them.
+/// leader does that replicates to all of them. Each request of a client allows for what a write
+/// costs the leader: a few steps, and two acknowledgements of each node.
 #[must_use]
-pub fn steps_max(nodes: u64) -> u64 {
-    WINDOW_SECONDS * (5_000 + 50 * nodes)
+pub fn steps_max(nodes: u64, requests: u64) -> u64 {
+    WINDOW_SECONDS * (5_000 + 50 * nodes) + requests * (4 + 2 * nodes)
 }
 
-/// Steps in the present window, by node.
+/// A count that begins anew with each window.
+#[derive(Clone, Copy, Debug, Default)]
+struct Count {
+    /// The first second of its window.
+    window: u64,
+    count: u64,
+}
+
+impl Count {
+    fn add(&mut self, now: u64, count: u64) -> u64 {
+        let second = now / 1_000_000_000;
+        let window = second - second % WINDOW_SECONDS;
+        if self.window != window {
+            *self = Count { window, count: 0 };
+        }
+        self.count += count;
+        self.count
+    }
+}
+
+/// Steps by node, and requests, in the present window.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    nodes: Vec<(u64, u64)>,
+    nodes: Vec<Count>,
+    requests: Count,
 }
 
 impl Checker {
+    /// A client of the workload has its turn.
+    pub fn requested(&mut self, now: u64) {
+        self.requests.add(now, 1);
+    }
+
     /// The node of this index, of a cluster of this many, was stepped.
     ///
     /// # Errors
     /// Once too often in this window.
     pub fn stepped(&mut self, now: u64, host: usize, nodes: u64) -> Verdict {
         if self.nodes.len() <= host {
-            self.nodes.resize(host + 1, (0, 0));
+            self.nodes.resize(host + 1, Count::default());
         }
-        let second = now / 1_000_000_000;
-        let window = second - second % WINDOW_SECONDS;
-        let (since, steps) = &mut self.nodes[host];
-        if *since != window {
-            (*since, *steps) = (window, 0);
-        }
-        *steps += 1;
-        let max = steps_max(nodes);
+        let max = steps_max(nodes, self.requests.add(now, 0));
         must!(
-            *steps <= max,
-            "n{} was stepped more than {max} times since second {window}",
-            host + 1
+            self.nodes[host].add(now, 1) <= max,
+            "n{} was stepped more than {max} times since second {}",
+            host + 1,
+            self.requests.window
         )
     }
 }
@@ -48,16 +69,39 @@ impl Checker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::des;
+    use crate::plan::Plan;
 
     #[test]
     fn timer_storm_is_rejected() {
         let mut checker = Checker::default();
         for window in 0..12 {
-            for _ in 0..steps_max(3) {
+            for _ in 0..steps_max(3, 0) {
                 assert_eq!(checker.stepped(window * 5_000_000_000, 0, 3), Ok(()));
             }
         }
         assert_eq!(checker.stepped(59_000_000_000, 1, 3), Ok(()));
         assert!(checker.stepped(59_999_999_999, 0, 3).is_err());
+    }
+
+    #[test]
+    fn thousands_of_writes_a_second_are_no_storm() {
+        let plan = Plan::from_text("t", "nodes 3\nclients 8 every 2ms\nend at 8s").unwrap();
+        let report = des::run(&plan, des::Options::default());
+        assert_eq!(report.violation, None);
+        assert!(report.totals.acknowledged > 6_000, "{:?}", report.totals);
+    }
+
+    #[test]
+    fn requests_allow_for_more_steps_in_their_own_window() {
+        let mut checker = Checker::default();
+        (0..1_000).for_each(|_| checker.requested(0));
+        let mut allowed = |now| {
+            (0..)
+                .take_while(|_| checker.stepped(now, 0, 3).is_ok())
+                .count()
+        };
+        assert_eq!(allowed(0), 35_750);
+        assert_eq!(allowed(5_000_000_000), 25_750);
     }
 }

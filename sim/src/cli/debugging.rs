@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use quorate_core::id::NodeId;
 use serde_json::json;
 
@@ -20,7 +20,7 @@ use crate::why::{self, Fact};
 
 #[derive(Subcommand, Debug)]
 pub(super) enum Verb {
-    /// Find a small plan that fails the same checker as this one.
+    /// Find a small plan that fails the same checker or expectation as this one.
     Shrink {
         /// The failing plan's file.
         plan: PathBuf,
@@ -62,22 +62,11 @@ pub(super) enum Verb {
         node: NodeId,
         /// What is to be explained.
         #[arg(value_enum)]
-        fact: Asked,
+        fact: Fact,
         /// The first such fact at or after this moment; the last one without it.
         #[arg(long, value_parser = replay::span)]
         at: Option<u64>,
     },
-}
-
-/// What can be asked about a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Asked {
-    /// Somebody holds it dead.
-    Dead,
-    /// Somebody suspects it.
-    Suspect,
-    /// It leads.
-    Leader,
 }
 
 #[derive(Args, Debug)]
@@ -201,8 +190,8 @@ fn shrink_plan(plan: &Plan, order: shrink::Order, output: &Path, json: bool) -> 
     }
     let Some(shrunk) = shrink::shrink(plan, order) else {
         return Err(Failure::from(format!(
-            "{} violates nothing under seed {}; there is nothing to shrink. An expectation that is \
-             not met is no violation",
+            "{} violates nothing and meets its expectations under seed {}; there is nothing to \
+             shrink",
             plan.name, plan.seed
         )));
     };
@@ -227,10 +216,10 @@ fn shrink_plan(plan: &Plan, order: shrink::Order, output: &Path, json: bool) -> 
         millis / 1_000,
         millis % 1_000,
     ));
-    say(&format!(
-        "VIOLATION {}: {}",
-        shrunk.violation.checker, shrunk.violation.what
-    ));
+    say(&match (shrunk.violation.checker, &shrunk.violation.what) {
+        (shrink::UNMET, what) => format!("UNMET {what}"),
+        (checker, what) => format!("VIOLATION {checker}: {what}"),
+    });
     say(&format!("written to {}", output.display()));
     Ok(OK)
 }
@@ -325,15 +314,10 @@ fn compare(one: &[Row], two: &[Row], json: bool) -> u8 {
 pub(super) fn explain(
     record: &Record,
     node: NodeId,
-    asked: Asked,
+    fact: Fact,
     at: Option<u64>,
     json: bool,
 ) -> u8 {
-    let fact = match asked {
-        Asked::Dead => Fact::Dead,
-        Asked::Suspect => Fact::Suspect,
-        Asked::Leader => Fact::Leader,
-    };
     let evidence = why::why(record, node, fact, at);
     if json {
         say(&json!({ "ok": !evidence.is_empty(), "evidence": evidence }).to_string());

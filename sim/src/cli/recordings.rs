@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use quorate_core::id::NodeId;
 use serde_json::json;
 
-use super::debugging::{self, Asked, Replay};
+use super::debugging::{self, Replay};
 use super::{Ended, Failure, OK, say};
 use crate::formatting;
 use crate::recording_import::{self, ImportedRecordings, RecordedBoot};
 use crate::view::{Caption, Window, render, stage};
+use crate::why::Fact;
 
 fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, Failure> {
     recording_import::read(paths).map_err(|error| match error.is_nondeterminism() {
@@ -106,9 +107,9 @@ fn span(nanos: u64) -> String {
     }
 }
 
-pub(super) fn why(path: &Path, node: NodeId, asked: Asked, at: Option<u64>, json: bool) -> Ended {
+pub(super) fn why(path: &Path, node: NodeId, fact: Fact, at: Option<u64>, json: bool) -> Ended {
     let record = read(&[path.to_owned()])?.record;
-    Ok(debugging::explain(&record, node, asked, at, json))
+    Ok(debugging::explain(&record, node, fact, at, json))
 }
 
 /// The page of recordings.

@@ -58,7 +58,7 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
         ),
         Notice::View(view) => of_view(view),
         Notice::Membership(membership::Notice::JoinRejected { by, reason }) => {
-            change(format!("turned away by {by}"), reason.to_string())
+            change(format!("rejected by {by}"), reason.to_string())
         }
         Notice::NotAdmitted { node } => change(format!("ignores {node}, no member"), none()),
         Notice::Removed { node, at } => change(format!("{node} is removed by entry {at}"), none()),
@@ -66,7 +66,7 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
         Notice::Coordinators(opened) => change(coordinators(opened), none()),
         Notice::LevelRaised { level } => change(format!("{level} is in force"), none()),
         Notice::Incompatible { node, incompatible } => {
-            change(format!("turns {node} away"), incompatible.to_string())
+            change(format!("rejects {node}"), incompatible.to_string())
         }
         Notice::Leadership(state) => match state.leader {
             Some(leader) => change(format!("term {} leader is {leader}", state.term), none()),

@@ -219,6 +219,22 @@ impl Fault {
         names
     }
 
+    /// Whether it concerns links, and no process or machine.
+    #[must_use]
+    pub fn is_of_network(&self) -> bool {
+        matches!(
+            self,
+            Fault::Cut(_)
+                | Fault::Heal(_)
+                | Fault::Partition(_)
+                | Fault::Network(..)
+                | Fault::Calm(_)
+                | Fault::HalfOpen(_)
+                | Fault::Reset(_)
+                | Fault::Stall(_)
+        )
+    }
+
     /// Asks `keep` about each node that the fault strikes or mends, and removes those it refuses.
     /// Returns whether anything is left of the fault.
     pub fn retain(&mut self, mut keep: impl FnMut(&mut Who) -> bool) -> bool {

@@ -82,7 +82,7 @@ impl<'a> ReplayedNodes<'a> {
                     boot.node.step(*now, event.clone(), &mut self.actions);
                 }
             }
-            What::Crashed { .. } | What::Ended(_) => {
+            What::Crashed { .. } | What::Stopped(_) | What::Ended(_) => {
                 self.running.remove(&node);
             }
             What::Struck { .. } | What::WentOn | What::Healed | What::Violated(_) => {}

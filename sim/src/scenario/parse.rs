@@ -413,6 +413,9 @@ impl Draft {
 }
 
 fn clients(clause: &mut Clause<'_>) -> Parsed<u32> {
+    if clause.eat("none") {
+        return Ok(0);
+    }
     let number = values::number(clause, "a number of clients", 0, 1_000)?;
     Ok(u32::try_from(number).unwrap_or(0))
 }

@@ -228,7 +228,16 @@ fn with_settings(plan: &Plan, node: u64) -> Config {
         .iter()
         .filter(mine)
         .partition(|it| it.node.is_none());
-    with(of_all.into_iter().chain(of_one), &config).unwrap_or(config)
+    let mut config = with(of_all.into_iter().chain(of_one), &config).unwrap_or(config);
+    // Election timeouts that the scenario leaves alone follow a longer heartbeat.
+    let is_timeout = |it: &Setting| it.key.starts_with("raft.election_timeout");
+    let raft = &mut config.raft;
+    let least = raft.heartbeat_interval.saturating_mul(3);
+    if raft.election_timeout_min < least && !plan.settings.iter().filter(mine).any(is_timeout) {
+        raft.election_timeout_min = least;
+        raft.election_timeout_max = least.saturating_mul(2);
+    }
+    config
 }
 
 fn with<'a>(

@@ -249,10 +249,14 @@ fn a_setting_reaches_the_nodes_and_a_bad_one_is_refused_where_it_stands() {
     assert_eq!(short.settings[0].key, "raft.heartbeat_interval");
     assert_eq!(short.settings[0].value, "40ms");
     refused(
-        "\nconfig raft.heartbeat_interval 10s",
+        "config raft.heartbeat_interval 100ms\nconfig raft.election_timeout_min 200ms",
         "2:1",
         "election_timeout_min",
     );
+    let alone = Plan::from_text("t", "config raft.heartbeat_interval 100ms").unwrap();
+    let raft = super::config(&alone, 1, 0).unwrap().raft.clone();
+    let timeouts = [raft.election_timeout_min, raft.election_timeout_max];
+    assert_eq!(timeouts.map(|it| it.as_millis()), [300, 600]);
     refused("config voters 3", "1:8", "say `voters`");
     refused("config raft.heartbeat_interval 5", "1:32", "with its unit");
     refused("config control.proposals_max many", "1:30", "a number");
@@ -457,6 +461,20 @@ fn clock_drift_and_a_slow_processor_cause_no_death() {
          expect leader by 15s\nexpect no death\nheal at 20s\nend at 50s",
     );
     assert!(marks.has(Mark::SlowTurn));
+}
+
+#[test]
+fn join_is_valid_whether_a_drawn_cut_comes_before_or_after_it() {
+    let text = "nodes 4\nvoters 3\nbetween 2s and 8s cut n1 -> n4\nat 5s join n4";
+    let scenario = Scenario::parse("t", text).unwrap();
+    assert!((1..=20).all(|seed| !scenario.plan(seed).unwrap().is_there(4)));
+}
+
+#[test]
+fn none_means_no_clients() {
+    let plan = Plan::from_text("t", "clients none\nzombies none\nreaders none").unwrap();
+    let (workload, readers) = (plan.workload, plan.readers.readers);
+    assert_eq!((workload.clients, workload.zombies, readers), (0, 0, 0));
 }
 
 #[test]

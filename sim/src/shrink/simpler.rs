@@ -23,6 +23,11 @@ pub(super) const STEPS: [Step; 8] = [
     fewer_nodes,
 ];
 
+/// The steps that leave nodes, clients and moments as they are.
+pub(super) const IN_PLACE: [Step; 4] = [quiet_network, quiet_disk, plainer_faults, shorter_faults];
+/// Those that leave the faults as they are, too.
+pub(super) const SURROUNDINGS: [Step; 2] = [quiet_network, quiet_disk];
+
 /// Spans below this are no longer shortened.
 const SHORT: Span = Span::from_ms(4);
 /// An opening runs so long after its last fault.

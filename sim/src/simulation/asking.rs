@@ -23,6 +23,11 @@ const TICKETS: u64 = 0xffff << 48;
 /// How long each node may take in a rolling restart.
 pub(crate) const RESTART_MS: u64 = 3_000;
 
+/// Whether a command was one of the plan, and not of the workload.
+pub(crate) fn is_of_plan(ticket: Ticket) -> bool {
+    ticket.0 & TICKETS == TICKETS
+}
+
 /// What became of a command of the plan.
 #[derive(Clone, Debug)]
 pub(super) struct Told {
@@ -148,7 +153,7 @@ impl Simulation {
         ticket: Ticket,
         answer: &Result<Answer, Refusal>,
     ) -> bool {
-        if ticket.0 & TICKETS != TICKETS {
+        if !is_of_plan(ticket) {
             return false;
         }
         let said = match answer {

@@ -15,12 +15,13 @@ pub(super) const CLOSING_NS: u64 = 3_000_000_000;
 
 impl Simulation {
     /// The longest time without an acknowledgement while clients had something to write, the
-    /// present one included.
-    pub(super) fn longest_gap(&self) -> u64 {
+    /// present one included, and when it began.
+    pub(super) fn longest_gap(&self) -> (u64, u64) {
         let until = self.now.min(self.plan.end.ns().saturating_sub(CLOSING_NS));
         let asked_for = self.workload.asks_for(until).unwrap_or(0);
         let lasts = self.totals.unacknowledged_for(until).min(asked_for);
-        self.totals.longest_gap_ns.max(lasts)
+        let ended = (self.totals.longest_gap_ns, self.totals.longest_gap_from_ns);
+        ended.max((lasts, until - lasts))
     }
 
     pub(super) fn on_client(&mut self, client: usize, turn: u64) {

@@ -29,6 +29,8 @@ pub(super) struct Process {
     pub(super) started: bool,
     /// It was asked to leave, and has not begun to tell so.
     pub(super) is_leaving: bool,
+    /// Why it ends by itself, if it does.
+    pub(super) stops: Option<&'static str>,
     /// The heap entry armed for the node's deadline.
     pub(super) armed: u64,
     /// Connection and end of each link, by the link's number.

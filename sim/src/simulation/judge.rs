@@ -144,8 +144,9 @@ impl Simulation {
                 said(compare.holds(found, *number), found.to_string())
             }
             Claim::Gap(compare, span) => {
-                let gap = Span::from_ns(self.longest_gap());
-                said(compare.holds(gap, *span), moment(gap.ns()))
+                let (gap, from) = self.longest_gap();
+                let found = format!("{}, from {} on", moment(gap), moment(from));
+                said(compare.holds(Span::from_ns(gap), *span), found)
             }
             Claim::Leader(wanted) => {
                 let leading = self.leading();

@@ -12,7 +12,7 @@ use quorate_core::raft::Entry;
 
 use super::Simulation;
 use crate::marks::Mark;
-use crate::plan::{Crash, Fault, Question, ScheduledFault};
+use crate::plan::{Fault, Question, ScheduledFault};
 use crate::span::Span;
 
 /// An operator needs so long to start another build.
@@ -42,7 +42,7 @@ impl Simulation {
     /// A node cannot go on under the level in force; true, as its process ends.
     pub(super) fn on_unfit(&mut self, index: usize) -> bool {
         self.marks.hit(Mark::OldBuildStopped);
-        self.hosts[index].pending_crash = Some(Crash::orderly(Some(UPGRADE)));
+        self.stop(index, "its build is too old for the cluster", Some(UPGRADE));
         true
     }
 

@@ -59,8 +59,8 @@ use quorate_core::node::{Action, Event, ValidConfig};
 use quorate_core::notice::Notice;
 use quorate_core::seed::{Random, Seed, Stream};
 
-pub(crate) use self::asking::RESTART_MS;
 use self::asking::Told;
+pub(crate) use self::asking::{RESTART_MS, is_of_plan};
 use self::host::{Condition, Host, PendingDial, host, host_at, name};
 use self::hostile::HostilePeer;
 pub use self::hostile::attacks;
@@ -278,6 +278,16 @@ impl Simulation {
     }
 
     fn dispatch(&mut self, due: Due) {
+        if let Due::Client { .. }
+        | Due::Reader { .. }
+        | Due::Session { .. }
+        | Due::Process {
+            what: ProcessDue::Transfer,
+            ..
+        } = due
+        {
+            self.checkers.event_rate.requested(self.now);
+        }
         match due {
             Due::Process { host, boot, what } => {
                 if self.is_life(host, boot) {
@@ -336,7 +346,7 @@ impl Simulation {
     pub fn finish(mut self) -> Report {
         self.check_last();
         self.totals.simulated_ns = self.now;
-        self.totals.longest_gap_ns = self.longest_gap();
+        (self.totals.longest_gap_ns, self.totals.longest_gap_from_ns) = self.longest_gap();
         self.totals.acknowledged = self.checkers.acknowledged_survive.count();
         self.totals.leaders = self.checkers.one_leader_per_term.terms();
         self.totals.converged_after_ns = self.checkers.membership_converges.converged_after();

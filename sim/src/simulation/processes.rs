@@ -19,6 +19,7 @@ use crate::marks::Mark;
 use crate::mutants;
 use crate::plan::{Crash, Moment};
 use crate::record::What;
+use crate::span::Span;
 
 /// Each node is told the addresses of this many others, the first ones.
 const SEEDS_MAX: usize = 8;
@@ -80,6 +81,7 @@ impl Simulation {
             clock: Clock::new(self.now, host.ppm),
             started: false,
             is_leaving: false,
+            stops: None,
             armed: NEVER,
             links: Vec::new(),
             open_links: BTreeSet::new(),
@@ -172,8 +174,17 @@ impl Simulation {
 
     /// A process that has left ends in good order.
     pub(super) fn end_of_leave(&mut self, index: usize) {
-        self.hosts[index].pending_crash = Some(Crash::orderly(None));
+        self.stop(index, "it is out of the cluster", None);
         self.execute_pending_crash(index);
+    }
+
+    /// A process is to end by itself when its step is over, and perhaps to start again later.
+    pub(super) fn stop(&mut self, index: usize, why: &'static str, restart: Option<Span>) {
+        let host = &mut self.hosts[index];
+        host.pending_crash = Some(Crash::orderly(restart));
+        if let Some(process) = &mut host.process {
+            process.stops = Some(why);
+        }
     }
 
     /// The crash that was announced.
@@ -197,7 +208,10 @@ impl Simulation {
             Moment::Now => {}
         }
         let moment = pending_crash.moment;
-        self.note(Some(id), What::Crashed { moment });
+        let what = process
+            .stops
+            .map_or(What::Crashed { moment }, What::Stopped);
+        self.note(Some(id), what);
         if let Some(record) = &mut self.record {
             record.closed(&process.links);
         }

@@ -10,7 +10,6 @@ use quorate_core::placement;
 
 use super::{EXCLUSIVE, Simulation};
 use crate::engine::des::ProcessDue;
-use crate::plan::Crash;
 use crate::span::Span;
 
 /// From the end of a process to its next start.
@@ -33,7 +32,7 @@ impl Simulation {
         }
         let is_over = matches!(notice, placement::Notice::Drained { restart: Some(_) });
         if is_over {
-            self.hosts[index].pending_crash = Some(Crash::orderly(Some(DOWN)));
+            self.stop(index, "its turn in a rolling restart", Some(DOWN));
         }
         is_over
     }

@@ -101,6 +101,9 @@ impl ModelBuilder {
             What::Crashed { .. } => {
                 self.event(this, number(lane), "crash", formatting::trace_event(this));
             }
+            What::Stopped(_) => {
+                self.event(this, number(lane), "stop", formatting::trace_event(this))
+            }
             What::Ended(tail) => {
                 let kind = match tail {
                     Tail::Cut { .. } => "crash",

@@ -33,7 +33,11 @@ impl Case<'_> {
                     event: Event::DialFailed { address, .. },
                     ..
                 } if addresses.contains(&Some(*address)) => found.push((number, "dial failed")),
-                What::Started { .. } | What::Crashed { .. } | What::Ended(_) | What::WentOn => {
+                What::Started { .. }
+                | What::Crashed { .. }
+                | What::Stopped(_)
+                | What::Ended(_)
+                | What::WentOn => {
                     found.push((number, "process"));
                     found.extend(this.cause.map(|cause| (cause, "fault")));
                 }
@@ -62,7 +66,12 @@ impl Case<'_> {
 
     /// The end of a process that does not run any more.
     fn end_of(&self, node: NodeId, until: usize) -> Option<usize> {
-        let ends = |h: &TraceEvent| matches!(h.what, What::Crashed { .. } | What::Ended(_));
+        let ends = |h: &TraceEvent| {
+            matches!(
+                h.what,
+                What::Crashed { .. } | What::Stopped(_) | What::Ended(_)
+            )
+        };
         let turns = |h: &TraceEvent| ends(h) || matches!(h.what, What::Started { .. });
         let last = self.last(until + 1, |h| h.node == Some(node) && turns(h))?;
         ends(&self.record.all[last]).then_some(last)

@@ -1,13 +1,14 @@
-//! Back from a death or a suspicion: who told it, who found it out, and the probe that failed.
+//! Back from a death, a suspicion or a leave: who told it, who found it out, and the probe that
+//! failed or the command that was given.
 
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::membership::{self, MemberEvent};
-use quorate_core::node::Event;
+use quorate_core::node::{Command, Event};
 use quorate_core::notice::Notice;
 
 use super::Case;
 use super::signs::{ask_of, is_ack_of, is_suspicion, ping_of, received};
-use crate::record::TraceEvent;
+use crate::record::{TraceEvent, What};
 
 impl Case<'_> {
     /// From a fact that was heard back to the node that found it out.
@@ -50,6 +51,43 @@ impl Case<'_> {
             // Its machine refused connections, so that it was not suspected first.
             self.of_failed_probe(origin, peer, origin);
         }
+    }
+
+    /// A node was asked to leave, or a later boot of it has replaced it.
+    pub(super) fn of_leave(&mut self, number: usize, peer: Peer) {
+        let left = Notice::Member(MemberEvent::Left { peer });
+        let origin = self.origin(number, "seen to leave", |h| {
+            h.notices().any(|it| *it == left)
+        });
+        let is_its = |h: &TraceEvent| h.node == Some(peer.node);
+        let begins = |h: &TraceEvent| {
+            matches!(
+                h.event(),
+                Some(Event::Command {
+                    command: Command::Leave,
+                    ..
+                })
+            ) || matches!(h.what, What::Started { boot, .. } if boot > 1)
+        };
+        let Some(begun) = self.last(origin + 1, |h| is_its(h) && begins(h)) else {
+            return;
+        };
+        let is_asked = self.record.all[begun].event().is_some();
+        self.add(begun, if is_asked { "command" } else { "process" });
+        let asks = |h: &TraceEvent| matches!(&h.what, What::Struck { hits, .. } if hits.contains(&peer.node));
+        if let Some(asked) = self.last(begun, asks) {
+            self.add(asked, "fault");
+        }
+        let hands_over = |h: &TraceEvent| {
+            let mut notices = h.notices();
+            notices.any(|it| matches!(it, Notice::Voters(_) | Notice::Raft(_)))
+        };
+        let steps = self.between(begun, origin + 1);
+        let steps = steps.filter(|(_, h)| is_asked && is_its(h) && hands_over(h));
+        for (number, _) in steps {
+            self.add(number, "hand-over");
+        }
+        self.circumstances(begun, number, [peer.node; 2]);
     }
 
     /// A suspicion, heard or found out; others of it may follow until `until`.

@@ -21,7 +21,8 @@ pub(super) fn told(
     let this = &record.all[number];
     let mut words = formatting::trace_event(this);
     let from = matches!(this.event(), Some(Event::Received { .. })).then_some(this.peer);
-    let concerns = |notice: &&Notice| concerns(notice, node) || fact == Fact::Leader;
+    let is_about_leadership = matches!(fact, Fact::Leader | Fact::NoLeader) || part == "hand-over";
+    let concerns = |notice: &&Notice| concerns(notice, node) || is_about_leadership;
     for notice in this.notices().filter(concerns) {
         let change = formatting::notice(notice, from.flatten());
         words = format!("{words}; {change}");

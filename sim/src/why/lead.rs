@@ -1,13 +1,34 @@
-//! Back from a leader: its votes and who gave them, and the end of the leader before it.
+//! Back from a leader: its votes and who gave them, and the end of the leader before it. Back from
+//! a missing one: that end, the last election, and what happened to the other voters.
 
 use quorate_core::id::{NodeId, Term};
 use quorate_core::node::Event;
+use quorate_core::notice::Notice;
 use quorate_core::raft::{self, Role};
 use quorate_core::wire::Message;
 
-use super::Case;
 use super::signs::{changes, is_append};
-use crate::record::TraceEvent;
+use super::{Case, Fact, says};
+use crate::record::{Record, TraceEvent, What};
+
+/// The first event after `from` by which a node knows a leader, or its process has ended.
+pub(super) fn next_leader(record: &Record, from: usize, node: NodeId) -> Option<usize> {
+    let is_over = |h: &TraceEvent| {
+        knows_leader(h)
+            || matches!(
+                h.what,
+                What::Crashed { .. } | What::Stopped(_) | What::Ended(_)
+            )
+    };
+    let mut later = record.all.iter().skip(from + 1);
+    let found = later.position(|h| h.node == Some(node) && is_over(h))?;
+    Some(from + 1 + found)
+}
+
+fn knows_leader(this: &TraceEvent) -> bool {
+    let mut notices = this.notices();
+    notices.any(|it| matches!(it, Notice::Leadership(state) if state.leader.is_some()))
+}
 
 impl Case<'_> {
     pub(super) fn of_leader(&mut self, number: usize, node: NodeId, term: Term) {
@@ -48,6 +69,64 @@ impl Case<'_> {
         found
             .into_iter()
             .for_each(|(number, part)| self.add(number, part));
+        self.of_former_leader(begun, number, node);
+    }
+
+    /// A node knew no leader at `number`. Returns its last word on that before it knew one again.
+    pub(super) fn of_missing_leader(&mut self, number: usize, node: NodeId) -> usize {
+        let is_own = |h: &TraceEvent| h.node == Some(node);
+        let is_start = |h: &TraceEvent| matches!(h.what, What::Started { .. });
+        let led = self.last(number + 1, |h| {
+            is_own(h) && (knows_leader(h) || is_start(h))
+        });
+        let mut since = self.between(led.unwrap_or(number), number + 1);
+        let lost = since.find(|(_, h)| says(h, node, Fact::NoLeader).is_some());
+        let lost = lost.map_or(number, |(lost, _)| lost);
+        self.add(lost, "leader lost");
+        let until = next_leader(self.record, number, node).unwrap_or(self.record.all.len());
+        let is_raft = |it: &Notice| matches!(it, Notice::Raft(_));
+        let last = self.last(until, |h| is_own(h) && h.notices().any(is_raft));
+        let last = last.map_or(lost, |last| last.max(lost));
+        // Hundreds of elections may fail alike: the last one stands for them.
+        let fails = |it: &Notice| {
+            matches!(
+                it,
+                Notice::Raft(raft::Notice::ElectionRepeated { .. } | raft::Notice::Waiting(_))
+            )
+        };
+        let failed = self.last(last + 1, |h| is_own(h) && h.notices().any(fails));
+        if let Some(failed) = failed.filter(|failed| *failed > lost) {
+            self.add(failed, "election");
+        }
+        self.of_former_leader(lost, lost, node);
+        for voter in self.voters_known_to(node, last) {
+            self.circumstances(lost, last, [node, voter]);
+        }
+        // So may dials, and the end of a process or a fault says more.
+        self.found.retain(|_, part| *part != "dial failed");
+        last
+    }
+
+    fn voters_known_to(&self, node: NodeId, until: usize) -> Vec<NodeId> {
+        let own = self
+            .between(0, until + 1)
+            .filter(|(_, h)| h.node == Some(node));
+        let voters = own.filter_map(|(_, h)| {
+            if let What::Started { start, .. } = &h.what {
+                return Some(start.node().view().raft().voters().iter().collect());
+            }
+            h.notices().find_map(|notice| {
+                let Notice::Voters(voters) = notice else {
+                    return None;
+                };
+                Some(voters.iter().collect())
+            })
+        });
+        voters.last().unwrap_or_default()
+    }
+
+    /// The last that a node heard of a leader before `begun`, and what became of that one.
+    fn of_former_leader(&mut self, begun: usize, number: usize, node: NodeId) {
         let heard = self.last(begun + 1, |h| h.node == Some(node) && is_append(h));
         if let Some(heard) = heard {
             self.add(heard, "last heartbeat");
