@@ -62,6 +62,11 @@ impl Runtime for SmolRuntime {
         net::split(stream)
     }
 
+    #[cfg(target_os = "linux")]
+    fn descriptor(stream: &Async<TcpStream>) -> Option<std::os::fd::BorrowedFd<'_>> {
+        Some(std::os::fd::AsFd::as_fd(stream))
+    }
+
     fn datagrams(&self, socket: UdpSocket) -> io::Result<Datagrams> {
         Datagrams::new(socket)
     }

@@ -59,6 +59,11 @@ impl Runtime for TokioRuntime {
         net::split(stream)
     }
 
+    #[cfg(all(target_os = "linux", not(madsim)))]
+    fn descriptor(stream: &TcpStream) -> Option<std::os::fd::BorrowedFd<'_>> {
+        Some(std::os::fd::AsFd::as_fd(stream))
+    }
+
     fn datagrams(&self, socket: UdpSocket) -> io::Result<Datagrams> {
         Datagrams::new(socket)
     }

@@ -16,6 +16,7 @@ use async_channel::{Receiver, Sender};
 use futures_lite::future::{or, yield_now};
 use quorate_core::durable::segments::Writer;
 use quorate_core::id::{Generation, LinkId, Lsn, NodeId, Peer, Ticket};
+use quorate_core::membership::MemberEvent;
 use quorate_core::node::{Action, Answer, Command, Event, Node, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::placement;
@@ -485,6 +486,11 @@ impl<S: Runtime> Driver<S> {
         let context = &self.parts.context;
         trace::notice(context.name.node, notice);
         context.services.note(notice);
+        if let Notice::Member(MemberEvent::Died { peer: dead, .. }) = notice
+            && let Some(peer) = context.directory.get(dead.node)
+        {
+            peer.on_dead(dead.boot);
+        }
         if let Some(event) = event::of_notice(notice) {
             context.event_bus.publish(context.runtime.now(), event);
         }

@@ -8,6 +8,8 @@ use std::future::Future;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+#[cfg(target_os = "linux")]
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,6 +54,13 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
 
     /// Splits a connection into its halves; dropping both closes it.
     fn split(&self, stream: Self::Stream) -> (Self::Reader, Self::Writer);
+
+    /// The descriptor of a connection, for options that only Linux has. Without one, a connection
+    /// takes longer to recover from heavy packet loss.
+    #[cfg(target_os = "linux")]
+    fn descriptor(_stream: &Self::Stream) -> Option<BorrowedFd<'_>> {
+        None
+    }
 
     /// Takes over a socket of datagrams that does not block.
     ///

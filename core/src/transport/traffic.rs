@@ -45,7 +45,7 @@ pub enum Outcome<'a> {
     Refused,
     /// The session is over, and the peer's host never gets this.
     Undelivered,
-    /// The session is over. The peer's host may have this.
+    /// The session is over, or the peer is declared dead. Its host may have this.
     Unknown,
 }
 
@@ -238,6 +238,15 @@ impl<W> Traffic<W> {
             end: now + self.patience(),
         };
         self.absence = Some(last.map_or(absence, |(absence, ..)| absence));
+    }
+
+    /// The peer is declared dead: requests end now, and their callers can ask another node. That
+    /// may be a false death, so the session goes on, and the peer's host may still get them.
+    pub fn on_dead(&mut self, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
+        self.waiters.deadlines.clear();
+        for request in mem::take(&mut self.waiters.requests).into_values() {
+            sink(TrafficOutput::Ended(request.waiter, Outcome::Unknown));
+        }
     }
 
     /// Handles the timers. [`Stall::Failed`] has been reported to `sink` before.

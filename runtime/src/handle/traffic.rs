@@ -186,6 +186,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// # Errors
     /// [`Error`]: unreachable, busy, unanswered, or no reply within `timeout`.
+    /// [`Error::Disconnected`] as soon as `target` is declared dead.
     pub async fn request(
         &self,
         target: NodeId,

@@ -60,7 +60,7 @@ pub(crate) async fn accept<S: Runtime>(context: Arc<NodeContext<S>>, listener: S
 fn admit<S: Runtime>(context: &Arc<NodeContext<S>>, stream: S::Stream, address: SocketAddr) {
     match context.limiter.admit(context.runtime.now(), address.ip()) {
         Ok(permit) => {
-            let socket = Socket::new(&context.runtime, stream);
+            let socket = Socket::new(context, stream);
             context.spawn(greet(context.clone(), socket, address, permit));
         }
         Err(reason) => context.refuse(address, reason),
@@ -110,7 +110,7 @@ pub(crate) async fn dial_through<S: Runtime>(
     let limit = context.transport.hello_timeout;
     let connecting = async {
         let stream = context.runtime.connect(relay_address).await?;
-        let mut socket = Socket::new(&context.runtime, stream);
+        let mut socket = Socket::new(&context, stream);
         let preamble = Preamble::Forward {
             to: node,
             is_detour: relay.is_detour,
@@ -152,7 +152,7 @@ pub(crate) async fn dial<S: Runtime>(
                 is_solicited,
                 relay: None,
             };
-            let socket = Socket::new(&context.runtime, stream);
+            let socket = Socket::new(&context, stream);
             live(context, socket, address, origin, None).await
         }
         Err(error) => {

@@ -62,8 +62,17 @@ pub(super) struct Socket<S: Runtime> {
 }
 
 impl<S: Runtime> Socket<S> {
-    pub(super) fn new(runtime: &S, stream: S::Stream) -> Socket<S> {
-        let (reader, writer) = runtime.split(stream);
+    pub(super) fn new(context: &NodeContext<S>, stream: S::Stream) -> Socket<S> {
+        // TCP doubles its pause after each lost retransmission, so a connection stays silent for
+        // seconds after heavy loss has ended. The system ends it instead, after three tries in a
+        // LAN, and a new one resumes the session.
+        #[cfg(target_os = "linux")]
+        if let Some(socket) = S::descriptor(&stream) {
+            let timeout = context.transport.idle_timeout / 4;
+            let socket = socket2::SockRef::from(&socket);
+            let _closed_already = socket.set_tcp_user_timeout(Some(timeout));
+        }
+        let (reader, writer) = context.runtime.split(stream);
         Socket {
             reader,
             writer,

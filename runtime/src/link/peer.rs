@@ -376,6 +376,22 @@ impl Peer {
         self.submitted(state);
     }
 
+    /// A boot of it is declared dead: requests end, unless they go to a later one.
+    pub(crate) fn on_dead(&self, boot: u64) {
+        let is_later = |link: &Arc<SecureLink>| {
+            let state = link.lock();
+            state
+                .link
+                .peer()
+                .is_some_and(|hello| hello.peer.boot > boot)
+        };
+        if !self.connections().iter().any(is_later) {
+            let state = &mut *self.lock();
+            let sink = &mut settle(&mut state.reassembly, &mut state.has_room);
+            state.traffic.on_dead(sink);
+        }
+    }
+
     /// Nobody reaches it.
     pub(super) fn give_up(&self) {
         let mut state = self.lock();

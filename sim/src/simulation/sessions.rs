@@ -1,6 +1,7 @@
 //! The sessions of the hosts over the connections between them: what a connection tells, which
 //! connection carries on, and what happens when there is no progress.
 
+use quorate_core::id::Peer;
 use quorate_core::transport::{
     CloseReason, Hello, Output, Priority, Stall, Traffic, TrafficOutput,
 };
@@ -245,6 +246,25 @@ impl Simulation {
             let now = process.clock.at(self.now);
             let traffic = process.sessions.get_mut(peer)?;
             traffic.on_disconnected(now, is_lost);
+        }
+        Some(())
+    }
+
+    /// A host's node has declared a peer dead: the requests to that boot end.
+    pub(super) fn on_peer_dead(&mut self, host: usize, dead: Peer) -> Option<()> {
+        let peer = usize::try_from(dead.node.0).ok()?.checked_sub(1)?;
+        let traffic = self.hosts[host].process.as_mut()?.sessions.get_mut(peer)?;
+        // In the simulation the number of a process is its boot.
+        traffic
+            .session
+            .peer()
+            .filter(|(boot, _)| *boot == dead.boot)?;
+        let mut outputs = Vec::new();
+        traffic.on_dead(&mut |output| outputs.push(keep(output)));
+        for output in outputs {
+            if let LinkOutput::Ended(waiter, outcome) = output {
+                self.on_send_ended(host, peer, waiter, outcome);
+            }
         }
         Some(())
     }

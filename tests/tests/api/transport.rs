@@ -208,13 +208,66 @@ async fn send_to_a_host_that_takes_nothing_ends<S: Runtime, T: Runtime>() {
     pair.end().await;
 }
 
+async fn request_that_a_stopped_host_had_taken_may_have_happened<S: Runtime, T: Runtime>() {
+    let pair = Pair::<S, T>::new().await;
+    let class = MessagePriority::Normal;
+    assert_eq!(pair.send(class, text(1)).await, Ok(()));
+    pair.next().await;
+    let asking = pair.a.request(B, "debit", class, 2 * PATIENCE);
+    let stopping = async {
+        let unanswered = pair.b.messages().next().await;
+        pair.b.shutdown().await;
+        unanswered
+    };
+    let (answer, taken) = with_timeout(&S::default(), "request", zip(asking, stopping)).await;
+    assert!(taken.is_some());
+    let error = answer.expect_err("nobody has replied");
+    assert!(error.may_have_happened(), "{error}");
+    pair.end().await;
+}
+
 quorate_tests::conforms! {
+    request_that_a_stopped_host_had_taken_may_have_happened,
     messages_arrive_in_order_whatever_their_length,
     replies_wait_for_room,
     streams_flow_at_their_readers_pace,
     either_side_ends_a_stream_early,
     broken_connection_loses_no_message,
     send_to_a_host_that_takes_nothing_ends,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_ends_when_its_node_is_declared_dead() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    // Neither the session nor the request times out within the test.
+    let first = test_cluster.node::<TokioRuntime>(1, 1);
+    let first = first.configure(|config| config.transport.retry_interval = 2 * PATIENCE);
+    let first = first.build().await.expect("a node");
+    first.start().await.expect("it starts");
+    let seeds = vec![first.local_addr().expect("it listens")];
+    let process = tokio::runtime::Runtime::new().expect("a runtime");
+    let second = test_cluster.node::<TokioRuntime>(2, 1);
+    let second = process.spawn(async {
+        let second = second.build().await.expect("a node");
+        second.start().await.expect("it starts");
+        second.join_cluster(seeds).await.expect("it joins");
+        second
+    });
+    let second = second.await.expect("no panic");
+    members(&first, 2).await;
+
+    let asking = first.request(B, "debit", MessagePriority::Normal, 2 * PATIENCE);
+    let crashing = async {
+        let unanswered = second.messages().next().await;
+        // Its tasks are dropped, and its sockets closed without a goodbye.
+        process.shutdown_background();
+        unanswered
+    };
+    let both = zip(asking, crashing);
+    let (answer, _unanswered) = with_timeout(&TokioRuntime::default(), "request", both).await;
+    assert_eq!(answer, Err(Error::Disconnected { target: B }));
+    first.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -144,6 +144,18 @@ fn each_waiter_learns_how_its_send_ended() {
 }
 
 #[test]
+fn death_of_the_peer_ends_requests_and_leaves_the_session() {
+    let mut a = Host::new();
+    a.send(1);
+    a.request(2, NOW + ms(500));
+    a.traffic.on_dead(&mut note(&mut a.ended));
+    assert_eq!(a.ended, [(2, "unknown")]);
+    assert_eq!(a.exchange().len(), 2, "both arrive after all");
+    a.tick(500);
+    assert_eq!(a.ended[1..], [(1, "delivered")]);
+}
+
+#[test]
 fn lost_session_tells_what_never_arrives() {
     let mut a = Host::new();
     a.send(1);
