@@ -2,29 +2,47 @@
 //!
 //! A [`Node`](node::Node) holds all the logic of one cluster node: SWIM membership, Raft election
 //! and control log, role failover and the routing snapshot. It reaches no clock, socket, thread,
-//! file or global random source. A driver owns it and turns its actions into I/O:
+//! file or global random source. A driver owns it and turns its actions into I/O. This one runs a
+//! cluster of one node on a clock that jumps and a disk that forgets, until a command is committed:
 //!
-//! ```text
-//! let mut node = Node::recover(config, durable, seed, now);
-//! loop {
-//!     let event = wait_until(node.deadline()); // a message, a completed fsync, a command, a tick
-//!     node.step(now(), event, &mut actions);
+//! ```
+//! use std::collections::VecDeque;
+//!
+//! use quorate_core::id::{ClusterId, Lsn, NodeId, Ticket};
+//! use quorate_core::node::{Action, Answer, Command, Config, Event, Node};
+//! use quorate_core::{control, durable::Durable, seed::Seed, time::Time};
+//!
+//! let mut config = Config::lan(ClusterId::new("demo")?, NodeId(1), "127.0.0.1:7000".parse()?);
+//! config.voters = [NodeId(1)].into();
+//! let (seed, mut now) = (Seed::from_number(7), Time::ZERO);
+//! let mut node = Node::recover(config.validate()?, Durable::default(), Lsn(0), &seed, now);
+//!
+//! let command = Command::Propose { request: None, command: control::Command::Barrier };
+//! let mut events = VecDeque::from([Event::Command { ticket: Ticket(1), command }]);
+//! let mut actions = Vec::new();
+//! let answer = 'driver: loop {
+//!     // A real driver waits for a message, an fsync or a command, at most until the deadline.
+//!     let event = events.pop_front().unwrap_or_else(|| {
+//!         now = node.deadline().map_or(now, |deadline| deadline.at.max(now));
+//!         Event::Tick
+//!     });
+//!     node.step(now, event, &mut actions);
 //!     for action in actions.drain(..) {
 //!         match action {
-//!             Action::Send { link, message, .. } => links[link].submit(message),
-//!             Action::Dial { address, .. } => connect(address),
-//!             Action::DialThrough { relay, address, .. } => connect_through(relay, address),
-//!             Action::Admit { link } => links[link].accept_requests(),
-//!             Action::Persist { lsn, record } => disk.append(lsn, record), // then Persisted
-//!             Action::Reply { ticket, answer } => waiting.remove(ticket).send(answer),
-//!             Action::Machines(work) => host.push(work),
-//!             Action::PublishRoutes(snapshot) => routes.store(snapshot),
-//!             Action::Notify(notice) => log(notice),
-//!             Action::Hangup { link } => links.remove(link),
-//!             Action::Halt(why) => stop(why),
+//!             // Append the record to the log, and report when it is durable.
+//!             Action::Persist { lsn, record: _ } => events.push_back(Event::Persisted(lsn)),
+//!             Action::Reply { ticket: _, answer } => break 'driver answer,
+//!             // Connections come back as `LinkUp`, `Received` and `LinkDown`.
+//!             Action::Dial { .. } | Action::DialThrough { .. } | Action::Admit { .. } => {}
+//!             Action::Send { .. } | Action::Hangup { .. } => {}
+//!             // For the host: its replicated states, the routing table, diagnostics.
+//!             Action::Machines(_) | Action::PublishRoutes(_) | Action::Notify(_) => {}
+//!             Action::Halt(why) => panic!("{why}"),
 //!         }
 //!     }
-//! }
+//! };
+//! assert!(matches!(answer, Ok(Answer::Applied { outcome: Ok(_), .. })));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
 //! Other state machines run beside the node: [`transport::Link`] for each connection, and

@@ -65,7 +65,7 @@ fn is_whole(cluster: &Cluster) -> bool {
     all().all(|process| all().all(|node| alive(process, node)))
 }
 
-fn turned_away(cluster: &Cluster, process: u64) -> Vec<Reason> {
+fn rejections(cluster: &Cluster, process: u64) -> Vec<Reason> {
     let of = |(_, node, notice): &(u64, u64, Notice)| {
         let Notice::Membership(membership::Notice::JoinRejected { reason, .. }) = notice else {
             return None;
@@ -93,7 +93,7 @@ fn a_removed_learner_stays_out_until_it_is_admitted() {
     let heard = |(_, peer): &(u64, u64)| *peer == 4;
     assert!(!cluster.admitted.iter().any(heard));
     let reason = Reason::Removed { at: index };
-    assert!(turned_away(&cluster, 4).contains(&reason));
+    assert!(rejections(&cluster, 4).contains(&reason));
     assert_eq!(join(&mut cluster, 4, 1), Err(Refusal::JoinRejected(reason)));
 
     let add = Command::AddNode {
@@ -118,7 +118,7 @@ fn a_removed_learner_stays_out_until_it_is_admitted() {
 }
 
 #[test]
-fn a_removed_voter_loses_its_vote_first_whoever_it_is() {
+fn removed_voter_is_demoted_first_also_if_it_leads() {
     for seat in [0, 1] {
         let mut cluster = gathered(3, 1);
         let leader = cluster.leader().expect("gathered");
@@ -196,7 +196,7 @@ fn a_node_is_added_where_it_listens_and_by_its_own_name() {
 }
 
 #[test]
-fn of_two_processes_with_one_id_the_second_is_turned_away_and_the_first_lives_on() {
+fn second_process_with_the_same_id_is_rejected_and_the_first_stays() {
     let mut cluster = gathered(3, 1);
     // Node 4 is in its first boot; the second process is in its first, too.
     cluster.start_as(14, 4);
@@ -247,7 +247,7 @@ fn second_process_with_the_id_of_a_voter_backs_off_and_is_told_once() {
     };
     let dials = cluster.notices.iter().filter(is_dial).count();
     assert!((2..=20).contains(&dials), "{dials} dials in a minute");
-    assert_eq!(turned_away(&cluster, 13), [reason]);
+    assert_eq!(rejections(&cluster, 13), [reason]);
 }
 
 #[test]

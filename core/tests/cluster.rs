@@ -241,7 +241,7 @@ fn proposals_of_one_moment_share_a_record_everywhere() {
 }
 
 #[test]
-fn a_journal_lived_again_does_the_same() {
+fn replayed_recording_gives_the_same_actions() {
     let mut cluster = gathered(3, 4);
     let leader = cluster.leader().expect("gathered");
     cluster.kill(leader);

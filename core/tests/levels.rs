@@ -121,7 +121,7 @@ fn an_upgrade_node_by_node_ends_when_the_level_is_raised_by_hand() {
 }
 
 #[test]
-fn a_newcomer_of_an_older_build_is_turned_away_by_name_until_it_is_upgraded() {
+fn joining_node_of_an_older_build_is_rejected_until_it_is_upgraded() {
     let mut cluster = of_three(NEW);
     assert_eq!(level_of(&cluster, 1), Level(2), "its founder's newest");
     cluster.build = OLD;
@@ -130,8 +130,8 @@ fn a_newcomer_of_an_older_build_is_turned_away_by_name_until_it_is_upgraded() {
         level: Level(2),
         knows: OLD,
     };
-    let turned_away = Refusal::JoinRejected(Reason::Level(incompatible));
-    assert_eq!(join(&mut cluster, 4), Err(turned_away));
+    let rejected = Refusal::JoinRejected(Reason::Level(incompatible));
+    assert_eq!(join(&mut cluster, 4), Err(rejected));
     cluster.run_for(20_000);
     let node = NodeId(4);
     let told = Notice::Incompatible { node, incompatible };

@@ -207,7 +207,7 @@ fn frames_in_another_order_are_damage() {
 }
 
 #[test]
-fn a_life_that_was_another_diverges_where_it_differs() {
+fn replay_of_another_boot_diverges_at_the_first_difference() {
     let (peer, link) = (
         Peer {
             node: NodeId(2),

@@ -183,7 +183,7 @@ impl Connection {
             received.events.push(ended);
             return bytes.len();
         }
-        if *stage == Stage::Parted {
+        if *stage == Stage::GoodbyeSent {
             return bytes.len();
         }
         let mut peer = self.peer.lock();
@@ -247,7 +247,7 @@ impl Connection {
             record,
             stage,
         } = &mut *guard;
-        if matches!(*stage, Stage::Parted | Stage::Cut) {
+        if matches!(*stage, Stage::GoodbyeSent | Stage::Cut) {
             return Next::Finish;
         }
         wire.append_to(out);
@@ -273,8 +273,8 @@ impl Connection {
         }
         let is_unidentified = link.peer().is_none() && !link.wants_transmit(session);
         drop(peer);
-        if *stage == Stage::Closing && (link.has_parted() || is_unidentified) {
-            self.link.leave(stage, Stage::Parted);
+        if *stage == Stage::Closing && (link.has_sent_goodbye() || is_unidentified) {
+            self.link.leave(stage, Stage::GoodbyeSent);
             let _alert_is_a_courtesy = tls.close(out);
             return Next::Finish;
         }

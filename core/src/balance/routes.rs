@@ -753,7 +753,7 @@ impl<H> Routes<H> {
     ) -> Result<Pick<'_, H>, NoTarget> {
         // A verdict outweighs every cost.
         let rank = |place| ((self.judge(place, &asked) as i64) << 32) + i64::from(self.cost(place));
-        let mut unfit = None;
+        let mut fallback = None;
         for turns in &group.tiers {
             for nth in 0..DRAWS {
                 let word = match nth {
@@ -768,12 +768,12 @@ impl<H> Routes<H> {
                 if verdict == Verdict::Fit {
                     return Ok(self.picked(drawn, None, asked));
                 }
-                if unfit.is_none_or(|(known, _)| verdict < known) {
-                    unfit = Some((verdict, drawn));
+                if fallback.is_none_or(|(known, _)| verdict < known) {
+                    fallback = Some((verdict, drawn));
                 }
             }
         }
-        match unfit {
+        match fallback {
             // The soft filters fall, but for this one.
             Some((verdict, drawn)) if verdict != Verdict::Busy => {
                 Ok(self.picked(drawn, None, asked))

@@ -100,9 +100,9 @@ impl Table {
         table
     }
 
-    fn learn(&mut self, facts: impl IntoIterator<Item = Input>) {
-        for fact in facts {
-            self.balance.step(fact);
+    fn learn(&mut self, changes: impl IntoIterator<Item = Input>) {
+        for change in changes {
+            self.balance.step(change);
         }
         let snapshot = self.balance.snapshot();
         self.routes = self.routes.next(snapshot, self.strategy, self.now, |_| ());

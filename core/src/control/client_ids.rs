@@ -78,23 +78,23 @@ impl ClientIdPool {
 
     /// A free client id and the next request number; `None` when 65 535 proposals are under way.
     pub(super) fn take(&mut self) -> Option<(ClientId, RequestId)> {
-        let lane = match self.free.pop() {
-            Some(lane) => lane,
+        let slot = match self.free.pop() {
+            Some(slot) => slot,
             None => {
                 self.opened = self.opened.checked_add(1)?;
                 self.opened
             }
         };
         self.last_request = self.last_request.next();
-        Some((ClientId(self.base | u64::from(lane)), self.last_request))
+        Some((ClientId(self.base | u64::from(slot)), self.last_request))
     }
 
     /// Returns a client id to the pool; ids of other boots are ignored.
     pub(super) fn give_back(&mut self, client: ClientId) {
-        let lane = u16::try_from(client.0 & ClientIdPool::CLIENT_ID_MASK).unwrap_or(0);
-        if client.0 & !ClientIdPool::CLIENT_ID_MASK == self.base && lane != 0 && lane <= self.opened
+        let slot = u16::try_from(client.0 & ClientIdPool::CLIENT_ID_MASK).unwrap_or(0);
+        if client.0 & !ClientIdPool::CLIENT_ID_MASK == self.base && slot != 0 && slot <= self.opened
         {
-            self.free.push(lane);
+            self.free.push(slot);
         }
     }
 }
@@ -107,7 +107,7 @@ mod tests {
     fn client_ids_are_reused_and_requests_grow() {
         let mut client_ids = ClientIdPool::new(NodeId(3), u64::MAX);
         let (Some(a), Some(b)) = (client_ids.take(), client_ids.take()) else {
-            panic!("lanes are free")
+            panic!("ids are free")
         };
         assert_ne!(a.0, b.0);
         client_ids.give_back(a.0);

@@ -600,7 +600,7 @@ impl Gossip {
         members: &impl LiveMembers,
         out: &mut Vec<Output>,
     ) {
-        let mut is_news = false;
+        let mut is_new = false;
         let mut behind = Behind::new();
         for mut update in updates.updates {
             let owner = update.state.owner;
@@ -622,7 +622,7 @@ impl Gossip {
             let ahead = update.state.version.saturating_sub(version);
             let source = source(from, owner, ahead, members);
             if ahead > 0 && source != from {
-                is_news |= self.asked.insert(owner);
+                is_new |= self.asked.insert(owner);
                 behind.entry(source).or_default().insert(owner, version);
                 continue;
             }
@@ -630,14 +630,14 @@ impl Gossip {
             if !copy.is_within_bounds() {
                 self.report(from, PeerFault::OutsideBounds, out);
             } else if copy.version > version || is_whole && Some(&copy) != held {
-                is_news = true;
+                is_new = true;
                 self.stats.updates_applied += 1;
                 self.replace(copy, out);
                 self.announce_soon(now, owner.node);
             }
         }
         self.ask(behind, out);
-        if updates.more && is_news {
+        if updates.more && is_new {
             self.send_digest(from, out);
         }
     }

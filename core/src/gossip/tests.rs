@@ -587,14 +587,14 @@ fn silent_owners_are_asked_once_between_two_digests() {
     let mut cluster = Cluster::of(3);
     cluster.connect();
     cluster.run(ROUND);
-    let news = |version| {
+    let updates = |version| {
         let updates = vec![update(peer(2, 1), version, "load", "high")];
         let more = true;
         Message::Updates(Updates { updates, more })
     };
     let mut digests = Vec::new();
     for version in 1..=3 {
-        cluster.receive(1, 3, news(version));
+        cluster.receive(1, 3, updates(version));
         let sent = cluster.queue.drain(..);
         digests.push(
             sent.filter(|(_, _, it)| matches!(it, Message::Digest(_)))

@@ -734,8 +734,8 @@ impl Health {
     fn publish_links(&mut self, now: Time, has_changed: bool, out: &mut Vec<Output>) {
         let (published, at) = &self.published_links;
         let known = self.monitor.all().count().min(LINKS_MAX);
-        let has_news = self.is_mesh && known != published.len();
-        let (age, is_other) = (now.since(*at), has_changed || has_news);
+        let has_new_links = self.is_mesh && known != published.len();
+        let (age, is_other) = (now.since(*at), has_changed || has_new_links);
         if !is_other && age < LINKS_INTERVAL {
             return;
         }

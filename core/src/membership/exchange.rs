@@ -93,9 +93,9 @@ impl Membership {
     /// member needs none: its answers to probes show whether the tables differ.
     fn start_sync(&mut self, peer: Peer, out: &mut Vec<Output>) {
         let known = self.table.known(peer.node);
-        let is_known_life = known.is_some_and(|member| member.peer() == peer);
+        let is_known_boot = known.is_some_and(|member| member.peer() == peer);
         let is_live = known.is_some_and(|member| member.state.is_live());
-        if self.join_timer.is_set() || !is_known_life {
+        if self.join_timer.is_set() || !is_known_boot {
             self.send_join(peer.node, out);
         } else if !is_live {
             self.send_sync(peer.node, out);

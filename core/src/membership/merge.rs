@@ -92,10 +92,10 @@ fn supersedes(new: (Incarnation, State), old: (Incarnation, State)) -> bool {
 /// only as a suspicion, which the member can still refute. The death of another boot counts as it
 /// is.
 fn weakened(mut update: Update, known: Option<Known>) -> Update {
-    let same_life = known.is_some_and(|member| {
+    let same_boot = known.is_some_and(|member| {
         member.state.is_live() && member.incarnation.boot() == update.incarnation.boot()
     });
-    if same_life && update.state == State::Dead {
+    if same_boot && update.state == State::Dead {
         update.state = State::Suspect;
     }
     update
@@ -327,11 +327,11 @@ impl Membership {
         }
         let known = self.table.known(update.node);
         let is_current = known.is_some_and(|member| member.incarnation == update.incarnation);
-        let same_life = known.filter(|member| {
+        let same_boot = known.filter(|member| {
             member.state.is_live() && member.incarnation.boot() == update.incarnation.boot()
         });
         let relays_answer = self.config.lifeguard.nacks && self.config.indirect_relays > 0;
-        let most = match (same_life, update.state) {
+        let most = match (same_boot, update.state) {
             // The tombstone of an unknown boot does no harm.
             (None, State::Dead) => State::Dead,
             (member, _) if relays_answer && !mutant!(BelievesOneWord) => {
@@ -438,8 +438,8 @@ impl Membership {
         out: &mut Vec<Output>,
     ) {
         let peer = old.peer();
-        let same_life = peer == new.peer();
-        match (same_life, new.state) {
+        let same_boot = peer == new.peer();
+        match (same_boot, new.state) {
             (true, State::Alive | State::Suspect) => {
                 if old.state == State::Suspect {
                     self.announce(MemberEvent::Refuted { peer }, out);
@@ -476,11 +476,11 @@ impl Membership {
 
     /// New confirmations of a known suspicion are disseminated, too.
     fn confirm(&mut self, node: NodeId, evidence: Option<Evidence>) {
-        let mut is_news = false;
+        let mut is_new = false;
         for name in evidence.iter().flat_map(Evidence::names) {
-            is_news |= self.suspicions.confirm(node, name);
+            is_new |= self.suspicions.confirm(node, name);
         }
-        if let Some(known) = self.suspicions.evidence(node).filter(|_| is_news) {
+        if let Some(known) = self.suspicions.evidence(node).filter(|_| is_new) {
             self.table.set_evidence(node, known);
             self.queue.push(node);
         }

@@ -268,7 +268,7 @@ impl Membership {
         let Some(known) = known.filter(|_| self.lifecycle == Lifecycle::Running) else {
             return;
         };
-        let is_news = !self.is_refused(now, node);
+        let is_new = !self.is_refused(now, node);
         // From now on the word of others counts.
         self.lost_links.set(node, now);
         self.relays.end(now, node);
@@ -278,7 +278,7 @@ impl Membership {
             if prober.probe_timeout.is_set() {
                 prober.probe_timeout.set(now);
             }
-        } else if is_news && prober.urgent.len() < URGENT_MAX {
+        } else if is_new && prober.urgent.len() < URGENT_MAX {
             prober.urgent.insert(node);
         }
         prober.refused.retain(|_, until| now < *until);

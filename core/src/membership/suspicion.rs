@@ -334,9 +334,9 @@ impl Membership {
         if asks || checks {
             self.re_probe(node, out);
         }
-        let patience = self.health.stretch(self.config.probe_timeout);
+        let timeout = self.health.stretch(self.config.probe_timeout);
         let re_probe_at = asks.then(|| now + self.config.probe_timeout);
-        let check_until = checks.then(|| now + patience);
+        let check_until = checks.then(|| now + timeout);
         let mut timeout = self.timeout(u32::from(evidence.health));
         if !has_confirmed && self.config.lifeguard.dogpile {
             // Confirmers probe the suspect and declare its death first. The others' longer timeout

@@ -31,18 +31,18 @@ const ADDING_MAX: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Admission {
     adding: BTreeMap<NodeId, (Ticket, SocketAddr)>,
-    patience: Timers<NodeId>,
+    timeouts: Timers<NodeId>,
     removed: BTreeMap<NodeId, LogIndex>,
 }
 
 impl Admission {
     /// When an addition times out.
     pub(super) fn deadline(&self) -> Option<Deadline> {
-        self.patience.deadline(Wake::Membership)
+        self.timeouts.deadline(Wake::Membership)
     }
 
     fn take(&mut self, node: NodeId) -> Option<(Ticket, SocketAddr)> {
-        self.patience.stop(&node);
+        self.timeouts.stop(&node);
         self.adding.remove(&node)
     }
 }
@@ -79,8 +79,8 @@ impl Node {
             Err(Refusal::Busy)
         } else {
             self.admission.adding.insert(node, (ticket, address));
-            let patience = self.config.membership.join_timeout;
-            self.admission.patience.set(node, now + patience);
+            let timeout = self.config.membership.join_timeout;
+            self.admission.timeouts.set(node, now + timeout);
             let seek = membership::Input::Seek { address };
             return self.dispatch(now, Work::Membership(seek), actions);
         };
@@ -130,7 +130,7 @@ impl Node {
 
     /// Answers additions that timed out; the node keeps dialling the address.
     pub(super) fn on_adding_timer(&mut self, now: Time, actions: &mut Vec<Action>) {
-        while let Some(node) = self.admission.patience.fire(now) {
+        while let Some(node) = self.admission.timeouts.fire(now) {
             if let Some((ticket, address)) = self.admission.adding.remove(&node) {
                 let seeds = Vec::from([address]);
                 let answer = Err(Refusal::NobodyAnswered { seeds });
@@ -172,8 +172,8 @@ impl Node {
     ) {
         // Behind the connection in use there may be a spare one.
         while let Some(link) = self.links.active(node) {
-            let turned_away = membership::Message::JoinRejected(JoinRejected { reason });
-            actions.push(over(link, node, Message::Membership(turned_away)));
+            let rejected = membership::Message::JoinRejected(JoinRejected { reason });
+            actions.push(over(link, node, Message::Membership(rejected)));
             actions.push(Action::Hangup { link });
             let down = links::Input::Down { link };
             self.dispatch(now, Work::Links(down), actions);

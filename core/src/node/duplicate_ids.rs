@@ -243,8 +243,8 @@ impl Node {
         reason: Reason,
         actions: &mut Vec<Action>,
     ) {
-        let turned_away = membership::Message::JoinRejected(JoinRejected { reason });
-        let message = Message::Membership(turned_away);
+        let rejected = membership::Message::JoinRejected(JoinRejected { reason });
+        let message = Message::Membership(rejected);
         actions.push(over(arrival.link, arrival.peer.node, message));
         self.hang_up(now, arrival, actions);
     }

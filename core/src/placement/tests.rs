@@ -122,8 +122,8 @@ fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
 }
 
 /// Changes a fact, and notifies the machine; what it proposes.
-fn step(scene: &mut Scene, millis: u64, fact: impl FnOnce(&mut Scene) -> Input) -> Vec<Command> {
-    let proposed = outputs(scene, millis, fact).into_iter();
+fn step(scene: &mut Scene, millis: u64, change: impl FnOnce(&mut Scene) -> Input) -> Vec<Command> {
+    let proposed = outputs(scene, millis, change).into_iter();
     let proposed = proposed.filter_map(|output| match output {
         Output::Propose(command) => Some(command),
         Output::ConfirmRoles | Output::Drain(_) | Output::Avoid { .. } | Output::Notify(_) => None,
@@ -132,8 +132,12 @@ fn step(scene: &mut Scene, millis: u64, fact: impl FnOnce(&mut Scene) -> Input) 
 }
 
 /// The same, with all that it wants done.
-fn outputs(scene: &mut Scene, millis: u64, fact: impl FnOnce(&mut Scene) -> Input) -> Vec<Output> {
-    let input = fact(scene);
+fn outputs(
+    scene: &mut Scene,
+    millis: u64,
+    change: impl FnOnce(&mut Scene) -> Input,
+) -> Vec<Output> {
+    let input = change(scene);
     let mut placer = scene.placer.clone();
     let mut out = Vec::new();
     placer.step(Time::from_millis(millis), input, &scene.cluster(), &mut out);
@@ -335,9 +339,9 @@ mod voters {
     fn step(
         scene: &mut Scene,
         secs: u64,
-        fact: impl FnOnce(&mut Scene) -> Input,
+        change: impl FnOnce(&mut Scene) -> Input,
     ) -> Option<VoterChange> {
-        let out = super::step(scene, secs * 1000, fact);
+        let out = super::step(scene, secs * 1000, change);
         match &out[..] {
             [] => None,
             [Command::ChangeVoters(change)] => Some(change.clone()),
@@ -922,8 +926,8 @@ fn plan_that_ended_before_this_start_is_no_news() {
         let end = PlacementCommand::EndRestart { plan, end };
         scene.apply(index + 1, Command::Placement(end));
         let out = outputs(&mut scene, index, |_| Input::Changed);
-        let is_news = |it: &Output| matches!(it, Output::Notify(Notice::Restart(_)));
-        assert_eq!(out.iter().filter(|it| is_news(it)).count(), restarts);
+        let is_new = |it: &Output| matches!(it, Output::Notify(Notice::Restart(_)));
+        assert_eq!(out.iter().filter(|it| is_new(it)).count(), restarts);
         assert_eq!(scene.placer.stats().rolling_restarts, restarts as u64);
     }
 }

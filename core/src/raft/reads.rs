@@ -1,9 +1,9 @@
 //! Reads that see everything acknowledged before they were asked for (ReadIndex, Raft thesis §6.4).
 //!
 //! A leader that has committed an entry of its own term knows the latest commit index, but not that
-//! it still leads. So it notes that index, asks the others, and answers when a majority has
-//! answered a message that was sent after the read came. Any other node asks the leader for that
-//! index (the last part of this file).
+//! it still leads. So it notes that index as the read index, asks the others, and answers when a
+//! majority has answered a message that was sent after the read came. Any other node asks the
+//! leader for the read index (the last part of this file).
 //!
 //! * I1. Every message of a leadership has a number of its own, so an answer that was on its way
 //!   when the read came confirms nothing.
@@ -162,10 +162,10 @@ impl Raft {
 
     /// Refuses what has waited for too long (I2). They stand in the order in which they came.
     pub(super) fn expire_reads(&mut self, now: Time, out: &mut Vec<Output>) {
-        let patience = self.config.election_timeout_max * READ_TIMEOUT_FACTOR;
+        let timeout = self.config.election_timeout_max * READ_TIMEOUT_FACTOR;
         if let RaftState::Leader(state) = &mut self.state {
             while let Some(Read { reader, came, .. }) = state.reads.front().copied()
-                && now.since(came) >= patience
+                && now.since(came) >= timeout
             {
                 state.reads.pop_front();
                 out.push(reader.answer(Err(Unconfirmed::Late)));

@@ -28,12 +28,12 @@ struct Running {
     ticket: Ticket,
     since: Time,
     /// Those that have not left.
-    participants: BTreeMap<NodeId, Part>,
+    participants: BTreeMap<NodeId, ParticipantState>,
     phase: Phase,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Part {
+struct ParticipantState {
     boot: u64,
     /// `None` once it has voted yes.
     operations: Option<Vec<Payload>>,
@@ -173,9 +173,10 @@ impl Coordinator {
         self.next += 1;
         let part = |(peer, operations): (Peer, Vec<Payload>)| {
             let (boot, operations) = (peer.boot, Some(operations));
-            (peer.node, Part { boot, operations })
+            (peer.node, ParticipantState { boot, operations })
         };
-        let participants: BTreeMap<NodeId, Part> = operations.into_iter().map(part).collect();
+        let participants: BTreeMap<NodeId, ParticipantState> =
+            operations.into_iter().map(part).collect();
         let is_alone = participants.len() == 1;
         let id = TransactionId { epoch, number };
         let running = Running {

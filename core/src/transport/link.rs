@@ -693,7 +693,7 @@ impl Link {
 
     /// Whether nothing will leave.
     #[must_use]
-    pub fn has_parted(&self) -> bool {
+    pub fn has_sent_goodbye(&self) -> bool {
         self.close_state == CloseState::GoodbyeSent || self.phase == Phase::Closed
     }
 

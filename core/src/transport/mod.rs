@@ -105,7 +105,8 @@ settings! {
         /// constant. 30 s saves a cluster of more than 64 nodes most of its idle traffic, but a
         /// connection that breaks silently is noticed later by as much.
         keepalive_interval_max: Duration = secs(1); ms(10) => secs(600);
-        /// Time without receiving after which the connection counts as half-open and closes.
+        /// Time without receiving after which the connection counts as half-open and closes. On
+        /// Linux it also closes when TCP has retransmitted in vain for a quarter of this.
         idle_timeout: Duration = secs(5), wan secs(15); ms(20) => secs(3600);
         /// Accepted connections that may wait for authentication at once. A further one replaces
         /// one that has waited long or whose address has many. Connections from an address where a

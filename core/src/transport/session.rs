@@ -73,7 +73,7 @@ pub struct Session {
     send_streams: BTreeMap<u16, Stream<SendWindow>>,
     /// Streams that the peer opened, by id.
     receive_streams: BTreeMap<u16, Stream<ReceiveWindow>>,
-    ending: Ending,
+    last_goodbye: LastGoodbye,
     /// Runs while a frame is unacknowledged.
     retry_timer: Timer,
     /// How often the timer has fired since the last acknowledgement.
@@ -95,7 +95,7 @@ struct PeerState {
 
 /// Whether this process stops.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-enum Ending {
+enum LastGoodbye {
     #[default]
     No,
     /// The last goodbye is to say so.
@@ -190,7 +190,7 @@ impl Session {
             unanswered: PerClass::default(),
             send_streams: BTreeMap::new(),
             receive_streams: BTreeMap::new(),
-            ending: Ending::No,
+            last_goodbye: LastGoodbye::No,
             retry_timer: Timer::stopped(),
             attempts: 0,
             is_probe_due: false,
@@ -380,7 +380,7 @@ impl Session {
         frame: &Frame<'_>,
         sink: &mut impl FnMut(Output<'_>),
     ) -> Result<(), LinkFault> {
-        if self.ending == Ending::Said {
+        if self.last_goodbye == LastGoodbye::Said {
             return Ok(());
         }
         let Header { kind, number, .. } = frame.header;
@@ -900,16 +900,16 @@ impl Session {
     /// This process stops. The goodbye of the link that carries the session tells the peer, which
     /// then knows what was not taken, and can have it done elsewhere.
     pub fn stop(&mut self) {
-        if self.ending == Ending::No {
-            self.ending = Ending::Due;
+        if self.last_goodbye == LastGoodbye::No {
+            self.last_goodbye = LastGoodbye::Due;
         }
     }
 
     /// The link that carries the session says goodbye. Returns whether that is the last one.
     pub(super) fn on_goodbye(&mut self) -> bool {
-        let is_last = self.ending == Ending::Due;
+        let is_last = self.last_goodbye == LastGoodbye::Due;
         if is_last {
-            self.ending = Ending::Said;
+            self.last_goodbye = LastGoodbye::Said;
         }
         is_last
     }

@@ -93,7 +93,7 @@ impl<W> Traffic<W> {
     }
 
     /// How long senders wait for room, and everybody for a connection.
-    fn patience(&self) -> Duration {
+    fn give_up_after(&self) -> Duration {
         let config = self.session.config();
         config.retry_interval * config.attempts
     }
@@ -112,7 +112,7 @@ impl<W> Traffic<W> {
         outgoing: Outgoing<'_>,
     ) -> Result<u64, SubmitError> {
         let submitted = self.session.submit(now, priority, outgoing);
-        let until = now + self.patience();
+        let until = now + self.give_up_after();
         let backlog = &mut self.backlogs[priority.index()];
         match submitted {
             Ok(_) => *backlog = Backlog::None,
@@ -235,7 +235,7 @@ impl<W> Traffic<W> {
         };
         let absence = Absence {
             dial: now + pause,
-            end: now + self.patience(),
+            end: now + self.give_up_after(),
         };
         self.absence = Some(last.map_or(absence, |(absence, ..)| absence));
     }

@@ -74,7 +74,7 @@ fn membership_messages() -> Vec<(&'static str, u8, membership::Message)> {
         updates: updates(),
         more: true,
     };
-    let welcome = JoinReply {
+    let reply = JoinReply {
         updates: Vec::new(),
         more: false,
     };
@@ -119,7 +119,7 @@ fn membership_messages() -> Vec<(&'static str, u8, membership::Message)> {
         ),
         ("nack", 0x13, M::Nack(Nack { probe })),
         ("join", 0x14, M::Join(join)),
-        ("join-reply", 0x15, M::JoinReply(welcome)),
+        ("join-reply", 0x15, M::JoinReply(reply)),
         ("gossip", 0x16, M::Gossip(gossip)),
         ("gossip-witness", 0x16, M::Gossip(of_witness())),
         ("sync", 0x17, M::Sync(sync)),

@@ -200,7 +200,7 @@ impl<S: Runtime> ConnectionTask<S> {
         let written = async { Ok(writing.as_mut().await) };
         let over = match or(read, or(written, late)).await {
             Ok(Ok(())) => {
-                if connection.link.has_parted() {
+                if connection.link.has_sent_goodbye() {
                     let _last_words = context.runtime.within(GOODBYE_TIMEOUT / 2, reading).await;
                 }
                 return ConnectionEnd::Local;

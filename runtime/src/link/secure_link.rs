@@ -39,7 +39,7 @@ pub(super) enum Stage {
     Closing,
     /// The goodbye is out. What the other end still sends is read and dropped: if the socket were
     /// closed before, the system might throw away what is on its way there.
-    Parted,
+    GoodbyeSent,
     /// Nothing goes out.
     Cut,
 }
@@ -98,8 +98,8 @@ impl SecureLink {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn has_parted(&self) -> bool {
-        self.stage() == Stage::Parted
+    pub(super) fn has_sent_goodbye(&self) -> bool {
+        self.stage() == Stage::GoodbyeSent
     }
 
     fn stage(&self) -> Stage {

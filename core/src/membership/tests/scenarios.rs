@@ -329,7 +329,7 @@ fn node_suspects_nobody_after_a_pause() {
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    let story = || {
+    let run = || {
         let mut net = Net::joined(6);
         net.crash(2);
         net.run(SECOND * 7);
@@ -337,7 +337,7 @@ fn same_seed_gives_the_same_run() {
         net.run(SECOND * 7);
         (net.member_events, net.messages, net.nodes)
     };
-    assert_eq!(story(), story());
+    assert_eq!(run(), run());
 }
 
 #[test]
