@@ -7,8 +7,8 @@
 //! its cause: without that, shrinking stalls at many faults.
 //!
 //! An expectation names nodes and moments, so these stay as they are. Some expectations need a
-//! fault to be met at all, such as `new leader`: then the faults stay that they follow or whose node
-//! they name. Otherwise the plan would shrink to one in which nothing happens.
+//! fault to be met at all, such as `new leader`: then the faults stay that they follow or whose
+//! node they name. Otherwise the plan would shrink to one in which nothing happens.
 //!
 //! * I1: the result was run, and failed in the same way.
 //! * I2: the result is a function of the plan and the order, however many threads work.

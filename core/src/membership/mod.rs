@@ -443,6 +443,12 @@ impl Membership {
         self.table.dead().len()
     }
 
+    /// Whether any member is suspected.
+    #[must_use]
+    pub fn has_suspects(&self) -> bool {
+        !self.suspicions.is_empty()
+    }
+
     /// Whether this boot of another node is a live member, a suspect included.
     #[must_use]
     pub fn is_live(&self, peer: Peer) -> bool {

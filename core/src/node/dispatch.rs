@@ -351,6 +351,7 @@ impl Node {
             membership::MemberEvent::Suspected { peer, evidence: _ } => {
                 let suspected = true;
                 next.push(Work::Balance(balance::Input::Suspected { peer, suspected }));
+                next.push(Work::Placement(placement::Input::Changed));
             }
             membership::MemberEvent::Refuted { peer } => {
                 let suspected = false;

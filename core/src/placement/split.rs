@@ -11,6 +11,9 @@
 //! the four that are left only if somebody had removed n4: a dead node counts until then, and both
 //! sides stop.
 //!
+//! A node without a quorum counts its suspects as lost. If it is alone, nobody confirms its
+//! suspicions, and it takes half a minute to declare the others dead.
+//!
 //! * I1. Two sides that each see the other as lost, with the same members, are never both advised
 //!   to go on.
 //! * I2. Nothing is advised while things change; if they do for too long, everybody stops.
@@ -108,7 +111,7 @@ pub(super) struct Advisor {
     strategy: Strategy,
     view: View,
     reachable: BTreeSet<NodeId>,
-    told: Verdict,
+    advised: Verdict,
     look: Timer,
 }
 
@@ -123,7 +126,7 @@ impl Advisor {
                 unstable: Time::ZERO,
             },
             reachable: BTreeSet::new(),
-            told: Verdict::GoOn,
+            advised: Verdict::GoOn,
             look: Timer::stopped(),
         }
     }
@@ -134,13 +137,19 @@ impl Advisor {
 
     pub(super) fn review(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         // Without a lost member there is nothing to advise, and the sets need not be made.
-        if cluster.membership.lost() == 0 && self.told == Verdict::GoOn {
+        let has_suspects = cluster.membership.has_suspects();
+        let has_lost = cluster.membership.lost() > 0 || has_suspects && !cluster.has_quorum;
+        if !has_lost && self.advised == Verdict::GoOn {
             if !self.reachable.is_empty() {
                 // All are back, which is a change as well.
                 self.view.changed = now;
                 self.reachable.clear();
             }
-            return self.look.stop();
+            // The quorum may be lost later than the suspicion came.
+            return match has_suspects {
+                true => self.look.set(now + LOOK),
+                false => self.look.stop(),
+            };
         }
         if self.look.is_set() && !self.look.fire(now) {
             return;
@@ -152,7 +161,7 @@ impl Advisor {
         let (mut all, mut reachable) = (BTreeSet::new(), BTreeSet::new());
         for member in members {
             all.insert(member.node);
-            if member.state.is_live() {
+            if member.state == State::Alive || member.state.is_live() && cluster.has_quorum {
                 reachable.insert(member.node);
             }
         }
@@ -167,8 +176,8 @@ impl Advisor {
         self.view.has_quorum = cluster.has_quorum;
         self.look.set(now + LOOK);
         let verdict = decide(&self.view, &self.reachable, self.strategy, now);
-        if verdict != self.told && verdict != Verdict::Wait {
-            self.told = verdict;
+        if verdict != self.advised && verdict != Verdict::Wait {
+            self.advised = verdict;
             out.push(Output::Notify(Notice::Advice {
                 verdict,
                 strategy: self.strategy,

@@ -74,7 +74,8 @@ impl Case<'_> {
         };
         let is_asked = self.record.all[begun].event().is_some();
         self.add(begun, if is_asked { "command" } else { "process" });
-        let asks = |h: &TraceEvent| matches!(&h.what, What::Struck { hits, .. } if hits.contains(&peer.node));
+        let node = peer.node;
+        let asks = |h: &TraceEvent| matches!(&h.what, What::Struck { hits, .. } if hits == &[node]);
         if let Some(asked) = self.last(begun, asks) {
             self.add(asked, "fault");
         }
@@ -87,7 +88,7 @@ impl Case<'_> {
         for (number, _) in steps {
             self.add(number, "hand-over");
         }
-        self.circumstances(begun, number, [peer.node; 2]);
+        self.circumstances(begun, number, [node; 2]);
     }
 
     /// A suspicion, heard or found out; others of it may follow until `until`.

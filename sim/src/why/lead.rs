@@ -100,9 +100,10 @@ impl Case<'_> {
         }
         self.of_former_leader(lost, lost, node);
         for voter in self.voters_known_to(node, last) {
+            self.circumstances(lost, lost, [node, voter]);
             self.circumstances(lost, last, [node, voter]);
         }
-        // So may dials, and the end of a process or a fault says more.
+        // Hundreds of dials may fail, too. The end of a process, or a fault, says more.
         self.found.retain(|_, part| *part != "dial failed");
         last
     }
