@@ -133,8 +133,6 @@ pub enum Wake {
     Placement,
     /// The leader reviews the voters.
     VoterManagement,
-    /// A failed dial may be repeated, or an outbox has waited too long.
-    Redial,
     /// The next digest of gossip is due.
     Digest,
     /// Fresh writes of gossip are due to be announced.

@@ -1,7 +1,7 @@
 //! When the nodes of a partition are advised to stop.
 
 use quorate_core::notice::Notice;
-use quorate_core::placement::{self, Verdict};
+use quorate_core::placement::{self, split::Verdict};
 use quorate_sim::engine::des;
 use quorate_sim::plan::Plan;
 

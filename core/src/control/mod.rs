@@ -348,6 +348,7 @@ impl Control {
     fn give_up_late(&mut self, now: Time, out: &mut Vec<Output>) {
         let late = self.waiting.iter().filter(|(_, it)| it.give_up_at <= now);
         for key in late.map(|(key, _)| *key).collect::<Vec<Key>>() {
+            // Its entry may still commit: a repetition must not be appended again.
             if self.is_appended(key) {
                 self.forwarded.insert(key, self.me);
             }
@@ -523,12 +524,8 @@ impl Control {
             return;
         }
         let again = waiting.ticket.filter(|_| mutant!(AnswersTwice));
-        for ticket in waiting
-            .ticket
-            .into_iter()
-            .chain(again)
-            .chain(waiting.repeated)
-        {
+        let tickets = waiting.ticket.into_iter().chain(again);
+        for ticket in tickets.chain(waiting.repeated) {
             let result = result.clone();
             out.push(Output::Reply { ticket, result });
         }

@@ -871,7 +871,7 @@ impl Session {
     pub fn give_up(&mut self) -> Lost {
         let lost = Lost {
             frames: self.owed(),
-            reached: self.send_queues.each_ref().map(SendQueue::sent),
+            reached: self.sent(),
         };
         self.counters().dropped += lost.frames;
         *self = Session {
@@ -886,6 +886,11 @@ impl Session {
             ..Session::new(Arc::clone(&self.config))
         };
         lost
+    }
+
+    /// By class, the last frame that has ever left.
+    pub(super) fn sent(&self) -> [u64; Priority::ALL.len()] {
+        self.send_queues.each_ref().map(SendQueue::sent)
     }
 
     /// The peer's process has stopped, and has only what it acknowledged.

@@ -240,12 +240,19 @@ impl<W> Traffic<W> {
         self.absence = Some(last.map_or(absence, |(absence, ..)| absence));
     }
 
-    /// The peer is declared dead: requests end now, and their callers can ask another node. That
-    /// may be a false death, so the session goes on, and the peer's host may still get them.
+    /// The peer is declared dead: the requests that have left end now, and their callers can ask
+    /// another node. That may be a false death, so the session goes on. The other requests wait for
+    /// it to resume or to end, when it is certain that they have not arrived.
     pub fn on_dead(&mut self, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
-        self.waiters.deadlines.clear();
-        for request in mem::take(&mut self.waiters.requests).into_values() {
-            sink(TrafficOutput::Ended(request.waiter, Outcome::Unknown));
+        let sent = self.session.sent();
+        for (id, request) in mem::take(&mut self.waiters.requests) {
+            let (priority, number) = request.sent;
+            if number <= sent[priority.index()] {
+                self.waiters.deadlines.remove(&(request.deadline, id));
+                sink(TrafficOutput::Ended(request.waiter, Outcome::Unknown));
+            } else {
+                self.waiters.requests.insert(id, request);
+            }
         }
     }
 

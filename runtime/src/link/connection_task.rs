@@ -64,8 +64,8 @@ pub(super) struct Socket<S: Runtime> {
 impl<S: Runtime> Socket<S> {
     pub(super) fn new(context: &NodeContext<S>, stream: S::Stream) -> Socket<S> {
         // TCP doubles its pause after each lost retransmission, so a connection stays silent for
-        // seconds after heavy loss has ended. The system ends it instead, after three tries in a
-        // LAN, and a new one resumes the session.
+        // seconds after heavy loss has ended. The system ends it instead, and a new one resumes the
+        // session (docs/decisions/018).
         #[cfg(target_os = "linux")]
         if let Some(socket) = S::descriptor(&stream) {
             let timeout = context.transport.idle_timeout / 4;

@@ -376,7 +376,7 @@ impl Peer {
         self.submitted(state);
     }
 
-    /// A boot of it is declared dead: requests end, unless they go to a later one.
+    /// A boot of it is declared dead: requests that have left end, unless a later boot has them.
     pub(crate) fn on_dead(&self, boot: u64) {
         let is_later = |link: &Arc<SecureLink>| {
             let state = link.lock();

@@ -144,15 +144,17 @@ fn each_waiter_learns_how_its_send_ended() {
 }
 
 #[test]
-fn death_of_the_peer_ends_requests_and_leaves_the_session() {
+fn death_of_the_peer_ends_the_requests_that_have_left_and_not_the_session() {
     let mut a = Host::new();
-    a.send(1);
-    a.request(2, NOW + ms(500));
+    a.request(1, NOW + ms(500));
+    a.exchange();
+    a.send(2);
+    a.request(3, NOW + ms(600));
     a.traffic.on_dead(&mut note(&mut a.ended));
-    assert_eq!(a.ended, [(2, "unknown")]);
-    assert_eq!(a.exchange().len(), 2, "both arrive after all");
-    a.tick(500);
-    assert_eq!(a.ended[1..], [(1, "delivered")]);
+    assert_eq!(a.ended, [(1, "unknown")]);
+    assert_eq!(a.exchange().len(), 2, "the others arrive after all");
+    a.tick(600);
+    assert_eq!(a.ended[1..], [(2, "delivered"), (3, "late")]);
 }
 
 #[test]
