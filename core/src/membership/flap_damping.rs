@@ -1,7 +1,8 @@
 //! Flap damping: a node that is declared dead and refutes would flap while its problem comes and
 //! goes (Rapid §2.1 shows that for nodes that receive nothing). From its third death within five
 //! minutes on, it refutes only after it has received messages for a while without a break, and each
-//! time for longer.
+//! time for longer. A death does not count when the node hears of it from the member that reported
+//! the last one: otherwise one liar could keep it a suspect for good.
 //!
 //! Invariants: I1 only this node's own refutation waits; updates about others are not affected, so
 //! tables converge as usual. I2 the first two deaths cost nothing: a partition heals at once. I3
@@ -9,7 +10,7 @@
 
 use core::time::Duration;
 
-use crate::id::Incarnation;
+use crate::id::{Incarnation, NodeId};
 use crate::time::{Deadline, Time, Timer, Wake};
 
 /// Deaths that are refuted at once.
@@ -28,6 +29,7 @@ const RESET_AFTER: u32 = 300;
 pub(super) struct FlapDamping {
     deaths: u32,
     last_death: Time,
+    last_reported_by: Option<NodeId>,
     last_contact: Time,
     /// The highest accusation to rise above.
     accusation: Option<Incarnation>,
@@ -35,16 +37,20 @@ pub(super) struct FlapDamping {
 }
 
 impl FlapDamping {
-    /// This node was declared dead, at `accusation`. True when it may refute at once.
+    /// `from` reports this node dead, at `accusation`. True when it may refute at once.
     pub(super) fn on_death(
         &mut self,
         now: Time,
         period: Duration,
+        from: NodeId,
         accusation: Incarnation,
     ) -> bool {
         if let Some(known) = self.accusation {
             self.accusation = Some(known.max(accusation));
             return false;
+        }
+        if self.last_reported_by.replace(from) == Some(from) {
+            return true;
         }
         if now.since(self.last_death) >= period * RESET_AFTER {
             self.deaths = 0;
@@ -122,11 +128,11 @@ mod tests {
     fn flap_damping_starts_with_the_third_death_and_grows() {
         let mut flap_damping = FlapDamping::default();
         let one = Incarnation::of_boot(1);
-        assert!(flap_damping.on_death(at(10), SECOND, one));
-        assert!(flap_damping.on_death(at(40), SECOND, one));
-        assert!(!flap_damping.on_death(at(70), SECOND, one));
+        assert!(flap_damping.on_death(at(10), SECOND, NodeId(10), one));
+        assert!(flap_damping.on_death(at(40), SECOND, NodeId(40), one));
+        assert!(!flap_damping.on_death(at(70), SECOND, NodeId(70), one));
         assert!(
-            !flap_damping.on_death(at(71), SECOND, one.above(one)),
+            !flap_damping.on_death(at(71), SECOND, NodeId(71), one.above(one)),
             "the same"
         );
         flap_damping.on_contact(at(72), SECOND);
@@ -139,11 +145,12 @@ mod tests {
         flap_damping.on_contact(at(76), SECOND);
         assert_eq!(flap_damping.fire(at(77), SECOND), Some(one.above(one)));
         assert!(!flap_damping.is_waiting());
-        assert!(!flap_damping.on_death(at(80), SECOND, one));
+        assert!(!flap_damping.on_death(at(80), SECOND, NodeId(80), one));
         flap_damping.on_contact(at(85), SECOND);
         assert_eq!(flap_damping.fire(at(89), SECOND), None);
         assert_eq!(flap_damping.fire(at(90), SECOND), Some(one));
-        assert!(flap_damping.on_death(at(390), SECOND, one), "forgiven");
+        let may_refute = flap_damping.on_death(at(390), SECOND, NodeId(390), one);
+        assert!(may_refute, "forgiven");
     }
 
     #[test]
@@ -151,7 +158,7 @@ mod tests {
         let mut flap_damping = FlapDamping::default();
         let one = Incarnation::of_boot(1);
         (0..3).for_each(|n| {
-            flap_damping.on_death(at(n), SECOND, one);
+            flap_damping.on_death(at(n), SECOND, NodeId(n), one);
         });
         for second in 3..200 {
             assert_eq!(flap_damping.fire(at(second), SECOND), None);

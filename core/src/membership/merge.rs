@@ -516,7 +516,7 @@ impl Membership {
                 if update.state == State::Dead && mutant!(BelievesOwnDeath) {
                     self.set_own_state(State::Dead);
                 } else if !outdated && !mutant!(NeverRefutes) {
-                    self.on_accused(now, update, out);
+                    self.on_accused(now, from, update, out);
                 }
                 // While flap damping lasts there is nothing to correct.
                 !self.flap_damping.is_waiting()
@@ -539,14 +539,14 @@ impl Membership {
 
     /// A suspicion or death of this boot. The node refutes it at once, unless flap damping makes it
     /// wait.
-    fn on_accused(&mut self, now: Time, accusation: &Update, out: &mut Vec<Output>) {
+    fn on_accused(&mut self, now: Time, from: NodeId, accusation: &Update, out: &mut Vec<Output>) {
         let period = self.config.probe_interval;
         let is_dead = accusation.state == State::Dead;
         let waited = self.flap_damping.is_waiting();
         let may_refute = match is_dead {
             true => self
                 .flap_damping
-                .on_death(now, period, accusation.incarnation),
+                .on_death(now, period, from, accusation.incarnation),
             false => !waited,
         };
         if may_refute {

@@ -395,6 +395,23 @@ fn connected_member_is_gone_by_its_own_word_or_with_the_connection() {
 
 /// Its present boot would end for everybody, and its roles and its vote move.
 #[test]
+fn one_member_cannot_keep_a_node_from_refuting() {
+    let mut machine = knowing(&[2, 3, 4]);
+    let mut refutes = |from| {
+        let incarnation = machine.incarnation();
+        let death = Update {
+            incarnation,
+            ..believed(1, 1, State::Dead)
+        };
+        step(&mut machine, Time(1), gossip(from, [death].to_vec()));
+        machine.incarnation() > incarnation
+    };
+    assert!((0..10).all(|_| refutes(2)));
+    assert!(refutes(3), "the second death that counts");
+    assert!(!refutes(4), "the third: it flaps");
+}
+
+#[test]
 fn one_member_cannot_make_a_node_believe_that_it_has_forgotten_a_boot() {
     let mut machine = knowing(&[2, 3, 4]);
     let own = machine.incarnation();
