@@ -48,6 +48,8 @@ pub struct Plan {
     pub mutant: Option<String>,
     /// The only thing that hostile peers try; everything without it.
     pub attack: Option<String>,
+    /// Between two forged messages of a hostile peer; 10 ms without it.
+    pub attack_interval: Option<Span>,
     /// What `sim replay` must find as the run's fingerprint; a statement about this plan and one
     /// version of the code.
     pub fingerprint: Option<String>,
@@ -338,6 +340,7 @@ impl Plan {
             end: Span::from_ms(45_000),
             mutant: None,
             attack: None,
+            attack_interval: None,
             fingerprint: None,
             network: Quality {
                 latency_min: Span::from_us(200),

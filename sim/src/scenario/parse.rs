@@ -159,6 +159,10 @@ impl Draft {
                 return Err(place.problem(what));
             }
             "mutant" => self.plan.mutant = Some(values::name(&mut clause, "a bug's name", 80)?),
+            "attack" if clause.eat("every") => {
+                let every = values::drawn(&mut clause, &mut self.random)?.value;
+                self.plan.attack_interval = Some(every.max(SERVICE_INTERVAL_MIN));
+            }
             "attack" => self.plan.attack = Some(attack(&mut clause)?),
             "fingerprint" => {
                 self.plan.fingerprint = Some(values::name(&mut clause, "a fingerprint", 80)?);

@@ -50,6 +50,9 @@ impl Plan {
         if let Some(attack) = &self.attack {
             writeln!(text, "attack {attack}")?;
         }
+        if let Some(every) = self.attack_interval {
+            writeln!(text, "attack every {every}")?;
+        }
         if let Some(fingerprint) = &self.fingerprint {
             writeln!(text, "fingerprint {fingerprint}")?;
         }

@@ -35,7 +35,7 @@ use crate::engine::des::Due;
 use crate::plan::{Fault, Hostile, Part, Who};
 use crate::scenario;
 
-/// Between two forged messages of a hostile peer.
+/// Between two forged messages of a hostile peer, unless the plan says otherwise.
 const PAUSE_NS: u64 = 10_000_000;
 /// Of a thousand messages of its node, so many leave as something else.
 const ALTERED_PERMILLE: u16 = 200;
@@ -190,7 +190,8 @@ impl Simulation {
         let Some(at) = self.hostile_peers.iter().position(is_meant) else {
             return;
         };
-        self.queue.push(self.now + PAUSE_NS, Due::Lie { fault });
+        let pause = self.plan.attack_interval.map_or(PAUSE_NS, |it| it.ns());
+        self.queue.push(self.now + pause, Due::Lie { fault });
         let (host, kind) = (self.hostile_peers[at].host, self.hostile_peers[at].kind);
         if kind == Hostile::Client {
             return self.ask_as_client(at);
