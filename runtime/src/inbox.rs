@@ -148,7 +148,7 @@ impl Held {
         let (mut costs, mut shared) = ([0; Priority::ALL.len()], 0);
         for incoming in self.messages.drain(..count) {
             shared += incoming.shared_bytes();
-            costs[incoming.priority.index()] += incoming.cost;
+            costs[incoming.priority.index()] += incoming.cost();
             each(incoming);
         }
         let usage = run.from.as_deref().map_or(&self.own, |from| from.usage());
@@ -331,13 +331,16 @@ impl Inbox {
         }
         let (mut cost, mut shared) = (0, 0);
         for incoming in &*incoming {
-            cost += incoming.cost;
+            cost += incoming.cost();
             shared += incoming.shared_bytes();
         }
         let usage = from.map_or(&held.own, |from| from.usage());
         usage.add(cost);
         self.queue.room.take(usage, shared);
-        held.messages.extend(incoming.drain(..));
+        // Moves them in one piece, and keeps the caller's buffer.
+        let mut all = VecDeque::from(take(incoming));
+        held.messages.append(&mut all);
+        *incoming = Vec::from(all);
         match held.runs.back_mut() {
             Some(run) if run.is_of(from) => run.messages += count,
             Some(_) | None => held.runs.push_back(Run {
@@ -463,7 +466,7 @@ mod tests {
 
         let a = peer(2, &inbox);
         let all = Incoming {
-            cost: bytes_max + 1,
+            cost: u32::try_from(bytes_max + 1).unwrap(),
             ..message(1)
         };
         inbox.put(Some(&a), &mut vec![all]);
@@ -507,8 +510,8 @@ mod tests {
     fn credit_is_given_back_at_once_for_messages_in_a_row() {
         let (inbox, _messages) = inbox(&config());
         let (a, b) = (peer(2, &inbox), peer(3, &inbox));
-        let costing = |costs: &[usize]| {
-            let message = |cost: &usize| Incoming {
+        let costing = |costs: &[u32]| {
+            let message = |cost: &u32| Incoming {
                 cost: *cost,
                 ..message(1)
             };

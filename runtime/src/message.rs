@@ -36,10 +36,18 @@ pub struct Incoming {
     /// For a request: where the reply goes.
     pub reply: Option<Reply>,
     /// What it takes of its sender's credit until the host has taken it.
-    pub(crate) cost: usize,
+    pub(crate) cost: u32,
 }
 
+// Each move of anything larger is a call of `memcpy`, which adds 4 % to a small message.
+const _: () = assert!(size_of::<Incoming>() <= 128);
+
 impl Incoming {
+    /// Bytes that flow control counts.
+    pub(crate) fn cost(&self) -> usize {
+        self.cost as usize
+    }
+
     /// Bytes that flow control does not count.
     pub(crate) fn shared_bytes(&self) -> usize {
         if self.cost == 0 {
@@ -162,25 +170,42 @@ impl Reply {
     /// # Errors
     /// [`Error`] when it cannot be queued; the requester then gets no answer, or that there is
     /// none. [`Error::Disconnected`] when the session in which it asked is over: it knows.
-    pub fn send(self, payload: &[u8]) -> Result<(), Error> {
-        self.finish(Answered::Reply(
-            Payload::copy_from(payload),
-            Report::default(),
-        ))
+    pub fn send(mut self, payload: &[u8]) -> Result<(), Error> {
+        self.finish(Answered::body_of_reply(payload, self.serving.report()))
     }
 
-    pub(crate) fn finish(mut self, answered: Answered) -> Result<(), Error> {
-        match self.route.take() {
-            Some(route) => route.finish(answered, &self.serving),
-            None => Ok(()),
-        }
+    /// Tells the requester why there is no reply.
+    pub(crate) fn refuse(mut self, answered: &Answered) -> Result<(), Error> {
+        self.finish(answered.to_body())
+    }
+
+    fn finish(&mut self, body: Vec<u8>) -> Result<(), Error> {
+        let sent = match self.route.take() {
+            Some(Route::Peer {
+                peer,
+                generation,
+                priority,
+                id,
+            }) => {
+                let sent = peer.send_reply(generation, priority, id, body);
+                sent.map_err(|error| Error::of_submit(error, peer.node()))
+            }
+            Some(Route::Own(answer)) => {
+                let _requester_gone = answer.try_send(Answered::from_body(&body));
+                Ok(())
+            }
+            None => return Ok(()),
+        };
+        // A host that drains may stop from here on.
+        self.serving.on_answered();
+        sent
     }
 }
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        if let Some(route) = self.route.take() {
-            let _connection_gone = route.finish(Answered::Unanswered, &self.serving);
+        if self.route.is_some() {
+            let _connection_gone = self.finish(Answered::Unanswered.to_body());
         }
     }
 }
@@ -188,31 +213,5 @@ impl Drop for Reply {
 impl fmt::Debug for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Reply")
-    }
-}
-
-impl Route {
-    fn finish(self, mut answered: Answered, serving: &Serving) -> Result<(), Error> {
-        if let Answered::Reply(_, report) = &mut answered {
-            *report = serving.report();
-        }
-        let sent = match &self {
-            Route::Peer {
-                peer,
-                generation,
-                priority,
-                id,
-            } => {
-                let sent = peer.send_reply(*generation, *priority, *id, answered.to_body());
-                sent.map_err(|error| Error::of_submit(error, peer.node()))
-            }
-            Route::Own(answer) => {
-                let _requester_gone = answer.try_send(answered);
-                Ok(())
-            }
-        };
-        // A host that drains may stop from here on.
-        serving.on_answered();
-        sent
     }
 }

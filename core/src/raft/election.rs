@@ -640,6 +640,9 @@ impl Jitter {
     /// How long to wait instead of `timeout`, which lies within the configured bounds.
     pub(super) fn stretch(&self, now: Time, timeout: Duration, config: &Config) -> Duration {
         let longest = self.longest(now);
+        if longest * MARGIN <= config.election_timeout_min {
+            return timeout;
+        }
         let scaled = |to: Duration, from: Duration| {
             let nanos = timeout.as_nanos() * to.as_nanos() / from.as_nanos().max(1);
             Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))

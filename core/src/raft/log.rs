@@ -69,6 +69,9 @@ impl Log {
     /// The last voters that are surely committed, and all since. A change begins only when the one
     /// before it is committed: this tells more than `commit` after a restart.
     fn open_voters(&self, commit: LogIndex) -> &[(LogIndex, Voters)] {
+        if self.voters.len() == 1 {
+            return &self.voters;
+        }
         let committed = self.voters.partition_point(|(index, _)| *index <= commit);
         let last_change = self.voters.iter().rposition(|(_, it)| it.is_joint());
         let from = committed.max(last_change.unwrap_or(0)).saturating_sub(1);

@@ -267,13 +267,23 @@ type Complete<'a> = (Cow<'a, [u8]>, usize);
 #[inline]
 pub(super) fn reassemble<'a>(
     partial: &mut Option<Box<Partial>>,
+    frame: &Frame<'a>,
+    bytes_max: usize,
+) -> Result<Option<Complete<'a>>, LinkFault> {
+    if partial.is_none() && !frame.header.more {
+        let cost = HEADER_LEN + frame.body.len();
+        return Ok(Some((Cow::Borrowed(frame.body), cost)));
+    }
+    append(partial, frame, bytes_max)
+}
+
+/// The rest of [`reassemble`], apart so that the case of one frame is inlined.
+#[inline(never)]
+fn append<'a>(
+    partial: &mut Option<Box<Partial>>,
     &Frame { header, body }: &Frame<'a>,
     bytes_max: usize,
 ) -> Result<Option<Complete<'a>>, LinkFault> {
-    let cost = HEADER_LEN + body.len();
-    if partial.is_none() && !header.more {
-        return Ok(Some((Cow::Borrowed(body), cost)));
-    }
     let message = partial.get_or_insert_with(|| {
         Box::new(Partial {
             kind: header.kind,
@@ -289,7 +299,7 @@ pub(super) fn reassemble<'a>(
         return Err(LinkFault::Oversized);
     }
     message.bytes.extend_from_slice(body);
-    message.cost += cost;
+    message.cost += HEADER_LEN + body.len();
     if header.more {
         return Ok(None);
     }

@@ -106,7 +106,9 @@ impl SendQueue {
         if let Some(segment) = self.waiting.back_mut() {
             let header = Header { number, ..header };
             segment.bytes.extend_from_slice(&header.encode(len));
-            segment.bytes.extend_from_slice(prefix);
+            if !prefix.is_empty() {
+                segment.bytes.extend_from_slice(prefix);
+            }
             segment.bytes.extend_from_slice(body);
             segment.frames += 1;
             segment.last = number;

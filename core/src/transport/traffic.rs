@@ -112,12 +112,11 @@ impl<W> Traffic<W> {
         outgoing: Outgoing<'_>,
     ) -> Result<u64, SubmitError> {
         let submitted = self.session.submit(now, priority, outgoing);
-        let until = now + self.give_up_after();
-        let backlog = &mut self.backlogs[priority.index()];
+        let class = priority.index();
         match submitted {
-            Ok(_) => *backlog = Backlog::None,
-            Err(SubmitError::Full) if *backlog == Backlog::None => {
-                *backlog = Backlog::Until(until);
+            Ok(_) => self.backlogs[class] = Backlog::None,
+            Err(SubmitError::Full) if self.backlogs[class] == Backlog::None => {
+                self.backlogs[class] = Backlog::Until(now + self.give_up_after());
             }
             Err(_) => {}
         }
@@ -303,15 +302,20 @@ impl<W> Traffic<W> {
     /// When to call [`Traffic::tick`] next.
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
-        let session = self.session.deadline().map(|deadline| deadline.at);
-        let request = self.waiters.deadlines.first().map(|(at, _)| *at);
-        let backlogs = self.backlogs.iter().filter_map(|backlog| match backlog {
-            Backlog::Until(at) => Some(*at),
-            Backlog::None | Backlog::Stuck => None,
-        });
-        let absence = self.absence.map(|absence| absence.dial.min(absence.end));
-        let all = [session, request, absence].into_iter().flatten();
-        all.chain(backlogs).min()
+        let mut first = self.session.deadline().map(|deadline| deadline.at);
+        let mut include = |at: Time| first = Some(first.map_or(at, |first| first.min(at)));
+        if let Some((at, _)) = self.waiters.deadlines.first() {
+            include(*at);
+        }
+        if let Some(absence) = &self.absence {
+            include(absence.dial.min(absence.end));
+        }
+        for backlog in &self.backlogs {
+            if let Backlog::Until(at) = backlog {
+                include(*at);
+            }
+        }
+        first
     }
 
     /// Ends the session. What was under way is lost, in both directions.
@@ -365,6 +369,7 @@ impl<W> Default for Waiters<W> {
 
 impl<W> Waiters<W> {
     /// Tells those whose send an output ends, and then the owner.
+    #[inline]
     fn pass_on(&mut self, output: Output<'_>, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
         let mut end = |waiter: Option<W>, outcome| {
             if let Some(waiter) = waiter {

@@ -295,10 +295,19 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         target: NodeId,
         address: Option<SocketAddr>,
     ) -> Result<Arc<Peer>, Error> {
-        let context = &self.running()?.context;
-        if let Some(peer) = context.directory.connected(target) {
-            return Ok(peer);
+        match self.running()?.context.directory.connected(target) {
+            Some(peer) => Ok(peer),
+            // Boxed, or the future of each request would be as large as that of a dial.
+            None => Box::pin(self.connect_anew(target, address)).await,
         }
+    }
+
+    async fn connect_anew(
+        &self,
+        target: NodeId,
+        address: Option<SocketAddr>,
+    ) -> Result<Arc<Peer>, Error> {
+        let context = &self.running()?.context;
         if context.mailbox.is_closed() {
             return Err(self.stop_reason());
         }

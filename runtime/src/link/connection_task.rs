@@ -327,9 +327,9 @@ impl<S: Runtime> ConnectionTask<S> {
                 return Some(ConnectionEnd::Refused(PeerRefusal::Undecodable(error)));
             }
             ConnectionEvent::Untaken(incoming) => {
-                peer.took(incoming.priority, incoming.cost);
+                peer.took(incoming.priority, incoming.cost());
                 if let Some(reply) = incoming.reply {
-                    let _connection_gone = reply.finish(Answered::Busy);
+                    let _connection_gone = reply.refuse(&Answered::Busy);
                 }
                 return None;
             }

@@ -155,11 +155,7 @@ impl InboundContext<'_> {
                 body,
                 cost,
                 ..
-            } => self.deliver(Incoming {
-                deadline,
-                cost,
-                ..self.incoming(priority, body)
-            }),
+            } => self.deliver(self.incoming(priority, deadline, body, cost)),
             Output::Request {
                 priority,
                 id,
@@ -169,7 +165,7 @@ impl InboundContext<'_> {
             } => self.on_request(priority, id, deadline, body, cost),
             Output::Service { body } => self.on_service(body),
             Output::Datagram { priority, body } => {
-                let datagram = self.incoming(priority, body);
+                let datagram = self.incoming(priority, None, body, 0);
                 // Nobody waits for it; what finds no room is gone.
                 if self.inbox.has_room(self.peer.usage(), body.len()) {
                     self.deliver(datagram);
@@ -230,12 +226,8 @@ impl InboundContext<'_> {
         };
         let (peer, generation) = (self.peer.clone(), self.reassembly.generation);
         let serving = self.inbox.serving().clone();
-        let request = Incoming {
-            deadline,
-            reply: Some(Reply::to_peer(serving, peer, generation, priority, id)),
-            cost,
-            ..self.incoming(priority, to_host.unwrap_or(body))
-        };
+        let mut request = self.incoming(priority, deadline, to_host.unwrap_or(body), cost);
+        request.reply = Some(Reply::to_peer(serving, peer, generation, priority, id));
         match to_host {
             Some(_) if self.inbox.serving().is_over() => {
                 self.received.events.push(ConnectionEvent::Untaken(request));
@@ -245,15 +237,22 @@ impl InboundContext<'_> {
         }
     }
 
-    fn incoming(&self, priority: Priority, body: &[u8]) -> Incoming {
+    fn incoming(
+        &self,
+        priority: Priority,
+        deadline: Option<Time>,
+        body: &[u8],
+        cost: usize,
+    ) -> Incoming {
         Incoming {
             from: self.peer.node(),
             client: self.peer.external().map(|it| it.holder.clone()),
             priority,
             payload: Payload::copy_from(body),
-            deadline: None,
+            deadline,
             reply: None,
-            cost: 0,
+            // No message in one piece comes near that.
+            cost: u32::try_from(cost).unwrap_or(u32::MAX),
         }
     }
 
@@ -332,7 +331,7 @@ impl InboundContext<'_> {
                 bytes,
             }) if is_complete && bytes.len() == room.len() => self.deliver(Incoming {
                 payload: Payload::from(bytes),
-                ..self.incoming(priority, &[])
+                ..self.incoming(priority, None, &[], 0)
             }),
             Some(InboundStream::Message { .. }) | None => {}
         }

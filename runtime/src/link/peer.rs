@@ -249,7 +249,11 @@ impl Peer {
         };
         self.submitted(state);
         let peer = self.clone();
-        Ok(Call { peer, id, receiver })
+        Ok(Call {
+            peer,
+            id: Some(id),
+            receiver,
+        })
     }
 
     /// Queues a message to the machines beside the other node, which repeat what is lost.
@@ -538,19 +542,24 @@ impl fmt::Debug for Peer {
 /// ignored.
 pub(crate) struct Call {
     peer: Arc<Peer>,
-    id: u64,
+    /// `None` once the request has ended.
+    id: Option<u64>,
     receiver: Receiver<Answered>,
 }
 
 impl Call {
     /// The answer; `None` when the session was lost before it came.
     pub(crate) async fn answer(&mut self) -> Option<Answered> {
-        (&mut self.receiver).await.ok()
+        let answered = (&mut self.receiver).await.ok();
+        self.id = None;
+        answered
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        self.peer.lock().traffic.forget_request(self.id);
+        if let Some(id) = self.id {
+            self.peer.lock().traffic.forget_request(id);
+        }
     }
 }

@@ -42,19 +42,21 @@ impl Answered {
             body
         };
         match self {
-            Answered::Reply(payload, Report { pending, busy }) => {
-                let mut body = Vec::with_capacity(payload.len() + 5);
-                body.push(REPLY);
-                body.extend_from_slice(&pending.to_le_bytes());
-                body.extend_from_slice(&busy.get().to_le_bytes());
-                body.extend_from_slice(payload);
-                body
-            }
+            Answered::Reply(payload, report) => Answered::body_of_reply(payload, *report),
             Answered::Forbidden(reason) => with(FORBIDDEN, reason.as_bytes()),
             Answered::Busy => vec![BUSY],
             // Who asks knows by itself that it is late.
             Answered::Unanswered | Answered::Late | Answered::Undelivered => vec![UNANSWERED],
         }
+    }
+
+    /// The body of [`Answered::Reply`], without a [`Payload`] in between.
+    pub(crate) fn body_of_reply(payload: &[u8], Report { pending, busy }: Report) -> Vec<u8> {
+        let ([p0, p1], [b0, b1]) = (pending.to_le_bytes(), busy.get().to_le_bytes());
+        let mut body = Vec::with_capacity(payload.len() + 5);
+        body.extend_from_slice(&[REPLY, p0, p1, b0, b1]);
+        body.extend_from_slice(payload);
+        body
     }
 
     /// The result for the caller that asked `target`.

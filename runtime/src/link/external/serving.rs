@@ -30,7 +30,7 @@ pub(in crate::link) fn serve<S: Runtime>(
     request: Incoming,
 ) {
     let peer = connection.peer().clone();
-    peer.took(request.priority, request.cost);
+    peer.took(request.priority, request.cost());
     let (Some(external), Some(reply)) = (peer.external(), request.reply) else {
         return;
     };
@@ -46,7 +46,7 @@ pub(in crate::link) fn serve<S: Runtime>(
         (None, None) => Ok(()),
     };
     if let Err(reason) = allowed {
-        let _connection_gone = reply.finish(Answered::Forbidden(reason.to_string()));
+        let _connection_gone = reply.refuse(&Answered::Forbidden(reason.to_string()));
         return context.refuse(connection.address(), reason);
     }
     // Of a later version: dropping the reply says that there is no answer.
@@ -55,7 +55,7 @@ pub(in crate::link) fn serve<S: Runtime>(
     };
     if external.commands.fetch_add(1, Ordering::Relaxed) >= COMMANDS_MAX {
         external.commands.fetch_sub(1, Ordering::Relaxed);
-        let _connection_gone = reply.finish(Answered::Busy);
+        let _connection_gone = reply.refuse(&Answered::Busy);
         return;
     }
     let (context_of_task, holder) = (context.clone(), external.holder.clone());
