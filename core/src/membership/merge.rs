@@ -41,6 +41,8 @@ const CONFIRMATIONS_NEEDED: usize = 2;
 
 /// This many members at most must tell a node that it has run in a later boot.
 const LATER_BOOT_TELLERS_MAX: usize = 5;
+/// They must do so within this many probe periods.
+const LATER_BOOT_PERIODS: u32 = 60;
 
 /// This many process starts, or refutations, may have passed unseen at any time.
 const LEAP_USUAL: u64 = 16;
@@ -499,7 +501,7 @@ impl Membership {
             return false;
         }
         let is_later_boot = update.incarnation.boot() > self.incarnation.boot();
-        if is_later_boot && !self.has_forgotten_boot(from) {
+        if is_later_boot && !self.has_forgotten_boot(now, from) {
             return true;
         }
         let outdated = update.incarnation < self.incarnation;
@@ -526,9 +528,15 @@ impl Membership {
 
     /// Whether this node has run in a later boot and lost the record of it, as `from` says. It
     /// rises above that one then, which ends its present boot for all others. So most of them must
-    /// say so, or [`LATER_BOOT_TELLERS_MAX`] in a large cluster.
-    fn has_forgotten_boot(&mut self, from: NodeId) -> bool {
-        self.later_boot_told_by.insert(from);
+    /// say so, or [`LATER_BOOT_TELLERS_MAX`] in a large cluster. A member that is gone no longer
+    /// counts. An unknown one does, because a node with an empty disk knows nobody at first.
+    fn has_forgotten_boot(&mut self, now: Time, from: NodeId) -> bool {
+        let span = self.config.probe_interval * LATER_BOOT_PERIODS;
+        self.later_boot_told_by.insert(from, now);
+        self.later_boot_told_by.retain(|teller, told_at| {
+            let is_live = (self.table.known(*teller)).is_none_or(|it| it.state.is_live());
+            is_live && !self.removed.contains(teller) && now.since(*told_at) < span
+        });
         let needed = (self.table.live().len() / 2 + 1).min(LATER_BOOT_TELLERS_MAX);
         let is_confirmed = self.later_boot_told_by.len() >= needed;
         if is_confirmed {

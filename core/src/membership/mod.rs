@@ -325,8 +325,8 @@ pub struct Membership {
     /// Members whose last connection has just ended, and until when they count as connected.
     lost_links: Timers<NodeId>,
     introductions: Introductions,
-    /// Who says that this node has run in a later boot.
-    later_boot_told_by: BTreeSet<NodeId>,
+    /// Who says that this node has run in a later boot, and when it last did.
+    later_boot_told_by: BTreeMap<NodeId, Time>,
     /// No large leap of an incarnation is believed before.
     leap_allowed_at: Time,
     /// The nodes that the control log has removed.
@@ -371,7 +371,7 @@ impl Membership {
             postponed: BTreeMap::new(),
             lost_links: Timers::default(),
             introductions: Introductions::default(),
-            later_boot_told_by: BTreeSet::new(),
+            later_boot_told_by: BTreeMap::new(),
             leap_allowed_at: Time::ZERO,
             removed: BTreeSet::new(),
             level: Level::FIRST,

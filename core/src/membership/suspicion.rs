@@ -9,11 +9,11 @@
 //! refutes.
 //!
 //! The word of others does not end the membership of a node that answers. Where a connection to the
-//! suspect is up, this node probes it at the start of the suspicion, and declares it dead only
-//! without an answer. An example: node 5 lies to node 1 that node 2 is dead, and names nodes 3 and
-//! 4 as confirmations. Node 1 suspects node 2 and sends it a probe. Node 2 answers within a
-//! millisecond and refutes. Had it been dead, node 1 would have believed node 5 half a second
-//! later.
+//! suspect is up, this node probes it like a confirmer, and declares it dead only after two probes
+//! without an answer: one can be lost with a connection that is being replaced. An example: node 5
+//! lies to node 1 that node 2 is dead, and names nodes 3 and 4 as confirmations. Node 1 suspects
+//! node 2 and sends it a probe. Node 2 answers within a millisecond and refutes. Had it been dead,
+//! node 1 would have probed again after 250 ms, and believed node 5 after 500 ms.
 //!
 //! Invariants: I1 a member is suspect in the table exactly when a suspicion is held here. I2 a
 //! confirmation counts once. I3 the timeout only shrinks, except that it grows with the local
@@ -87,7 +87,7 @@ struct Suspicion {
     since: Time,
     timeout: SuspicionTimeout,
     evidence: Evidence,
-    /// When this node, a confirmer, probes the suspect again.
+    /// When this node probes the suspect again.
     re_probe_at: Option<Time>,
     check: Option<Check>,
     /// Others declare the suspect dead: the suspicion ends with the check.
@@ -132,8 +132,8 @@ impl Suspicions {
         self.held.is_empty()
     }
 
-    /// Begins a suspicion, replacing an older one; `re_probe_at` when this node is a confirmer,
-    /// `check_until` when it is connected with the suspect and has just probed it.
+    /// Begins a suspicion, replacing an older one; `re_probe_at` when this node has just probed the
+    /// suspect, `check_until` when it is also connected with it.
     pub(super) fn start(
         &mut self,
         now: Time,
@@ -262,6 +262,7 @@ impl Suspicions {
             // It lives, but could not refute yet.
             check.is_answered = false;
             check.until = now + pause;
+            suspicion.re_probe_at = Some(now + pause / 2);
             suspicion.since = now;
             suspicion.is_declared_dead = false;
             self.timers.set(node, suspicion.next_at());
@@ -335,7 +336,8 @@ impl Membership {
             self.re_probe(node, out);
         }
         let timeout = self.health.stretch(self.config.probe_timeout);
-        let re_probe_at = asks.then(|| now + self.config.probe_timeout);
+        let pause = self.config.probe_timeout / if checks { 2 } else { 1 };
+        let re_probe_at = (asks || checks).then(|| now + pause);
         let check_until = checks.then(|| now + timeout);
         let mut timeout = self.timeout(u32::from(evidence.health));
         if !has_confirmed && self.config.lifeguard.dogpile {
@@ -572,7 +574,10 @@ mod tests {
             suspicions.fire(Time(100), TIMEOUT, pause),
             Some(Due::ReProbe(suspect))
         );
-        assert_eq!(due(&suspicions), Some(6100), "the suspicion begins again");
+        assert_eq!(due(&suspicions), Some(150), "the second probe");
+        assert_eq!(over(&mut suspicions, 150), Some(Due::ReProbe(suspect)));
+        let ends_at = suspicions.held[&suspect].ends_at();
+        assert_eq!(ends_at, Time(6100), "the suspicion begins again");
         suspicions.on_declared_dead(suspect);
         assert_eq!(due(&suspicions), Some(200));
         assert!(matches!(over(&mut suspicions, 200), Some(Due::Expired(..))));

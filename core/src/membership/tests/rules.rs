@@ -393,7 +393,6 @@ fn connected_member_is_gone_by_its_own_word_or_with_the_connection() {
     }
 }
 
-/// Its present boot would end for everybody, and its roles and its vote move.
 #[test]
 fn one_member_cannot_keep_a_node_from_refuting() {
     let mut machine = knowing(&[2, 3, 4]);
@@ -411,6 +410,7 @@ fn one_member_cannot_keep_a_node_from_refuting() {
     assert!(!refutes(4), "the third: it flaps");
 }
 
+/// Its present boot would end for everybody, and its roles and its vote move.
 #[test]
 fn one_member_cannot_make_a_node_believe_that_it_has_forgotten_a_boot() {
     let mut machine = knowing(&[2, 3, 4]);
@@ -427,6 +427,48 @@ fn one_member_cannot_make_a_node_believe_that_it_has_forgotten_a_boot() {
         assert_eq!(tell(3, state), own);
     }
     assert!(tell(4, State::Dead) > Incarnation::of_boot(7), "two say so");
+}
+
+#[test]
+fn claim_of_a_later_boot_lapses_with_time_and_with_its_teller() {
+    let claim = |from| gossip(from, [believed(1, 7, State::Dead)].to_vec());
+    let leave = gossip(3, [update(3, 1, State::Left)].to_vec());
+    for (between, later) in [(leave, Time(2)), (Input::Tick, Time(1) + SECOND * 60)] {
+        let mut machine = knowing(&[2, 3, 4]);
+        let own = machine.incarnation();
+        step(&mut machine, Time(1), claim(3));
+        step(&mut machine, Time(1), between);
+        step(&mut machine, later, claim(4));
+        assert_eq!(machine.incarnation(), own, "at {later}");
+        step(&mut machine, later, claim(2));
+        assert!(machine.incarnation() > Incarnation::of_boot(7));
+    }
+}
+
+/// The first probe may be lost with a connection that is being replaced.
+#[test]
+fn connected_suspect_is_probed_twice_before_the_word_of_others_counts() {
+    let mut machine = knowing(&[2, 3, 4, 5]);
+    let up = Input::LinkUp {
+        peer: peer(2, 1),
+        address: address(2),
+        dialed: false,
+    };
+    step(&mut machine, Time(1), up);
+    let accuses = |out: Vec<Output>| {
+        sent(&out).into_iter().any(|(to, message)| {
+            matches!(message, Message::Ping(ping) if to == 2
+                && ping.updates.first().is_some_and(|it| it.state == State::Suspect))
+        })
+    };
+    let lie = gossip(5, [believed(2, 1, State::Dead)].to_vec());
+    assert!(accuses(step(&mut machine, Time(2), lie)));
+    let timeout = lan().probe_timeout;
+    let halfway = Time(2) + timeout / 2;
+    assert!(accuses(step(&mut machine, halfway, Input::Tick)));
+    step(&mut machine, Time(2) + timeout, Input::Tick);
+    let state = machine.member(NodeId(2)).map(|it| it.state);
+    assert_eq!(state, Some(State::Dead), "no later than with one probe");
 }
 
 /// Node 5 repeats that node 2 is dead, and names witnesses. Node 2 waits before it refutes, because
