@@ -1,22 +1,19 @@
-//! The `Runtime` trait on smol: tasks, time and blocking work; sockets are in `net`.
-
-mod datagrams;
-mod net;
-mod socket;
+//! The `Runtime` trait on smol: sockets, tasks, time and blocking work.
+//!
+//! Reads and writes try the socket once and then wait until it is ready. smol's own futures would
+//! make a system call whenever their task is woken for something else.
 
 use std::future::Future;
-use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_runtime::core::time::Time;
 pub use quorate_runtime::runtime::{Reader, Runtime, Writer};
 use smol::future::FutureExt;
 use smol::{Async, Timer};
-
-pub use self::datagrams::Datagrams;
-pub use self::net::{SmolReader, SmolWriter};
 
 /// Quorate's [`Runtime`] on smol.
 #[derive(Clone, Copy, Debug)]
@@ -37,14 +34,17 @@ impl Runtime for SmolRuntime {
     type Stream = Async<TcpStream>;
     type Reader = SmolReader;
     type Writer = SmolWriter;
-    type Datagrams = Datagrams;
+    type Datagrams = Async<UdpSocket>;
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Async<TcpStream>> {
-        net::connect(address).await
+        let stream = Async::<TcpStream>::connect(address).await?;
+        // The link gathers small frames itself; Nagle's algorithm would only add a delay.
+        stream.get_ref().set_nodelay(true)?;
+        Ok(stream)
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<Async<TcpListener>> {
-        net::listen(address)
+        Async::<TcpListener>::bind(address)
     }
 
     fn local_addr(&self, listener: &Async<TcpListener>) -> io::Result<SocketAddr> {
@@ -55,11 +55,15 @@ impl Runtime for SmolRuntime {
         &self,
         listener: &Async<TcpListener>,
     ) -> io::Result<(Async<TcpStream>, SocketAddr)> {
-        net::accept(listener).await
+        let (stream, address) = listener.accept().await?;
+        // This fails when the peer is already gone, which the first read reports.
+        let _gone_already = stream.get_ref().set_nodelay(true);
+        Ok((stream, address))
     }
 
     fn split(&self, stream: Async<TcpStream>) -> (SmolReader, SmolWriter) {
-        net::split(stream)
+        let stream = Arc::new(stream);
+        (SmolReader(stream.clone()), SmolWriter(stream))
     }
 
     #[cfg(target_os = "linux")]
@@ -67,20 +71,25 @@ impl Runtime for SmolRuntime {
         Some(std::os::fd::AsFd::as_fd(stream))
     }
 
-    fn datagrams(&self, socket: UdpSocket) -> io::Result<Datagrams> {
-        Datagrams::new(socket)
+    fn datagrams(&self, socket: UdpSocket) -> io::Result<Async<UdpSocket>> {
+        Async::new(socket)
     }
 
     async fn receive_from(
         &self,
-        socket: &Datagrams,
+        socket: &Async<UdpSocket>,
         buffer: &mut [u8],
     ) -> io::Result<(usize, SocketAddr)> {
-        socket.receive_from(buffer).await
+        socket.recv_from(buffer).await
     }
 
-    async fn send_to(&self, socket: &Datagrams, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
-        socket.send_to(bytes, to).await
+    async fn send_to(
+        &self,
+        socket: &Async<UdpSocket>,
+        bytes: &[u8],
+        to: SocketAddr,
+    ) -> io::Result<()> {
+        socket.send_to(bytes, to).await.map(drop)
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -103,5 +112,47 @@ impl Runtime for SmolRuntime {
         // other runtimes.
         let done = AssertUnwindSafe(smol::unblock(work)).catch_unwind().await;
         done.map_err(|_| io::Error::other("blocking work panicked"))
+    }
+}
+
+/// The receiving half of a socket.
+#[derive(Debug)]
+pub struct SmolReader(Arc<Async<TcpStream>>);
+
+impl Reader for SmolReader {
+    async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.0.get_ref().read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                done => return done,
+            }
+            self.0.readable().await?;
+        }
+    }
+}
+
+/// The sending half of a socket.
+#[derive(Debug)]
+pub struct SmolWriter(Arc<Async<TcpStream>>);
+
+impl Writer for SmolWriter {
+    async fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            match self.0.get_ref().write(bytes) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(count) => bytes = &bytes[count..],
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.0.writable().await?;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn shutdown(&mut self) -> io::Result<()> {
+        self.0.get_ref().shutdown(Shutdown::Write)
     }
 }

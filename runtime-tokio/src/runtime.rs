@@ -1,22 +1,16 @@
-//! The `Runtime` trait on tokio: tasks, time and blocking work; sockets are in `net`.
-
-mod datagrams;
-mod net;
-mod socket;
-mod work;
+//! The `Runtime` trait on tokio: sockets, tasks, time and blocking work.
 
 use std::future::Future;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_runtime::core::time::Time;
 pub use quorate_runtime::runtime::{Reader, Runtime, Writer};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::Instant;
-
-pub use self::datagrams::Datagrams;
-pub use self::net::{TokioReader, TokioWriter};
 
 /// Quorate's [`Runtime`] on tokio.
 #[derive(Clone, Copy, Debug)]
@@ -37,14 +31,17 @@ impl Runtime for TokioRuntime {
     type Stream = TcpStream;
     type Reader = TokioReader;
     type Writer = TokioWriter;
-    type Datagrams = Datagrams;
+    type Datagrams = UdpSocket;
 
     async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
-        net::connect(address).await
+        let stream = TcpStream::connect(address).await?;
+        // The link gathers small frames itself; Nagle's algorithm would only add a delay.
+        stream.set_nodelay(true)?;
+        Ok(stream)
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<TcpListener> {
-        net::listen(address).await
+        TcpListener::bind(address).await
     }
 
     fn local_addr(&self, listener: &TcpListener) -> io::Result<SocketAddr> {
@@ -52,32 +49,36 @@ impl Runtime for TokioRuntime {
     }
 
     async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
-        net::accept(listener).await
+        let (stream, address) = listener.accept().await?;
+        // This fails when the peer is already gone, which the first read reports.
+        let _gone_already = stream.set_nodelay(true);
+        Ok((stream, address))
     }
 
     fn split(&self, stream: TcpStream) -> (TokioReader, TokioWriter) {
-        net::split(stream)
+        let (reader, writer) = stream.into_split();
+        (TokioReader(reader), TokioWriter(writer))
     }
 
-    #[cfg(all(target_os = "linux", not(madsim)))]
+    #[cfg(target_os = "linux")]
     fn descriptor(stream: &TcpStream) -> Option<std::os::fd::BorrowedFd<'_>> {
         Some(std::os::fd::AsFd::as_fd(stream))
     }
 
-    fn datagrams(&self, socket: UdpSocket) -> io::Result<Datagrams> {
-        Datagrams::new(socket)
+    fn datagrams(&self, socket: std::net::UdpSocket) -> io::Result<UdpSocket> {
+        UdpSocket::from_std(socket)
     }
 
     async fn receive_from(
         &self,
-        socket: &Datagrams,
+        socket: &UdpSocket,
         buffer: &mut [u8],
     ) -> io::Result<(usize, SocketAddr)> {
-        socket.receive_from(buffer).await
+        socket.recv_from(buffer).await
     }
 
-    async fn send_to(&self, socket: &Datagrams, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
-        socket.send_to(bytes, to).await
+    async fn send_to(&self, socket: &UdpSocket, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
+        socket.send_to(bytes, to).await.map(drop)
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -96,6 +97,31 @@ impl Runtime for TokioRuntime {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        work::blocking(work).await
+        let done = tokio::task::spawn_blocking(work).await;
+        done.map_err(|error| io::Error::other(error.to_string()))
+    }
+}
+
+/// The receiving half of a socket.
+#[derive(Debug)]
+pub struct TokioReader(OwnedReadHalf);
+
+impl Reader for TokioReader {
+    async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).await
+    }
+}
+
+/// The sending half of a socket.
+#[derive(Debug)]
+pub struct TokioWriter(OwnedWriteHalf);
+
+impl Writer for TokioWriter {
+    async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes).await
+    }
+
+    async fn shutdown(&mut self) -> io::Result<()> {
+        self.0.shutdown().await
     }
 }

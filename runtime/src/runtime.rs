@@ -1,7 +1,7 @@
 //! What Quorate needs from an async runtime: sockets, tasks, time, and a place for blocking work.
 //!
 //! Everything above this file is written once, for every runtime and for the simulator. An adapter
-//! implements [`Runtime`] in a few hundred lines. Deliberately absent: channels, locks and
+//! implements [`Runtime`] in some 150 lines. Deliberately absent: channels, locks and
 //! `select`, which do not depend on a runtime.
 
 use std::future::Future;

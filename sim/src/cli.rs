@@ -55,7 +55,7 @@ enum Verb {
 enum Engine {
     /// The event loop of this program.
     Des,
-    /// The tokio adapter on a simulated runtime: another program, `cargo madsim`.
+    /// The shipped tasks and TLS on a simulated runtime: another program, `cargo madsim`.
     Madsim,
 }
 

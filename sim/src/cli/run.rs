@@ -65,7 +65,7 @@ impl Args {
                 .map_or(String::new(), |seed| format!(" --seed {seed}"));
             let what = &self.what;
             return Err(Failure::from(format!(
-                "this program carries plans out by itself; for the tokio adapter run \
+                "this program carries plans out by itself; for the engine madsim run \
                  `cargo madsim run {what}{seed}`"
             )));
         }

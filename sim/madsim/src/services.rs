@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use madsim::time::{sleep, timeout};
 use quorate_runtime::{Error, NodeId, Participant, Payload, SessionId, TransactionId, Turn, Vote};
-use quorate_tokio::ClusterNetworkManager;
 
 use crate::member::{ATTEMPT, NodeFixture, lock};
+use crate::runtime::ClusterNetworkManager;
 use crate::verdict::Record;
 
 /// A host's account, on a disk that loses nothing.

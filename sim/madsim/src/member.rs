@@ -1,4 +1,4 @@
-//! One boot of one node: the shipped adapter, a client beside it, and a scribe of its events.
+//! One boot of one node: the shipped runtime, a client beside it, and a log of its events.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,10 +8,10 @@ use madsim::time::sleep;
 use quorate_core::id::{ClientId, Epoch, RequestId, RoleName};
 use quorate_core::seed::Seed;
 use quorate_runtime::{ClusterEvent, NodeId, Placement, control};
-use quorate_tokio::ClusterNetworkManager;
 
 use crate::certificates::Certificates;
 use crate::disk::{Platter, SimDisk};
+use crate::runtime::ClusterNetworkManager;
 use crate::services::{self, Bank};
 use crate::verdict::Record;
 
@@ -103,10 +103,10 @@ pub async fn live(node_fixture: NodeFixture) {
         .map(address)
         .collect();
     let joining = manager.clone();
-    tokio::spawn(async move { joining.join_cluster(seeds).await });
+    madsim::task::spawn(async move { joining.join_cluster(seeds).await });
     if let Some(interval) = node_fixture.transfers {
         let transfers = services::transfer(node_fixture.clone(), manager.clone(), interval);
-        tokio::spawn(transfers);
+        madsim::task::spawn(transfers);
     }
     write(&node_fixture, &manager).await;
     // The process ends with its first task, and the node shall outlive its client.
@@ -134,7 +134,7 @@ async fn start(node_fixture: &NodeFixture) -> Result<ClusterNetworkManager, Stri
         .map_err(|error| error.to_string())?;
     let mut events = manager.subscribe_to_events();
     let (node, record) = (node_fixture.node, node_fixture.record.clone());
-    tokio::spawn(async move {
+    madsim::task::spawn(async move {
         while let Some(event) = events.next().await {
             match event {
                 Ok(happened) => lock(&record).note(node, &happened.event),

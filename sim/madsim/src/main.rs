@@ -1,8 +1,7 @@
-//! The engine `madsim`: runs a plan on the tokio adapter's own source, TLS included, in a simulated
-//! runtime.
+//! The engine `madsim`: runs a plan on `quorate-runtime`, TLS included, in a simulated runtime.
 //!
 //! What it shares with `des` is the plan. Its simulation is another one: tasks, sockets and time
-//! are simulated, the driver, the connection pump and TLS are the shipped ones. Ring's random bytes
+//! are simulated, the driver, the connection tasks and TLS are the shipped ones. Ring's random bytes
 //! are not seeded, so no byte of a TLS stream enters the trace; nothing that is traced depends on
 //! them.
 //!
@@ -21,6 +20,8 @@ mod limits;
 mod member;
 #[cfg(madsim)]
 mod run;
+#[cfg(madsim)]
+mod runtime;
 #[cfg(madsim)]
 mod services;
 #[cfg(madsim)]
@@ -42,7 +43,7 @@ const USAGE: u8 = 2;
 #[derive(Debug, Parser)]
 #[command(
     name = "madsim",
-    about = "Runs plans on the tokio adapter in a simulated runtime."
+    about = "Runs plans on the shipped tasks and TLS in a simulated runtime."
 )]
 struct Arguments {
     #[command(subcommand)]

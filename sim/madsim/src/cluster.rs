@@ -10,10 +10,10 @@ use madsim::task::NodeId as Machine;
 use madsim::time::{Instant, sleep};
 use quorate_sim::plan::{Part, Plan, Who};
 use quorate_sim::span::Span;
-use quorate_tokio::ClusterNetworkManager;
 
 use crate::certificates;
 use crate::member::{self, Client, NodeFixture, lock};
+use crate::runtime::ClusterNetworkManager;
 use crate::services::{self, Bank};
 use crate::verdict::Record;
 

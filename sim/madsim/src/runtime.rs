@@ -1,0 +1,116 @@
+//! The `Runtime` trait on madsim: simulated sockets, tasks and time, on one thread.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use madsim::net::{TcpListener, TcpStream};
+use madsim::time::Instant;
+use quorate_core::time::Time;
+use quorate_runtime::runtime::{Reader, Runtime, Writer};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+
+/// One node of a cluster, on madsim.
+pub type ClusterNetworkManager = quorate_runtime::ClusterNetworkManager<MadsimRuntime>;
+
+#[derive(Clone, Copy, Debug)]
+pub struct MadsimRuntime {
+    started: Instant,
+}
+
+impl Default for MadsimRuntime {
+    fn default() -> MadsimRuntime {
+        MadsimRuntime {
+            started: Instant::now(),
+        }
+    }
+}
+
+impl Runtime for MadsimRuntime {
+    type Listener = TcpListener;
+    type Stream = TcpStream;
+    type Reader = MadsimReader;
+    type Writer = MadsimWriter;
+    /// A simulated host cannot take over a socket of the system.
+    type Datagrams = Infallible;
+
+    async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        TcpStream::connect(address).await
+    }
+
+    async fn listen(&self, address: SocketAddr) -> io::Result<TcpListener> {
+        TcpListener::bind(address).await
+    }
+
+    fn local_addr(&self, listener: &TcpListener) -> io::Result<SocketAddr> {
+        listener.local_addr()
+    }
+
+    async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+        listener.accept().await
+    }
+
+    fn split(&self, stream: TcpStream) -> (MadsimReader, MadsimWriter) {
+        let (reader, writer) = tokio::io::split(stream);
+        (MadsimReader(reader), MadsimWriter(writer))
+    }
+
+    fn datagrams(&self, _socket: UdpSocket) -> io::Result<Infallible> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    async fn receive_from(
+        &self,
+        socket: &Infallible,
+        _buffer: &mut [u8],
+    ) -> io::Result<(usize, SocketAddr)> {
+        match *socket {}
+    }
+
+    async fn send_to(&self, socket: &Infallible, _bytes: &[u8], _to: SocketAddr) -> io::Result<()> {
+        match *socket {}
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        drop(madsim::task::spawn(task));
+    }
+
+    async fn sleep(&self, span: Duration) {
+        madsim::time::sleep(span).await;
+    }
+
+    fn now(&self) -> Time {
+        Time::ZERO + self.started.elapsed()
+    }
+
+    /// Simulated work takes no time.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        Ok(work())
+    }
+}
+
+pub struct MadsimReader(ReadHalf<TcpStream>);
+
+impl Reader for MadsimReader {
+    async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).await
+    }
+}
+
+pub struct MadsimWriter(WriteHalf<TcpStream>);
+
+impl Writer for MadsimWriter {
+    async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes).await?;
+        // A simulated socket sends nothing before it is flushed.
+        self.0.flush().await
+    }
+
+    async fn shutdown(&mut self) -> io::Result<()> {
+        self.0.shutdown().await
+    }
+}
