@@ -1,8 +1,8 @@
-//! How fast the simulator is, in rows of figures with their goals.
+//! Benchmarks of the simulator itself, as rows of figures with their goals.
 //!
-//! All checkers watch, as they do in every run; what a look costs in a large cluster is bounded as
-//! `simulation::looks` says. Figures by the wall clock depend on what else the machine does; those
-//! by processor time depend on it less.
+//! All checkers run, as in every run; `simulation::periodic_checks` bounds their cost in a large
+//! cluster. Wall-clock figures depend on the load of the machine; figures by processor time depend
+//! on it less.
 
 mod day;
 mod shrinking;
@@ -15,20 +15,20 @@ use serde::Serialize;
 pub use self::day::day;
 pub use self::shrinking::shrinking;
 use crate::engine::des::{self, Options};
-use crate::meter::{Meter, Used};
+use crate::meter::{Meter, Usage};
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::span::Span;
 use crate::steps::{Kind, Steps, Stopwatch};
 use crate::swarm;
 
-/// What must be reached.
+/// The target for a figure.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Goal {
-    /// So much or more.
+    /// A lower bound.
     AtLeast(f64),
-    /// So much or less.
+    /// An upper bound.
     AtMost(f64),
 }
 
@@ -39,9 +39,9 @@ pub struct Row {
     pub case: &'static str,
     /// What was measured.
     pub figure: String,
-    /// How much it is.
+    /// The measured value.
     pub value: f64,
-    /// Of what.
+    /// The unit of the value.
     pub unit: &'static str,
     /// What must be reached, if anything.
     pub goal: Option<Goal>,
@@ -74,7 +74,7 @@ impl Row {
     }
 }
 
-/// What a case came to.
+/// The result of a benchmark case.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// The figures.
@@ -84,7 +84,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    fn judge(&mut self, reports: &[Report]) {
+    fn add_violations(&mut self, reports: &[Report]) {
         let violated = reports.iter().filter_map(|report| {
             let violation = report.violation.as_ref()?;
             let (name, checker, what) = (&report.name, violation.checker, &violation.what);
@@ -94,8 +94,8 @@ impl Outcome {
     }
 }
 
-/// The first this many plans that the search draws for five nodes, with the faults they have.
-/// Senders would measure how fast bytes are copied.
+/// The first `count` swarm plans with five nodes, at least one fault and no senders. Senders would
+/// only measure how fast bytes are copied.
 fn chaos_plans(count: usize) -> Vec<Plan> {
     let drawn = (0..).map(swarm::expand);
     let chosen = drawn.filter(|plan| {
@@ -113,7 +113,7 @@ pub fn chaos(threads: usize, count: usize) -> Outcome {
     let reports = run_all(&plans, threads);
     let used = meter.stop();
     let mut outcome = Outcome::default();
-    outcome.judge(&reports);
+    outcome.add_violations(&reports);
     let simulated: u64 = reports.iter().map(|r| r.totals.simulated_ns).sum();
     let hours = seconds(Duration::from_nanos(simulated)) / 3_600.0;
     let mut steps = Steps::default();
@@ -147,7 +147,7 @@ pub fn step_cost(count: usize) -> Outcome {
     for plan in chaos_plans(count) {
         let (report, timed) = des::time(&plan);
         watch.merge(&timed);
-        outcome.judge(&[report]);
+        outcome.add_violations(&[report]);
     }
     let cost = ratio(watch.mean_ns(), 1) - clock_cost_ns();
     let row = Row::new(CASE, "mean", cost.max(0.0), "ns");
@@ -172,7 +172,7 @@ pub fn thousand() -> Outcome {
 }
 
 fn large(case: &'static str, mut plan: Plan, seconds_max: f64) -> Outcome {
-    // All processes are started within the first second; from then on the lists must come to agree.
+    // All processes start within the first second; after that the member lists must converge.
     plan.heal = Some(Span::from_ms(1_000));
     plan.workload.clients = 1;
     plan.workload.zombies = 0;
@@ -184,14 +184,14 @@ fn large(case: &'static str, mut plan: Plan, seconds_max: f64) -> Outcome {
     let report = des::run(&plan, Options::default());
     let used = meter.stop();
     let mut outcome = Outcome::default();
-    outcome.judge(&[report]);
+    outcome.add_violations(&[report]);
     let wall = Row::new(case, "wall time", seconds(used.wall), "s");
     outcome.rows.push(wall.with_goal(Goal::AtMost(seconds_max)));
     outcome.rows.extend(usage(case, &used));
     outcome
 }
 
-fn usage(case: &'static str, used: &Used) -> Vec<Row> {
+fn usage(case: &'static str, used: &Usage) -> Vec<Row> {
     let cpu = used
         .cpu
         .map(|cpu| Row::new(case, "processor time", seconds(cpu), "s"));
@@ -201,11 +201,11 @@ fn usage(case: &'static str, used: &Used) -> Vec<Row> {
     cpu.into_iter().chain(peak).collect()
 }
 
-/// What looking at the clock adds to a timed step.
+/// The overhead that reading the clock adds to a timed step.
 fn clock_cost_ns() -> f64 {
-    const LOOKS: u32 = 100_000;
-    let total: Duration = (0..LOOKS).map(|_| Instant::now().elapsed()).sum();
-    seconds(total) * 1e9 / f64::from(LOOKS)
+    const SAMPLES: u32 = 100_000;
+    let total: Duration = (0..SAMPLES).map(|_| Instant::now().elapsed()).sum();
+    seconds(total) * 1e9 / f64::from(SAMPLES)
 }
 
 fn run_all(plans: &[Plan], threads: usize) -> Vec<Report> {
@@ -228,7 +228,7 @@ fn seconds(span: Duration) -> f64 {
     span.as_secs_f64()
 }
 
-/// Figures are for people: what a float loses of large numbers is not missed.
+/// Divides as floats. The precision lost on large numbers does not matter for display.
 #[allow(clippy::cast_precision_loss)]
 fn ratio(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_goal_is_reached_from_its_own_side() {
+    fn goals_are_inclusive_bounds() {
         let row = |value| Row::new("case", "figure", value, "s");
         assert!(row(9.0).is_met());
         assert!(row(9.0).with_goal(Goal::AtMost(9.0)).is_met());

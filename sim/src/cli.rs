@@ -59,10 +59,10 @@ enum Engine {
     Madsim,
 }
 
-/// What a verb comes to: its exit code, or why it has no other result.
-type Ended = Result<u8, Failure>;
+/// The exit code of a subcommand, or why it failed.
+type VerbResult = Result<u8, Failure>;
 
-/// Why a verb came to nothing.
+/// The exit code and error message of a failed subcommand.
 #[derive(Debug)]
 struct Failure {
     code: u8,
@@ -76,7 +76,7 @@ impl Failure {
     }
 }
 
-/// What cannot be done as it was asked for is wrong usage.
+/// Any other error counts as wrong usage.
 impl<T: ToString> From<T> for Failure {
     fn from(problem: T) -> Failure {
         let what = format!("error: {}", problem.to_string());
@@ -84,11 +84,11 @@ impl<T: ToString> From<T> for Failure {
     }
 }
 
-/// Reads the arguments and does as they say.
+/// Parses the arguments and runs the subcommand.
 #[must_use]
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
-    let ended = match cli.verb {
+    let result = match cli.verb {
         Verb::List => run::list(cli.json),
         Verb::Run(args) => args.run(cli.json),
         Verb::Soak(args) => soak::run(&args, cli.json),
@@ -97,7 +97,7 @@ pub fn main() -> ExitCode {
         Verb::Bench(args) => bench::run(&args, cli.json),
         Verb::View(args) => view::run(&args, cli.json),
     };
-    ExitCode::from(ended.unwrap_or_else(|failure| {
+    ExitCode::from(result.unwrap_or_else(|failure| {
         complain(&failure.what);
         failure.code
     }))
@@ -127,9 +127,9 @@ fn summary(report: &Report) -> String {
         millis(totals.all_serve_after_ns),
         millis(totals.converged_after_ns),
     );
-    for judged in &report.expectations {
-        let met = if judged.met { "met" } else { "UNMET" };
-        text.push_str(&format!("\n{met} {judged}"));
+    for result in &report.expectations {
+        let met = if result.met { "met" } else { "UNMET" };
+        text.push_str(&format!("\n{met} {result}"));
     }
     match &report.violation {
         Some(violation) => {
@@ -160,7 +160,7 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// A closed pipe is no reason to fail.
+/// Prints a line to stdout. Ignores errors such as a closed pipe.
 fn say(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -19,27 +19,27 @@ use crate::formatting;
 use crate::record::{Record, TraceEvent};
 use crate::trace::digest;
 
-/// How many alike rows are shown before the first difference.
+/// How many equal rows are shown before the first difference.
 pub const BEFORE: usize = 8;
 
 /// One trace event, as compared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Row {
-    /// When.
+    /// The simulated time.
     pub at_ns: u64,
     /// The node's number, 0 for the simulation.
     pub node: u64,
-    /// The row that brought it about.
+    /// The number of the row that caused it.
     pub cause: Option<usize>,
     /// The hash of what happened.
     pub event: u64,
-    /// The hash of what the node wanted done.
+    /// The hash of the node's actions.
     pub actions: u64,
-    /// It in words.
+    /// A description for the reader.
     pub words: String,
 }
 
-/// In what two rows at one place differ.
+/// How two rows with the same number differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -57,13 +57,13 @@ pub enum Kind {
 pub struct Difference {
     /// The number of the first differing row.
     pub number: usize,
-    /// In what it differs.
+    /// How the rows differ.
     pub kind: Kind,
-    /// The last alike rows before it.
+    /// The last equal rows before it.
     pub before: Vec<(usize, Row)>,
     /// The row in either run.
     pub rows: [Option<Row>; 2],
-    /// What brought the row about in either run, nearest first.
+    /// The chain of causes of the row in each run, nearest first.
     pub causes: [Vec<(usize, Row)>; 2],
 }
 
@@ -113,7 +113,7 @@ pub fn to_text(rows: &[Row]) -> String {
 /// Reads a trace file.
 ///
 /// # Errors
-/// Which line is none of a trace.
+/// A line is malformed; the message gives its number.
 pub fn from_text(text: &str) -> Result<Vec<Row>, String> {
     let parse = |(number, line): (usize, &str)| {
         let mut parts = line.splitn(7, '\t');
@@ -171,9 +171,9 @@ fn causes(rows: &[Row], number: usize) -> Vec<(usize, Row)> {
         .collect()
 }
 
-/// The difference in words.
+/// Formats a difference as lines of text.
 #[must_use]
-pub fn tell(difference: &Difference) -> Vec<String> {
+pub fn describe(difference: &Difference) -> Vec<String> {
     let mut lines: Vec<String> = difference
         .before
         .iter()
@@ -198,7 +198,7 @@ pub fn tell(difference: &Difference) -> Vec<String> {
     lines
 }
 
-/// In which columns two rows differ: words may hide it.
+/// Names the columns in which two rows differ, since their descriptions may look equal.
 fn columns(rows: &[Option<Row>; 2]) -> String {
     let [Some(one), Some(two)] = rows else {
         return String::new();
@@ -257,13 +257,13 @@ mod tests {
         let found = compare(&one, &one[..500]).unwrap();
         assert_eq!((found.number, found.kind), (500, Kind::End));
         assert!(
-            tell(&found)
+            describe(&found)
                 .iter()
                 .any(|line| line.contains("the run has ended"))
         );
         let mut two = one.clone();
         two[600].at_ns += 1;
-        let told = tell(&compare(&one, &two).unwrap());
+        let told = describe(&compare(&one, &two).unwrap());
         assert!(
             told.iter()
                 .any(|line| line.starts_with("another event: at ")),
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_trace_is_refused_with_its_line() {
+    fn malformed_trace_is_refused_with_its_line_number() {
         let text = to_text(&run(1)[..3]);
         assert!(
             from_text(&format!("{text}nonsense\n"))

@@ -1,8 +1,8 @@
 //! A node's disk: the log's segments, and how much of them would survive a crash.
 //!
 //! Group commit: one sync at a time, covering everything written before it began. A crash loses
-//! what no completed sync covers, except perhaps a first part of it (a torn write), and perhaps
-//! what stands behind a sector that is missing.
+//! what no completed sync covers, except perhaps a prefix of it (a torn write), and perhaps the
+//! bytes after a missing sector.
 
 use quorate_core::durable::segments::{self, Segment, Write, Writer};
 use quorate_core::durable::wal;
@@ -11,14 +11,14 @@ use quorate_core::id::{Lsn, NodeId, Term};
 use quorate_core::raft;
 use quorate_core::seed::Random;
 
-use crate::plan::Fate;
+use crate::plan::DiskOutcome;
 
 /// A vote as a record states it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoteRecord {
-    /// In which term.
+    /// The term of the vote.
     pub term: Term,
-    /// For whom.
+    /// The candidate.
     pub to: NodeId,
 }
 
@@ -34,9 +34,9 @@ pub struct Disk {
     votes: Vec<(Lsn, VoteRecord)>,
     /// What the last crash lost of what was written.
     lost: Vec<Write>,
-    /// The last crash lost one sector of a write, and kept what stands behind it.
+    /// The last crash lost one sector of a write, and kept the bytes after it.
     has_hole: bool,
-    /// The last segment whose beginning was synced: before that it has no name.
+    /// The last segment whose start was synced. Until then a segment has no file name.
     named: Lsn,
     /// The segment with a flipped bit.
     flipped: Option<Lsn>,
@@ -47,7 +47,7 @@ pub struct Disk {
 /// What a started process finds.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// The fold of the records.
+    /// The state that the records add up to.
     pub durable: Durable,
     /// The last record's number.
     pub last: Lsn,
@@ -92,19 +92,19 @@ impl Disk {
         ))
     }
 
-    /// The process is gone; what its disk keeps.
-    pub fn crash(&mut self, fate: Fate, random: &mut Random) {
+    /// Simulates a crash: keeps as much of the unsynced writes as `disk_outcome` says.
+    pub fn crash(&mut self, disk_outcome: DiskOutcome, random: &mut Random) {
         let bytes = self.unsynced.iter().map(Write::len).sum();
-        self.has_hole = fate == Fate::Torn && random.chance(500);
-        let survives = match fate {
-            Fate::Kept => bytes,
-            Fate::Torn => random.index(bytes + 1),
-            Fate::Lost => 0,
-            Fate::Rebuilt => {
+        self.has_hole = disk_outcome == DiskOutcome::Torn && random.chance(500);
+        let survives = match disk_outcome {
+            DiskOutcome::Kept => bytes,
+            DiskOutcome::Torn => random.index(bytes + 1),
+            DiskOutcome::Lost => 0,
+            DiskOutcome::Rebuilt => {
                 self.is_lost = true;
                 0
             }
-            Fate::Wiped => {
+            DiskOutcome::Wiped => {
                 self.durable.clear();
                 self.unsynced.clear();
                 self.flipped = None;
@@ -112,15 +112,17 @@ impl Disk {
             }
         };
         let all = std::mem::take(&mut self.unsynced);
-        self.lost = match fate {
-            Fate::Lost => all,
-            Fate::Kept | Fate::Torn | Fate::Wiped | Fate::Rebuilt => self.keep(all, survives),
+        self.lost = match disk_outcome {
+            DiskOutcome::Lost => all,
+            DiskOutcome::Kept | DiskOutcome::Torn | DiskOutcome::Wiped | DiskOutcome::Rebuilt => {
+                self.keep(all, survives)
+            }
         };
         self.votes.clear();
         self.syncing = None;
     }
 
-    /// Does the first writes, as far as their bytes survive; what is left of them.
+    /// Performs the first `survives` bytes of the writes, and returns the rest.
     fn keep(&mut self, all: Vec<Write>, mut survives: usize) -> Vec<Write> {
         let mut lost = Vec::new();
         for mut write in all {
@@ -136,7 +138,7 @@ impl Disk {
             };
             survives -= write.len();
             match (rest.is_empty(), write.is_empty()) {
-                // Not even begun: it is lost as it was.
+                // No byte of this write survives, so it is lost whole.
                 (false, true) => lost.push(match write {
                     Write::Begin { first, .. } => Write::Begin { first, bytes: rest },
                     Write::Append(_) | Write::Forget { .. } => Write::Append(rest),
@@ -150,10 +152,10 @@ impl Disk {
         lost
     }
 
-    /// After a crash and before a start: what the disk keeps, if other than it was said then.
-    pub fn reconsider(&mut self, fate: Fate, random: &mut Random) {
+    /// Repeats the last crash with another outcome. Call it before the process restarts.
+    pub fn redo_crash(&mut self, disk_outcome: DiskOutcome, random: &mut Random) {
         self.unsynced = std::mem::take(&mut self.lost);
-        self.crash(fate, random);
+        self.crash(disk_outcome, random);
     }
 
     /// Whether a sync is under way.
@@ -162,8 +164,8 @@ impl Disk {
         self.syncing.is_some()
     }
 
-    /// Flips one bit before the last record; false if there is no record before it. A flip within
-    /// the last one cannot be told from a torn write, so no log could catch it.
+    /// Flips one bit before the last record; false if there is no record before it. A flip in the
+    /// last record looks like a torn write, so no log could detect it.
     pub fn flip_bit(&mut self, random: &mut Random) -> bool {
         let Ok(loaded) = segments::load(&self.durable) else {
             return false;
@@ -200,8 +202,8 @@ impl Disk {
         self.durable.iter().any(flipped)
     }
 
-    /// What somebody does whose node cannot start any more, if the disk is lost: the log gives way
-    /// to one that says so.
+    /// If the disk was lost, does what an operator would: replaces the log with one that marks the
+    /// node for a rebuild.
     pub fn rebuild(&mut self, boot: u64, random: &mut Random) {
         if std::mem::take(&mut self.is_lost) {
             for write in segments::rebuild(&self.durable, boot, random.word()) {
@@ -210,11 +212,11 @@ impl Disk {
         }
     }
 
-    /// Reads the log as a starting process does, and cuts off its torn tail. If it is empty, starts
+    /// Reads the log as a starting process does, and cuts off its torn tail. If it is empty, boots
     /// are counted from `boot`.
     ///
     /// # Errors
-    /// What no crash of this disk can cause.
+    /// The log is corrupt in a way that no crash can cause.
     pub fn recover(&mut self, boot: u64) -> Result<Found, String> {
         if let (true, Some(Write::Append(rest)), Some(last)) =
             (self.has_hole, self.lost.first(), self.durable.last_mut())
@@ -245,7 +247,7 @@ impl Disk {
     }
 }
 
-/// Where the record `last` begins in the segment it ends; the end, if it is not in there.
+/// The offset of the record `last`, which ends the segment; `None` if it is not in the segment.
 fn start_of_last(segment: &Segment, last: Lsn) -> Option<usize> {
     let (mut bytes, len) = (Vec::new(), segment.bytes.len());
     let count = last.0.checked_sub(segment.first.0)?;
@@ -289,7 +291,10 @@ mod tests {
         assert!(!disk.begin_sync());
         assert_eq!(disk.end_sync(), Some((Lsn(1), Vec::new())));
         assert!(disk.begin_sync());
-        disk.crash(Fate::Lost, &mut Seed::from_number(1).stream(Stream::Disk));
+        disk.crash(
+            DiskOutcome::Lost,
+            &mut Seed::from_number(1).stream(Stream::Disk),
+        );
         assert_eq!(
             disk.end_sync(),
             None,
@@ -324,7 +329,7 @@ mod tests {
             disk.append(Lsn(2), &vote(1, 1));
             disk.append(Lsn(3), &vote(2, 1));
             let mut random = Seed::from_number(seed).stream(Stream::Disk);
-            disk.crash(Fate::Torn, &mut random);
+            disk.crash(DiskOutcome::Torn, &mut random);
             let found = disk.recover(0).unwrap();
             assert!((1..=3).contains(&found.last.0));
             disk.append(found.last.next(), &vote(9, 9));

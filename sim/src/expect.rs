@@ -1,6 +1,6 @@
-//! What a run must come to, beside what no run may ever do.
+//! Expectations: what one scenario must achieve, in addition to the invariants of every run.
 //!
-//! Deliberately absent: how it is found out; see `simulation::judge`.
+//! `simulation::expectations` evaluates them.
 
 use std::cmp::Ordering;
 
@@ -13,9 +13,9 @@ use crate::words::words;
 /// One expectation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expectation {
-    /// What.
+    /// What must hold.
     pub claim: Claim,
-    /// The event it follows: what was before does not count.
+    /// The time of the event that it follows. Anything earlier does not count.
     pub since: Span,
     /// When it must hold.
     pub when: When,
@@ -24,7 +24,7 @@ pub struct Expectation {
 /// When a claim must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// At some moment, at the latest so long after the event it follows.
+    /// At some moment within this time after the event it follows.
     Within(Span),
     /// At this moment of the run.
     By(Span),
@@ -35,37 +35,37 @@ pub enum When {
 /// What is claimed of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// A number, since the beginning of the run.
+    /// A counter, since the beginning of the run.
     Count(Count, Compare, u64),
     /// The longest time between two acknowledged writes.
     Gap(Compare, Span),
-    /// A node leads and a majority of the voters, which it can reach, follows it; that node, if one
-    /// is named.
+    /// Some node, or the named one, leads, and a majority of the voters that it can reach follows
+    /// it.
     Leader(Option<Who>),
-    /// No node does.
+    /// No node leads in that sense.
     NoLeader,
-    /// The node that led before the event does, and no other has led since.
+    /// The node that led before the event still leads, and no other has led since.
     SameLeader,
-    /// A node does that did not lead before the event.
+    /// A node leads that did not lead before the event.
     NewLeader,
-    /// The members believe so of a node: that it is alive, of its present boot.
+    /// The observers see a node in this state; `Alive` refers to its current boot.
     Belief(State, Who, Observers),
-    /// Nobody has come to believe so of a node, or of any node if none is named, since the event.
+    /// Since the event, no node has moved the named node, or any node, to this state.
     Never(State, Option<Who>),
-    /// Every running node holds exactly the running nodes alive, in their present boots.
+    /// Every running node sees exactly the running nodes as alive, in their current boots.
     Converged,
     /// A node's process is in this state.
     Process(Process, Who),
-    /// What the first node's host sends to the second one takes this way.
-    Route(Who, Who, Way),
-    /// What was asked at the event has been done.
+    /// Host messages from the first node to the second take this route.
+    Route(Who, Who, RouteKind),
+    /// The command given at the event has succeeded.
     Answered,
-    /// It was refused; for a reason with these words in it, if some are given.
+    /// That command was refused, with a reason that contains this text if one is given.
     Refused(Option<String>),
 }
 
 words! {
-    /// A number of a run.
+    /// A counter of a run.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Count {
         /// The highest term any node has been in.
@@ -74,13 +74,13 @@ words! {
         Leaders = "leaders",
         /// Distinct acknowledged writes.
         Acknowledged = "acknowledged",
-        /// Acknowledged writes that a running node has applied the log beyond and does not have.
+        /// Acknowledged writes that a running node lacks although it has applied past them.
         Lost = "acknowledged lost",
         /// Writes refused for their epoch.
         Stale = "stale refused",
         /// Times a node came to suspect another.
         Suspicions = "suspicions",
-        /// Times a node came to hold another dead.
+        /// Times a node declared another dead.
         Deaths = "deaths",
     }
 }
@@ -103,7 +103,7 @@ words! {
 }
 
 impl Compare {
-    /// Whether they do.
+    /// Whether `found` relates to `wanted` in this way.
     #[must_use]
     pub fn holds<T: Ord>(self, found: T, wanted: T) -> bool {
         let order = found.cmp(&wanted);
@@ -117,7 +117,7 @@ impl Compare {
     }
 }
 
-/// The word for what a member is believed to be.
+/// The scenario keyword for a member state.
 #[must_use]
 pub fn belief(state: State) -> &'static str {
     match state {
@@ -128,25 +128,25 @@ pub fn belief(state: State) -> &'static str {
     }
 }
 
-/// Who must believe it.
+/// The nodes whose member lists a claim is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Observers {
     /// Every other running node.
     Everywhere,
     /// At least one of them.
     Somewhere,
-    /// That one.
+    /// The named node.
     On(Who),
 }
 
-/// A way between two nodes.
+/// A route between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
-    /// The direct one.
+pub enum RouteKind {
+    /// A direct connection.
     Direct,
-    /// Any through a third node.
+    /// Through any relay.
     Relayed,
-    /// The one through this node.
+    /// Through this relay.
     Through(Who),
 }
 
@@ -156,9 +156,9 @@ words! {
     pub enum Process {
         /// It runs.
         Running = "running",
-        /// It does not.
+        /// It is not running.
         Down = "down",
-        /// It has left on its own accord.
+        /// It has left the cluster voluntarily.
         Gone = "gone",
         /// It has halted for good because its disk failed.
         Halted = "halted",
@@ -168,9 +168,9 @@ words! {
 }
 
 impl Expectation {
-    /// When it must hold if nothing is said: a state at the end, what must not happen until then.
+    /// The default timing: until the end for claims that nothing changes, otherwise at the end.
     #[must_use]
-    pub fn unsaid(claim: &Claim, end: Span) -> When {
+    pub fn default_when(claim: &Claim, end: Span) -> When {
         if let Claim::SameLeader | Claim::Never(..) = claim {
             When::Until(end)
         } else {

@@ -12,14 +12,14 @@ use quorate_core::recording::Tail;
 use quorate_core::time::Wake;
 
 use crate::expect::belief;
-use crate::plan::{Moment, ScheduledFault, Who};
+use crate::plan::{CrashPoint, ScheduledFault, Who};
 use crate::record::{TraceEvent, What};
 
 pub use messages::message;
 pub(crate) use messages::name_and_text;
 pub use notices::{Change, notice};
 
-/// A moment of a run.
+/// Formats a simulated time as a fixed-width column.
 #[must_use]
 pub fn moment(at_ns: u64) -> String {
     let millis = at_ns / 1_000_000;
@@ -28,13 +28,13 @@ pub fn moment(at_ns: u64) -> String {
     format!("{stamp:<9}")
 }
 
-/// The node that something concerns; `--` if it concerns none alone.
+/// Formats a node id; `--` for an event of the whole simulation.
 #[must_use]
 pub fn node(node: Option<NodeId>) -> String {
     node.map_or("--".to_string(), |node| node.to_string())
 }
 
-/// What happened, behind its moment and its node.
+/// Formats one line: the time, the node, and the text.
 #[must_use]
 pub fn line(at_ns: u64, at: Option<NodeId>, words: &str) -> String {
     format!("{} {:<3} {words}", moment(at_ns), node(at))
@@ -47,14 +47,14 @@ pub fn trace_event(this: &TraceEvent) -> String {
         What::Step {
             event: told, due, ..
         } => event(told, *due, this.peer),
-        What::Struck {
+        What::FaultInjected {
             scheduled, hits, ..
         } => format!("fault: {}", fault(scheduled, hits)),
         What::Started { boot, .. } => format!("process starts, boot {boot}"),
         What::Crashed { moment } => format!("process crashes ({})", reached(*moment)),
         What::Stopped(why) => format!("process ends ({why})"),
         What::Ended(tail) => format!("recording {}", tail_of(*tail)),
-        What::WentOn => "process goes on after its pause".to_string(),
+        What::Resumed => "process goes on after its pause".to_string(),
         What::Healed => "everything heals".to_string(),
         What::Violated(violation) => {
             format!("VIOLATION {}: {}", violation.checker, violation.what)
@@ -209,7 +209,7 @@ fn machine_work(work: &MachineWork) -> String {
     }
 }
 
-/// What a node wants done, in one phrase; none for what only the host sees.
+/// An action in one phrase; `None` for admissions and route updates, which only the host sees.
 #[must_use]
 pub fn action(action: &Action) -> Option<String> {
     Some(match action {
@@ -264,22 +264,22 @@ fn written(record: &Durable) -> String {
     }
 }
 
-/// The moment of a crash that has come, its count used up.
-fn reached(moment: Moment) -> &'static str {
+/// Describes the crash point that was reached.
+fn reached(moment: CrashPoint) -> &'static str {
     match moment {
-        Moment::Now => "at once",
-        Moment::Persist(_) => "record written, not durable",
-        Moment::Vote(_) => "vote written, not durable",
-        Moment::VoteSent(_) => "vote sent",
-        Moment::Synced(_) => "sync complete",
+        CrashPoint::Now => "at once",
+        CrashPoint::Persist(_) => "record written, not durable",
+        CrashPoint::Vote(_) => "vote written, not durable",
+        CrashPoint::VoteSent(_) => "vote sent",
+        CrashPoint::Synced(_) => "sync complete",
     }
 }
 
-/// A fault as a scenario says it, with the nodes that its parts turned out to be.
+/// Formats a fault in scenario syntax, with the nodes that `leader` or `follower` resolved to.
 #[must_use]
 pub fn fault(scheduled: &ScheduledFault, hits: &[NodeId]) -> String {
-    let is_part = |who: &Who| matches!(who, Who::Part(_));
-    if hits.is_empty() || !scheduled.fault.names().iter().any(is_part) {
+    let is_role = |who: &Who| matches!(who, Who::Role(_));
+    if hits.is_empty() || !scheduled.fault.names().iter().any(is_role) {
         return scheduled.to_string();
     }
     let names: Vec<String> = hits.iter().map(NodeId::to_string).collect();
@@ -289,7 +289,7 @@ pub fn fault(scheduled: &ScheduledFault, hits: &[NodeId]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Fault, Part};
+    use crate::plan::{Fault, RaftRole};
     use crate::span::Span;
     use quorate_core::id::{Peer, Term};
     use quorate_core::membership::{self, MemberEvent};
@@ -320,10 +320,10 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_of_a_part_names_the_node_that_played_it() {
+    fn fault_by_role_names_the_resolved_node() {
         let pause = ScheduledFault {
             at: Span::ZERO,
-            fault: Fault::Pause(Who::Part(Part::Leader)),
+            fault: Fault::Pause(Who::Role(RaftRole::Leader)),
             lasts: Some(Span::from_ms(900)),
         };
         assert_eq!(fault(&pause, &[NodeId(4)]), "pause leader for 900ms = n4");

@@ -1,8 +1,8 @@
 //! The host's own replicated state under the faults of the simulator.
 //!
-//! Every run has one on each node: that of this program, or yours. Clients give it commands, nodes
-//! save it, lose what was not saved, and get it from others; after each command it is asked whether
-//! all is well with it.
+//! Every node runs a state machine: the built-in one, or yours. Clients send it commands; nodes
+//! save it, lose unsaved changes, and restore it from peers. After each command the simulator
+//! checks its invariants.
 //!
 //! ```
 //! use quorate_core::replicated::{Entry, StateMachine};
@@ -69,8 +69,8 @@ use crate::trace::digest;
 
 /// A state machine that can be simulated.
 pub trait Simulated: StateMachine + Serialize + DeserializeOwned {
-    /// A command of a client. It is drawn from `random` alone, so that a seed always stands for the
-    /// same run.
+    /// Generates a client command. It must depend on `random` alone, so that a seed always gives
+    /// the same run.
     fn command(random: &mut Random) -> Self::Command;
 
     /// What must hold after every command, on every node.
@@ -123,7 +123,7 @@ impl std::error::Error for Failure {}
 /// Returns the last report.
 ///
 /// # Errors
-/// [`Failure`]: something was broken, or an expectation of the scenario was not met.
+/// [`Failure`]: a property was violated, or an expectation of the scenario was not met.
 ///
 /// # Panics
 /// When there is no such scenario.
@@ -132,7 +132,7 @@ pub fn run<M: Simulated>(
     begin: impl Fn() -> M + Send + Sync + 'static,
 ) -> Result<Report, Failure> {
     let input = ResolvedInput::find(scenario).unwrap_or_else(|error| panic!("{error}"));
-    let begin = Begin::with(begin);
+    let begin = StateFactory::with(begin);
     let run = |seed| match input.plan(seed) {
         Ok(plan) => run_plan(&plan, &begin),
         Err(error) => panic!("{error}"),
@@ -144,7 +144,7 @@ pub fn run<M: Simulated>(
     run(seeds.last)
 }
 
-/// Runs what these seeds draw from all faults, with this state on every node.
+/// Runs the random plan of each of these seeds, with this state on every node.
 ///
 /// # Errors
 /// The first [`Failure`], which names its seed.
@@ -152,14 +152,14 @@ pub fn soak<M: Simulated>(
     seeds: Range<u64>,
     begin: impl Fn() -> M + Send + Sync + 'static,
 ) -> Result<(), Failure> {
-    let begin = Begin::with(begin);
+    let begin = StateFactory::with(begin);
     for seed in seeds {
         run_plan(&swarm::expand(seed), &begin)?;
     }
     Ok(())
 }
 
-fn run_plan(plan: &Plan, begin: &Begin) -> Result<Report, Failure> {
+fn run_plan(plan: &Plan, begin: &StateFactory) -> Result<Report, Failure> {
     let report = des::run_with(plan, begin.clone(), Options { timeline: true });
     match report.is_ok() {
         true => Ok(report),
@@ -169,13 +169,13 @@ fn run_plan(plan: &Plan, begin: &Begin) -> Result<Report, Failure> {
     }
 }
 
-/// Makes the state of a node, as it begins.
+/// Creates the initial state of a node.
 #[derive(Clone)]
-pub(crate) struct Begin(Arc<dyn Fn() -> Box<dyn HostState> + Send + Sync>);
+pub(crate) struct StateFactory(Arc<dyn Fn() -> Box<dyn HostState> + Send + Sync>);
 
-impl Begin {
-    fn with<M: Simulated>(begin: impl Fn() -> M + Send + Sync + 'static) -> Begin {
-        Begin(Arc::new(move || {
+impl StateFactory {
+    fn with<M: Simulated>(begin: impl Fn() -> M + Send + Sync + 'static) -> StateFactory {
+        StateFactory(Arc::new(move || {
             let counted = Counted {
                 state: begin(),
                 count: 0,
@@ -189,23 +189,23 @@ impl Begin {
     }
 }
 
-impl Default for Begin {
-    fn default() -> Begin {
-        Begin::with(Ledger::default)
+impl Default for StateFactory {
+    fn default() -> StateFactory {
+        StateFactory::with(Counters::default)
     }
 }
 
 /// A replica of any type.
 pub(crate) trait HostState: Send {
-    /// The data of a command.
+    /// Generates a random command and encodes it.
     fn draw(&self, random: &mut Random) -> Vec<u8>;
     fn apply(&mut self, index: LogIndex, client: ClientId, data: &[u8])
     -> Result<(), ReplicaError>;
-    /// Whether it can read a command.
+    /// Whether the data decodes as commands.
     fn can_apply(&self, data: &[u8]) -> bool;
     /// How many commands it has applied.
     fn count(&self) -> u64;
-    /// The last entry it holds the effect of.
+    /// The index of the last applied entry.
     fn applied(&self) -> LogIndex;
     /// A digest of the reply to an entry, if it is remembered.
     fn reply(&self, index: LogIndex) -> Option<u64>;
@@ -282,11 +282,11 @@ impl<M: Simulated> HostState for Replica<Counted<M>> {
     }
 }
 
-/// The state of runs without one of a host: numbers, each with how often it was drawn.
+/// The default state machine: counts how often each number was submitted.
 #[derive(Default, Serialize, Deserialize)]
-struct Ledger(std::collections::BTreeMap<u64, u64>);
+struct Counters(std::collections::BTreeMap<u64, u64>);
 
-impl StateMachine for Ledger {
+impl StateMachine for Counters {
     type Command = u64;
     type Reply = Result<u64, u64>;
 
@@ -300,7 +300,7 @@ impl StateMachine for Ledger {
     }
 }
 
-impl Simulated for Ledger {
+impl Simulated for Counters {
     fn command(random: &mut Random) -> u64 {
         random.below(9)
     }

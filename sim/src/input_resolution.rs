@@ -7,20 +7,20 @@ use crate::plan::Plan;
 use crate::scenario::{Limits, Scenario, ScenarioError, Seeds, nearest};
 use crate::{scenarios, swarm};
 
-/// The word for what a seed draws from everything.
+/// The argument that selects random plans instead of a scenario.
 pub const SWARM: &str = "swarm";
 
-/// Something that has a plan under every seed.
+/// A source of one plan per seed.
 #[derive(Clone, Debug)]
 pub enum ResolvedInput {
-    /// What the seed draws.
+    /// Random plans from `swarm::expand`.
     Swarm,
-    /// A scenario of this program, or a file.
+    /// A built-in scenario, or a file.
     Text(Scenario),
 }
 
 impl ResolvedInput {
-    /// What a word stands for.
+    /// Resolves an argument.
     ///
     /// # Errors
     /// It is neither a scenario nor a readable file of one.
@@ -43,7 +43,7 @@ impl ResolvedInput {
         }
     }
 
-    /// The seeds it is for.
+    /// The seeds that the scenario names; 1 for the swarm.
     #[must_use]
     pub fn seeds(&self) -> Seeds {
         match self {
@@ -55,7 +55,7 @@ impl ResolvedInput {
     /// Its plan under a seed.
     ///
     /// # Errors
-    /// What was drawn contradicts something.
+    /// The values drawn for this seed make the scenario inconsistent.
     pub fn plan(&self, seed: u64) -> Result<Plan, ScenarioError> {
         match self {
             ResolvedInput::Swarm => Ok(swarm::expand(seed)),
@@ -66,7 +66,7 @@ impl ResolvedInput {
     /// Its plan under a seed, or under its first, for an engine that cannot do everything.
     ///
     /// # Errors
-    /// What the engine cannot do, all of it, each with its place.
+    /// Every feature that the engine does not support, each with its position in the text.
     pub fn plan_within(&self, seed: Option<u64>, limits: &Limits) -> Result<Plan, ScenarioError> {
         let seed = seed.unwrap_or(self.seeds().first);
         let plan = match self {
@@ -80,7 +80,7 @@ impl ResolvedInput {
     }
 }
 
-/// The plan a word names, under a seed, or under the first that its text names.
+/// Resolves an argument to its plan under `seed`, or under the scenario's first seed.
 ///
 /// # Errors
 /// It is neither a scenario nor a readable file of one.

@@ -1,5 +1,5 @@
-//! The simulator: a seed expands to a plan of faults, an engine carries it out on real nodes, and
-//! checkers watch what may never happen.
+//! The simulator: a seed expands to a plan of faults, an engine runs the plan on real nodes, and
+//! checkers verify safety and liveness properties.
 //!
 //! ```text
 //! seed ── swarm ──► Plan ── engine::des ──► events of real Nodes, Links and log bytes

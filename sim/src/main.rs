@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// A simulated cluster is millions of small things that come and go.
+/// A simulation makes millions of small, short-lived allocations.
 #[cfg(not(target_family = "wasm"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

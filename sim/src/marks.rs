@@ -1,5 +1,5 @@
-//! Coverage marks: situations with a name. A search that never meets one of them proves nothing
-//! about it.
+//! Coverage marks: named situations that a run can reach. A soak that never reaches one proves
+//! nothing about it.
 
 use serde::{Serialize, Serializer};
 
@@ -182,12 +182,12 @@ marks! {
 pub struct Marks(u128);
 
 impl Marks {
-    /// One occurred.
+    /// Records that a situation occurred.
     pub fn hit(&mut self, mark: Mark) {
         self.0 |= 1 << mark as u32;
     }
 
-    /// All of another run occurred as well.
+    /// Adds the marks of another run.
     pub fn add(&mut self, others: Marks) {
         self.0 |= others.0;
     }
@@ -204,7 +204,7 @@ impl Marks {
         usize::try_from(self.0.count_ones()).unwrap_or(0)
     }
 
-    /// Those that did not.
+    /// The situations that did not occur.
     pub fn missing(self) -> impl Iterator<Item = Mark> {
         Mark::ALL
             .iter()
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_hit_in_any_run_is_not_missing() {
+    fn marks_of_several_runs_add_up() {
         let (mut one, mut two) = (Marks::default(), Marks::default());
         one.hit(Mark::VoteSplit);
         two.hit(Mark::RoleMoved);

@@ -1,5 +1,4 @@
-//! What this process has used of the machine: processor time and memory, as far as the operating
-//! system tells.
+//! Measures the processor time and memory of this process, where the operating system reports them.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -14,12 +13,12 @@ pub struct Meter {
     cpu: Option<Duration>,
 }
 
-/// What a piece of work has used.
+/// The resources used during a measurement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Used {
-    /// By the clock on the wall.
+pub struct Usage {
+    /// Wall-clock time.
     pub wall: Duration,
-    /// By the processors, all threads together; none where the system does not tell.
+    /// Processor time of all threads; `None` where the system does not report it.
     pub cpu: Option<Duration>,
     /// The most memory held at once, in bytes; of the whole process so far where the system cannot
     /// forget an earlier peak.
@@ -40,9 +39,9 @@ impl Meter {
 
     /// What was used since the start.
     #[must_use]
-    pub fn stop(self) -> Used {
+    pub fn stop(self) -> Usage {
         let cpu = self.cpu.and_then(|before| cpu_time()?.checked_sub(before));
-        Used {
+        Usage {
             wall: self.begun.elapsed(),
             cpu,
             peak_bytes: peak_bytes(),
@@ -50,7 +49,7 @@ impl Meter {
     }
 }
 
-/// How many processes wanted a core lately, as the system says it.
+/// The one-minute load average, where the system reports it.
 #[must_use]
 pub fn load() -> Option<String> {
     let text = fs::read_to_string("/proc/loadavg").ok()?;

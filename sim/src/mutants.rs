@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::soak::{self, Order};
+use crate::soak::{self, SoakConfig};
 
 /// The outcome for one mutant.
 #[derive(Clone, Debug, Serialize)]
-pub struct Hunt {
+pub struct MutantResult {
     /// Its name.
     pub mutant: &'static str,
     /// What is wrong with it.
@@ -44,7 +44,7 @@ pub fn all() -> Vec<(&'static str, &'static str)> {
     Vec::new()
 }
 
-/// Makes all machines that this thread steps have this mutant, or none.
+/// Activates this mutant, or none, in all state machines that this thread steps.
 pub(crate) fn activate(mutant: Option<&str>) {
     #[cfg(feature = "mutants")]
     quorate_core::mutant::activate(mutant.and_then(quorate_core::mutant::Mutant::find));
@@ -52,34 +52,34 @@ pub(crate) fn activate(mutant: Option<&str>) {
     let _ = mutant;
 }
 
-/// Runs seeds, from the first, until one catches the bug or the time is over.
+/// Runs seeds from 0 until one catches the mutant or the time limit passes.
 #[must_use]
-pub fn hunt(
+pub fn search(
     (mutant, about): (&'static str, &'static str),
     threads: usize,
-    patience: Duration,
-) -> Hunt {
-    let order = Order {
+    time_limit: Duration,
+) -> MutantResult {
+    let config = SoakConfig {
         start: 0,
         seeds: None,
-        patience: Some(patience),
+        time_limit: Some(time_limit),
         threads,
         focus: None,
         mutant: Some(mutant.to_string()),
         attack: None,
         failures_max: 1,
     };
-    let harvest = soak::soak(&order, |_| {});
-    let caught = harvest.failures.into_iter().next();
+    let summary = soak::soak(&config, |_| {});
+    let caught = summary.failures.into_iter().next();
     let seed = caught.as_ref().map(|(plan, _)| plan.seed);
     let violation = caught.and_then(|(_, report)| report.violation);
-    Hunt {
+    MutantResult {
         mutant,
         about,
         checker: violation.as_ref().map(|violation| violation.checker),
         what: violation.map(|violation| violation.what),
         seed,
-        runs: harvest.runs,
-        wall_ms: harvest.wall_ns / 1_000_000,
+        runs: summary.runs,
+        wall_ms: summary.wall_ns / 1_000_000,
     }
 }

@@ -1,10 +1,10 @@
-//! The network between the nodes: which ways are open, how long they take, and the connections
+//! The network between the nodes: which directed links are open, their latency, and the connections
 //! over them.
 //!
 //! The model is TCP as a process sees it. Bytes arrive in order or not at all; a lost segment
-//! delays all behind it; a cut way holds them until it heals or an end gives up; a process that
-//! dies closes its ends, and the other ends learn that only over an open way, so that behind a cut
-//! they stay half-open.
+//! delays all later ones; a cut link holds them until it heals or an end gives up. A process that
+//! dies closes its ends, but the peers learn that only over an open link, so behind a cut their
+//! ends stay half-open.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -18,36 +18,36 @@ use crate::plan::{Change, Quality};
 /// A retransmission comes after this long.
 const RETRANSMIT_NS: u64 = 200_000_000;
 
-/// Which ways are open and how segments fare on them.
+/// The state and quality of every directed link.
 #[derive(Clone, Debug)]
 pub struct NetworkLinks {
     nodes: usize,
     /// One bit for each ordered pair of nodes.
     cut: Vec<u64>,
     changes: u64,
-    /// The ways that open again when a fault ends, and which fault that is.
+    /// The cut links that reopen when a fault ends, each with the index of that fault.
     holders: BTreeMap<(usize, usize), usize>,
     base: Quality,
-    /// What differs from the base, later ones on top. Usually nothing does, and that is fast.
+    /// Overrides of the base quality; later ones win. Usually empty, which is the fast path.
     layers: Vec<Layer>,
-    /// The ways that hold everything back, and the fault that makes them.
+    /// The stalled links, each with the index of the fault that stalls it.
     stalled: BTreeMap<(usize, usize), usize>,
-    /// Until when a way with a bandwidth is busy.
+    /// Until when each link with a bandwidth limit is busy.
     busy: BTreeMap<(usize, usize), u64>,
 }
 
-/// A change of some ways.
+/// An override of the quality of some links.
 #[derive(Clone, Debug)]
 struct Layer {
-    /// The fault it belongs to; none if to the link profiles, which nothing ends.
+    /// The fault that it belongs to; `None` for a link profile, which is permanent.
     fault: Option<usize>,
-    /// The ways; all without it.
+    /// The affected links; `None` means all.
     pairs: Option<BTreeSet<(usize, usize)>>,
     change: Change,
 }
 
 impl NetworkLinks {
-    /// All open.
+    /// Creates a network in which all links are open.
     #[must_use]
     pub fn new(nodes: usize, base: Quality) -> NetworkLinks {
         NetworkLinks {
@@ -69,7 +69,7 @@ impl NetworkLinks {
         self.cut[word] & bit != 0
     }
 
-    /// Cuts one way, for good or until a fault ends; a node always reaches itself.
+    /// Cuts one directed link, indefinitely or until a fault ends. A node always reaches itself.
     pub fn close(&mut self, from: usize, to: usize, until: Option<usize>) {
         if from == to {
             return;
@@ -83,7 +83,7 @@ impl NetworkLinks {
         };
     }
 
-    /// Opens one way.
+    /// Opens one directed link.
     pub fn open(&mut self, from: usize, to: usize) {
         let (word, bit) = self.place(from, to);
         self.changes += 1;
@@ -92,7 +92,7 @@ impl NetworkLinks {
         self.stalled.remove(&(from, to));
     }
 
-    /// Opens every way.
+    /// Opens every link.
     pub fn open_all(&mut self) {
         self.changes += 1;
         self.cut.fill(0);
@@ -100,7 +100,7 @@ impl NetworkLinks {
         self.stalled.clear();
     }
 
-    /// A fault ends: the ways that it was the last to cut open, and its change is undone.
+    /// Ends a fault: opens the links that it was the last to cut, and undoes its other effects.
     pub fn end(&mut self, fault: usize) {
         let held = self.holders.iter().filter(|(_, by)| **by == fault);
         let held: Vec<(usize, usize)> = held.map(|(pair, _)| *pair).collect();
@@ -109,12 +109,12 @@ impl NetworkLinks {
         self.stalled.retain(|_, by| *by != fault);
     }
 
-    /// A fault holds everything back on a way until it ends.
+    /// Stalls a link until a fault ends.
     pub fn stall(&mut self, from: usize, to: usize, fault: usize) {
         self.stalled.insert((from, to), fault);
     }
 
-    /// Whether a way holds everything back.
+    /// Whether a link holds back all segments.
     #[must_use]
     pub fn is_stalled(&self, from: usize, to: usize) -> bool {
         !self.stalled.is_empty() && self.stalled.contains_key(&(from, to))
@@ -125,13 +125,13 @@ impl NetworkLinks {
         (pair / 64, 1 << (pair % 64))
     }
 
-    /// How often ways were cut or opened.
+    /// How often links were cut or opened.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Changes how segments fare on some ways, or on all; for ever, without a fault to end.
+    /// Overrides the quality of some links, or of all. Without a fault the change is permanent.
     pub fn change(
         &mut self,
         fault: Option<usize>,
@@ -145,7 +145,7 @@ impl NetworkLinks {
         });
     }
 
-    /// Ends all changes by faults on some ways, or on all.
+    /// Undoes the quality changes that faults made to some links, or to all.
     pub fn calm(&mut self, pairs: Option<&BTreeSet<(usize, usize)>>) {
         let Some(pairs) = pairs else {
             self.layers.retain(|layer| layer.fault.is_none());
@@ -168,14 +168,14 @@ impl NetworkLinks {
         here.fold(self.base, |quality, layer| quality.with(&layer.change))
     }
 
-    /// Whether nothing comes through one of these ways now.
-    pub fn is_blocked(&self, mut ways: Ways) -> bool {
-        ways.any(|(from, to)| self.is_cut(from, to) || self.is_stalled(from, to))
+    /// Whether any of these hops is cut or stalled.
+    pub fn is_blocked(&self, mut hops: Hops) -> bool {
+        hops.any(|(from, to)| self.is_cut(from, to) || self.is_stalled(from, to))
     }
 
-    /// When a segment arrives that takes these ways.
-    pub fn arrival_over(&mut self, now: u64, ways: Ways, bytes: usize, random: &mut Random) -> u64 {
-        ways.fold(now, |at, way| self.arrival(at, way, bytes, random))
+    /// When a segment that is sent now over these hops arrives.
+    pub fn arrival_over(&mut self, now: u64, hops: Hops, bytes: usize, random: &mut Random) -> u64 {
+        hops.fold(now, |at, hop| self.arrival(at, hop, bytes, random))
     }
 
     /// When a segment of this many bytes that is sent now arrives.
@@ -226,7 +226,7 @@ pub enum Segment {
 /// One direction of a connection: arrival times and what arrives.
 #[derive(Clone, Debug, Default)]
 pub struct Pipe {
-    /// What is on its way.
+    /// The segments in flight, each with its arrival time.
     pub segments: VecDeque<(u64, Segment)>,
     last_arrival: u64,
     /// Bytes that were sent and have not arrived.
@@ -236,7 +236,7 @@ pub struct Pipe {
 }
 
 impl Pipe {
-    /// Sends a segment that would need until `arrival`, behind everything sent before.
+    /// Queues a segment for `arrival`, or later to keep the order. Returns the actual time.
     pub fn push(&mut self, arrival: u64, segment: Segment) -> u64 {
         let arrival = arrival.max(self.last_arrival);
         self.last_arrival = arrival;
@@ -250,15 +250,15 @@ impl Pipe {
 pub struct End {
     /// Whose end it is: the index of the host.
     pub host: usize,
-    /// Its name there.
+    /// The id of the connection on that host.
     pub link_id: LinkId,
-    /// The machine.
+    /// The transport state machine.
     pub link: Link,
-    /// The process holds it.
+    /// The process has not closed it.
     pub open: bool,
     /// The node was told that it is up.
     pub up: bool,
-    /// The hosts talk over it.
+    /// The node has admitted it, so it carries host traffic.
     pub is_admitted: bool,
     /// The address this end dialled.
     pub dialed: Option<SocketAddr>,
@@ -273,7 +273,7 @@ pub struct End {
 pub struct Conn {
     /// The host that forwards its bytes, if they go through one.
     pub relay: Option<usize>,
-    /// It does so because it is faster, beside a direct connection.
+    /// The relay is used because it is faster than a direct connection that also exists.
     pub is_detour: bool,
     /// The dialler's end, then the other.
     pub ends: [End; 2],
@@ -282,23 +282,23 @@ pub struct Conn {
 }
 
 impl Conn {
-    /// The ways that the bytes of an end take, one after the other.
-    pub fn ways(&self, end: usize) -> Ways {
-        ways(self.ends[end].host, self.relay, self.ends[1 - end].host)
+    /// The hops that the bytes sent by an end take, in order.
+    pub fn hops(&self, end: usize) -> Hops {
+        hops(self.ends[end].host, self.relay, self.ends[1 - end].host)
     }
 }
 
-/// One way between two hosts, or two with a relay in between.
-pub type Ways = ArrayOf<(usize, usize)>;
+/// One directed link between two hosts, or two with a relay in between.
+pub type Hops = ArrayOf<(usize, usize)>;
 type ArrayOf<T> = std::iter::Flatten<std::array::IntoIter<Option<T>, 2>>;
 
-/// The ways from a host to another one, directly or through a relay.
-pub fn ways(from: usize, relay: Option<usize>, to: usize) -> Ways {
-    let ways = match relay {
+/// The hops from one host to another, directly or through a relay.
+pub fn hops(from: usize, relay: Option<usize>, to: usize) -> Hops {
+    let hops = match relay {
         Some(relay) => [Some((from, relay)), Some((relay, to))],
         None => [Some((from, to)), None],
     };
-    ways.into_iter().flatten()
+    hops.into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_lie_on_top_of_each_other_and_end_alone() {
+    fn quality_changes_stack_and_end_independently() {
         let (mut links, mut random) = links();
         let latency = |ms| Change {
             latency: Some((Span::from_ms(ms), Span::from_ms(ms))),
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bandwidth_is_shared_and_a_copy_takes_its_part() {
+    fn bandwidth_is_shared_and_duplicates_consume_it() {
         let (mut links, mut random) = links();
         let change = Change {
             latency: Some((Span::ZERO, Span::ZERO)),

@@ -1,21 +1,21 @@
-//! A plan: everything that shall happen in a run, with nothing left to chance.
+//! A plan: the complete description of a run, with all random choices of faults already made.
 //!
 //! Its text is a scenario without windows: see `docs/scenarios.md` and the module `scenario`.
 //!
 //! * I1: a plan and the code determine the run; nothing else does.
-//! * I2: a plan survives the way through its text unchanged.
+//! * I2: printing a plan and parsing the text gives the same plan.
 //!
-//! Deliberately absent: loops and conditions. What depends on the run is named, not computed:
-//! `leader` is whoever leads when the fault strikes.
+//! A plan has no loops or conditions. It refers to what depends on the run by name: `leader` is the
+//! node that leads when the fault is injected.
 
 mod fault;
 
-pub use self::fault::{Crash, Fault, Hostile, Lasting, Question, Return};
+pub use self::fault::{Crash, Fault, Hostile, Lasting, NodeCommand, RestartOptions};
 use crate::expect::Expectation;
 use crate::span::Span;
 use crate::words::words;
 
-/// Up to this latency every probe of the preset `lan` has its answer in time.
+/// Up to this latency every probe is answered in time with the preset `lan`.
 const CALM_LATENCY: Span = Span::from_us(30_000);
 /// The most nodes of a run.
 pub const NODES_MAX: u64 = 10_000;
@@ -23,9 +23,9 @@ pub const NODES_MAX: u64 = 10_000;
 /// A whole run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// What it is called.
+    /// The name used in reports.
     pub name: String,
-    /// What it tells, in a sentence; may be empty.
+    /// A one-sentence description; may be empty.
     pub about: String,
     /// What the simulation's and the nodes' random streams are derived from.
     pub seed: u64,
@@ -35,27 +35,27 @@ pub struct Plan {
     pub voters: u64,
     /// The failure domain of each node; empty if none has one.
     pub zones: Vec<String>,
-    /// Where the nodes' configuration starts from.
+    /// The base configuration of the nodes.
     pub preset: Preset,
     /// What differs from the preset.
     pub settings: Vec<Setting>,
-    /// From here on everything is healed and running, and the cluster must come back; never,
-    /// without it.
+    /// When all faults are healed and all nodes run, after which the cluster must recover; `None`
+    /// means never.
     pub heal: Option<Span>,
     /// The end of the run.
     pub end: Span,
-    /// A bug to plant in every node.
+    /// The mutant to activate in every node.
     pub mutant: Option<String>,
-    /// The only thing that hostile peers try; everything without it.
+    /// The only attack that hostile peers try; `None` means all.
     pub attack: Option<String>,
-    /// Between two forged messages of a hostile peer; 10 ms without it.
+    /// The time between two forged messages of a hostile peer; 10 ms by default.
     pub attack_interval: Option<Span>,
-    /// What `sim replay` must find as the run's fingerprint; a statement about this plan and one
+    /// The fingerprint that `sim replay` must reproduce. It holds only for this plan and one
     /// version of the code.
     pub fingerprint: Option<String>,
     /// The network between the nodes while nothing is wrong with it.
     pub network: Quality,
-    /// Where it is better or worse than that, heal or not.
+    /// Permanent overrides of that quality for some links; the heal does not undo them.
     pub link_profiles: Vec<(NetworkLinks, Change)>,
     /// Every node's disk.
     pub disk: Disk,
@@ -63,9 +63,9 @@ pub struct Plan {
     pub workload: Workload,
     /// The clients that only read.
     pub readers: Readers,
-    /// What the run must come to.
+    /// The expectations that the run must meet.
     pub expect: Vec<Expectation>,
-    /// What goes wrong.
+    /// The faults to inject.
     pub faults: Vec<ScheduledFault>,
 }
 
@@ -89,18 +89,18 @@ pub struct Setting {
     pub key: String,
     /// Its value as text: a length of time with its unit, or a number.
     pub value: String,
-    /// Whose; everyone's without it.
+    /// The node that it applies to; `None` means all.
     pub node: Option<u64>,
 }
 
-/// How segments fare on a way.
+/// The quality of a directed link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quality {
     /// The shortest time a segment takes.
     pub latency_min: Span,
     /// The longest.
     pub latency_max: Span,
-    /// On top of that.
+    /// A fixed delay added to the latency.
     pub delay: Span,
     /// This many of a thousand segments are lost and come after a retransmission.
     pub loss_permille: u16,
@@ -112,11 +112,11 @@ pub struct Quality {
     pub spike_permille: u16,
     /// How much longer.
     pub spike: Span,
-    /// Bytes in a second, shared by all connections on the way; 0: any number.
+    /// Bytes per second, shared by all connections on the link; 0 means unlimited.
     pub bandwidth: u64,
 }
 
-/// A change of a way's quality: what it names is replaced.
+/// A change of a link's quality. Each field that is set replaces the old value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Change {
     /// The shortest and the longest time a segment takes.
@@ -170,7 +170,7 @@ pub struct Disk {
 pub struct Workload {
     /// Clients that write under the newest epoch they can see, one request at a time.
     pub clients: u32,
-    /// Clients that hold on to an old epoch.
+    /// Stale clients, which keep writing under an old epoch.
     pub zombies: u32,
     /// The pause of a client between two requests.
     pub interval: Span,
@@ -178,26 +178,26 @@ pub struct Workload {
     pub begin: Span,
     /// Each client ends after this many requests; 0: never.
     pub requests: u64,
-    /// Every node sends messages of its host to all others so often, if at all.
+    /// The interval at which each host sends a message to its peers, if it does.
     pub messages: Option<Span>,
-    /// Those that send of everything a host can, if there are any.
+    /// The transport workload of messages, requests and streams, if any.
     pub senders: Option<Senders>,
-    /// Every host begins a transfer between the accounts of up to three hosts so often, if at all.
+    /// The interval at which each host begins a money transfer between up to three hosts, if any.
     pub transactions: Option<Span>,
     /// The clients with sessions, if there are any.
     pub sessions: Option<SessionClients>,
 }
 
-/// Clients whose sessions go on wherever they connect to. Each counts its requests.
+/// Clients that resume their session on any node. Each session counts its requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionClients {
-    /// How many.
+    /// The number of clients.
     pub clients: u32,
     /// The pause of one between two requests.
     pub interval: Span,
 }
 
-/// Those that send messages, broadcasts, requests and streams from every node to others.
+/// The transport workload: messages, broadcasts, requests and streams from every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Senders {
     /// This many on every node.
@@ -210,14 +210,14 @@ pub struct Senders {
     pub large_permille: u16,
     /// This many of a thousand readers read slowly, late, or not at all for a while.
     pub slow_permille: u16,
-    /// This many of a thousand sends are given up by one of their ends.
+    /// This many of a thousand sends are cancelled by the sender or the receiver.
     pub cancelled_permille: u16,
 }
 
-/// Those that ask the leader for what the clients wrote.
+/// Clients that make linearizable reads of what the other clients wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Readers {
-    /// How many.
+    /// The number of readers.
     pub readers: u32,
     /// The pause of one between two reads.
     pub interval: Span,
@@ -226,9 +226,9 @@ pub struct Readers {
 /// A fault and the time at which it is scheduled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduledFault {
-    /// When.
+    /// The time since the start of the run.
     pub at: Span,
-    /// What.
+    /// The fault to inject.
     pub fault: Fault,
     /// It ends by itself after this long.
     pub lasts: Option<Span>,
@@ -239,13 +239,13 @@ pub struct ScheduledFault {
 pub enum Who {
     /// The node of this number.
     Node(u64),
-    /// A part played at the moment of the fault.
-    Part(Part),
+    /// The node that has this role when the fault is injected.
+    Role(RaftRole),
 }
 
-/// A part that some node plays.
+/// A Raft role by which a plan can refer to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum RaftRole {
     /// Leads the highest term that has a leader.
     Leader,
     /// The first that votes and does not lead.
@@ -263,14 +263,14 @@ pub enum PartitionMember {
     Rest,
 }
 
-/// Ways between nodes; an empty side is every node.
+/// The directed links between two sets of nodes. An empty set means every node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NetworkLinks {
     /// The senders.
     pub from: Vec<Who>,
     /// The receivers.
     pub to: Vec<Who>,
-    /// And back.
+    /// Whether the reverse links are included.
     pub both: bool,
 }
 
@@ -290,7 +290,7 @@ impl NetworkLinks {
 
 /// The moment within a node's work at which it crashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Moment {
+pub enum CrashPoint {
     /// At once.
     #[default]
     Now,
@@ -306,19 +306,19 @@ pub enum Moment {
 }
 
 words! {
-    /// What a crash leaves of what was written.
+    /// What a crash leaves on the disk.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub enum Fate {
+    pub enum DiskOutcome {
         /// All of it, synced or not, as when a process dies and its machine does not.
         Kept = "keeping disk",
         /// What was synced.
         #[default]
         Lost = "losing unsynced",
-        /// What was synced, and a first part of the rest.
+        /// What was synced, and a prefix of the rest.
         Torn = "torn",
         /// Nothing.
         Wiped = "wiped",
-        /// Nothing that may be used: before the process starts again its node is rebuilt.
+        /// Nothing usable. The node is marked for a rebuild before its process starts again.
         Rebuilt = "rebuilt",
     }
 }
@@ -378,7 +378,7 @@ impl Plan {
         }
     }
 
-    /// Whether the network is one in which nobody has a reason to be suspected.
+    /// Whether the network is fast and lossless enough that no node should be suspected.
     #[must_use]
     pub fn is_calm(&self) -> bool {
         let network = &self.network;
@@ -396,9 +396,9 @@ impl Plan {
         self.heal = self.heal.map(|heal| heal.min(self.end));
     }
 
-    /// Whether a node is there from the beginning: one that is first heard of when it joins is not.
-    /// Faults of the network do not count. They may be drawn to come before the join or after it,
-    /// and need no process.
+    /// Whether a node runs from the beginning, that is, unless the first fault that names it is a
+    /// join. Network faults do not count: they need no process, and their random times may fall
+    /// before or after the join.
     #[must_use]
     pub fn is_there(&self, node: u64) -> bool {
         let mut faults: Vec<&ScheduledFault> = self.faults.iter().collect();

@@ -1,9 +1,9 @@
-//! The readers: each asks for what a register holds, confirmed by the leader, and mostly asks the
-//! same node as long as it is answered. So a leader that was replaced without knowing it is asked,
-//! too, and those that believe in it. Readers stay longer with a leader than with the others, since
-//! more can go wrong there.
+//! The readers: each makes linearizable reads of registers, mostly through the same node while that
+//! node answers. So they also ask a deposed leader that does not know it yet, and that leader's
+//! followers. Readers stay longer with a leader than with other nodes, since more can go wrong
+//! there.
 //!
-//! A reader waits for an answer only so long; one that comes later is judged all the same.
+//! A reader stops waiting after a timeout, but a late answer is still checked.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,18 @@ use quorate_core::seed::Random;
 use crate::plan;
 use crate::workload::pause;
 
-/// Tickets of readers: this, the reader and its turn. Clients and commands have other numbers.
+/// The prefix of readers' tickets; the reader and its turn fill the lower bits.
 const TICKETS: u64 = 0x8000 << 48;
-/// A reader waits this long for an answer.
-const PATIENCE_NS: core::ops::RangeInclusive<u64> = 20_000_000..=1_000_000_000;
-/// This many of a thousand times an answered reader goes on to any node, from a leader.
+/// The range from which a reader's timeout is drawn.
+const TIMEOUT_NS: core::ops::RangeInclusive<u64> = 20_000_000..=1_000_000_000;
+/// The chance, per thousand, that a reader answered by a leader moves to a random node.
 const LEAVES_LEADER_PERMILLE: u16 = 200;
-/// And from another node to the one that leads, as this knows.
+/// The chance that a reader answered by another node moves to that node's leader.
 const TURNS_TO_LEADER_PERMILLE: u16 = 300;
-/// Answers a reader may still get to what it asked long ago.
+/// The most unanswered reads that a reader remembers.
 const OPEN_MAX: usize = 32;
 
-/// A read on its way.
+/// An unanswered read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
     /// Which reader asks.
@@ -33,7 +33,7 @@ pub struct Asked {
     pub turn: u64,
     /// The register of which client.
     pub register: usize,
-    /// The least it must see.
+    /// The lowest value that it may return.
     pub least: u64,
 }
 
@@ -87,13 +87,13 @@ impl Readers {
         self.readers[reader].turn == turn
     }
 
-    /// Makes all earlier turns of a reader void.
+    /// Starts a reader's next turn, which invalidates its earlier ones.
     pub fn next_turn(&mut self, reader: usize) -> u64 {
         self.readers[reader].turn += 1;
         self.readers[reader].turn
     }
 
-    /// The register of any of this many clients.
+    /// Picks the register of a random client.
     pub fn choose(&mut self, clients: usize) -> usize {
         self.random.index(clients)
     }
@@ -107,12 +107,12 @@ impl Readers {
         at
     }
 
-    /// How long a reader waits for an answer; and after that it may try another node.
-    pub fn lose_patience(&mut self, reader: usize) -> u64 {
+    /// Draws a reader's timeout. Half of the time the reader picks a random node next.
+    pub fn draw_timeout(&mut self, reader: usize) -> u64 {
         if self.random.chance(500) {
             self.readers[reader].at = None;
         }
-        self.random.within(PATIENCE_NS)
+        self.random.within(TIMEOUT_NS)
     }
 
     /// From now on a reader asks that node, or any.
@@ -120,7 +120,7 @@ impl Readers {
         self.readers[reader].at = at;
     }
 
-    /// Where a reader goes next whom this node answered; `leader` as this node knows.
+    /// The node a reader asks after `node` answered it; `leader` is the leader `node` knows.
     pub fn after_answer(&mut self, node: usize, leader: Option<usize>) -> Option<usize> {
         match leader == Some(node) {
             true if self.random.chance(LEAVES_LEADER_PERMILLE) => None,
@@ -129,7 +129,7 @@ impl Readers {
         }
     }
 
-    /// Under which ticket a reader's next question goes out.
+    /// Records a new read and returns its ticket.
     pub fn ask(&mut self, reader: usize, register: usize, least: u64) -> Ticket {
         let state = &mut self.readers[reader];
         let turn = state.turn;
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_stays_with_its_node_until_it_is_gone_or_turned_away() {
+    fn reader_keeps_its_node_until_it_is_gone_or_redirected() {
         let mut readers = readers();
         let at = readers.node_of(0, &[3, 4, 5]).unwrap();
         assert_eq!(readers.node_of(0, &[5, 4, 3]), Some(at));

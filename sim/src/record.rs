@@ -1,19 +1,19 @@
 //! The record of a run: all trace events, in order, each with its cause.
 //!
-//! The running trace hash says whether two runs were alike; the record says what they were: the
-//! timeline, the evidence, the comparison and the page to look at are all made from it alone. It is
-//! kept only when somebody asks for it, because it costs a copy of every event.
+//! The trace hash tells whether two runs were equal; the record tells what happened in them. The
+//! timeline, `why`, the diff and the HTML view are all built from it alone. It is kept only on
+//! request, because it costs a copy of every event.
 //!
-//! The states of the nodes are not in it: a boot that is started from what the record holds, and
-//! stepped with the events in it, goes through them again ([`ReplayedNodes`]).
+//! It holds no node states. [`ReplayedNodes`] recomputes them by starting each boot from its
+//! recorded state and stepping it with the recorded events.
 //!
 //! * I1: a trace event's cause is an earlier trace event of the same record.
 //! * I2: a message is matched to its sending by its connection, its direction and its content, in
 //!   the order of sending; so a message that was lost is never taken for its repetition over
 //!   another connection.
 //!
-//! Deliberately absent: guesses. What has no recorded cause, such as a connection that fell silent
-//! behind a cut, has none here.
+//! The record never guesses a cause. An event without a recorded one, such as a connection that
+//! times out behind a cut, has none.
 
 mod replayed_nodes;
 
@@ -29,7 +29,7 @@ use quorate_core::wire::Message;
 
 pub use self::replayed_nodes::{ReplayedNode, ReplayedNodes};
 use crate::checkers::Violation;
-use crate::plan::{Fault, Moment, ScheduledFault};
+use crate::plan::{CrashPoint, Fault, ScheduledFault};
 use crate::trace::digest;
 
 /// What happened.
@@ -37,23 +37,23 @@ use crate::trace::digest;
 pub enum What {
     /// A node was stepped.
     Step {
-        /// By its own clock.
+        /// The time by its own clock.
         now: Time,
-        /// With what.
+        /// The input of the step.
         event: Event,
         /// Which timer was due, if the event is a tick.
         due: Option<Wake>,
-        /// What it wanted done.
+        /// The output of the step.
         actions: Vec<Action>,
     },
-    /// A fault of the plan struck.
-    Struck {
-        /// Its place in the plan.
+    /// A fault of the plan was injected.
+    FaultInjected {
+        /// Its index in the plan's faults.
         index: usize,
         /// The fault.
         scheduled: ScheduledFault,
-        /// The nodes it named, parts resolved; none when it concerns all, or nobody played the
-        /// part.
+        /// The nodes that it named, with roles resolved. Empty if it concerns all nodes, or if no
+        /// node had the role.
         hits: Vec<NodeId>,
     },
     /// A process was started.
@@ -68,15 +68,15 @@ pub enum What {
     /// A process crashed.
     Crashed {
         /// At which moment of its work.
-        moment: Moment,
+        moment: CrashPoint,
     },
     /// The recording of a real node's boot ends.
     Ended(Tail),
-    /// A paused process goes on.
-    WentOn,
+    /// A paused process resumes.
+    Resumed,
     /// Everything was healed.
     Healed,
-    /// A checker objected.
+    /// A checker found a violation.
     Violated(Violation),
 }
 
@@ -85,13 +85,13 @@ pub enum What {
 pub struct TraceEvent {
     /// When, in simulated nanoseconds.
     pub at_ns: u64,
-    /// To whom; none if to the simulation.
+    /// The node concerned; `None` for an event of the whole simulation.
     pub node: Option<NodeId>,
-    /// What.
+    /// The kind of event and its data.
     pub what: What,
     /// The node at the other end of the connection concerned, if one is.
     pub peer: Option<NodeId>,
-    /// The number of the trace event that brought it about, if that is recorded.
+    /// The number of the trace event that caused it, if that is recorded.
     pub cause: Option<usize>,
 }
 
@@ -106,7 +106,7 @@ impl TraceEvent {
         })
     }
 
-    /// What the node wanted done; nothing if it was not stepped.
+    /// The actions of the step; empty if the event is not a step.
     #[must_use]
     pub fn actions(&self) -> &[Action] {
         let What::Step { actions, .. } = &self.what else {
@@ -127,26 +127,26 @@ impl TraceEvent {
 
 /// A step of a node, as the simulation saw it.
 pub struct Step<'a> {
-    /// When.
+    /// The simulated time.
     pub at_ns: u64,
-    /// Which node.
+    /// The node that was stepped.
     pub node: NodeId,
-    /// By its own clock.
+    /// The time by its own clock.
     pub now: Time,
-    /// With what.
+    /// The input of the step.
     pub event: Event,
     /// Which timer was due.
     pub due: Option<Wake>,
-    /// What it wanted done.
+    /// The output of the step.
     pub actions: &'a [Action],
     /// Connection and end of each of the process's links.
     pub ends: &'a dyn Fn(LinkId) -> Option<End>,
 }
 
-/// A way from one node to another was cut or opened.
+/// A directed link was cut or opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetworkLink {
-    /// When.
+    /// The simulated time.
     pub at_ns: u64,
     /// The sender.
     pub from: NodeId,
@@ -159,24 +159,24 @@ pub struct NetworkLink {
 /// A temporary condition of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MachineCondition {
-    /// Its process stands still.
+    /// Its process is paused.
     Pause,
     /// Its disk is slower than it was.
     SlowDisk,
 }
 
-/// A spell begins or ends.
+/// The start or the end of a machine condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Turn {
-    /// Before which trace event: the number of those that were recorded by then.
+pub struct ConditionChange {
+    /// The number of the next trace event.
     pub before: usize,
-    /// When.
+    /// The simulated time.
     pub at_ns: u64,
-    /// Of which node.
+    /// The affected node.
     pub node: NodeId,
-    /// What.
+    /// The condition that changes.
     pub machine_condition: MachineCondition,
-    /// It begins, or it is over.
+    /// True at its start, false at its end.
     pub begins: bool,
 }
 
@@ -186,12 +186,12 @@ pub type End = (usize, usize);
 /// Everything that happened in a run.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
-    /// In order; a trace event's number is its place.
+    /// The trace events in order. An event's number is its index.
     pub all: Vec<TraceEvent>,
-    /// The ways between the nodes, as they were cut and opened.
+    /// Every cut and reopening of a link.
     pub links: Vec<NetworkLink>,
-    /// The spells that lay on the nodes.
-    pub turns: Vec<Turn>,
+    /// Every start and end of a machine condition.
+    pub condition_changes: Vec<ConditionChange>,
     /// When it ended.
     pub end_ns: u64,
     /// The mutant that was active in every node.
@@ -201,9 +201,9 @@ pub struct Record {
     dialed: BTreeMap<(NodeId, SocketAddr), usize>,
     closed: BTreeMap<usize, usize>,
     peers: BTreeMap<End, NodeId>,
-    doomed: BTreeMap<NodeId, usize>,
+    pending_crashes: BTreeMap<NodeId, usize>,
     ended: BTreeMap<NodeId, usize>,
-    spells: BTreeSet<(NodeId, MachineCondition)>,
+    conditions: BTreeSet<(NodeId, MachineCondition)>,
 }
 
 impl Record {
@@ -254,25 +254,25 @@ impl Record {
         });
     }
 
-    /// Something else happened.
+    /// Records an event that is not a step.
     pub fn noted(&mut self, at_ns: u64, node: Option<NodeId>, what: What) {
         let number = self.all.len();
         let known = |of: &BTreeMap<NodeId, usize>| node.and_then(|node| of.get(&node).copied());
         let cause = match &what {
-            What::Struck {
+            What::FaultInjected {
                 scheduled, hits, ..
             } => {
                 if let (Fault::Crash(..), Some(who)) = (&scheduled.fault, hits.first()) {
-                    self.doomed.insert(*who, number);
+                    self.pending_crashes.insert(*who, number);
                 }
                 if let (Fault::Pause(_), Some(who)) = (&scheduled.fault, hits.first()) {
                     self.ended.insert(*who, number);
                 }
                 None
             }
-            What::Started { .. } | What::WentOn => known(&self.ended),
+            What::Started { .. } | What::Resumed => known(&self.ended),
             What::Crashed { .. } => {
-                let cause = known(&self.doomed);
+                let cause = known(&self.pending_crashes);
                 node.map(|node| self.ended.insert(node, number));
                 cause
             }
@@ -303,33 +303,33 @@ impl Record {
         }
     }
 
-    /// A connection took no more: what was sent over this end last is lost.
+    /// A connection refused a message, so the last matching send from this end is lost.
     pub fn refused(&mut self, end: End, message: &Message) {
         if let Some(sent) = self.sent.get_mut(&(end.0, end.1, digest(message))) {
             sent.pop_back();
         }
     }
 
-    /// Whether a way is cut, from now on.
+    /// Records that a link was cut or opened.
     pub fn network_link(&mut self, network_link: NetworkLink) {
         self.links.push(network_link);
     }
 
-    /// Whether a spell lies on a node, as of now.
+    /// Records whether a condition is active on a node, if that has changed.
     pub fn machine_condition(
         &mut self,
         at_ns: u64,
         node: NodeId,
         machine_condition: MachineCondition,
-        lies: bool,
+        is_active: bool,
     ) {
-        let is_news = match lies {
-            true => self.spells.insert((node, machine_condition)),
-            false => self.spells.remove(&(node, machine_condition)),
+        let has_changed = match is_active {
+            true => self.conditions.insert((node, machine_condition)),
+            false => self.conditions.remove(&(node, machine_condition)),
         };
-        if is_news {
-            let (before, begins) = (self.all.len(), lies);
-            self.turns.push(Turn {
+        if has_changed {
+            let (before, begins) = (self.all.len(), is_active);
+            self.condition_changes.push(ConditionChange {
                 before,
                 at_ns,
                 node,
@@ -354,7 +354,7 @@ impl Record {
         })
     }
 
-    /// A trace event and what brought it about, step by step, nearest first.
+    /// A trace event and its chain of causes, nearest first.
     #[must_use]
     pub fn chain(&self, from: usize) -> Vec<usize> {
         let cause = |number: &usize| self.all.get(*number).and_then(|this| this.cause);

@@ -10,7 +10,7 @@
 //!   does not replay is an error and no part of a record.
 //! * I2: a message is never received before it was sent, whatever the clocks say.
 //!
-//! Deliberately absent: repair of damaged recordings, and checkers. What is recorded happened.
+//! The import neither repairs damaged recordings nor runs checkers.
 
 mod boot;
 mod clock;
@@ -26,12 +26,12 @@ use quorate_core::recording::{Fingerprint, ReplayError, Tail};
 use serde::Serialize;
 
 use self::boot::ReplayedBoot;
-use self::clock::Place;
+use self::clock::Alignment;
 use crate::formatting;
 use crate::record::Record;
 use crate::trace::Trace;
 
-/// What the names of recordings end with.
+/// The file extension of recordings.
 const SUFFIX: &str = "recording";
 /// What a recording begins with.
 const MAGIC: &[u8] = b"QUORLIFE";
@@ -45,8 +45,8 @@ pub struct ImportedRecordings {
     pub recorded_boots: Vec<RecordedBoot>,
     /// What the wall clock showed at the record's zero, in nanoseconds since 1970, if it is known.
     pub unix_ns: Option<u64>,
-    /// How far the clocks drifted apart: no way to lay the boots beside each other explains all
-    /// messages, and moments are wrong by so much at worst.
+    /// How far the clocks drifted apart: no fixed offsets between the boots explain all messages,
+    /// and times are wrong by at most this much.
     pub drift_ns: u64,
 }
 
@@ -55,14 +55,14 @@ pub struct ImportedRecordings {
 pub struct RecordedBoot {
     /// The file.
     pub file: PathBuf,
-    /// Whose boot it is, and which.
+    /// The node and its boot number.
     #[serde(serialize_with = "as_text")]
     pub boot: Peer,
     /// The version that made it.
     pub made_by: String,
-    /// Steps.
+    /// The number of recorded steps.
     pub steps: u64,
-    /// Of all actions.
+    /// The fingerprint of all its actions.
     #[serde(serialize_with = "as_text")]
     pub fingerprint: Fingerprint,
     /// How it ends.
@@ -70,7 +70,7 @@ pub struct RecordedBoot {
     pub tail: Tail,
     /// Where it lies on the common time line.
     #[serde(flatten)]
-    pub place: Place,
+    pub place: Alignment,
 }
 
 /// Why recordings are not replayed.
@@ -79,27 +79,27 @@ pub enum ImportError {
     /// A file or directory cannot be read.
     #[error("cannot read {}: {error}", path.display())]
     Unreadable {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         error: io::Error,
     },
     /// There is nothing to replay.
     #[error("no recording in {}: no file there ends with .{SUFFIX}", path.display())]
     Empty {
-        /// Where.
+        /// The directory.
         path: PathBuf,
     },
-    /// It is no recording, or damaged, or its replay does something else.
+    /// The file is not a recording, is damaged, or diverges when replayed.
     #[error("{}: {error}{}", file.display(), instead.as_deref().unwrap_or(""))]
     Replay {
         /// The file.
         file: PathBuf,
-        /// What and where.
+        /// The error and its position.
         #[source]
         error: ReplayError,
-        /// What the node did in place of what it did when it was recorded, in lines.
+        /// The actions of the replayed node where they differ from the recording, as lines.
         instead: Option<String>,
     },
     /// Two files hold one boot.
@@ -138,9 +138,9 @@ impl ImportError {
     }
 }
 
-/// Whether a path means recordings: a directory, or a file that is one or is named like one.
+/// Whether a path is a directory, or a file with the extension or the magic of a recording.
 #[must_use]
-pub fn is_meant_by(path: &Path) -> bool {
+pub fn is_recording_path(path: &Path) -> bool {
     let begins_like_one = || {
         let mut head = [0; MAGIC.len()];
         let read = std::fs::File::open(path)
@@ -154,7 +154,7 @@ fn is_named_like_one(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending == SUFFIX)
 }
 
-/// Replays the recordings of files and directories, and lays them beside each other.
+/// Replays the recordings in these files and directories, and merges them on one time line.
 ///
 /// # Errors
 /// [`ImportError`].
@@ -167,7 +167,7 @@ pub fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, ImportError> {
     check(&boots)?;
     let connections = connections::pair(&boots);
     let matches = connections::matches(&boots, &connections);
-    let line = clock::lay(&boots, &matches);
+    let line = clock::align(&boots, &matches);
     let record = merge::merge(&boots, &connections, &matches, &line);
     let recorded_boots = boots.iter().zip(&line.places);
     Ok(ImportedRecordings {
@@ -181,7 +181,7 @@ pub fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, ImportError> {
 }
 
 impl ImportedRecordings {
-    /// Of all recordings together.
+    /// The combined fingerprint of all recordings.
     #[must_use]
     pub fn fingerprint(&self) -> String {
         let mut all = Trace::default();
@@ -191,7 +191,7 @@ impl ImportedRecordings {
         format!("{:016x}", all.hash())
     }
 
-    /// The nodes, in words.
+    /// The node ids, separated by spaces.
     #[must_use]
     pub fn nodes(&self) -> String {
         let nodes = self.record.nodes();
@@ -227,7 +227,7 @@ fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, ImportError> {
     Ok(files)
 }
 
-/// Boots that can be laid beside each other: of one cluster, each once.
+/// Checks that all boots belong to one cluster and that none appears twice.
 fn check(boots: &[ReplayedBoot]) -> Result<(), ImportError> {
     for pair in boots.windows(2) {
         let files = || [pair[0].file.clone(), pair[1].file.clone()];

@@ -1,7 +1,7 @@
-//! Looking at a run again: a window of its events, or one event after the other.
+//! Inspects a recorded run: prints a window of its events, or steps through them one by one.
 //!
-//! A state is not kept but computed again: a boot is a function of its events, and costs less than
-//! keeping what it was.
+//! Node states are recomputed on demand. A state is a function of the boot's events, and replaying
+//! them costs less than storing every state.
 
 use std::fmt::Write as _;
 use std::io::{self, BufRead, Write};
@@ -18,11 +18,11 @@ const TAIL: u64 = 5;
 /// Which trace events are wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// From here on.
+    /// The start of the window, inclusive.
     pub from_ns: u64,
-    /// Up to here.
+    /// The end of the window, inclusive.
     pub until_ns: u64,
-    /// Of this node, with the faults of the plan; of all without it.
+    /// Only this node's events and those of the whole simulation; `None` means all.
     pub node: Option<NodeId>,
 }
 
@@ -35,20 +35,20 @@ impl Window {
     }
 }
 
-/// A span as people write it: `12.4s`, `900ms`, or seconds without a unit; in nanoseconds.
+/// Parses a time such as `12.4s`, `900ms`, or seconds without a unit, into nanoseconds.
 ///
 /// # Errors
-/// What was written instead.
+/// The text is not a time.
 pub fn span(text: &str) -> Result<u64, String> {
     let span = Span::parse(text).or_else(|| Span::parse(&format!("{text}s")));
     span.map(Span::ns)
         .ok_or_else(|| format!("`{text}` is no time; write 12.4s or 900ms"))
 }
 
-/// A node as people write it: `n3` or `3`.
+/// Parses a node id such as `n3` or `3`.
 ///
 /// # Errors
-/// What was written instead.
+/// The text is not a node id.
 pub fn node(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix('n').unwrap_or(text).parse();
     number
@@ -63,7 +63,7 @@ pub fn lines(record: &Record, window: Window) -> Vec<String> {
     wanted.flat_map(timeline::lines).collect()
 }
 
-/// Steps through the events of a window as the lines of `input` say.
+/// Steps through the events of a window, reading one command per line from `input`.
 ///
 /// # Errors
 /// Whatever reading or writing fails with.
@@ -95,12 +95,12 @@ pub fn step(
                     continue;
                 }
                 place = Some(next);
-                tell(record, stops[next], &mut out)?;
+                print_event(record, stops[next], &mut out)?;
             }
             Some("b") => {
                 place = place.and_then(|place| place.checked_sub(1));
                 match place {
-                    Some(place) => tell(record, stops[place], &mut out)?,
+                    Some(place) => print_event(record, stops[place], &mut out)?,
                     None => writeln!(out, "before the first event")?,
                 }
             }
@@ -124,7 +124,7 @@ pub fn step(
     Ok(())
 }
 
-fn tell(record: &Record, number: usize, out: &mut impl Write) -> io::Result<()> {
+fn print_event(record: &Record, number: usize, out: &mut impl Write) -> io::Result<()> {
     let this = &record.all[number];
     writeln!(out, "{}", headline(number, this))?;
     if let Some(cause) = this.cause {
@@ -145,7 +145,7 @@ fn headline(number: usize, this: &TraceEvent) -> String {
     )
 }
 
-/// A node's state after the first this many trace events of a run.
+/// Describes a node's state after the first `trace_events` events of a run.
 #[must_use]
 pub fn state(record: &Record, trace_events: usize, node: NodeId) -> String {
     let Some(boot) = record.node_after(trace_events, node) else {

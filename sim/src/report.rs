@@ -1,4 +1,4 @@
-//! What a run came to.
+//! The result of a run.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::plan::Plan;
 use crate::span::Span;
 use crate::steps::Steps;
 
-/// Numbers of a run.
+/// Statistics of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Totals {
     /// Simulated time.
@@ -19,13 +19,13 @@ pub struct Totals {
     pub events: u64,
     /// The same by kind.
     pub steps: Steps,
-    /// What they asked for.
+    /// Actions that those steps emitted.
     pub actions: u64,
     /// Messages handed to connections.
     pub messages: u64,
     /// Bytes that connections carried.
     pub bytes: u64,
-    /// What senders sent.
+    /// Sends begun by the transport workload.
     pub sends: u64,
     /// Distinct acknowledged writes.
     pub acknowledged: u64,
@@ -76,10 +76,10 @@ pub struct Fingerprint {
     pub draws: u64,
 }
 
-/// What became of an expectation.
+/// The result of one expectation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Judged {
-    /// As a scenario says it.
+pub struct ExpectationResult {
+    /// The expectation in scenario syntax.
     pub expected: String,
     /// What was found instead, or how it was met.
     pub found: String,
@@ -89,7 +89,7 @@ pub struct Judged {
     pub at_ns: u64,
 }
 
-impl fmt::Display for Judged {
+impl fmt::Display for ExpectationResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = Span::from_ns(self.at_ns);
         write!(
@@ -100,7 +100,7 @@ impl fmt::Display for Judged {
     }
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// The plan's name.
@@ -111,11 +111,11 @@ pub struct Report {
     pub trace: String,
     /// The trace hash and what the simulation's random streams would have drawn next.
     pub fingerprint: String,
-    /// What was broken, if anything; the run ended there.
+    /// The violation that ended the run, if any.
     pub violation: Option<Violation>,
     /// What the plan expected, and what was found.
-    pub expectations: Vec<Judged>,
-    /// Numbers.
+    pub expectations: Vec<ExpectationResult>,
+    /// Statistics of the run.
     pub totals: Totals,
     /// The named situations that occurred.
     pub marks: Marks,
@@ -125,13 +125,13 @@ pub struct Report {
 }
 
 impl Report {
-    /// The report of a run in which nothing was broken.
+    /// The report of a run without a violation.
     #[must_use]
     pub fn new(
         plan: &Plan,
         fingerprint: Fingerprint,
         totals: Totals,
-        expectations: Vec<Judged>,
+        expectations: Vec<ExpectationResult>,
     ) -> Report {
         Report {
             name: plan.name.clone(),
@@ -146,12 +146,12 @@ impl Report {
         }
     }
 
-    /// What the plan expected in vain.
-    pub fn unmet(&self) -> impl Iterator<Item = &Judged> {
-        self.expectations.iter().filter(|judged| !judged.met)
+    /// The expectations that were not met.
+    pub fn unmet(&self) -> impl Iterator<Item = &ExpectationResult> {
+        self.expectations.iter().filter(|result| !result.met)
     }
 
-    /// Nothing was broken and everything expected came.
+    /// Whether no property was violated and every expectation was met.
     #[must_use]
     pub fn is_ok(&self) -> bool {
         self.violation.is_none() && self.unmet().next().is_none()

@@ -3,7 +3,7 @@
 use crate::plan::Plan;
 use crate::scenario::{Problems, Scenario};
 
-/// A scenario that this program knows by name.
+/// A scenario that is compiled into the simulator.
 #[derive(Clone, Copy, Debug)]
 pub struct BuiltIn {
     /// Its name.
@@ -66,7 +66,7 @@ pub fn find(name: &str) -> Option<&'static BuiltIn> {
 }
 
 impl BuiltIn {
-    /// Its text, read.
+    /// Parses its text.
     ///
     /// # Errors
     /// None; a test reads them all.

@@ -1,16 +1,16 @@
-//! What senders send: its kind, class and length, drawn from the seed, and its bytes, which tell
-//! which send they belong to and where in it they stand.
+//! The sends of the transport workload: their random kind, class and length, and their bytes, from
+//! which a receiver can verify the send and the offset.
 
 use quorate_core::seed::Random;
 use quorate_core::transport::Priority;
 
 use crate::plan::Senders;
 
-/// The bytes of all sends lie in here, each from another place on.
+/// A pseudo-random pattern. Each send reads it from its own offset.
 static BYTES: [u8; PERIOD + PIECE] = bytes();
-/// After this many they come again.
+/// The pattern repeats after this many bytes.
 const PERIOD: usize = 65_521;
-/// This many are looked at together.
+/// The most bytes that `piece` returns at once.
 const PIECE: usize = 16 * 1024;
 /// Bytes at the beginning of a message that say which send it is.
 pub const ID_BYTES: usize = 8;
@@ -35,7 +35,7 @@ const fn bytes() -> [u8; PERIOD + PIECE] {
     bytes
 }
 
-/// The next bytes of a send from a place on, at most this many; some, if any are asked for.
+/// Up to `len` bytes of a send from offset `at`; at least one unless `len` is 0.
 #[must_use]
 pub fn piece(id: u64, at: usize, len: usize) -> &'static [u8] {
     let first = (id.wrapping_mul(7_919) % PERIOD as u64) as usize;
@@ -43,7 +43,7 @@ pub fn piece(id: u64, at: usize, len: usize) -> &'static [u8] {
     &BYTES[begin..begin + len.min(PIECE)]
 }
 
-/// A message, request or reply: its number, and as many bytes more as it is longer than that.
+/// The body of a message, request or reply: its id, then pattern bytes up to `len`.
 #[must_use]
 pub fn body(id: u64, len: usize) -> Vec<u8> {
     let mut body = id.to_le_bytes().to_vec();
@@ -54,7 +54,7 @@ pub fn body(id: u64, len: usize) -> Vec<u8> {
     body
 }
 
-/// Which send a body is, and whether it is as it was sent; none if it is no sender's.
+/// The send id in a body, and whether the body is intact; `None` if no sender made it.
 #[must_use]
 pub fn read(body: &[u8]) -> Option<(u64, bool)> {
     let (id, rest) = body.split_first_chunk::<ID_BYTES>()?;
@@ -62,7 +62,7 @@ pub fn read(body: &[u8]) -> Option<(u64, bool)> {
     (id > 0).then(|| (id, are_bytes(id, 0, rest)))
 }
 
-/// Whether these are the bytes of a send from a place on.
+/// Whether these are the bytes of a send from offset `at`.
 #[must_use]
 pub fn are_bytes(id: u64, at: usize, bytes: &[u8]) -> bool {
     let pieces = bytes.chunks(PIECE).enumerate();
@@ -78,11 +78,11 @@ pub enum Kind {
     Message,
     /// The same message to all others.
     Broadcast,
-    /// A question.
+    /// A request that expects a reply.
     Request,
-    /// Bytes as long as the writer likes.
+    /// A byte stream of any length.
     Stream,
-    /// A message too long for one piece: a stream of a length that is told first.
+    /// A message too long for one piece, sent as a stream that announces its length.
     Long,
 }
 
@@ -93,9 +93,9 @@ pub struct Choice {
     pub kind: Kind,
     /// The class.
     pub class: Priority,
-    /// Bytes, the number included.
+    /// The length in bytes, including the id.
     pub len: usize,
-    /// The sender gives it up on the way.
+    /// The sender cancels it before it completes.
     pub is_cancelled: bool,
 }
 
@@ -133,14 +133,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_tell_which_send_they_are_and_where_they_stand() {
+    fn bytes_identify_their_send_and_offset() {
         for len in [ID_BYTES, 9, 20_000, 200_000] {
             assert_eq!(read(&body(5, len)), Some((5, true)), "{len}");
             assert_eq!(body(5, len).len(), len);
         }
-        let mut bent = body(5, 70_000);
-        bent[60_000] ^= 1;
-        assert_eq!(read(&bent), Some((5, false)));
+        let mut corrupt = body(5, 70_000);
+        corrupt[60_000] ^= 1;
+        assert_eq!(read(&corrupt), Some((5, false)));
         assert_eq!(read(&0_u64.to_le_bytes()), None);
         let whole = &body(9, 100_000)[ID_BYTES..];
         assert!(are_bytes(9, 40_000, &whole[40_000..90_000]));

@@ -1,19 +1,19 @@
 //! Shrinking: from a failing plan to a small one that fails the same checker, or the same
 //! expectation.
 //!
-//! First everything behind the violation goes. Then faults are dropped in chunks and one by one
-//! (delta debugging: Zeller, Hildebrandt 2002), and the rest is simplified. Each smaller plan is
-//! tried under several timings, because a plan that merely lost its luck looks like one that lost
-//! its cause: without that, shrinking stalls at many faults.
+//! First everything after the violation is cut off. Then faults are dropped in chunks and one by
+//! one (delta debugging: Zeller, Hildebrandt 2002), and the rest is simplified. Each smaller plan
+//! is tried under several seeds, because it may pass only through different timing although it
+//! still contains the cause. Without the retries, shrinking stalls with many faults left.
 //!
-//! An expectation names nodes and moments, so these stay as they are. Some expectations need a
-//! fault to be met at all, such as `new leader`: then the faults stay that they follow or whose
-//! node they name. Otherwise the plan would shrink to one in which nothing happens.
+//! An expectation names nodes and times, so these stay unchanged. Some expectations, such as `new
+//! leader`, can only be met after a fault. For those the shrinker keeps the faults that they follow
+//! or whose node they name; otherwise the plan would shrink to one without faults.
 //!
 //! * I1: the result was run, and failed in the same way.
-//! * I2: the result is a function of the plan and the order, however many threads work.
+//! * I2: the result depends only on the plan and the configuration, not on the number of threads.
 //!
-//! Deliberately absent: a proof that no smaller plan fails.
+//! The result is not guaranteed to be the smallest failing plan.
 
 mod simpler;
 
@@ -30,26 +30,26 @@ use crate::plan::{Plan, ScheduledFault};
 use crate::report::Report;
 use crate::span::Span;
 
-/// Clients begin nothing so shortly before the end; a trimmed run must leave them that much.
+/// Clients begin no request this close to the end, so a trimmed run must add this much time.
 const TAIL: Span = Span::from_ms(3_001);
 
-/// What stands for the checker in a violation that is an unmet expectation.
+/// The checker name used for an unmet expectation.
 pub const UNMET: &str = "unmet";
 
 /// How to shrink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Order {
+pub struct ShrinkConfig {
     /// Timings under which each smaller plan is tried.
     pub retime: usize,
-    /// Threads.
+    /// The number of worker threads.
     pub threads: usize,
     /// No new attempt after this many runs.
     pub runs_max: usize,
 }
 
-impl Default for Order {
-    fn default() -> Order {
-        Order {
+impl Default for ShrinkConfig {
+    fn default() -> ShrinkConfig {
+        ShrinkConfig {
             retime: 32,
             threads: 1,
             runs_max: 20_000,
@@ -57,7 +57,7 @@ impl Default for Order {
     }
 }
 
-/// What shrinking came to.
+/// The result of shrinking.
 #[derive(Clone, Debug, Serialize)]
 pub struct Shrunk {
     /// The small plan.
@@ -81,15 +81,15 @@ pub struct Shrunk {
 
 /// Shrinks a plan; nothing if it violates nothing and meets its expectations.
 #[must_use]
-pub fn shrink(plan: &Plan, order: Order) -> Option<Shrunk> {
+pub fn shrink(plan: &Plan, config: ShrinkConfig) -> Option<Shrunk> {
     let begun = Instant::now();
     let report = des::run(plan, Options::default());
-    let judged = plan.expect.iter().zip(&report.expectations);
-    let mut unmet = judged.filter(|(_, it)| !it.met && report.violation.is_none());
+    let results = plan.expect.iter().zip(&report.expectations);
+    let mut unmet = results.filter(|(_, it)| !it.met && report.violation.is_none());
     let expect: Vec<Expectation> = unmet.next().map(|(it, _)| it.clone()).into_iter().collect();
     let violation = failure(report)?;
     let mut search = Search {
-        order,
+        config,
         base: plan.seed % 1_000_000,
         timings: 0,
         runs: 1,
@@ -109,17 +109,17 @@ pub fn shrink(plan: &Plan, order: Order) -> Option<Shrunk> {
         search.needed = calm.expect.pop().filter(|_| needs_faults);
     }
     search.trim();
-    search.jump();
+    search.try_early_windows();
     search.drop_faults();
     loop {
         let before = search.best.clone();
         search.simplify();
         search.drop_faults();
-        if search.best.faults.len() == before.faults.len() || search.is_spent() {
+        if search.best.faults.len() == before.faults.len() || search.is_exhausted() {
             break;
         }
     }
-    search.close();
+    search.end_at_violation();
     let checker = search.violation.checker;
     search.best.name = format!("{checker}-{}", plan.name);
     Some(Shrunk {
@@ -156,7 +156,7 @@ fn is_about(expectation: &Expectation, scheduled: &ScheduledFault) -> bool {
 
 /// A search for a smaller plan.
 struct Search {
-    order: Order,
+    config: ShrinkConfig,
     base: u64,
     /// Timings given out so far.
     timings: u64,
@@ -168,11 +168,11 @@ struct Search {
 }
 
 impl Search {
-    fn is_spent(&self) -> bool {
-        self.runs >= self.order.runs_max
+    fn is_exhausted(&self) -> bool {
+        self.runs >= self.config.runs_max
     }
 
-    /// Drops what lies behind the violation.
+    /// Drops everything after the violation.
     fn trim(&mut self) {
         let plan = trimmed(&self.best, &self.violation, TAIL);
         if plan != self.best {
@@ -180,8 +180,8 @@ impl Search {
         }
     }
 
-    /// Ends the run right behind the violation, if it still happens then.
-    fn close(&mut self) {
+    /// Ends the run right after the violation, if it still happens then.
+    fn end_at_violation(&mut self) {
         if self.violation.checker == UNMET {
             return;
         }
@@ -193,27 +193,27 @@ impl Search {
 
     /// Tries one, two or three neighbouring faults alone, near the start. Most bugs need no more,
     /// and such short runs cost next to nothing.
-    fn jump(&mut self) {
-        // Two checkers speak only long after the heal, where no short run gets.
+    fn try_early_windows(&mut self) {
+        // These failures appear only late in a run, which a short run does not reach.
         if matches!(
             self.violation.checker,
             "progress" | "membership_converges" | UNMET
         ) {
             return;
         }
-        let candidates = simpler::openings(&self.best);
-        let retime = self.order.retime;
-        self.order.retime = retime.div_ceil(4);
+        let candidates = simpler::early_windows(&self.best);
+        let retime = self.config.retime;
+        self.config.retime = retime.div_ceil(4);
         if self.accept_first(&candidates) {
             self.trim();
         }
-        self.order.retime = retime;
+        self.config.retime = retime;
     }
 
     /// Delta debugging over the faults: halves, quarters, and so on down to single ones.
     fn drop_faults(&mut self) {
         let mut size = self.best.faults.len().div_ceil(2);
-        while size > 0 && !self.is_spent() {
+        while size > 0 && !self.is_exhausted() {
             let stays =
                 |it: &ScheduledFault| self.needed.as_ref().is_some_and(|of| is_about(of, it));
             let faults = self.best.faults.len();
@@ -239,12 +239,12 @@ impl Search {
     /// Takes every simplification that keeps the violation, until none does.
     fn simplify(&mut self) {
         let steps: &[simpler::Step] = match (self.violation.checker, &self.needed) {
-            (UNMET, Some(_)) => &simpler::SURROUNDINGS,
+            (UNMET, Some(_)) => &simpler::ENVIRONMENT,
             (UNMET, None) => &simpler::IN_PLACE,
             _ => &simpler::STEPS,
         };
         for step in steps {
-            while !self.is_spent() {
+            while !self.is_exhausted() {
                 let candidates: Vec<Plan> = step(&self.best).collect();
                 if !self.accept_first(&candidates) {
                     break;
@@ -254,11 +254,11 @@ impl Search {
         }
     }
 
-    /// Goes on with the first of the plans that fails under some timing; the present timing comes
-    /// first, then each new one for all plans.
+    /// Adopts the first of the plans that fails under some seed. Tries the current seed first, then
+    /// each new seed on all plans.
     fn accept_first(&mut self, plans: &[Plan]) -> bool {
         let from = self.base * 1_000_000 + self.timings;
-        let more = self.order.retime.saturating_sub(1) as u64;
+        let more = self.config.retime.saturating_sub(1) as u64;
         self.timings += more;
         let timings: Vec<u64> = [self.best.seed]
             .into_iter()
@@ -271,8 +271,8 @@ impl Search {
         true
     }
 
-    /// All threads work through the attempts in order; the earliest that fails wins, so the outcome
-    /// does not depend on who is faster.
+    /// All threads work through the attempts in order. The earliest failing attempt wins, so the
+    /// outcome does not depend on thread scheduling.
     fn first_failing(&mut self, plans: &[Plan], timings: &[u64]) -> Option<(Plan, Violation)> {
         let attempts = plans.len() * timings.len();
         let (next, limit) = (AtomicUsize::new(0), AtomicUsize::new(attempts));
@@ -298,7 +298,7 @@ impl Search {
             }
         };
         std::thread::scope(|scope| {
-            for _ in 1..self.order.threads.clamp(1, attempts.max(1)) {
+            for _ in 1..self.config.threads.clamp(1, attempts.max(1)) {
                 scope.spawn(work);
             }
             work();
@@ -311,7 +311,7 @@ impl Search {
     }
 }
 
-/// The plan without what lies behind its violation.
+/// The plan without the faults after its violation, ending `tail` after it or its last deadline.
 fn trimmed(plan: &Plan, violation: &Violation, tail: Span) -> Plan {
     let last = Span::from_ms(violation.at_ns / 1_000_000);
     let mut plan = plan.clone();
@@ -324,10 +324,10 @@ fn trimmed(plan: &Plan, violation: &Violation, tail: Span) -> Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Fault, Part, Who};
+    use crate::plan::{Fault, RaftRole, Who};
     use crate::scenario::Scenario;
 
-    const ORDER: Order = Order {
+    const CONFIG: ShrinkConfig = ShrinkConfig {
         retime: 4,
         threads: 2,
         runs_max: 400,
@@ -337,13 +337,13 @@ mod tests {
     fn a_plan_that_violates_nothing_is_not_shrunk() {
         let mut plan = Plan::quiet("q", 1, 3);
         plan.end = Span::from_ms(21_000);
-        assert!(shrink(&plan, ORDER).is_none());
+        assert!(shrink(&plan, CONFIG).is_none());
     }
 
     fn shrunk(events: &str) -> (Shrunk, String) {
         let text = format!("nodes 3\n{events}\nend at 12s");
         let plan = Scenario::parse("test", &text).unwrap().plan(1).unwrap();
-        let shrunk = shrink(&plan, ORDER).unwrap();
+        let shrunk = shrink(&plan, CONFIG).unwrap();
         assert_eq!(shrunk.violation.checker, UNMET);
         let text = shrunk.plan.to_text();
         let again = Scenario::parse("shrunk", &text)
@@ -376,9 +376,9 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_behind_the_violation_goes() {
+    fn faults_after_the_violation_are_trimmed() {
         let mut plan = Plan::quiet("q", 1, 3);
-        let who = Who::Part(Part::Leader);
+        let who = Who::Role(RaftRole::Leader);
         plan.schedule_for(4_000, Fault::Pause(who), 100);
         plan.schedule(6_000, Fault::heal_all());
         let violation = Violation {

@@ -15,28 +15,28 @@ use crate::swarm::{self, Area};
 
 /// Which seeds to run, and how.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct SoakConfig {
     /// The first seed.
     pub start: u64,
-    /// How many; without end if none.
+    /// The number of seeds; `None` means no limit.
     pub seeds: Option<u64>,
-    /// Begin none after this long.
-    pub patience: Option<Duration>,
-    /// Threads.
+    /// Begins no new seed after this much wall-clock time.
+    pub time_limit: Option<Duration>,
+    /// The number of worker threads.
     pub threads: usize,
-    /// What the plans are drawn for; everything if none.
+    /// The area that the plans focus on, if any.
     pub focus: Option<Area>,
-    /// A bug to plant.
+    /// The mutant to activate.
     pub mutant: Option<String>,
-    /// The only thing that hostile peers try.
+    /// The only attack that hostile peers try.
     pub attack: Option<String>,
     /// Stop after this many violations.
     pub failures_max: usize,
 }
 
-/// What they came to.
+/// The combined results of a soak.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Harvest {
+pub struct SoakSummary {
     /// Runs made.
     pub runs: u64,
     /// Simulated time of all runs.
@@ -60,12 +60,12 @@ pub struct Harvest {
     /// The trace hash of each seed.
     #[serde(skip)]
     pub traces: BTreeMap<u64, String>,
-    /// The plans that failed, with what they came to, by seed.
+    /// The plans that failed, with their reports, sorted by seed.
     #[serde(skip)]
     pub failures: Vec<(Plan, Report)>,
 }
 
-impl Harvest {
+impl SoakSummary {
     /// Runs in a second of wall clock time, in thousandths.
     #[must_use]
     pub fn seeds_per_second_milli(&self) -> u64 {
@@ -111,35 +111,36 @@ impl Harvest {
 
 /// Runs the seeds.
 #[must_use]
-pub fn soak(order: &Order, progress: impl Fn(&Harvest) + Sync) -> Harvest {
+pub fn soak(config: &SoakConfig, progress: impl Fn(&SoakSummary) + Sync) -> SoakSummary {
     let (begun, next) = (Instant::now(), AtomicU64::new(0));
-    let seeds = order.seeds.unwrap_or(u64::MAX / 2);
-    let is_spent = || {
-        order
-            .patience
-            .is_some_and(|patience| begun.elapsed() >= patience)
+    let seeds = config.seeds.unwrap_or(u64::MAX / 2);
+    let is_timed_out = || {
+        config
+            .time_limit
+            .is_some_and(|time_limit| begun.elapsed() >= time_limit)
     };
-    let harvest = Mutex::new(Harvest::default());
+    let summary = Mutex::new(SoakSummary::default());
     std::thread::scope(|scope| {
-        for _ in 0..order.threads.max(1) {
+        for _ in 0..config.threads.max(1) {
             scope.spawn(|| {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= seeds || is_spent() {
+                    if number >= seeds || is_timed_out() {
                         return;
                     }
-                    let mut plan = swarm::expand_for(order.start.wrapping_add(number), order.focus);
-                    plan.mutant.clone_from(&order.mutant);
-                    plan.attack.clone_from(&order.attack);
+                    let mut plan =
+                        swarm::expand_for(config.start.wrapping_add(number), config.focus);
+                    plan.mutant.clone_from(&config.mutant);
+                    plan.attack.clone_from(&config.attack);
                     let report = des::run(&plan, Options::default());
-                    let Ok(mut harvest) = harvest.lock() else {
+                    let Ok(mut summary) = summary.lock() else {
                         return;
                     };
-                    harvest.add(plan, report);
+                    summary.add(plan, report);
                     let wall = begun.elapsed().as_nanos();
-                    harvest.wall_ns = u64::try_from(wall).unwrap_or(u64::MAX);
-                    progress(&harvest);
-                    if harvest.failures.len() >= order.failures_max {
+                    summary.wall_ns = u64::try_from(wall).unwrap_or(u64::MAX);
+                    progress(&summary);
+                    if summary.failures.len() >= config.failures_max {
                         next.store(u64::MAX / 2, Ordering::Relaxed);
                         return;
                     }
@@ -147,9 +148,9 @@ pub fn soak(order: &Order, progress: impl Fn(&Harvest) + Sync) -> Harvest {
             });
         }
     });
-    let mut harvest = harvest
+    let mut summary = summary
         .into_inner()
         .unwrap_or_else(std::sync::PoisonError::into_inner);
-    harvest.failures.sort_by_key(|(plan, _)| plan.seed);
-    harvest
+    summary.failures.sort_by_key(|(plan, _)| plan.seed);
+    summary
 }

@@ -49,13 +49,13 @@ impl Span {
         self.0 / MS
     }
 
-    /// Both, one after the other.
+    /// The saturating sum.
     #[must_use]
     pub const fn plus(self, other: Span) -> Span {
         Span(self.0.saturating_add(other.0))
     }
 
-    /// What is left of this after the other; nothing if it is longer.
+    /// The difference, or zero if `other` is longer.
     #[must_use]
     pub const fn minus(self, other: Span) -> Span {
         Span(self.0.saturating_sub(other.0))
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_length_of_time_is_refused() {
+    fn malformed_span_is_refused() {
         for text in [
             "",
             "5",

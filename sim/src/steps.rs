@@ -1,5 +1,4 @@
-//! Steps by what happened to the node: how many, and, when somebody wants to know, how long they
-//! took.
+//! Counts the steps of nodes by kind of event, and optionally times them.
 
 use std::time::Duration;
 
@@ -69,12 +68,12 @@ impl Kind {
 pub struct Steps([u64; KINDS]);
 
 impl Steps {
-    /// One more.
+    /// Counts one step.
     pub fn count(&mut self, kind: Kind) {
         self.0[kind as usize] += 1;
     }
 
-    /// Those of another run as well.
+    /// Adds the counts of another run.
     pub fn add(&mut self, others: &Steps) {
         self.0.iter_mut().zip(others.0).for_each(|(a, b)| *a += b);
     }
@@ -98,7 +97,7 @@ impl Serialize for Steps {
     }
 }
 
-/// How long steps took, by the wall clock; never part of what a run came to.
+/// The wall-clock time of steps. It never enters a report, which must be deterministic.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stopwatch {
     steps: Steps,
@@ -106,19 +105,19 @@ pub struct Stopwatch {
 }
 
 impl Stopwatch {
-    /// A step took so long.
+    /// Records a step and its duration.
     pub fn add(&mut self, kind: Kind, took: Duration) {
         self.steps.count(kind);
         self.took += took;
     }
 
-    /// Those of another run as well.
+    /// Adds the measurements of another run.
     pub fn merge(&mut self, others: &Stopwatch) {
         self.steps.add(&others.steps);
         self.took += others.took;
     }
 
-    /// The mean of all steps in nanoseconds; the cost of looking at the clock included.
+    /// The mean time of a step in nanoseconds, including the cost of reading the clock.
     #[must_use]
     pub fn mean_ns(&self) -> u64 {
         let nanos = self.took.as_nanos() / u128::from(self.steps.all().max(1));

@@ -1,9 +1,9 @@
-//! What a seed stands for: one pure function from a seed to a plan.
+//! Random plans: one pure function from a seed to a plan.
 //!
-//! Swarm testing (Groce et al. 2012): each seed leaves some kinds of faults out, because a run in
-//! which everything happens hides what only a few faults together can show. Half of the seeds draw
-//! such a swarm with crashes at the worst moments, three tenths a fixed mix or a storm of
-//! elections, the rest scripted scenarios with random timing.
+//! Swarm testing (Groce et al. 2012): each seed leaves out some kinds of faults, because a run with
+//! all kinds hides bugs that need a few particular ones. Half of the seeds draw such a subset, 30%
+//! a fixed mix or an election storm, 5% hostile peers, and the rest built-in scenarios with random
+//! timing.
 
 mod area;
 mod chaos;
@@ -17,15 +17,15 @@ pub use self::area::Area;
 use self::chaos::{Chaos, DRIFT_PPM_MAX};
 use self::kind::Kind;
 use crate::plan::{
-    Change, Crash, Fault, Hostile, Moment, NetworkLinks, Part, Plan, Question, Return,
-    ScheduledFault, SessionClients, Setting, Who,
+    Change, Crash, CrashPoint, Fault, Hostile, NetworkLinks, NodeCommand, Plan, RaftRole,
+    RestartOptions, ScheduledFault, SessionClients, Setting, Who,
 };
 use crate::scenarios;
 use crate::span::Span;
 
 /// This many of a thousand swarms have 50 to 100 nodes.
-const CROWDS_PERMILLE: u16 = 15;
-/// This many of the others have senders.
+const LARGE_CLUSTER_PERMILLE: u16 = 15;
+/// This many of a thousand swarms with at most seven nodes have senders.
 const SENDERS_PERMILLE: u16 = 200;
 /// In this many of them the initial voters bootstrap the cluster by agreement, as real ones do.
 const AGREED_PERMILLE: u16 = 300;
@@ -33,7 +33,7 @@ const AGREED_PERMILLE: u16 = 300;
 const SERVICES: u64 = 1;
 /// The same for slow links.
 const SLOW_LINKS: u64 = 2;
-/// A mended core is left alone with the faults of the others for this long.
+/// How long a repaired core runs while the faults of the other nodes persist.
 const CORE_MS: u64 = 16_000;
 
 /// The plan of a seed.
@@ -43,12 +43,12 @@ pub fn expand(seed: u64) -> Plan {
     match random.below(20) {
         0..=9 => swarm(seed, &mut random),
         10..=12 => fixed_mix(seed, &mut random),
-        13..=15 => storm(seed, &mut random),
+        13..=15 => election_storm(seed, &mut random),
         16 => hostile(seed, &mut random),
         _ => {
             let all = scenarios::ALL;
             let mut plan = all[random.index(all.len())].plan(seed);
-            // A search proves the properties; what the scenario expects is for `run`.
+            // A soak checks only the properties; the scenario's expectations are for `run`.
             plan.expect = Vec::new();
             plan
         }
@@ -67,12 +67,12 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
     }
     let nodes = area.nodes(&mut random);
     let mut plan = Plan::quiet(&format!("{}-{seed}", area.name()), seed, nodes);
-    area.bend(&mut plan, &mut random);
+    area.tune(&mut plan, &mut random);
     let kinds = subset(area.kinds(), 700, &mut random);
     if area.loses_disks() {
-        agree(&mut plan, &mut random);
+        enable_agreed_bootstrap(&mut plan, &mut random);
     }
-    trust_clocks(&mut plan, &kinds, &mut random);
+    enable_leases(&mut plan, &kinds, &mut random);
     let gap = random.within(100..=1_500);
     if area.has_senders() {
         senders::add(&mut plan, &mut random);
@@ -82,7 +82,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
         shorten_logs(&mut plan, &mut random);
     }
     if area == Area::Failover {
-        hold_services(&mut plan, 700);
+        add_services(&mut plan, 700);
     }
     if area.has_witnesses() {
         make_witness(&mut plan, 300, &mut random);
@@ -91,8 +91,8 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
     plan
 }
 
-/// Some nodes read by leases, where no clock goes beyond what they are told of it.
-fn trust_clocks(plan: &mut Plan, kinds: &[Kind], random: &mut Random) {
+/// Sometimes enables lease reads, with a drift bound that no clock of the plan exceeds.
+fn enable_leases(plan: &mut Plan, kinds: &[Kind], random: &mut Random) {
     let bound = match kinds.contains(&Kind::Drift) {
         true => DRIFT_PPM_MAX,
         false => random.within(1..=DRIFT_PPM_MAX),
@@ -104,15 +104,15 @@ fn trust_clocks(plan: &mut Plan, kinds: &[Kind], random: &mut Random) {
     }
 }
 
-/// Sometimes a node may come back with an empty disk, and finds out by itself what that means.
-fn agree(plan: &mut Plan, random: &mut Random) {
+/// Sometimes bootstraps by agreement, so that a node can detect that its disk was wiped.
+fn enable_agreed_bootstrap(plan: &mut Plan, random: &mut Random) {
     if random.chance(AGREED_PERMILLE) {
         plan.set("bootstrap", "agreed", None);
     }
 }
 
-/// Most of the time the nodes write their state down after a few entries, so that whoever was away
-/// for a moment needs it.
+/// Usually makes nodes take a snapshot every few entries, so that even a short absence needs a
+/// snapshot transfer.
 fn shorten_logs(plan: &mut Plan, random: &mut Random) {
     if random.chance(700) {
         plan.set("raft.snapshot_bytes", random.within(1_000..=6_000), None);
@@ -120,7 +120,7 @@ fn shorten_logs(plan: &mut Plan, random: &mut Random) {
 }
 
 fn swarm(seed: u64, random: &mut Random) -> Plan {
-    let nodes = match random.chance(CROWDS_PERMILLE) {
+    let nodes = match random.chance(LARGE_CLUSTER_PERMILLE) {
         true => random.within(50..=100),
         false => [1, 2, 3, 3, 4, 5, 5, 5, 6, 7][random.index(10)],
     };
@@ -154,23 +154,23 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     }
     let share = [150, 300, 450][random.index(3)];
     let kinds = subset(Kind::value_variants(), share, random);
-    trust_clocks(&mut plan, &kinds, random);
+    enable_leases(&mut plan, &kinds, random);
     let gap = random.within(100..=2_500);
-    agree(&mut plan, random);
+    enable_agreed_bootstrap(&mut plan, random);
     add_faults(&mut plan, &kinds, gap, random);
     shorten_logs(&mut plan, random);
     if nodes <= 7 && random.chance(SENDERS_PERMILLE) {
-        Area::Transport.bend(&mut plan, random);
+        Area::Transport.tune(&mut plan, random);
         senders::add(&mut plan, random);
     }
     make_witness(&mut plan, 150, random);
     mix_builds(&mut plan, 250, random);
-    hold_services(&mut plan, 250);
+    add_services(&mut plan, 250);
     slow_a_link(&mut plan, 200);
     plan
 }
 
-/// Sometimes the direct way between two nodes is slow, and nodes look for others every few seconds.
+/// Sometimes makes one direct link slow, and has nodes re-evaluate routes every few seconds.
 fn slow_a_link(plan: &mut Plan, permille: u16) {
     let random = &mut Seed::from_number(plan.seed)
         .part(SLOW_LINKS)
@@ -198,9 +198,9 @@ fn slow_a_link(plan: &mut Plan, permille: u16) {
     plan.link_profiles.push((links, change));
 }
 
-/// Sometimes hosts hold transactions and sessions. They have a stream of their own, so the rest of
-/// a plan is the same with and without them.
-fn hold_services(plan: &mut Plan, permille: u16) {
+/// Sometimes adds transactions and sessions. They use their own random stream, so the rest of a
+/// plan is the same with and without them.
+fn add_services(plan: &mut Plan, permille: u16) {
     let random = &mut Seed::from_number(plan.seed)
         .part(SERVICES)
         .stream(Stream::Plan);
@@ -221,8 +221,8 @@ fn hold_services(plan: &mut Plan, permille: u16) {
     });
 }
 
-/// Sometimes one of at least three voters is a witness. Of three it may come to hold what only the
-/// leader held beside it, and the leader falls: then nobody else can be elected.
+/// Sometimes makes one of at least three voters a witness. With exactly three, the plan often cuts
+/// the full voters apart and crashes the leader, so that only the witness has the latest entries.
 fn make_witness(plan: &mut Plan, permille: u16, random: &mut Random) {
     let voters = plan.voters.min(plan.nodes);
     if voters < 3 || !random.chance(permille) {
@@ -242,19 +242,19 @@ fn make_witness(plan: &mut Plan, permille: u16, random: &mut Random) {
     };
     let at = random.within(1_500..=6_000);
     plan.schedule_for(at, Fault::Cut(links), random.within(1_000..=2_500));
-    let falls = Crash {
+    let crash = Crash {
         silent: random.chance(300),
         restart: Some(ms(random.within(2_000..=6_000))),
         ..Crash::default()
     };
-    let falls = Fault::Crash(Who::Part(Part::Leader), falls);
-    plan.schedule(at + random.within(400..=900), falls);
+    let crash = Fault::Crash(Who::Role(RaftRole::Leader), crash);
+    plan.schedule(at + random.within(400..=900), crash);
     plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
-/// Sometimes builds of two versions meet. The cluster is founded by the older one, upgraded node by
-/// node, and somebody tries to raise the level before, in between and after. Or one node is left
-/// behind, and finds the others at a level that it does not know; or everyone goes back.
+/// Sometimes mixes builds of two versions. The cluster starts on the older one and is upgraded node
+/// by node, with attempts to raise the level during and after the upgrade. In other variants one
+/// node stays on the old build, or all nodes are downgraded.
 fn mix_builds(plan: &mut Plan, permille: u16, random: &mut Random) {
     if plan.nodes > 7 || !random.chance(permille) {
         return;
@@ -275,7 +275,7 @@ fn mix_builds(plan: &mut Plan, permille: u16, random: &mut Random) {
 }
 
 fn upgrade(plan: &mut Plan, mut at: u64, random: &mut Random) {
-    let mut nodes = residents(plan);
+    let mut nodes = initial_nodes(plan);
     random.shuffle(&mut nodes);
     for node in nodes {
         at += random.within(200..=800);
@@ -292,12 +292,12 @@ fn upgrade(plan: &mut Plan, mut at: u64, random: &mut Random) {
 
 /// All nodes end, and start again from the oldest build.
 fn downgrade(plan: &mut Plan, at: u64, random: &mut Random) {
-    for node in residents(plan) {
+    for node in initial_nodes(plan) {
         let crash = Fault::Crash(Who::Node(node), Crash::orderly(None));
         plan.schedule(at, crash);
-        let back = Return {
+        let back = RestartOptions {
             older: true,
-            ..Return::default()
+            ..RestartOptions::default()
         };
         let again = Fault::Restart(Some(Who::Node(node)), back);
         plan.schedule(at + random.within(100..=1_000), again);
@@ -305,8 +305,8 @@ fn downgrade(plan: &mut Plan, at: u64, random: &mut Random) {
     plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
-/// The nodes that are there from the start, and do not come and go.
-fn residents(plan: &Plan) -> Vec<u64> {
+/// The nodes that no `Join` fault names.
+fn initial_nodes(plan: &Plan) -> Vec<u64> {
     let joins = |node| move |it: &ScheduledFault| it.fault == Fault::Join(Who::Node(node));
     let all = 1..=plan.nodes;
     all.filter(|node| !plan.faults.iter().any(joins(*node)))
@@ -314,14 +314,14 @@ fn residents(plan: &Plan) -> Vec<u64> {
 }
 
 fn raise_level(plan: &mut Plan, at: u64, random: &mut Random) {
-    // A node that joins late is named by nothing before it does.
-    let nodes = residents(plan);
+    // No fault may name a late joiner before it joins.
+    let nodes = initial_nodes(plan);
     let who = match random.chance(700) || nodes.is_empty() {
-        true => Who::Part(Part::Leader),
+        true => Who::Role(RaftRole::Leader),
         false => Who::Node(nodes[random.index(nodes.len())]),
     };
     let level = [2, 2, 2, 2, 1, 3][random.index(6)];
-    plan.schedule(at, Fault::Ask(who, Question::RaiseLevel(level)));
+    plan.schedule(at, Fault::Ask(who, NodeCommand::RaiseLevel(level)));
 }
 
 fn fixed_mix(seed: u64, random: &mut Random) -> Plan {
@@ -337,9 +337,9 @@ fn fixed_mix(seed: u64, random: &mut Random) -> Plan {
     plan
 }
 
-/// Elections that meet: leaders fall one after the other over a slow network, and voters fall in
-/// the middle of their vote and are back before the election is decided.
-fn storm(seed: u64, random: &mut Random) -> Plan {
+/// Overlapping elections: leaders are paused one after the other on a slow network, and voters
+/// crash in the middle of a vote and restart before the election is decided.
+fn election_storm(seed: u64, random: &mut Random) -> Plan {
     let nodes = [3, 5, 5][random.index(3)];
     let mut plan = Plan::quiet(&format!("storm-{seed}"), seed, nodes);
     plan.network.latency_min = us(random.within(200..=10_000));
@@ -352,8 +352,8 @@ fn storm(seed: u64, random: &mut Random) -> Plan {
         for node in 1..=nodes {
             let moment = match random.below(3) {
                 0 => continue,
-                1 => [Moment::Vote(1), Moment::VoteSent(1)][random.index(2)],
-                _ => Moment::Synced(small(random)),
+                1 => [CrashPoint::Vote(1), CrashPoint::VoteSent(1)][random.index(2)],
+                _ => CrashPoint::Synced(small_count(random)),
             };
             let crash = Crash {
                 moment,
@@ -362,7 +362,7 @@ fn storm(seed: u64, random: &mut Random) -> Plan {
             };
             plan.schedule(at, Fault::Crash(Who::Node(node), crash));
         }
-        let pause = Fault::Pause(Who::Part(Part::Leader));
+        let pause = Fault::Pause(Who::Role(RaftRole::Leader));
         plan.schedule_for(at, pause, random.within(300..=1_200));
         at += random.within(800..=2_500);
     }
@@ -370,8 +370,8 @@ fn storm(seed: u64, random: &mut Random) -> Plan {
     plan
 }
 
-/// Peers that lie, in a cluster where nothing else is wrong: whatever happens is their doing. None
-/// of them has a vote, since a voter that lies can break any Raft.
+/// Hostile peers in an otherwise healthy cluster, so they cause any violation. None of them has a
+/// vote, since Raft does not tolerate Byzantine voters.
 fn hostile(seed: u64, random: &mut Random) -> Plan {
     let voters = [3, 5][random.index(2)];
     let learners = random.within(1..=4);
@@ -386,7 +386,7 @@ fn hostile(seed: u64, random: &mut Random) -> Plan {
     plan.workload.interval = ms(random.within(20..=200));
     let heal = random.within(20_000..=60_000);
     (plan.heal, plan.end) = (Some(ms(heal)), ms(heal + 60_000));
-    // One of a kind: against several that work together there is no protection but the quorum.
+    // At most one of each kind: only the quorum protects against colluding peers.
     let mut kinds = [0, 1, 2, 3];
     random.shuffle(&mut kinds);
     for (node, kind) in (voters + 1..=voters + learners).zip(kinds) {
@@ -406,27 +406,31 @@ fn hostile(seed: u64, random: &mut Random) -> Plan {
         plan.schedule_for(at, Fault::Hostile(Who::Node(who), kind), time);
     }
     plan.faults.sort_by_key(|scheduled| scheduled.at);
-    hold_services(&mut plan, 700);
+    add_services(&mut plan, 700);
     plan
 }
 
-/// Some of these kinds.
+/// Picks each of these kinds with the given chance.
 fn subset(kinds: &[Kind], permille: u16, random: &mut Random) -> Vec<Kind> {
     let all = kinds.iter().copied();
     all.filter(|_| random.chance(permille)).collect()
 }
 
-/// Three phases: faults; then, in half of the plans, the faults that are there stay and a core of
-/// the nodes is mended, which must go on by itself; then everything heals.
+/// Adds three phases: random faults; then, in half of the plans, a core of the nodes is repaired
+/// and must make progress while the other faults persist; then everything heals.
 fn add_faults(plan: &mut Plan, kinds: &[Kind], gap_ms: u64, random: &mut Random) {
     let mut at = random.within(1_000..=4_000);
-    let calm = random.within(8_000..=25_000);
+    let faults_end = random.within(8_000..=25_000);
     let has_core = random.chance(500);
-    let heal = if has_core { calm + CORE_MS } else { calm };
+    let heal = if has_core {
+        faults_end + CORE_MS
+    } else {
+        faults_end
+    };
     (plan.heal, plan.end) = (Some(ms(heal)), ms(heal + 30_000));
-    let mut chaos = Chaos::new(plan, random, kinds, calm);
+    let mut chaos = Chaos::new(plan, random, kinds, faults_end);
     chaos.disturb_bootstrap();
-    while at < calm && !kinds.is_empty() {
+    while at < faults_end && !kinds.is_empty() {
         let kind = kinds[chaos.random.index(kinds.len())];
         chaos.schedule(kind, at);
         at += chaos.random.within(1..=gap_ms * 2);
@@ -434,12 +438,12 @@ fn add_faults(plan: &mut Plan, kinds: &[Kind], gap_ms: u64, random: &mut Random)
     let lost = chaos.lost().to_vec();
     if has_core {
         let core = core_of(plan, &lost, random);
-        plan.schedule(calm, Fault::Mend(core));
+        plan.schedule(faults_end, Fault::Mend(core));
     }
     plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
-/// A majority of the voters, of those that are left, and some of the others.
+/// Picks a majority of the voters, preferring those that are not lost, and some other nodes.
 fn core_of(plan: &Plan, lost: &[u64], random: &mut Random) -> Vec<Who> {
     let mut voters: Vec<u64> = (1..=plan.voters).collect();
     let majority = voters.len() / 2 + 1;
@@ -461,7 +465,7 @@ const fn us(us: u64) -> Span {
     Span::from_us(us)
 }
 
-fn small(random: &mut Random) -> u32 {
+fn small_count(random: &mut Random) -> u32 {
     u32::try_from(random.within(1..=6)).unwrap_or(1)
 }
 

@@ -11,7 +11,7 @@ use quorate_core::notice::Notice;
 
 use crate::formatting::{self, Change};
 use crate::record::{Record, TraceEvent};
-use crate::simulation::is_of_plan;
+use crate::simulation::is_plan_ticket;
 
 /// One line.
 #[must_use]
@@ -31,11 +31,11 @@ pub fn lines(this: &TraceEvent) -> Vec<String> {
         let (what, why) = (formatting::trace_event(this), String::new());
         return vec![line(this.at_ns, this.node, &Change { what, why })];
     };
-    let is_told = matches!(event, Event::Received { .. });
-    let told_by = this.peer.filter(|_| is_told);
+    let is_message = matches!(event, Event::Received { .. });
+    let sender = this.peer.filter(|_| is_message);
     let change = |action: &Action| {
         if let Action::Reply { ticket, answer } = action
-            && is_of_plan(*ticket)
+            && is_plan_ticket(*ticket)
         {
             let (what, why) = (formatting::answer(answer), String::new());
             return Some(Change { what, why });
@@ -44,7 +44,7 @@ pub fn lines(this: &TraceEvent) -> Vec<String> {
             return None;
         };
         let is_write = matches!(notice, Notice::State(StateEvent::Changed { .. }));
-        (!is_write).then(|| formatting::notice(notice, told_by))
+        (!is_write).then(|| formatting::notice(notice, sender))
     };
     let changes = this.actions().iter().filter_map(change);
     changes.map(|it| line(this.at_ns, this.node, &it)).collect()

@@ -1,7 +1,7 @@
 //! The trace hash: one number over everything that happened, in order.
 //!
-//! Two runs of one plan must agree in it, in any process and any build. So it is written here and
-//! not taken from the standard library, whose hashers promise no stable value.
+//! Two runs of one plan must produce the same hash, in any process and any build. The hashers of
+//! the standard library do not promise stable values, so this module has its own.
 
 use std::hash::{Hash, Hasher};
 
@@ -9,15 +9,15 @@ use quorate_core::node::{Action, Event};
 
 /// A word-wise FNV-1a with a final mix; stable over platforms of either endianness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fold(u64);
+pub struct StableHasher(u64);
 
-impl Default for Fold {
-    fn default() -> Fold {
-        Fold(0xcbf2_9ce4_8422_2325)
+impl Default for StableHasher {
+    fn default() -> StableHasher {
+        StableHasher(0xcbf2_9ce4_8422_2325)
     }
 }
 
-impl Fold {
+impl StableHasher {
     fn word(&mut self, word: u64) {
         self.0 = (self.0 ^ word)
             .wrapping_mul(0x0000_0100_0000_01b3)
@@ -25,7 +25,7 @@ impl Fold {
     }
 }
 
-impl Hasher for Fold {
+impl Hasher for StableHasher {
     fn write(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks();
         for word in words {
@@ -72,40 +72,40 @@ impl Hasher for Fold {
 /// The hash of any value.
 #[must_use]
 pub fn digest(value: &impl Hash) -> u64 {
-    let mut fold = Fold::default();
-    value.hash(&mut fold);
-    fold.finish()
+    let mut hasher = StableHasher::default();
+    value.hash(&mut hasher);
+    hasher.finish()
 }
 
 /// The running hash of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
-    fold: Fold,
+    hasher: StableHasher,
 }
 
 impl Trace {
-    /// A node was stepped.
+    /// Hashes the input of a step.
     pub fn step(&mut self, at: u64, node: u64, event: &Event) {
-        self.fold.word(at);
-        self.fold.word(node);
-        event.hash(&mut self.fold);
+        self.hasher.word(at);
+        self.hasher.word(node);
+        event.hash(&mut self.hasher);
     }
 
-    /// What it wanted done.
+    /// Hashes the actions of a step.
     pub fn actions(&mut self, actions: &[Action]) {
-        actions.hash(&mut self.fold);
+        actions.hash(&mut self.hasher);
     }
 
-    /// Something else happened that the run depends on.
+    /// Hashes any other event that the run depends on.
     pub fn note(&mut self, at: u64, what: &impl Hash) {
-        self.fold.word(at);
-        what.hash(&mut self.fold);
+        self.hasher.word(at);
+        what.hash(&mut self.hasher);
     }
 
     /// The hash so far.
     #[must_use]
     pub fn hash(&self) -> u64 {
-        self.fold.finish()
+        self.hasher.finish()
     }
 }
 

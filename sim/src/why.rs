@@ -1,19 +1,19 @@
-//! Why a node was held dead, was suspected, left, leads or has no leader: the recorded events that
-//! led to it.
+//! Explains why a node was declared dead, was suspected, left, leads or has no leader, by listing
+//! the recorded events that led to it.
 //!
-//! The answer is walked back from the fact: to whoever told it, to the suspicion, to the probe that
-//! failed, to its relays, connections and the faults of the plan that were in force. Every piece of
-//! evidence is a trace event of the record; nothing is inferred beyond its place in that order.
+//! The search walks back from the fact: to the node that reported it, the suspicion, the failed
+//! probe, its relays and connections, and the faults that were active. Every piece of evidence is a
+//! trace event of the record; nothing is inferred beyond the order of events.
 //!
-//! `death` and `lead` walk back from their facts, `circumstances` looks around two nodes,
+//! `death` and `leader` walk back from their facts, `circumstances` looks around two nodes,
 //! `evidence_text` puts a piece of evidence into words.
 
 mod circumstances;
 mod death;
 mod evidence_text;
 mod fault_period;
-mod lead;
-mod signs;
+mod leader;
+mod predicates;
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use quorate_core::notice::Notice;
 use quorate_core::raft::{self, Role};
 use serde::Serialize;
 
-use self::evidence_text::told;
+use self::evidence_text::to_evidence;
 use crate::formatting;
 use crate::record::{Record, TraceEvent, What};
 
@@ -42,12 +42,12 @@ pub enum Fact {
     NoLeader,
 }
 
-/// One recorded event that speaks for a fact.
+/// One recorded event that explains a fact.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Evidence {
     /// Its number in the record.
     pub number: usize,
-    /// When.
+    /// The simulated time.
     pub at_ns: u64,
     /// To which node it happened, 0 for the simulation.
     pub node: u64,
@@ -65,11 +65,11 @@ pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec
         .all
         .iter()
         .enumerate()
-        .filter(|(_, h)| says(h, node, fact).is_some());
+        .filter(|(_, h)| finding(h, node, fact).is_some());
     let found = match after {
         // A leader is missing for a while, so that may have begun before.
         Some(after) if fact == Fact::NoLeader => facts.find(|(number, _)| {
-            let found = lead::next_leader(record, *number, node);
+            let found = leader::next_leader(record, *number, node);
             found.is_none_or(|found| record.all[found].at_ns >= after)
         }),
         Some(after) => facts.find(|(_, this)| this.at_ns >= after),
@@ -78,22 +78,22 @@ pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec
     let Some((mut number, this)) = found else {
         return Vec::new();
     };
-    let mut case = Case {
+    let mut explanation = Explanation {
         record,
         found: BTreeMap::new(),
     };
-    match says(this, node, fact) {
-        Some(Said::Died(peer)) => case.of_death(number, peer),
-        Some(Said::Suspected(peer)) => case.of_suspicion(number, peer, number),
-        Some(Said::Leads(term)) => case.of_leader(number, node, term),
-        Some(Said::Left(peer)) => case.of_leave(number, peer),
-        Some(Said::NoLeader) => number = case.of_missing_leader(number, node),
+    match finding(this, node, fact) {
+        Some(Finding::Died(peer)) => explanation.explain_death(number, peer),
+        Some(Finding::Suspected(peer)) => explanation.explain_suspicion(number, peer, number),
+        Some(Finding::Leads(term)) => explanation.explain_leader(number, node, term),
+        Some(Finding::Left(peer)) => explanation.explain_leave(number, peer),
+        Some(Finding::NoLeader) => number = explanation.explain_no_leader(number, node),
         None => {}
     }
-    case.found.insert(number, "the fact");
-    let evidence = case.found.into_iter().rev();
+    explanation.found.insert(number, "the fact");
+    let evidence = explanation.found.into_iter().rev();
     evidence
-        .map(|(number, part)| told(record, number, part, node, fact))
+        .map(|(number, part)| to_evidence(record, number, part, node, fact))
         .collect()
 }
 
@@ -106,7 +106,7 @@ pub fn line(evidence: &Evidence) -> String {
     formatting::line(evidence.at_ns, node, &words)
 }
 
-enum Said {
+enum Finding {
     Died(Peer),
     Suspected(Peer),
     Left(Peer),
@@ -114,17 +114,17 @@ enum Said {
     NoLeader,
 }
 
-fn says(this: &TraceEvent, node: NodeId, fact: Fact) -> Option<Said> {
+fn finding(this: &TraceEvent, node: NodeId, fact: Fact) -> Option<Finding> {
     let is_own = this.node == Some(node);
     if fact == Fact::NoLeader && is_own && matches!(this.what, What::Started { .. }) {
-        return Some(Said::NoLeader);
+        return Some(Finding::NoLeader);
     }
     this.notices().find_map(|notice| match (fact, notice) {
         (Fact::Dead, Notice::Member(MemberEvent::Died { peer, .. })) => {
-            (peer.node == node).then_some(Said::Died(*peer))
+            (peer.node == node).then_some(Finding::Died(*peer))
         }
         (Fact::Suspect, Notice::Member(MemberEvent::Suspected { peer, .. })) => {
-            (peer.node == node).then_some(Said::Suspected(*peer))
+            (peer.node == node).then_some(Finding::Suspected(*peer))
         }
         (
             Fact::Leader,
@@ -133,29 +133,29 @@ fn says(this: &TraceEvent, node: NodeId, fact: Fact) -> Option<Said> {
                 term,
                 ..
             }),
-        ) => is_own.then_some(Said::Leads(*term)),
+        ) => is_own.then_some(Finding::Leads(*term)),
         (Fact::Left, Notice::Member(MemberEvent::Left { peer })) => {
-            (peer.node == node).then_some(Said::Left(*peer))
+            (peer.node == node).then_some(Finding::Left(*peer))
         }
         (Fact::NoLeader, Notice::Leadership(state)) => {
-            (is_own && state.leader.is_none()).then_some(Said::NoLeader)
+            (is_own && state.leader.is_none()).then_some(Finding::NoLeader)
         }
         _ => None,
     })
 }
 
 /// The evidence gathered so far.
-struct Case<'a> {
+struct Explanation<'a> {
     record: &'a Record,
     found: BTreeMap<usize, &'static str>,
 }
 
-impl<'a> Case<'a> {
+impl<'a> Explanation<'a> {
     fn add(&mut self, number: usize, part: &'static str) {
         self.found.entry(number).or_insert(part);
     }
 
-    /// The last trace event before `until` that is so.
+    /// The last trace event before `until` that satisfies `is`.
     fn last(&self, until: usize, is: impl Fn(&TraceEvent) -> bool) -> Option<usize> {
         self.record.all[..until].iter().rposition(is)
     }
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_happened_has_no_evidence() {
+    fn absent_fact_has_no_evidence() {
         let record = crashed();
         assert_eq!(why(&record, NodeId(2), Fact::Dead, None), []);
         assert_eq!(why(&record, NodeId(4), Fact::Dead, Some(u64::MAX)), []);
@@ -253,7 +253,9 @@ mod tests {
         let plan = crate::scenarios::find("leader-crash").unwrap().plan(3);
         let (_, record) = des::record(&plan);
         let leads = |h: &TraceEvent| {
-            let node = h.node.filter(|node| says(h, *node, Fact::Leader).is_some());
+            let node = h
+                .node
+                .filter(|node| finding(h, *node, Fact::Leader).is_some());
             node.map(|node| (h.at_ns, node))
         };
         let (at, node) = record.all.iter().filter_map(leads).next_back().unwrap();

@@ -15,8 +15,8 @@ use crate::plan;
 
 /// A request without an answer is repeated after this long, through any node.
 pub const TIMEOUT_NS: u64 = 1_000_000_000;
-/// A refused stale client takes a new epoch one time in this many.
-const STALE_CLIENT_WAKES: u64 = 4;
+/// A refused stale client refreshes its epoch one time in this many.
+const STALE_REFRESH_ONE_IN: u64 = 4;
 
 /// The register that a client writes; it writes the numbers of its requests.
 #[must_use]
@@ -24,28 +24,28 @@ pub fn register_of(client: usize) -> String {
     format!("register-{client}")
 }
 
-/// A time between two acts that are `interval_ns` apart on average, give or take half of it.
+/// A random pause between half and one and a half times `interval_ns`.
 pub fn pause(random: &mut Random, interval_ns: u64) -> u64 {
     random.within(interval_ns / 2..=interval_ns * 3 / 2).max(1)
 }
 
-/// How a try ended.
+/// How one attempt of a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// Answered for good.
+pub enum AttemptOutcome {
+    /// The request has its final answer.
     Done,
     /// The epoch is not in force: a stale client gives up, others retry.
     Stale,
-    /// To be repeated.
+    /// The client retries the request.
     Again,
 }
 
-/// Whose open request a ticket belongs to.
+/// The open request that a ticket belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
-    /// Which client.
+    /// The index of the client.
     pub client: usize,
-    /// Its name.
+    /// Its client id.
     pub id: ClientId,
     /// The request.
     pub request: RequestId,
@@ -72,7 +72,7 @@ pub struct Workload {
     clients: Vec<Client>,
     interval_ns: u64,
     begin_ns: u64,
-    /// No more requests of one client than these; 0: any number.
+    /// The most requests that one client makes; 0 means no limit.
     requests_max: u64,
     random: Random,
     role: Option<RoleName>,
@@ -112,8 +112,8 @@ impl Workload {
         self.clients.len()
     }
 
-    /// For how long there has been a client with something to write: not at all before they begin,
-    /// nor when all have made their last request.
+    /// The nanoseconds since the clients began; `None` before they begin and after all have
+    /// finished their last request.
     #[must_use]
     pub fn asks_for(&self, now: u64) -> Option<u64> {
         let is_done = |it: &Client| {
@@ -129,13 +129,13 @@ impl Workload {
         self.clients[client].turn == turn
     }
 
-    /// Makes all earlier turns of a client void.
+    /// Starts a client's next turn, which invalidates its earlier ones.
     pub fn next_turn(&mut self, client: usize) -> u64 {
         self.clients[client].turn += 1;
         self.clients[client].turn
     }
 
-    /// Any one of the hosts.
+    /// Picks a random host.
     pub fn choose(&mut self, hosts: &[usize]) -> Option<usize> {
         let index = self.random.index(hosts.len());
         hosts.get(index).copied()
@@ -173,7 +173,7 @@ impl Workload {
         Some((ticket, Command::Propose { request, command }))
     }
 
-    /// This many requests a client has made, the open one included.
+    /// How many requests a client has made, including the open one.
     #[must_use]
     pub fn requests(&self, client: usize) -> u64 {
         self.clients[client].request
@@ -198,15 +198,15 @@ impl Workload {
         })
     }
 
-    /// A try has ended; how long the client waits before its next turn.
-    pub fn answered(&mut self, client: usize, ending: Ending) -> u64 {
-        let wakes = self.random.below(STALE_CLIENT_WAKES) == 0;
+    /// Ends an attempt, and returns how long the client waits before its next turn.
+    pub fn answered(&mut self, client: usize, outcome: AttemptOutcome) -> u64 {
+        let refreshes = self.random.below(STALE_REFRESH_ONE_IN) == 0;
         let state = &mut self.clients[client];
-        match ending {
-            Ending::Again => return self.interval_ns,
-            Ending::Stale if !state.is_stale_client => return self.interval_ns,
-            Ending::Stale if wakes => state.held = Epoch(0),
-            Ending::Done | Ending::Stale => {}
+        match outcome {
+            AttemptOutcome::Again => return self.interval_ns,
+            AttemptOutcome::Stale if !state.is_stale_client => return self.interval_ns,
+            AttemptOutcome::Stale if refreshes => state.held = Epoch(0),
+            AttemptOutcome::Done | AttemptOutcome::Stale => {}
         }
         state.open = None;
         pause(&mut self.random, self.interval_ns)
@@ -249,14 +249,14 @@ mod tests {
         assert_eq!(workload.ask(0, Epoch(0), 0), None);
         let (first, command) = workload.ask(0, Epoch(5), 1).unwrap();
         assert_eq!(epoch_of(&command), Some(Epoch(5)));
-        workload.answered(0, Ending::Stale);
+        workload.answered(0, AttemptOutcome::Stale);
         let (second, command) = workload.ask(0, Epoch(9), 2).unwrap();
         assert_eq!(epoch_of(&command), Some(Epoch(9)));
         for (ticket, epoch) in [(first, None), (second, Some(Epoch(9)))] {
             let asked = workload.asked(ticket).unwrap();
             assert_eq!((asked.request, asked.epoch), (RequestId(1), epoch));
         }
-        workload.answered(0, Ending::Done);
+        workload.answered(0, AttemptOutcome::Done);
         assert_eq!(workload.asked(first), None, "a late answer is for nobody");
         let (_, next) = workload.ask(0, Epoch(9), 3).unwrap();
         assert_eq!(epoch_of(&next), Some(Epoch(9)));
@@ -266,7 +266,7 @@ mod tests {
     fn stale_client_keeps_its_epoch() {
         let mut workload = workload();
         workload.ask(1, Epoch(5), 1).unwrap();
-        workload.answered(1, Ending::Done);
+        workload.answered(1, AttemptOutcome::Done);
         let (_, command) = workload.ask(1, Epoch(9), 2).unwrap();
         assert_eq!(epoch_of(&command), Some(Epoch(5)));
     }

@@ -5,7 +5,7 @@ use quorate_core::placement::{self, split::Verdict};
 use quorate_sim::engine::des;
 use quorate_sim::plan::Plan;
 
-/// Each advice of a run: the node, the verdict, the second.
+/// Runs a scenario and returns each advice as (node, verdict, second).
 fn advice(scenario: &str) -> Vec<(u64, Verdict, u64)> {
     let plan = Plan::from_text("the test", scenario).expect("a plan");
     let (report, record) = des::record(&plan);

@@ -1,11 +1,11 @@
-//! What a person types, and the exit codes.
+//! Tests of the command line: its output and exit codes.
 
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use quorate_sim::expect::{Compare, Count, Expectation};
-use quorate_sim::plan::{Crash, Fault, Part, Plan, Who};
+use quorate_sim::plan::{Crash, Fault, Plan, RaftRole, Who};
 use quorate_sim::span::Span;
 
 fn sim(args: &[&str]) -> Output {
@@ -20,7 +20,7 @@ fn code(args: &[&str]) -> Option<i32> {
 }
 
 #[test]
-fn wrong_usage_is_told_apart_from_failure() {
+fn usage_errors_exit_with_code_2() {
     assert_eq!(code(&["list"]), Some(0));
     assert_eq!(code(&["run", "no-such-story"]), Some(2));
     assert_eq!(code(&["walk"]), Some(2));
@@ -35,7 +35,7 @@ fn wrong_usage_is_told_apart_from_failure() {
 
 #[cfg(not(feature = "mutants"))]
 #[test]
-fn a_build_without_bugs_does_not_pretend_to_have_caught_one() {
+fn build_without_mutants_rejects_the_mutant_option() {
     assert_eq!(
         code(&["soak", "--seeds", "1", "--mutant", "vote-before-durable"]),
         Some(2)
@@ -43,7 +43,7 @@ fn a_build_without_bugs_does_not_pretend_to_have_caught_one() {
 }
 
 #[test]
-fn every_verb_can_answer_in_json() {
+fn list_run_and_soak_can_print_json() {
     for args in [
         &["list", "--json"][..],
         &["run", "leader-crash", "--seed", "2", "--check", "--json"],
@@ -57,12 +57,20 @@ fn every_verb_can_answer_in_json() {
 }
 
 #[test]
+fn soak_that_misses_required_marks_fails_also_in_json() {
+    let output = sim(&["soak", "--seeds", "1", "--marks", "all", "--json"]);
+    assert_eq!(output.status.code(), Some(1));
+    let value: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert_eq!(value["ok"], false);
+}
+
+#[test]
 fn an_unmet_expectation_fails_and_the_plan_file_repeats_it() {
     let mut plan = Plan::quiet("too-much", 3, 3);
     plan.end = Span::from_ms(25_000);
     let many = Expectation::count(Count::Leaders, Compare::AtLeast, 99, plan.end);
     plan.expect.push(many);
-    plan.schedule_for(5_000, Fault::Pause(Who::Part(Part::Leader)), 900);
+    plan.schedule_for(5_000, Fault::Pause(Who::Role(RaftRole::Leader)), 900);
     let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("too-much.plan");
     plan.write(&path).expect("the file is written");
     let path = path.display().to_string();
@@ -75,11 +83,11 @@ fn an_unmet_expectation_fails_and_the_plan_file_repeats_it() {
     assert!(String::from_utf8_lossy(&first.stdout).contains("UNMET"));
 }
 
-/// A short run in which the leader crashes, as a file.
+/// Writes a short plan in which the leader crashes, and returns its path.
 fn crash_file(name: &str) -> String {
     let mut plan = Plan::quiet("crash", 3, 3);
     (plan.heal, plan.end) = (Some(Span::from_ms(9_000)), Span::from_ms(9_500));
-    let crash = Fault::Crash(Who::Part(Part::Leader), Crash::default());
+    let crash = Fault::Crash(Who::Role(RaftRole::Leader), Crash::default());
     plan.schedule(4_000, crash);
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     plan.write(&path).expect("the file is written");
@@ -91,7 +99,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn a_replay_tells_a_window_and_knows_its_fingerprint() {
+fn replay_prints_a_window_and_checks_the_fingerprint() {
     let plan = crash_file("fingerprint.plan");
     let whole = sim(&["replay", &plan]);
     assert_eq!(whole.status.code(), Some(0), "{whole:?}");
@@ -106,8 +114,8 @@ fn a_replay_tells_a_window_and_knows_its_fingerprint() {
     assert!(part.contains("fault: crash leader = n"), "{part}");
     assert!(part.contains("→PreCandidate"), "{part}");
     let of_one = text(&sim(&[&window[..], &["--node", "n2"]].concat()));
-    let told = |line: &&str| line.starts_with("t=");
-    let mut lines = of_one.lines().filter(told).peekable();
+    let is_event = |line: &&str| line.starts_with("t=");
+    let mut lines = of_one.lines().filter(is_event).peekable();
     assert!(lines.peek().is_some(), "{of_one}");
     assert!(
         lines.all(|line| line.contains("  n2  ") || line.contains("  --  ")),
@@ -159,7 +167,7 @@ fn the_stepper_takes_its_keys_from_a_pipe() {
 }
 
 #[test]
-fn a_trace_file_tells_two_runs_apart_and_alike_ones_are_alike() {
+fn diff_matches_an_equal_trace_file_and_finds_a_truncated_one() {
     let plan = crash_file("trace.plan");
     let trace = Path::new(env!("CARGO_TARGET_TMPDIR")).join("a.trace");
     let trace = trace.display().to_string();
@@ -207,13 +215,13 @@ fn why_shows_evidence_or_says_that_there_is_none() {
 }
 
 #[test]
-fn a_plan_that_violates_nothing_is_no_work_for_shrink() {
+fn shrink_rejects_a_passing_plan() {
     let plan = crash_file("shrink.plan");
     assert_eq!(code(&["shrink", &plan]), Some(2));
     assert_eq!(code(&["shrink", "no-such-file"]), Some(2));
 }
 
-/// The texts between ```text fences of the manual that are whole scenarios.
+/// The `scenario` code blocks of the manual.
 fn examples() -> Vec<&'static str> {
     let manual = include_str!("../../docs/scenarios.md");
     let blocks = manual.split("```scenario\n").skip(1);
@@ -223,7 +231,7 @@ fn examples() -> Vec<&'static str> {
 }
 
 #[test]
-fn every_example_of_the_manual_runs_and_goes_as_told() {
+fn every_example_of_the_manual_passes() {
     let examples = examples();
     assert!(examples.len() >= 5, "{}", examples.len());
     for (number, text) in examples.into_iter().enumerate() {
@@ -236,21 +244,27 @@ fn every_example_of_the_manual_runs_and_goes_as_told() {
 }
 
 #[test]
-fn all_problems_of_a_file_are_told_at_once_with_line_and_column() {
+fn all_problems_of_a_file_are_reported_with_line_and_column() {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("wrong.scenario");
     std::fs::write(&path, "nodes 3\nvoters 9\nat 5s crahs n1\n").expect("written");
     let file = path.display().to_string();
     let output = sim(&["run", &file]);
     assert_eq!(output.status.code(), Some(2));
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(told.contains(&format!("{file}:2:8: 9 voters")), "{told}");
-    assert!(told.contains(&format!("{file}:3:7: ")), "{told}");
-    assert!(told.contains("did you mean `crash`?"), "{told}");
-    assert!(told.contains("  at 5s crahs n1\n        ^^^^^"), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(
+        stderr.contains(&format!("{file}:2:8: 9 voters")),
+        "{stderr}"
+    );
+    assert!(stderr.contains(&format!("{file}:3:7: ")), "{stderr}");
+    assert!(stderr.contains("did you mean `crash`?"), "{stderr}");
+    assert!(
+        stderr.contains("  at 5s crahs n1\n        ^^^^^"),
+        "{stderr}"
+    );
     let output = sim(&["run", "split-brian"]);
     assert_eq!(output.status.code(), Some(2));
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(told.contains("did you mean `split-brain`?"), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(stderr.contains("did you mean `split-brain`?"), "{stderr}");
 }
 
 #[test]
@@ -273,7 +287,7 @@ fn a_file_of_many_seeds_runs_them_all() {
 }
 
 #[test]
-fn a_search_writes_hashes_and_two_processes_agree_in_them() {
+fn soak_writes_trace_hashes_and_two_processes_agree() {
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("some.hashes");
     let path = file.display().to_string();
     let args = ["soak", "--seeds", "3", "--start", "5", "--hashes", &path];
@@ -288,14 +302,14 @@ fn a_search_writes_hashes_and_two_processes_agree_in_them() {
 }
 
 #[test]
-fn an_area_bends_the_search_and_an_unknown_one_names_all() {
+fn soak_accepts_a_focus_area_and_lists_all_for_an_unknown_one() {
     let focused = ["soak", "--seeds", "2", "--focus", "failover", "--json"];
     assert_eq!(code(&focused), Some(0));
     let output = sim(&["soak", "--seeds", "1", "--focus", "weather"]);
     assert_eq!(output.status.code(), Some(2));
-    let complaint = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     for area in ["membership", "raft", "failover", "transport", "disk"] {
-        assert!(complaint.contains(area), "{complaint}");
+        assert!(stderr.contains(area), "{stderr}");
     }
 }
 

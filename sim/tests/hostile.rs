@@ -1,10 +1,10 @@
-//! Hostile peers try one thing at a time, so that what breaks names its cause.
+//! Hostile peers run one attack at a time, so that a failure names the attack that caused it.
 
 use quorate_sim::engine::des::{self, Options};
 use quorate_sim::scenario::Scenario;
 use quorate_sim::simulation;
 
-const LIARS: &str = "
+const HOSTILE_PEERS: &str = "
 scenario \"liars\"
 nodes 5
 voters 3
@@ -18,7 +18,7 @@ end at 24s
 #[test]
 fn each_attack_alone_breaks_nothing() {
     let broken = simulation::attacks().filter_map(|attack| {
-        let text = format!("{LIARS}attack {attack}\n");
+        let text = format!("{HOSTILE_PEERS}attack {attack}\n");
         let scenario = Scenario::parse("liars", &text).expect("a scenario");
         let plan = scenario.plan(1).expect("a plan");
         let violation = des::run(&plan, Options::default()).violation?;

@@ -1,13 +1,13 @@
-//! Reads by a lease are linearizable while no clock goes beyond the stated bound, and the checker
-//! tells when one does.
+//! Lease reads are linearizable while clock drift stays within the configured bound, and the
+//! checker finds stale reads when it does not.
 
 use quorate_sim::checkers::Violation;
 use quorate_sim::engine::des::{self, Options};
 use quorate_sim::marks::Mark;
 use quorate_sim::plan::Plan;
 
-/// The leader, whose clock is slow, is cut off again and again from the others, whose clocks are
-/// fast; what it is asked meanwhile it answers as long as it trusts its lease.
+/// The leader has a slow clock and the others have fast ones. The leader is isolated repeatedly,
+/// and keeps answering reads while it believes that its lease is valid.
 fn scenario(bound: u64, drift: u64) -> String {
     let fast = (1..=5).map(|node| format!("clock n{node} drift +{drift}ppm"));
     let fast = fast.collect::<Vec<_>>().join(" ; ");

@@ -1,6 +1,6 @@
-//! Each mutant is caught, the plan that caught it catches it again and shrinks to a few
-//! faults, and without the bug that plan holds every property. `docs/mutants.md` names every bug
-//! and a checker that exists.
+//! The simulator catches each mutant, the failing plan reproduces the failure and shrinks to a few
+//! faults, and the same plan passes without the mutant. `docs/mutants.md` lists every mutant with
+//! an existing checker.
 
 #![cfg(feature = "mutants")]
 
@@ -10,12 +10,12 @@ use quorate_sim::engine::des::{self, Options};
 use quorate_sim::plan::Plan;
 use quorate_sim::{mutants, shrink, swarm};
 
-/// Far more than any of them needs; a slow machine must not fail this.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Far more than any mutant needs, so that a slow machine does not fail the test.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// These take hundreds of seeds; `sim soak --mutants` hunts them in an optimised build. The second
-/// one shows only where somebody lies: the scenario `hostile-peers` catches it. A suspicion that
-/// never expires has a test of its own.
+/// These take hundreds of seeds; `sim soak --mutants` finds them in an optimised build. The second
+/// needs a hostile peer, and the scenario `hostile-peers` catches it. `suspicion-never-expires` has
+/// its own test.
 const RARE: [&str; 7] = [
     "rejoin-reaches-nobody",
     "believes-others-over-answers",
@@ -27,14 +27,14 @@ const RARE: [&str; 7] = [
 ];
 
 #[test]
-fn every_bug_is_caught_and_it_was_the_bug() {
+fn every_mutant_is_caught_and_its_plan_passes_without_it() {
     let all = mutants::all();
     assert!(all.len() >= 25, "{}", all.len());
     for (name, about) in all {
         if RARE.contains(&name) {
             continue;
         }
-        let hunt = mutants::hunt((name, about), 2, PATIENCE);
+        let hunt = mutants::search((name, about), 2, TIMEOUT);
         let (Some(seed), Some(checker)) = (hunt.seed, hunt.checker) else {
             panic!("{name} survived {} runs", hunt.runs);
         };
@@ -50,9 +50,9 @@ fn every_bug_is_caught_and_it_was_the_bug() {
     }
 }
 
-/// A killed process is dead without a suspicion, so a machine must fall silent.
+/// A process that refuses connections is declared dead without suspicion, so this crash is silent.
 #[test]
-fn silent_machine_that_stays_suspect_is_a_bug() {
+fn suspicion_that_never_expires_is_caught() {
     let text = "scenario \"silent\"\nnodes 5\nat 3s crash n4 silently\nend at 40s\n";
     let scenario = quorate_sim::scenario::Scenario::parse("silent", text).expect("well formed");
     let mut plan = scenario.plan(1).expect("a plan");
@@ -69,16 +69,16 @@ fn a_plan_that_fails_shrinks_to_a_few_faults_and_still_fails() {
         "vote-not-persisted",
         "no-quorum-check",
     ] {
-        let bug = mutants::all().into_iter().find(|(found, _)| *found == name);
-        let hunt = mutants::hunt(bug.expect("it is planted"), 2, PATIENCE);
+        let mutant = mutants::all().into_iter().find(|(found, _)| *found == name);
+        let hunt = mutants::search(mutant.expect("it is planted"), 2, TIMEOUT);
         let mut plan = swarm::expand(hunt.seed.expect("it is caught"));
         plan.mutant = Some(name.to_string());
-        let order = shrink::Order {
+        let config = shrink::ShrinkConfig {
             retime: 8,
             threads: 2,
             runs_max: 800,
         };
-        let shrunk = shrink::shrink(&plan, order).expect("it fails, so it shrinks");
+        let shrunk = shrink::shrink(&plan, config).expect("it fails, so it shrinks");
         let left = shrunk.faults_after;
         assert!(left <= 6, "{name}: {left} faults are left");
         let small = Plan::from_text("the file", &shrunk.plan.to_text()).expect("a plan");
@@ -89,7 +89,7 @@ fn a_plan_that_fails_shrinks_to_a_few_faults_and_still_fails() {
 }
 
 #[test]
-fn the_table_of_bugs_is_complete() {
+fn table_of_mutants_is_complete() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let read = |path: &str| std::fs::read_to_string(root.join(path)).expect("the file is readable");
     let (table, checkers) = (read("docs/mutants.md"), read("sim/src/checkers/mod.rs"));
@@ -112,7 +112,7 @@ fn the_table_of_bugs_is_complete() {
 }
 
 #[test]
-fn a_core_that_waits_for_those_outside_is_caught() {
+fn majority_that_waits_for_an_isolated_node_is_caught() {
     let text = r#"
         scenario "a core and one outside"
         nodes 3

@@ -1,5 +1,5 @@
-//! Recordings under the simulator: the boots of a simulated run, written as real nodes write
-//! theirs, come back as that run.
+//! Writes the boots of a simulated run as recordings, as real nodes do, and checks that importing
+//! them gives the same run.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -17,7 +17,7 @@ use quorate_sim::recording_import::{self, ImportError, ImportedRecordings};
 use quorate_sim::scenarios;
 use quorate_sim::why::{Fact, why};
 
-/// The wall clock of a machine that is right, when the run begins.
+/// The true wall-clock time at the start of the run.
 const UNIX_NS: u64 = 1_700_000_000_000_000_000;
 
 struct RecordedBoot {
@@ -26,7 +26,7 @@ struct RecordedBoot {
     from_ns: u64,
 }
 
-/// The recordings of all boots; the wall clock of a machine is wrong by what `skew` says.
+/// Encodes a recording of each boot. `skew` gives each machine's wall-clock error in nanoseconds.
 fn recorded_boots(record: &Record, skew: impl Fn(NodeId) -> i64) -> BTreeMap<Peer, RecordedBoot> {
     let mut recorded_boots = BTreeMap::new();
     let mut running: BTreeMap<NodeId, Peer> = BTreeMap::new();
@@ -69,8 +69,8 @@ fn recorded_boots(record: &Record, skew: impl Fn(NodeId) -> i64) -> BTreeMap<Pee
                 running.remove(&node);
             }
             What::Ended(_)
-            | What::Struck { .. }
-            | What::WentOn
+            | What::FaultInjected { .. }
+            | What::Resumed
             | What::Healed
             | What::Violated(_) => {}
         }
@@ -134,8 +134,8 @@ fn steps(record: &Record) -> Steps {
     steps
 }
 
-/// Received messages, and of those, the ones whose sending is known.
-fn explained(record: &Record) -> (usize, usize) {
+/// Counts the received messages, and those of them that are matched to a send.
+fn count_received(record: &Record) -> (usize, usize) {
     let received = record
         .all
         .iter()
@@ -145,7 +145,7 @@ fn explained(record: &Record) -> (usize, usize) {
 }
 
 #[test]
-fn a_run_comes_back_from_its_recordings_whatever_the_wall_clocks_say() {
+fn import_reproduces_a_run_despite_clock_skew() {
     // One machine is right, one is 80 ms ahead, one 250 ms behind, and so on.
     let skew = |node: NodeId| [0, 0, 80, -250, 3, -7][node.0 as usize % 6] * 1_000_000;
     let (record, recorded_boots, directory) = recorded("skewed", skew);
@@ -157,7 +157,10 @@ fn a_run_comes_back_from_its_recordings_whatever_the_wall_clocks_say() {
         steps(&record),
         "the same boots"
     );
-    let (before, after) = (explained(&record), explained(&recording_import.record));
+    let (before, after) = (
+        count_received(&record),
+        count_received(&recording_import.record),
+    );
     assert_eq!(after, before, "each message has its sending");
     assert!(after.0 > 1_000 && after.0 == after.1);
     for (number, this) in recording_import.record.all.iter().enumerate() {
@@ -172,16 +175,16 @@ fn a_run_comes_back_from_its_recordings_whatever_the_wall_clocks_say() {
             .iter()
             .any(|recorded_boot| recorded_boot.place.moved_ns > 0)
     );
-    // The truth lies within what was said to be sure.
+    // The true start time lies within the reported error bounds.
     let first = &recording_import.recorded_boots[0];
     for recorded_boot in &recording_import.recorded_boots {
         let (place, truth) = (
             &recorded_boot.place,
             recorded_boots[&recorded_boot.boot].from_ns,
         );
-        let said = place.from_ns as i64 - first.place.from_ns as i64;
+        let reported = place.from_ns as i64 - first.place.from_ns as i64;
         let true_distance = truth as i64 - recorded_boots[&first.boot].from_ns as i64;
-        let error = said - true_distance;
+        let error = reported - true_distance;
         let (earlier, later) = (
             place.earlier_ns.expect("known"),
             place.later_ns.expect("known"),
@@ -228,7 +231,7 @@ fn why_names_the_end_of_the_old_leader() {
     let old = ended.node.expect("a node");
     let new = leader_after(&record, ended.at_ns);
     let evidence = why(&record, new, Fact::Leader, Some(ended.at_ns));
-    let says = |part: &str, node: NodeId, words: &str| {
+    let assert_evidence = |part: &str, node: NodeId, words: &str| {
         let fits = |piece: &&quorate_sim::why::Evidence| {
             piece.part == part && piece.node == node.0 && piece.words.contains(words)
         };
@@ -237,9 +240,9 @@ fn why_names_the_end_of_the_old_leader() {
             "{part}: {evidence:#?}"
         );
     };
-    says("process", old, "breaks off");
-    says("connection", new, &format!("connection down with {old}"));
-    says("role", new, "the leader's connection broke");
+    assert_evidence("process", old, "breaks off");
+    assert_evidence("connection", new, &format!("connection down with {old}"));
+    assert_evidence("role", new, "the leader's connection broke");
     let parts: Vec<_> = evidence.iter().map(|piece| piece.part).collect();
     assert!(parts.contains(&"vote given") && parts.contains(&"last heartbeat"));
     let evidence = why(&record, old, Fact::Dead, None);
@@ -260,20 +263,20 @@ fn text(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).expect("text")
 }
 
-fn complaint(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).expect("text")
 }
 
 #[test]
-fn recordings_are_replayed_by_the_verbs_for_plans() {
+fn replay_view_and_why_accept_recordings() {
     let (_, recorded_boots, directory) = recorded("verbs", |_| 0);
     let all = directory.display().to_string();
     let whole = sim(&["replay", &all]);
     assert_eq!(whole.status.code(), Some(0), "{whole:?}");
-    let told = text(&whole);
-    assert!(told.contains("→PreCandidate"), "{told}");
-    assert!(told.contains("every step agrees"), "{told}");
-    let print = told
+    let printed = text(&whole);
+    assert!(printed.contains("→PreCandidate"), "{printed}");
+    assert!(printed.contains("every step agrees"), "{printed}");
+    let print = printed
         .lines()
         .find_map(|line| line.strip_prefix("fingerprint "));
     let print = print.expect("a fingerprint").to_string();
@@ -290,7 +293,7 @@ fn recordings_are_replayed_by_the_verbs_for_plans() {
     let mut lines = part
         .lines()
         .filter(|line| line.starts_with("t=") && line.contains("  "));
-    assert!(part.len() < told.len() && lines.all(|l| l.contains(" n2 ") || l.contains("Unix")));
+    assert!(part.len() < printed.len() && lines.all(|l| l.contains(" n2 ") || l.contains("Unix")));
     let files: Vec<String> = recorded_boots
         .keys()
         .map(|p| file(&directory, *p).display().to_string())
@@ -320,7 +323,7 @@ fn recordings_are_replayed_by_the_verbs_for_plans() {
 }
 
 #[test]
-fn a_recording_is_stepped_through_forth_and_back() {
+fn stepper_moves_forward_and_back_in_a_recording() {
     let (_, _, directory) = recorded("step", |_| 0);
     let mut child = Command::new(env!("CARGO_BIN_EXE_sim"))
         .arg("replay")
@@ -344,7 +347,7 @@ fn a_recording_is_stepped_through_forth_and_back() {
 }
 
 #[test]
-fn what_does_not_replay_is_named_with_its_file_and_place() {
+fn bad_recording_is_reported_with_its_file_and_position() {
     let (record, recorded_boots, directory) = recorded("broken", |_| 0);
     let one = |name: &str, bytes: &[u8]| {
         let path = folder("broken-one").join(name);
@@ -360,21 +363,21 @@ fn what_does_not_replay_is_named_with_its_file_and_place() {
     flipped[bytes.len() / 2] ^= 4;
     let flipped = one("flipped.recording", &flipped);
     assert_eq!(flipped.status.code(), Some(2), "{flipped:?}");
-    let said = complaint(&flipped);
+    let reported = stderr(&flipped);
     assert!(
-        said.contains("flipped.recording: damaged at byte "),
-        "{said}"
+        reported.contains("flipped.recording: damaged at byte "),
+        "{reported}"
     );
     let foreign = one("foreign.recording", b"something else entirely");
     assert_eq!(foreign.status.code(), Some(2));
-    assert!(complaint(&foreign).contains("foreign.recording: not a recording"));
+    assert!(stderr(&foreign).contains("foreign.recording: not a recording"));
     let missing = sim(&["replay", "no-such.recording"]);
     assert_eq!(missing.status.code(), Some(2));
     let nothing = sim(&["replay", &folder("nothing").display().to_string()]);
     assert_eq!(nothing.status.code(), Some(2));
-    assert!(complaint(&nothing).contains("no recording in "));
+    assert!(stderr(&nothing).contains("no recording in "));
 
-    // A node that did something else when it was recorded: one step claims no action at all.
+    // Forge a divergence: one step is recorded without its actions.
     let (mut forged, mut writer) = (Vec::new(), Writer::new());
     let own = record
         .all
@@ -402,8 +405,8 @@ fn what_does_not_replay_is_named_with_its_file_and_place() {
             What::Crashed { .. } | What::Stopped(_) => break,
             What::Started { .. }
             | What::Ended(_)
-            | What::Struck { .. }
-            | What::WentOn
+            | What::FaultInjected { .. }
+            | What::Resumed
             | What::Healed
             | What::Violated(_) => {}
         }
@@ -411,14 +414,14 @@ fn what_does_not_replay_is_named_with_its_file_and_place() {
     forged.extend(writer.take());
     let forged = one("forged.recording", &forged);
     assert_eq!(forged.status.code(), Some(3), "{forged:?}");
-    let said = complaint(&forged);
+    let reported = stderr(&forged);
     assert!(
-        said.contains("forged.recording: diverged at step"),
-        "{said}"
+        reported.contains("forged.recording: diverged at step"),
+        "{reported}"
     );
     assert!(
-        said.contains(&format!("step {wrong} ")) && said.contains("did now: "),
-        "{said}"
+        reported.contains(&format!("step {wrong} ")) && reported.contains("did now: "),
+        "{reported}"
     );
 
     let copy = directory.join("n9-000009.recording");

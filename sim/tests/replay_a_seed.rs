@@ -1,12 +1,12 @@
-//! An example: a state machine of your own has a bug, a seed finds it, and the seed shows it again
-//! as often as you like, to the last event.
+//! An example: your own state machine has a bug, a seed finds it, and the same seed reproduces the
+//! run exactly.
 
 use quorate_core::replicated::{Entry, StateMachine};
 use quorate_core::seed::Random;
 use quorate_sim::host_state::{Failure, Simulated, soak};
 use serde::{Deserialize, Serialize};
 
-/// Money that is moved, and must never be made.
+/// Account balances. Transfers must keep their sum constant.
 #[derive(Serialize, Deserialize)]
 struct Accounts([i64; 4]);
 
@@ -19,7 +19,7 @@ impl StateMachine for Accounts {
         let (giver, taker) = (self.0[from], self.0[to]);
         if giver >= amount {
             self.0[from] = giver - amount;
-            // The bug: who pays himself gets richer.
+            // The bug: a transfer to the same account creates money.
             self.0[to] = taker + amount;
         }
     }
@@ -39,7 +39,7 @@ impl Simulated for Accounts {
     }
 }
 
-/// Runs what a seed stands for: five nodes, their clients, and everything that goes wrong.
+/// Simulates five nodes with the clients and faults that the seed generates.
 fn run(seed: u64) -> Failure {
     soak(seed..seed + 1, || Accounts([100; 4])).expect_err("the bug is found")
 }

@@ -1,4 +1,4 @@
-//! The first seeds hold every property, and a run is a function of its plan.
+//! The first seeds violate no property, and a run depends only on its plan.
 
 use std::process::Command;
 
@@ -23,7 +23,7 @@ fn twenty_seeds_hold_every_property_twice_with_the_same_trace() {
 }
 
 #[test]
-fn every_scenario_goes_as_told() {
+fn every_scenario_meets_its_expectations() {
     for scenario in scenarios::ALL {
         for seed in 1..=3 {
             let report = des::run(&scenario.plan(seed), Options::default());

@@ -1,4 +1,4 @@
-//! The page of a run: what is in it, and that a browser can use it.
+//! Tests of the HTML page of a run: its content, and that it works in a browser.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,7 @@ use quorate_sim::engine::des::{self, Options};
 use quorate_sim::expect::{Compare, Count, Expectation};
 use quorate_sim::plan::Plan;
 use quorate_sim::span::Span;
-use quorate_sim::view::{Caption, Window, render, stage};
+use quorate_sim::view::{Caption, Window, build_model, render};
 use quorate_sim::{scenarios, swarm};
 use serde_json::Value;
 
@@ -20,14 +20,14 @@ fn page(plan: &Plan) -> String {
     let (report, record) = des::record(plan);
     render(
         &Caption::of_run(plan, &report),
-        &stage(&record),
+        &build_model(&record),
         Window::default(),
     )
     .html
 }
 
-/// The page of a run in which a checker found something, without a bug to find.
-fn broken_page(plan: &Plan, what: &str) -> String {
+/// The page of a healthy run with a made-up violation in its caption.
+fn violation_page(plan: &Plan, what: &str) -> String {
     let (report, record) = des::record(plan);
     let mut caption = Caption::of_run(plan, &report);
     caption.violation = Some(Violation {
@@ -35,10 +35,10 @@ fn broken_page(plan: &Plan, what: &str) -> String {
         at_ns: 9_250_000_000,
         what: what.to_string(),
     });
-    render(&caption, &stage(&record), Window::default()).html
+    render(&caption, &build_model(&record), Window::default()).html
 }
 
-/// What stands in the page's data element, as any reader of HTML would find it.
+/// Extracts the JSON from the page's data element, ending it where an HTML parser would.
 fn data(html: &str) -> Value {
     let open = "<script type=\"application/json\" id=\"data\">";
     let (_, rest) = html.split_once(open).expect("a data element");
@@ -98,13 +98,13 @@ fn recording_changes_nothing() {
         let plain = des::run(&plan, Options::default());
         let (report, record) = des::record(&plan);
         assert_eq!(plain, report, "seed {seed}");
-        // What a connection did not take is recorded as well.
-        assert!(stage(&record).messages.len() as u64 >= report.totals.messages);
+        // The model also holds messages that a connection refused.
+        assert!(build_model(&record).messages.len() as u64 >= report.totals.messages);
     }
 }
 
 #[test]
-fn messages_are_lost_only_where_a_way_is_cut() {
+fn messages_are_lost_only_on_cut_links() {
     let plan = scenario("split-brain");
     let data = data(&page(&plan));
     let cuts = data["cuts"].as_array().expect("cuts");
@@ -121,7 +121,7 @@ fn messages_are_lost_only_where_a_way_is_cut() {
         if column("fate")[index] != -1 || at < 1_000_000 {
             continue;
         }
-        // A connection that broke takes with it what was sent shortly before the cut.
+        // A broken connection also loses what was sent shortly before the cut.
         assert!(
             at + 100_000 > first,
             "lost at {at}, before anything was cut"
@@ -134,12 +134,12 @@ fn messages_are_lost_only_where_a_way_is_cut() {
 }
 
 #[test]
-fn what_went_wrong_is_in_the_page() {
+fn page_shows_violation_and_unmet_expectations() {
     let mut plan = Plan::quiet("too-much", 3, 3);
     (plan.heal, plan.end) = (Some(Span::from_ms(5_000)), Span::from_ms(10_000));
     let many = Expectation::count(Count::Leaders, Compare::AtLeast, 99, plan.end);
     plan.expect.push(many);
-    let broken = data(&broken_page(&plan, "n1 and n3 lead term 2"));
+    let broken = data(&violation_page(&plan, "n1 and n3 lead term 2"));
     assert!(broken["unmet"][0].as_str().expect("text").contains("99"));
     assert_eq!(broken["violation"]["what"], "n1 and n3 lead term 2");
     assert_eq!(broken["violation"]["at"], 9_250_000);
@@ -149,7 +149,7 @@ fn what_went_wrong_is_in_the_page() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn a_planted_bug_is_in_the_page() {
+fn page_shows_the_mutant_and_its_violation() {
     let mut plan = scenario("split-brain");
     plan.mutant = Some("no-quorum-check".to_string());
     let data = data(&page(&plan));
@@ -167,7 +167,7 @@ fn no_text_of_a_plan_becomes_markup() {
     let name = "</script><script>alert(1)</script><img src=x onerror=alert(1)>&\"'<!--title-->";
     let mut plan = Plan::quiet(name, 1, 3);
     (plan.heal, plan.end) = (Some(Span::from_ms(2_000)), Span::from_ms(10_000));
-    let html = broken_page(&plan, "<b>n1</b></script><u>");
+    let html = violation_page(&plan, "<b>n1</b></script><u>");
     assert_eq!(html.matches("<script").count(), 2);
     assert_eq!(html.matches("</script>").count(), 2);
     assert!(!html.contains("<img") && !html.contains("</b>") && !html.contains("<u>"));
@@ -196,7 +196,7 @@ fn a_page_fetches_nothing() {
 }
 
 #[test]
-fn the_verb_writes_a_page_and_says_so() {
+fn view_command_writes_a_page_and_reports_it() {
     let file = folder("verb").join("nested").join("page.html");
     let path = file.display().to_string();
     let sim = |args: &[&str]| {
@@ -215,12 +215,12 @@ fn the_verb_writes_a_page_and_says_so() {
         "--json",
     ]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    let told: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let result: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let html = std::fs::read_to_string(&file).expect("the page");
-    assert_eq!(told["file"], path.as_str());
-    assert_eq!(told["bytes"], html.len());
+    assert_eq!(result["file"], path.as_str());
+    assert_eq!(result["bytes"], html.len());
     assert_eq!(
-        (&told["from_us"], &told["to_us"]),
+        (&result["from_us"], &result["to_us"]),
         (&4_500_000.into(), &6_500_000.into())
     );
     assert_eq!(
@@ -263,7 +263,7 @@ fn browser() -> Option<PathBuf> {
     files.into_iter().find(|file| file.is_file())
 }
 
-/// Opens a page in a browser without a window.
+/// Opens a page in a headless browser.
 fn open(browser: &Path, name: &str, html: &str, address: &str, flag: &str) -> String {
     let folder = folder(name);
     let file = folder.join("page.html");
@@ -306,40 +306,40 @@ fn a_browser_can_use_the_page() {
     };
     let dump = |name: &str, html: &str, address: &str| {
         let dom = open(&browser, name, html, address, "--dump-dom");
-        let told = selftest(&dom).to_string();
-        (dom, told)
+        let result = selftest(&dom).to_string();
+        (dom, result)
     };
     let html = page(&scenario("split-brain"));
-    let (dom, told) = dump("story", &html, "?selftest#t=5.4&n=4");
-    assert!(told.starts_with("selftest passed"), "{told}");
+    let (dom, result) = dump("story", &html, "?selftest#t=5.4&n=4");
+    assert!(result.starts_with("selftest passed"), "{result}");
     for node in 1..=5 {
         assert!(
             dom.contains(&format!("data-node=\"{node}\"")),
             "no lane of n{node}"
         );
     }
-    let (_, told) = dump("crashes", &page(&scenario("rolling-crashes")), "?selftest");
-    assert!(told.starts_with("selftest passed"), "{told}");
-    let broken = broken_page(&scenario("leader-crash"), "<b>n2</b> and n4 lead term 2");
-    let (dom, told) = dump("broken", &broken, "?selftest");
-    assert!(told.starts_with("selftest passed"), "{told}");
+    let (_, result) = dump("crashes", &page(&scenario("rolling-crashes")), "?selftest");
+    assert!(result.starts_with("selftest passed"), "{result}");
+    let broken = violation_page(&scenario("leader-crash"), "<b>n2</b> and n4 lead term 2");
+    let (dom, result) = dump("broken", &broken, "?selftest");
+    assert!(result.starts_with("selftest passed"), "{result}");
     assert!(dom.contains("&lt;b&gt;n2&lt;/b&gt; and n4 lead term 2"));
     let mut many = Plan::quiet("many", 1, 40);
     (many.heal, many.end) = (Some(Span::from_ms(1_000)), Span::from_ms(2_500));
-    let (dom, told) = dump("many", &page(&many), "?selftest");
-    assert!(told.starts_with("selftest passed"), "{told}");
+    let (dom, result) = dump("many", &page(&many), "?selftest");
+    assert!(result.starts_with("selftest passed"), "{result}");
     assert!(dom.contains("39 nodes alive"), "the panel counts");
     // The selftest can fail: a key that does nothing, a page whose program does not run.
     let lame = html.replace("j: () => step(1)", "j: () => 0");
     assert_ne!(lame, html);
-    let (_, told) = dump("lame", &lame, "?selftest");
+    let (_, result) = dump("lame", &lame, "?selftest");
     assert!(
-        told.contains("failed: a_step_goes_to_the_next_event"),
-        "{told}"
+        result.contains("failed: a_step_goes_to_the_next_event"),
+        "{result}"
     );
     let dead = html.replace("function draw() {", "function draw() { throw 1;");
-    let (_, told) = dump("dead", &dead, "?selftest");
-    assert_eq!(told, "no selftest");
+    let (_, result) = dump("dead", &dead, "?selftest");
+    assert_eq!(result, "no selftest");
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    /// What they prove.
+    /// Parses them into the node's identity.
     ///
     /// # Errors
     /// [`IdentityError`]; never, for certificates issued here.

@@ -1,4 +1,4 @@
-//! The simulated cluster: nodes with addresses and disks, and the switches that faults throw.
+//! The simulated cluster: nodes with addresses and disks, and the operations that inject faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -8,7 +8,7 @@ use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId as Machine;
 use madsim::time::{Instant, sleep};
-use quorate_sim::plan::{Part, Plan, Who};
+use quorate_sim::plan::{Plan, RaftRole, Who};
 use quorate_sim::span::Span;
 
 use crate::certificates;
@@ -18,14 +18,14 @@ use crate::services::{self, Bank};
 use crate::verdict::Record;
 
 /// A simulated node.
-struct Machinery {
+struct SimNode {
     node_fixture: NodeFixture,
     handle: NodeHandle,
 }
 
 /// All nodes, and what is wrong with them.
 pub struct Cluster {
-    machines: BTreeMap<u64, Machinery>,
+    machines: BTreeMap<u64, SimNode>,
     down: BTreeSet<u64>,
     /// Each closed direction, and the fault that closed it last.
     cuts: BTreeMap<(u64, u64), usize>,
@@ -41,7 +41,7 @@ impl Cluster {
         let network = plan.network;
         NetSim::current().update_config(|config| {
             let nanos = |span: Span| Duration::from_nanos(span.ns());
-            // An empty window is none; a nanosecond makes no difference.
+            // The latency range must not be empty; an extra nanosecond makes no difference.
             let longest = network.latency_max.plus(Span::from_ns(1));
             config.send_latency = nanos(network.latency_min)..nanos(longest);
         });
@@ -60,7 +60,7 @@ impl Cluster {
                 transfers: plan.workload.transactions.map(duration),
                 bank: Bank::new(record.clone()),
                 certificates,
-                platter: Arc::default(),
+                durable_log: Arc::default(),
                 client: Arc::new(Mutex::new(Client::default())),
                 record: record.clone(),
             };
@@ -68,10 +68,10 @@ impl Cluster {
             let builder = simulation.create_node().name(format!("n{node}"));
             let builder = builder
                 .ip(member::ip(node))
-                .init(move || member::live(target.clone()));
+                .init(move || member::run_node(target.clone()));
             machines.insert(
                 node,
-                Machinery {
+                SimNode {
                     node_fixture,
                     handle: builder.build(),
                 },
@@ -80,7 +80,7 @@ impl Cluster {
         if let Some(sessions) = plan.workload.sessions {
             let hosts = machines
                 .values()
-                .map(|it: &Machinery| it.node_fixture.clone());
+                .map(|it: &SimNode| it.node_fixture.clone());
             let hosts: Vec<NodeFixture> = hosts.collect();
             for client in 0..u64::from(sessions.clients) {
                 let client = services::count(client, hosts.clone(), duration(sessions.interval));
@@ -99,7 +99,7 @@ impl Cluster {
     }
 
     /// Lets time pass.
-    pub async fn pass(&self, millis: u64) {
+    pub async fn advance(&self, millis: u64) {
         sleep(Duration::from_millis(millis)).await;
     }
 
@@ -113,7 +113,7 @@ impl Cluster {
         self.machines.keys().copied().collect()
     }
 
-    /// A node's lasting things.
+    /// The state of a node that survives its restarts.
     pub fn node_fixture(&self, node: u64) -> Option<&NodeFixture> {
         self.machines
             .get(&node)
@@ -126,13 +126,13 @@ impl Cluster {
         lock(client).manager.clone()
     }
 
-    /// Whom the plan means right now.
+    /// The node that the plan refers to right now.
     pub fn resolve(&self, who: Who) -> Option<u64> {
         let leader = lock(&self.record).leader();
         match who {
             Who::Node(node) => self.machines.contains_key(&node).then_some(node),
-            Who::Part(Part::Leader) => leader,
-            Who::Part(Part::Follower) => self
+            Who::Role(RaftRole::Leader) => leader,
+            Who::Role(RaftRole::Follower) => self
                 .nodes()
                 .into_iter()
                 .find(|node| Some(*node) != leader && self.is_up(*node)),
@@ -144,7 +144,7 @@ impl Cluster {
         !self.down.contains(&node)
     }
 
-    /// Ends a node's process without a word.
+    /// Kills a node's process.
     pub fn crash(&mut self, node: u64) {
         let Some(machine) = self.machines.get(&node) else {
             return;
@@ -231,7 +231,7 @@ impl Cluster {
             .sum()
     }
 
-    /// Tells the clients to end with their present request.
+    /// Tells the clients to stop after their current request.
     pub fn stop_clients(&self) {
         for machine in self.machines.values() {
             lock(&machine.node_fixture.client).stopping = true;

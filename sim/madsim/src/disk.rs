@@ -11,22 +11,25 @@ use quorate_runtime::{Disk, Pending, Segment, Write};
 /// How long a sync takes.
 const SYNC: Duration = Duration::from_millis(1);
 
-/// What a node has made durable.
-pub type Platter = Arc<Mutex<Vec<Segment>>>;
+/// The synced log segments of a node, shared by all its boots.
+pub type DurableLog = Arc<Mutex<Vec<Segment>>>;
 
 /// The disk of one boot of a node.
 #[derive(Debug)]
 pub struct SimDisk {
-    /// Whose it is.
+    /// The number of its node.
     pub node: u64,
-    /// What survives.
-    pub platter: Platter,
+    /// The segments that survive a crash.
+    pub durable_log: DurableLog,
 }
 
 impl SimDisk {
     fn change<T>(&self, change: impl FnOnce(&mut Vec<Segment>) -> T) -> io::Result<T> {
         Ok(change(
-            &mut self.platter.lock().unwrap_or_else(PoisonError::into_inner),
+            &mut self
+                .durable_log
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
         ))
     }
 }

@@ -1,4 +1,4 @@
-//! Faults of a plan on madsim's switches. What they cannot do was refused before: see `limits`.
+//! Applies the faults of a plan to the cluster. `limits` has already refused unsupported ones.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 /// What is to be done at some moment.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// A fault of the plan, by its place there.
+    /// A fault of the plan, with its index.
     ScheduledFault(usize, ScheduledFault),
     /// A fault that lasts a while is over.
     Over(usize),
@@ -19,7 +19,7 @@ pub enum Step {
     Resume(u64),
 }
 
-/// Takes one step; what must follow it, and this many milliseconds later.
+/// Performs one step. Returns its follow-up steps, each with a delay in milliseconds.
 pub fn take(cluster: &mut Cluster, step: &Step) -> Vec<(u64, Step)> {
     match step {
         Step::ScheduledFault(number, scheduled) => {
@@ -61,7 +61,7 @@ fn apply_fault(
                 cluster.open(from, to);
             }
         }
-        Fault::Partition(groups) => part(cluster, groups, number)?,
+        Fault::Partition(groups) => partition(cluster, groups, number)?,
         Fault::Crash(who, crash) => {
             let node = cluster.resolve(*who)?;
             cluster.crash(node);
@@ -131,9 +131,9 @@ fn pairs(cluster: &Cluster, links: &NetworkLinks) -> BTreeSet<(u64, u64)> {
         .collect()
 }
 
-/// Closes both ways between nodes that share no group, and opens those within one. Nothing, if a
-/// part that is named is played by nobody.
-fn part(cluster: &mut Cluster, groups: &[Vec<PartitionMember>], number: usize) -> Option<()> {
+/// Cuts both directions between nodes that share no group, and opens those within a group. Does
+/// nothing if no node has a role that a group names.
+fn partition(cluster: &mut Cluster, groups: &[Vec<PartitionMember>], number: usize) -> Option<()> {
     let mut free: BTreeSet<u64> = cluster.nodes().into_iter().collect();
     let mut partition_groups: Vec<Vec<u64>> = vec![Vec::new(); groups.len()];
     let partition_members = || {

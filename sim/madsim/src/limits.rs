@@ -1,13 +1,13 @@
 //! What this engine cannot do, and why.
 //!
-//! Its network knows no quality per link, its crash no moment between two writes, its disk is ours
-//! and keeps what was synced, no more and no less; from outside one sees events, not beliefs.
+//! It has no per-link quality and no crash points within a step. Its disk keeps exactly what was
+//! synced. It observes public events, not the internal state of a node.
 
 use quorate_sim::expect::{Claim, Count, Expectation, When};
-use quorate_sim::plan::{Fate, Fault, Moment, Plan, Preset, Quality};
+use quorate_sim::plan::{CrashPoint, DiskOutcome, Fault, Plan, Preset, Quality};
 use quorate_sim::scenario::Limits;
 
-/// The limits, by name.
+/// The checks that refuse unsupported plans.
 pub const LIMITS: Limits = Limits {
     engine: "madsim",
     fault,
@@ -18,16 +18,22 @@ pub const LIMITS: Limits = Limits {
 fn fault(fault: &Fault) -> Option<&'static str> {
     match fault {
         Fault::Crash(_, crash) if crash.silent => Some("its network tells the others"),
-        Fault::Crash(_, crash) => match (crash.moment, crash.fate) {
-            (Moment::Now, Fate::Lost) => None,
-            (Moment::Now, Fate::Torn) => Some("its disk never tears a record"),
-            (Moment::Now, Fate::Kept) => Some("its disk keeps only what was synced"),
-            (Moment::Now, Fate::Wiped | Fate::Rebuilt) => Some("its disk cannot be lost"),
-            (Moment::Persist(_) | Moment::Vote(_) | Moment::VoteSent(_) | Moment::Synced(_), _) => {
-                Some("it crashes a node at a time, not at a moment of its work")
+        Fault::Crash(_, crash) => match (crash.moment, crash.disk_outcome) {
+            (CrashPoint::Now, DiskOutcome::Lost) => None,
+            (CrashPoint::Now, DiskOutcome::Torn) => Some("its disk never tears a record"),
+            (CrashPoint::Now, DiskOutcome::Kept) => Some("its disk keeps only what was synced"),
+            (CrashPoint::Now, DiskOutcome::Wiped | DiskOutcome::Rebuilt) => {
+                Some("its disk cannot be lost")
             }
+            (
+                CrashPoint::Persist(_)
+                | CrashPoint::Vote(_)
+                | CrashPoint::VoteSent(_)
+                | CrashPoint::Synced(_),
+                _,
+            ) => Some("it crashes a node at a time, not at a moment of its work"),
         },
-        Fault::Network(..) | Fault::Calm(_) => Some("its ways are all alike and never change"),
+        Fault::Network(..) | Fault::Calm(_) => Some("its links are all alike and never change"),
         Fault::SlowDisk(..) | Fault::StallDisk(_) => Some("its disk has one speed"),
         Fault::FailDisk(_) | Fault::FlipBit(_) => Some("its disk never fails"),
         Fault::HalfOpen(_) => Some("its connections are whole or closed"),
@@ -36,8 +42,9 @@ fn fault(fault: &Fault) -> Option<&'static str> {
         Fault::SlowCpu(..) => Some("its processors are all alike"),
         Fault::Drift(..) | Fault::Jump(..) => Some("its nodes have one clock"),
         Fault::Restart(_, back) if back.moved => Some("its nodes keep their addresses"),
-        Fault::Restart(_, back) if back.fate.is_some() => {
-            Some("a disk's fate is that of the crash")
+        Fault::Restart(_, back) if back.older => Some("its nodes all run the same build"),
+        Fault::Restart(_, back) if back.disk_outcome.is_some() => {
+            Some("only the crash decides what a disk keeps")
         }
         Fault::Mend(_) => Some("it heals all nodes or none"),
         Fault::Hostile(..) => Some("its nodes all tell the truth"),
@@ -87,7 +94,7 @@ fn head(plan: &Plan) -> Vec<(&'static str, &'static str)> {
         ..quiet.network
     };
     if plan.network != plain || !plan.link_profiles.is_empty() {
-        found.push(("network", "its ways are all alike and know only a latency"));
+        found.push(("network", "its links are all alike and have only a latency"));
     }
     if plan.heal.is_none() {
         found.push((
@@ -120,7 +127,7 @@ fn head(plan: &Plan) -> Vec<(&'static str, &'static str)> {
         found.push(("senders", "it has none"));
     }
     if plan.mutant.is_some() {
-        found.push(("mutant", "its nodes have no bugs to plant"));
+        found.push(("mutant", "its build has no mutants"));
     }
     found
 }

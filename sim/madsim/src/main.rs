@@ -1,11 +1,10 @@
 //! The engine `madsim`: runs a plan on `quorate-runtime`, TLS included, in a simulated runtime.
 //!
-//! What it shares with `des` is the plan. Its simulation is another one: tasks, sockets and time
-//! are simulated, the driver, the connection tasks and TLS are the shipped ones. Ring's random bytes
-//! are not seeded, so no byte of a TLS stream enters the trace; nothing that is traced depends on
-//! them.
+//! It shares only the plan with `des`. Tasks, sockets and time are simulated; the driver, the
+//! connection tasks and TLS are the shipped ones. Ring's random bytes are not seeded, so no byte of
+//! a TLS stream enters the trace, and nothing that is traced depends on them.
 //!
-//! What a plan can say and this engine cannot do is refused by name, never skipped: see `limits`.
+//! A plan that needs an unsupported feature is refused, never run in part: see `limits`.
 
 #[cfg(madsim)]
 mod certificates;
@@ -70,7 +69,7 @@ enum Verb {
 fn main() -> ExitCode {
     match Arguments::parse().verb {
         Verb::List => {
-            for scenario in scenarios::ALL.iter().filter_map(|story| story.read().ok()) {
+            for scenario in scenarios::ALL.iter().filter_map(|it| it.read().ok()) {
                 println!("{:<16} {}", scenario.name, scenario.about);
             }
             ExitCode::SUCCESS

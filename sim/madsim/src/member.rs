@@ -10,7 +10,7 @@ use quorate_core::seed::Seed;
 use quorate_runtime::{ClusterEvent, NodeId, Placement, control};
 
 use crate::certificates::Certificates;
-use crate::disk::{Platter, SimDisk};
+use crate::disk::{DurableLog, SimDisk};
 use crate::runtime::ClusterNetworkManager;
 use crate::services::{self, Bank};
 use crate::verdict::Record;
@@ -22,16 +22,16 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How long the client waits for one answer before it asks again.
 pub const ATTEMPT: Duration = Duration::from_secs(2);
 
-/// What outlives the lives of a node: its disk, and its client's memory.
+/// The state that survives a node's restarts: its disk, and its client's state.
 #[derive(Clone)]
 pub struct NodeFixture {
     /// Its number.
     pub node: u64,
-    /// All nodes' numbers go up to this.
+    /// The size of the cluster.
     pub nodes: u64,
     /// The first this many vote.
     pub voters: u64,
-    /// The plan's.
+    /// The plan's seed.
     pub seed: u64,
     /// The pause of the client between two writes.
     pub interval: Duration,
@@ -42,10 +42,10 @@ pub struct NodeFixture {
     /// Its certificate and key.
     pub certificates: Certificates,
     /// Its log.
-    pub platter: Platter,
+    pub durable_log: DurableLog,
     /// Its client.
     pub client: Arc<Mutex<Client>>,
-    /// Where everything is written down.
+    /// The shared record of observations.
     pub record: Arc<Mutex<Record>>,
 }
 
@@ -63,7 +63,7 @@ pub struct Client {
     pub busy: bool,
     /// The running node.
     pub manager: Option<ClusterNetworkManager>,
-    /// The first epoch it ever saw, and whether it was refused later.
+    /// The first epoch it ever saw, for the final fencing check.
     pub old_epoch: Option<Epoch>,
 }
 
@@ -88,8 +88,8 @@ pub fn key(node: u64) -> String {
     format!("client-{node}")
 }
 
-/// Lives until the node is killed.
-pub async fn live(node_fixture: NodeFixture) {
+/// Runs a node and its client until the process is killed.
+pub async fn run_node(node_fixture: NodeFixture) {
     let manager = match start(&node_fixture).await {
         Ok(manager) => manager,
         Err(why) => {
@@ -109,14 +109,14 @@ pub async fn live(node_fixture: NodeFixture) {
         madsim::task::spawn(transfers);
     }
     write(&node_fixture, &manager).await;
-    // The process ends with its first task, and the node shall outlive its client.
+    // The process ends with its first task, and the node must outlive its client.
     std::future::pending::<()>().await;
 }
 
 async fn start(node_fixture: &NodeFixture) -> Result<ClusterNetworkManager, String> {
     let disk = SimDisk {
         node: node_fixture.node,
-        platter: node_fixture.platter.clone(),
+        durable_log: node_fixture.durable_log.clone(),
     };
     let identity = node_fixture
         .certificates
@@ -195,7 +195,7 @@ async fn attempt(node_fixture: &NodeFixture, manager: &ClusterNetworkManager) ->
     accepted
 }
 
-/// Tries a write under the first epoch the client saw; what the log says of it.
+/// Writes under the client's first epoch, if that is stale. Returns whether it was accepted.
 pub async fn write_under_the_first_epoch(node_fixture: &NodeFixture) -> Option<(bool, String)> {
     let (manager, epoch) = {
         let client = lock(&node_fixture.client);
@@ -215,7 +215,7 @@ pub async fn write_under_the_first_epoch(node_fixture: &NodeFixture) -> Option<(
     Some((applied.outcome.is_ok(), format!("{:?}", applied.outcome)))
 }
 
-/// Whether an event belongs into the trace as it stands.
+/// Whether an event enters the trace hash.
 pub fn is_traced(event: &ClusterEvent) -> bool {
     !matches!(event, ClusterEvent::PeerRefused { .. })
 }

@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::faults::{self, Step};
 use crate::verdict::{self, Report};
 
-/// How often the end of the last request is looked for.
+/// The interval for polling whether the last request has ended.
 const TICK: Duration = Duration::from_millis(1);
 
 /// Runs a plan. Each run has a thread of its own: a second one on the same thread would find other
@@ -22,7 +22,7 @@ pub fn on_a_fresh_thread(plan: Plan) -> Report {
         .name("madsim".into())
         .spawn(move || {
             let runtime = Runtime::with_seed_and_config(plan.seed, madsim::Config::default());
-            runtime.block_on(live(plan))
+            runtime.block_on(run_plan(plan))
         });
     match thread.map(std::thread::JoinHandle::join) {
         Ok(Ok(report)) => report,
@@ -31,7 +31,7 @@ pub fn on_a_fresh_thread(plan: Plan) -> Report {
     }
 }
 
-async fn live(plan: Plan) -> Report {
+async fn run_plan(plan: Plan) -> Report {
     let plan = Arc::new(plan);
     let mut cluster = Cluster::start(&plan);
     let mut steps: BTreeMap<(u64, usize), Step> = BTreeMap::new();
@@ -47,24 +47,24 @@ async fn live(plan: Plan) -> Report {
         if at_ms >= heal_ms {
             break;
         }
-        cluster.pass(at_ms.saturating_sub(now_ms)).await;
+        cluster.advance(at_ms.saturating_sub(now_ms)).await;
         now_ms = at_ms;
         for (after_ms, next) in faults::take(&mut cluster, &step) {
             number += 1;
             steps.insert((now_ms + after_ms, number), next);
         }
     }
-    cluster.pass(heal_ms.saturating_sub(now_ms)).await;
+    cluster.advance(heal_ms.saturating_sub(now_ms)).await;
     cluster.heal_everything();
     let healed = cluster.acknowledged();
-    cluster.pass(end_ms - heal_ms).await;
+    cluster.advance(end_ms - heal_ms).await;
     cluster.stop_clients();
     // The clients end with an answer to their last request.
     while cluster.clients_are_busy() {
         sleep(TICK).await;
-        if cluster.elapsed_ms() > end_ms + verdict::PATIENCE_MS {
+        if cluster.elapsed_ms() > end_ms + verdict::DRAIN_TIMEOUT_MS {
             break;
         }
     }
-    verdict::judge(&plan, &cluster, healed).await
+    verdict::check_final_state(&plan, &cluster, healed).await
 }

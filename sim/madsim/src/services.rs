@@ -1,5 +1,5 @@
-//! What hosts build on their nodes, under the faults of a plan: transfers between the accounts of
-//! all hosts, and clients whose sessions go on at any node.
+//! The application workloads: money transfers between the accounts of all hosts, and clients that
+//! resume their sessions on any node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -26,7 +26,7 @@ struct Account {
 }
 
 impl Bank {
-    /// An empty account, whose transactions are written down.
+    /// Creates an empty account that reports its transaction outcomes to `record`.
     pub fn new(record: Arc<Mutex<Record>>) -> Bank {
         let account = Arc::default();
         Bank { account, record }
@@ -83,7 +83,7 @@ pub async fn transfer(host: NodeFixture, manager: ClusterNetworkManager, interva
         let to = |distance: u64| NodeId((host.node - 1 + distance) % host.nodes + 1);
         let changes = [(0, -2 * amount), (1, amount), (2, amount)];
         let changes = changes.map(|(distance, by)| (to(distance), by.to_le_bytes()));
-        // Whatever becomes of it, all accounts must agree.
+        // The outcome does not matter here; the checks demand only that all accounts agree.
         let _end = manager.transact(changes).await;
     }
 }

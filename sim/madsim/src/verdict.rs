@@ -1,7 +1,7 @@
 //! What was observed through the public API, and what must hold of it.
 //!
-//! The checkers of `des` see inside the machines; these see what a host sees, and cite the same
-//! properties.
+//! The checkers of `des` see inside the state machines. These checks see only what a host sees, and
+//! report violations under the same names.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +15,19 @@ use quorate_sim::trace::Trace;
 use crate::cluster::Cluster;
 use crate::member;
 
-/// How long after the end the last answers may take.
-pub const PATIENCE_MS: u64 = 15_000;
+/// How long after the end of the plan the last answers may take.
+pub const DRAIN_TIMEOUT_MS: u64 = 15_000;
 
 /// Everything observed so far.
 #[derive(Debug)]
 pub struct Record {
     began: Instant,
-    happened: Trace,
+    trace_hash: Trace,
     events: u64,
     leaders: BTreeMap<Term, NodeId>,
     /// Writes refused for their epoch.
     refused: u64,
-    /// Processes that crashed. A session stands one at a time.
+    /// The number of crashes so far. A session must survive a single one.
     pub crashes: u64,
     /// Requests that sessions counted.
     counted: u64,
@@ -37,11 +37,11 @@ pub struct Record {
 }
 
 impl Record {
-    /// Nothing yet.
+    /// Creates an empty record.
     pub fn new() -> Record {
         Record {
             began: Instant::now(),
-            happened: Trace::default(),
+            trace_hash: Trace::default(),
             events: 0,
             leaders: BTreeMap::new(),
             refused: 0,
@@ -109,7 +109,7 @@ impl Record {
         }
     }
 
-    /// Something that must not be.
+    /// Records a violation.
     pub fn violate(&mut self, checker: &'static str, what: String) {
         self.violations.push((checker, what));
     }
@@ -121,7 +121,7 @@ impl Record {
 
     fn trace(&mut self, line: &str) {
         let nanos = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        self.happened.note(nanos, &line);
+        self.trace_hash.note(nanos, &line);
         self.events += 1;
     }
 }
@@ -183,9 +183,9 @@ impl Report {
     }
 }
 
-/// Looks at the end: progress since the heal, nothing lost or doubled, one view, the first epoch
-/// fenced.
-pub async fn judge(plan: &Plan, cluster: &Cluster, healed: u64) -> Report {
+/// Runs the final checks: progress since the heal, no lost or repeated write, agreeing member
+/// lists, fencing of the first epoch, the accounts, and the plan's expectations.
+pub async fn check_final_state(plan: &Plan, cluster: &Cluster, healed: u64) -> Report {
     let mut found = Vec::new();
     let acknowledged = cluster.acknowledged();
     if acknowledged <= healed {
@@ -209,7 +209,7 @@ pub async fn judge(plan: &Plan, cluster: &Cluster, healed: u64) -> Report {
     Report {
         name: plan.name.clone(),
         seed: plan.seed,
-        trace: format!("{:016x}", record.happened.hash()),
+        trace: format!("{:016x}", record.trace_hash.hash()),
         events: record.events,
         leaders: record.leaders.len(),
         acknowledged,
@@ -255,7 +255,7 @@ async fn check_registers(cluster: &Cluster, node: u64, found: &mut Found) {
         ));
         return;
     };
-    // Behind the barrier, this node has applied everything that was acknowledged.
+    // After the barrier, this node has applied everything that was acknowledged.
     if let Err(error) = manager.propose(control::Command::Barrier).await {
         found.push(("acknowledged_survive", format!("n{node}: {error}")));
         return;
@@ -269,7 +269,7 @@ async fn check_registers(cluster: &Cluster, node: u64, found: &mut Found) {
     }
 }
 
-/// Transfers move money, and everything a plan asks for has happened.
+/// Checks that the accounts sum to zero, and that the planned transfers and sessions ran.
 fn check_accounts(plan: &Plan, cluster: &Cluster, found: &mut Found) {
     let hosts = cluster.nodes();
     let hosts = hosts.iter().filter_map(|node| cluster.node_fixture(*node));

@@ -1,39 +1,39 @@
-//! How small the failing plans of the mutants become, and how soon.
+//! Measures how small the failing plans of the mutants shrink, and how fast.
 
 use std::time::{Duration, Instant};
 
 use super::{Goal, Outcome, Row, ratio, seconds};
 use crate::mutants;
-use crate::shrink::{self, Order};
+use crate::shrink::{self, ShrinkConfig};
 use crate::swarm;
 
 const CASE: &str = "failing plans of mutants";
-/// Such a plan is small.
+/// The goal for the number of faults in a shrunk plan.
 const FAULTS_MAX: usize = 3;
-/// And this is soon.
-const SOON: Duration = Duration::from_secs(10);
-/// A bug may take this long to be caught.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The goal for the time that shrinking takes.
+const SHRINK_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long the search for a seed that catches a mutant may take.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Shrinks the first plan that catches each mutant; nothing in a build without bugs.
+/// Shrinks the first plan that catches each mutant; shrinks nothing in a build without mutants.
 #[must_use]
 pub fn shrinking(threads: usize, progress: impl Fn(&str)) -> Outcome {
     let mut outcome = Outcome::default();
     let (mut plans, mut small, mut longest) = (0, 0, Duration::ZERO);
     for (name, about) in mutants::all() {
-        let hunt = mutants::hunt((name, about), threads, PATIENCE);
-        let Some(seed) = hunt.seed else {
+        let result = mutants::search((name, about), threads, SEARCH_TIME_MAX);
+        let Some(seed) = result.seed else {
             outcome.problems.push(format!("{name} survived"));
             continue;
         };
         let mut plan = swarm::expand(seed);
         plan.mutant = Some(name.to_string());
-        let order = Order {
+        let config = ShrinkConfig {
             threads,
-            ..Order::default()
+            ..ShrinkConfig::default()
         };
         let begun = Instant::now();
-        let Some(shrunk) = shrink::shrink(&plan, order) else {
+        let Some(shrunk) = shrink::shrink(&plan, config) else {
             outcome
                 .problems
                 .push(format!("{name}: seed {seed} fails no more"));
@@ -41,7 +41,7 @@ pub fn shrinking(threads: usize, progress: impl Fn(&str)) -> Outcome {
         };
         let took = begun.elapsed();
         plans += 1;
-        small += u64::from(shrunk.faults_after <= FAULTS_MAX && took <= SOON);
+        small += u64::from(shrunk.faults_after <= FAULTS_MAX && took <= SHRINK_TIME_MAX);
         longest = longest.max(took);
         progress(&format!(
             "{name:<30} seed {seed:>4}: {:>3} -> {} faults, {:>5} runs, {:.1} s",

@@ -1,16 +1,16 @@
-//! A member is suspected on the word of others only if two of them found it silent. A node that was
-//! isolated has accused everybody, with no witness; when it returns, healthy members must not
-//! suspect each other for it.
+//! A node adopts another member's suspicion only if at least two members found the target silent.
+//! An isolated node suspects everybody without confirmation; when it returns, healthy members must
+//! not start to suspect each other.
 
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::membership::Evidence;
 
 use super::Verdict;
 
-/// `by` suspects a member for this evidence, and relays say when they heard nothing.
+/// `by` suspects a member on this evidence.
 ///
 /// # Errors
-/// It rests on the word of one other member.
+/// The evidence is the unconfirmed report of one other member.
 pub fn check(by: NodeId, suspect: Peer, evidence: &Evidence) -> Verdict {
     let accuser = evidence.accuser;
     must!(

@@ -1,14 +1,14 @@
-//! Refutation: a live member that hears of an accusation against its present incarnation rises
-//! above it (SWIM §4.2). So a suspect that can be reached is alive to everyone in time.
+//! Refutation: a live member that learns of a suspicion of its current incarnation raises the
+//! incarnation (SWIM §4.2). So every node eventually sees a reachable suspect as alive.
 
 use quorate_core::id::{Incarnation, NodeId};
 
 use super::Verdict;
 
-/// A node has worked off a message that accuses its incarnation `accused`, and now has `after`.
+/// A node has handled a message that accuses its incarnation `accused`, and now has `after`.
 ///
 /// # Errors
-/// It let that pass.
+/// It did not raise its incarnation.
 pub fn check(node: NodeId, accused: Incarnation, after: Incarnation) -> Verdict {
     must!(
         after > accused,

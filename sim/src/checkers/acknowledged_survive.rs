@@ -1,4 +1,4 @@
-//! Durability: what was acknowledged stands in every log at the end (leader completeness, Raft
+//! Durability: every acknowledged write is in every log at the end (leader completeness, Raft
 //! thesis §3.6.3, as a client sees it).
 
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use quorate_core::id::{ClientId, LogIndex, NodeId, RequestId};
 
 use super::Verdict;
 
-/// What was acknowledged, and where it stands.
+/// The log index of each acknowledged request.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     acknowledged: BTreeMap<(ClientId, RequestId), LogIndex>,
@@ -17,7 +17,7 @@ impl Checker {
     /// A client was told that its request took effect.
     ///
     /// # Errors
-    /// It was told another place before.
+    /// The same request was acknowledged at another index before.
     pub fn acknowledged(
         &mut self,
         client: ClientId,
@@ -37,7 +37,7 @@ impl Checker {
         self.acknowledged.len() as u64
     }
 
-    /// Where acknowledged requests should stand and do not, in a node's committed entries.
+    /// The indexes of acknowledged requests that are missing from a node's committed entries.
     pub fn missing(
         &self,
         mut request: impl FnMut(LogIndex) -> Option<(ClientId, RequestId)>,
@@ -46,9 +46,9 @@ impl Checker {
         all.filter_map(move |(it, index)| (request(*index) != Some(*it)).then_some(*index))
     }
 
-    /// The words for a missing one.
+    /// The violation message for an acknowledged request that a node lacks.
     #[must_use]
-    pub fn lost(&self, node: NodeId, at: LogIndex) -> String {
+    pub fn describe_loss(&self, node: NodeId, at: LogIndex) -> String {
         let mut all = self.acknowledged.iter();
         match all.find(|(_, index)| **index == at) {
             Some(((client, request), _)) => {
@@ -70,7 +70,11 @@ mod tests {
         assert_eq!(checker.acknowledged(client, request, LogIndex(7)), Ok(()));
         assert_eq!(checker.missing(|_| Some((client, request))).count(), 0);
         assert_eq!(checker.missing(|_| None).next(), Some(LogIndex(7)));
-        assert!(checker.lost(NodeId(1), LogIndex(7)).contains("n1 lost"));
+        assert!(
+            checker
+                .describe_loss(NodeId(1), LogIndex(7))
+                .contains("n1 lost")
+        );
         let other = Some((client, RequestId(3)));
         assert_eq!(checker.missing(|_| other).count(), 1);
         assert!(checker.acknowledged(client, request, LogIndex(8)).is_err());

@@ -1,7 +1,7 @@
-//! One step asks for a bounded amount of work: whatever a peer sends, the answer is not an
-//! avalanche. What the log has decided is another matter: the host gets all of it at once, which
-//! after a restart may be whatever was not in the last snapshot. And a new leader gets the commands
-//! that have waited for one, `control.proposals_max` at most.
+//! One step emits a bounded number of actions, whatever a peer sends. Committed entries do not
+//! count: the host gets them all at once, which after a restart may be everything since the last
+//! snapshot. Commands forwarded to a new leader have a bound of their own, because up to
+//! `control.proposals_max` of them may have waited for one.
 
 use quorate_core::control;
 use quorate_core::node::{Action, MachineWork};
@@ -20,7 +20,7 @@ pub fn actions_max(nodes: usize) -> usize {
 /// `control.proposals_max`, and a few for the recovery of transactions.
 const COMMANDS_MAX: usize = control::Config::LAN.proposals_max + 64;
 
-/// A step asked for these actions.
+/// A step emitted these actions.
 ///
 /// # Errors
 /// Too many.

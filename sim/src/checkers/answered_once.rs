@@ -1,5 +1,5 @@
-//! Every proposal is answered exactly once, within its timeout, as long as its process lives
-//! (exactly-once semantics at the client, Raft thesis §6.3, rest on it).
+//! Every proposal is answered exactly once, within its timeout, as long as its process runs.
+//! Exactly-once semantics at the client (Raft thesis §6.3) rest on this.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use quorate_core::id::{NodeId, Ticket};
 
 use super::Verdict;
 
-/// The open proposals of the living processes.
+/// The unanswered proposals of the running processes.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     open: BTreeMap<(NodeId, Ticket), u64>,
@@ -16,7 +16,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Proposals have this timeout. A slow clock makes it longer.
+    /// Creates a checker for this proposal timeout, with 10% of slack for slow clocks.
     #[must_use]
     pub fn with_timeout(timeout: Duration) -> Checker {
         Checker {
@@ -42,22 +42,22 @@ impl Checker {
         )
     }
 
-    /// A process has ended; nobody can ask it for an answer.
+    /// A process has ended, so its open proposals need no answer.
     pub fn ended(&mut self, node: NodeId) {
         self.open.retain(|(asked, _), _| *asked != node);
     }
 
-    /// Time passes for a process that stands still: it cannot answer.
+    /// Restarts the timeouts of a node whose process cannot answer, for example while it is paused.
     pub fn excused(&mut self, node: NodeId, now: u64) {
         let open = self.open.iter_mut();
         open.filter(|((asked, _), _)| *asked == node)
             .for_each(|(_, since)| *since = now);
     }
 
-    /// Time passes.
+    /// Checks the open proposals against their timeout.
     ///
     /// # Errors
-    /// Somebody has waited for too long.
+    /// A proposal has been unanswered for too long.
     pub fn check(&self, now: u64) -> Verdict {
         let is_late = |since: u64| now - since > self.bound_ns;
         match self.open.iter().find(|(_, since)| is_late(**since)) {

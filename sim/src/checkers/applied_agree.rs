@@ -29,7 +29,7 @@ impl Checker {
     /// A node applied an entry; true when it is the first to apply at this index.
     ///
     /// # Errors
-    /// Another entry was applied there, or an earlier one never was.
+    /// Another entry was applied at this index, or no node has applied the entry before it.
     pub fn applied(&mut self, node: NodeId, entry: &Entry) -> Result<bool, String> {
         let digest = digest(entry);
         let index = usize::try_from(entry.index.0).unwrap_or(usize::MAX);

@@ -1,8 +1,8 @@
 //! The host's own state: every node applies the same commands in the same order, each exactly once,
 //! also after restarts and snapshots, and gives the same replies.
 //!
-//! A replica counts what it applies, and its count survives with its state. So what two replicas
-//! did at the same count can be compared, wherever they began.
+//! A replica counts the commands it applies and saves the count with its state. So the checker can
+//! compare two replicas at the same count, whichever snapshot they started from.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::Verdict;
 /// One application of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Application {
-    /// The entry.
+    /// The log index of the command.
     pub index: LogIndex,
     /// A digest of the reply.
     pub reply: u64,
@@ -30,7 +30,7 @@ impl Checker {
     /// A replica that had applied `count` commands has applied one more.
     ///
     /// # Errors
-    /// Another replica did something else at that place, or the request took effect before.
+    /// Another replica applied something else at that count, or the request took effect before.
     pub fn applied(
         &mut self,
         node: NodeId,

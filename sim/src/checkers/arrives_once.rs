@@ -1,6 +1,6 @@
-//! What a host sends another arrives whole, once, and in the order of its kind and class, over any
-//! number of connections and sessions; what is acknowledged has arrived, and what is said never to
-//! arrive does not.
+//! A send arrives intact, once, and in order within its kind and class, across any number of
+//! connections and sessions. An acknowledged send has arrived, and a send reported as undelivered
+//! never arrives.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,10 +9,10 @@ use quorate_core::transport::Priority;
 use super::Verdict;
 use crate::simulation::Direction;
 
-/// Who sends to whom: the sender and its boot, the receiver.
+/// The sending host, its boot, and the receiving host.
 pub type NetworkLink = (usize, u64, usize);
 
-/// What is kept in order among itself.
+/// A sequence of sends that must arrive in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Flow {
     /// Messages and requests of a class.
@@ -28,7 +28,7 @@ pub enum Flow {
 pub struct Written {
     /// The number of the send.
     pub id: u64,
-    /// Bytes it will have.
+    /// The total length in bytes.
     pub len: usize,
 }
 
@@ -37,9 +37,9 @@ pub struct Written {
 pub struct Checker {
     /// Those without an outcome, and whether they have arrived.
     open: BTreeMap<u64, bool>,
-    /// Those that never arrive, as their senders know.
+    /// Those that were reported to their senders as undelivered.
     undelivered: BTreeSet<u64>,
-    /// The last that arrived.
+    /// The last send that arrived in each flow.
     last: BTreeMap<(NetworkLink, Flow), u64>,
     /// Streams that were opened, and of which nothing has arrived.
     opened: BTreeMap<(Direction, u16), VecDeque<Written>>,
@@ -51,7 +51,7 @@ impl Checker {
         self.open.insert(id, false);
     }
 
-    /// It knows what became of it.
+    /// The sender has learned the outcome of a send.
     pub fn settled(&mut self, id: u64) {
         self.open.remove(&id);
     }
@@ -62,27 +62,27 @@ impl Checker {
         opened.push_back(written);
     }
 
-    /// The other end is told of the next stream of that number.
-    pub fn met(&mut self, direction: Direction, stream: u16) -> Option<Written> {
+    /// Returns the oldest opened stream with that number, when the receiver learns of it.
+    pub fn take_opened(&mut self, direction: Direction, stream: u16) -> Option<Written> {
         let key = (direction, stream);
         let opened = self.opened.get_mut(&key)?;
-        let met = opened.pop_front();
+        let oldest = opened.pop_front();
         if opened.is_empty() {
             self.opened.remove(&key);
         }
-        met
+        oldest
     }
 
-    /// The sessions of that way there were are over.
+    /// Forgets the opened streams of a link whose sessions were lost.
     pub fn lost(&mut self, network_link: NetworkLink) {
         self.opened
             .retain(|((from, boot, to, _), _), _| (*from, *boot, *to) != network_link);
     }
 
-    /// The other host has all of it.
+    /// A send has arrived completely.
     ///
     /// # Errors
-    /// It is not what was sent, or not its turn.
+    /// It is damaged, repeated or out of order, or was reported as undelivered.
     pub fn arrived(
         &mut self,
         id: u64,
@@ -116,10 +116,10 @@ impl Checker {
         must!(has_arrived, "send {id} is acknowledged and has not arrived")
     }
 
-    /// The sender is told that it never arrives.
+    /// The sender is told that the send is undelivered.
     ///
     /// # Errors
-    /// It has.
+    /// It has arrived.
     pub fn undelivered(&mut self, id: u64) -> Verdict {
         self.undelivered.insert(id);
         must!(
@@ -133,19 +133,19 @@ impl Checker {
 mod tests {
     use super::*;
 
-    const WAY: NetworkLink = (0, 1, 2);
+    const LINK: NetworkLink = (0, 1, 2);
     const PLAIN: Flow = Flow::Plain(Priority::Low);
 
     #[test]
     fn complete_sends_in_order_are_accepted() {
         let mut checker = Checker::default();
         (1..=4).for_each(|id| checker.sent(id));
-        assert_eq!(checker.arrived(2, WAY, PLAIN, true), Ok(()));
+        assert_eq!(checker.arrived(2, LINK, PLAIN, true), Ok(()));
         assert_eq!(
-            checker.arrived(1, WAY, Flow::Replies(Priority::Low), true),
+            checker.arrived(1, LINK, Flow::Replies(Priority::Low), true),
             Ok(())
         );
-        assert_eq!(checker.arrived(4, WAY, PLAIN, true), Ok(()));
+        assert_eq!(checker.arrived(4, LINK, PLAIN, true), Ok(()));
         assert_eq!(checker.acknowledged(2), Ok(()));
         checker.settled(3);
         assert_eq!(checker.acknowledged(3), Ok(()), "nobody waits for it");
@@ -156,12 +156,12 @@ mod tests {
         let mut checker = Checker::default();
         (1..=3).for_each(|id| checker.sent(id));
         assert!(checker.acknowledged(1).is_err());
-        assert!(checker.arrived(1, WAY, PLAIN, false).is_err());
-        assert_eq!(checker.arrived(2, WAY, PLAIN, true), Ok(()));
-        assert!(checker.arrived(2, WAY, PLAIN, true).is_err());
-        assert!(checker.arrived(1, WAY, PLAIN, true).is_err());
+        assert!(checker.arrived(1, LINK, PLAIN, false).is_err());
+        assert_eq!(checker.arrived(2, LINK, PLAIN, true), Ok(()));
+        assert!(checker.arrived(2, LINK, PLAIN, true).is_err());
+        assert!(checker.arrived(1, LINK, PLAIN, true).is_err());
         assert_eq!(checker.undelivered(3), Ok(()));
-        assert!(checker.arrived(3, WAY, PLAIN, true).is_err());
+        assert!(checker.arrived(3, LINK, PLAIN, true).is_err());
         assert!(checker.undelivered(2).is_err());
     }
 
@@ -171,9 +171,9 @@ mod tests {
         let written = |id| Written { id, len: 9 };
         checker.opened(direction, 1, written(5));
         checker.opened(direction, 1, written(6));
-        assert_eq!(checker.met(direction, 1), Some(written(5)));
-        assert_eq!(checker.met((0, 1, 2, 8), 1), None);
-        checker.lost(WAY);
-        assert_eq!(checker.met(direction, 1), None);
+        assert_eq!(checker.take_opened(direction, 1), Some(written(5)));
+        assert_eq!(checker.take_opened((0, 1, 2, 8), 1), None);
+        checker.lost(LINK);
+        assert_eq!(checker.take_opened(direction, 1), None);
     }
 }

@@ -1,5 +1,5 @@
-//! What a leader has taken and not committed is bounded: without a majority behind it nothing of it
-//! is committed, and clients do not stop asking.
+//! A leader's uncommitted entries are bounded. Without a majority it commits nothing, while clients
+//! keep sending requests.
 
 use quorate_core::id::NodeId;
 
@@ -8,16 +8,16 @@ use super::Verdict;
 /// What is uncommitted at a leader as it appends a command, that command included.
 #[derive(Clone, Copy, Debug)]
 pub struct Backlog {
-    /// How many entries.
+    /// The number of entries.
     pub entries: usize,
     /// The bytes of their commands.
     pub bytes: usize,
 }
 
-/// A leader has appended a command; `times` the bounds are for such commands.
+/// A leader has appended a command, for which the limits are multiplied by `times`.
 ///
 /// # Errors
-/// It had to refuse it.
+/// The backlog exceeds the limits, so the leader should have refused the command.
 pub fn check(node: NodeId, it: Backlog, (entries, bytes): (usize, usize), times: usize) -> Verdict {
     let fits = it.entries <= entries * times && it.bytes <= bytes * times;
     must!(

@@ -1,7 +1,7 @@
-//! What a node believes of another only rises: a higher incarnation, or within one alive, suspect,
-//! dead, left (SWIM §4.2). The dead come back only by a word of their own, unless the believer was
-//! the only one to find them silent: then it takes that back when it hears better. And nobody holds
-//! itself dead.
+//! A node's view of a member only moves forward: to a higher incarnation, or within one in the
+//! order alive, suspect, dead, left (SWIM §4.2). Only a member's own refutation revives it, except
+//! that a node may withdraw a suspicion that nobody confirmed. A node never marks itself as suspect
+//! or dead.
 
 use std::collections::BTreeSet;
 
@@ -10,25 +10,25 @@ use quorate_core::membership::State;
 
 use super::Verdict;
 
-/// What is believed of a member.
+/// The incarnation and state that a node records for a member.
 type Belief = (Incarnation, State);
 
-/// The beliefs of every process: of each node, by number, of each member, by number.
+/// The member list of every process, indexed by node number and then by member number.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     held: Vec<Vec<Option<Belief>>>,
-    /// Who concluded alone that which member does not answer.
+    /// The pairs of believer and member whose suspicion or death nobody confirmed.
     alone: BTreeSet<(NodeId, NodeId)>,
 }
 
 impl Checker {
-    /// A process has started, and believes nothing.
+    /// A process has started with an empty member list.
     pub fn started(&mut self, node: NodeId) {
         slot(&mut self.held, node).clear();
         self.alone.retain(|(believer, _)| *believer != node);
     }
 
-    /// `believer` suspects a member or holds it dead; alone if nobody else found the same.
+    /// `believer` marks a member as suspect or dead; `is_alone` if nobody confirmed that.
     pub fn concluded(&mut self, believer: NodeId, member: NodeId, is_alone: bool) {
         match is_alone {
             true => self.alone.insert((believer, member)),
@@ -36,10 +36,10 @@ impl Checker {
         };
     }
 
-    /// `believer` now believes this of a member.
+    /// `believer` now records this incarnation and state for a member.
     ///
     /// # Errors
-    /// It believed more before.
+    /// The state moved backwards, or the node accuses itself.
     pub fn believes(&mut self, believer: NodeId, member: NodeId, belief: Belief) -> Verdict {
         if believer == member && matches!(belief.1, State::Suspect | State::Dead) {
             return Err(format!("{believer} holds itself {:?}", belief.1));
@@ -58,7 +58,7 @@ impl Checker {
     }
 }
 
-/// The place of a node, whose numbers begin at 1 and have no large gaps.
+/// Returns a node's slot and grows the list if needed. Node numbers have no large gaps.
 fn slot<T: Clone + Default>(list: &mut Vec<T>, node: NodeId) -> &mut T {
     let slot = usize::try_from(node.0).unwrap_or(usize::MAX);
     if list.len() <= slot {

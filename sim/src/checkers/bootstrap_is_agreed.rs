@@ -1,6 +1,6 @@
-//! There is one cluster: a node with a new log bootstraps it only if nobody has whose disk is still
-//! there, and who did so before that log began. Otherwise an earlier log of this node may have
-//! promised something to that one, and is forgotten.
+//! There is only one cluster. A node with a new log must not bootstrap if another node bootstrapped
+//! before that log was created and still has its disk. An earlier, lost log of this node may have
+//! made promises to that cluster.
 
 use std::collections::BTreeMap;
 
@@ -25,12 +25,12 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A process has started and found this.
+    /// A process has started and recovered this state.
     pub fn started(&mut self, node: NodeId, found: &Recovered) {
         if found.is_blank() {
             self.logs.remove(&node);
         } else if let Some(log) = self.logs.get_mut(&node).filter(|_| found.is_new) {
-            // That it bootstrapped was not durable, so it never happened.
+            // The bootstrap record was not durable, so it does not count.
             log.bootstrapped = None;
         }
     }
@@ -38,7 +38,7 @@ impl Checker {
     /// A node writes a record.
     ///
     /// # Errors
-    /// It bootstraps a cluster where there is one.
+    /// It bootstraps a cluster although one exists.
     pub fn wrote(&mut self, node: NodeId, record: &Record) -> Verdict {
         self.steps += 1;
         let now = self.steps;
@@ -94,7 +94,7 @@ mod tests {
         begin(&mut checker, two, 3);
         assert!(checker.wrote(two, &done).is_err(), "it has lost its disk");
 
-        // Nobody is left who could remember the first cluster.
+        // No node is left that could remember the first cluster.
         let mut new = Recovered::default();
         new.apply(Record::NewLog { id: 3 });
         checker.started(two, &new);

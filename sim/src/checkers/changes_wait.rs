@@ -6,11 +6,11 @@ use quorate_core::voters::Voters;
 
 use super::Verdict;
 
-/// A leader that has committed up to `commit` appends `next`, after the entry at `last` (0 for the
-/// first voters) which had established `voters`.
+/// A leader that has committed up to `commit` appends `next`. The entry at `last` (0 for the
+/// initial voters) established the previous `voters`.
 ///
 /// # Errors
-/// Something is skipped or not waited for.
+/// The previous change is uncommitted, or `next` is not the step that follows it.
 pub fn check(
     leader: NodeId,
     (last, voters): (LogIndex, &Voters),
@@ -22,7 +22,7 @@ pub fn check(
         "{leader} makes {next} the voters while {voters} at {last} are not committed"
     )?;
     if last == LogIndex(0) && next == voters {
-        // The first entry of a cluster says who votes in it.
+        // The first entry of a cluster names its initial voters.
         return Ok(());
     }
     let follows = match next.is_joint() {

@@ -1,11 +1,12 @@
-//! How a commit index may rise (Raft thesis §3.5, §3.6.2): a follower's only to what the leader has
-//! committed and has shown to be equal; a leader's only to an entry of its own term.
+//! The commit rules (Raft thesis §3.5, §3.6.2): a follower commits only what the leader has
+//! committed and has shown to match; a leader advances its commit index only to an entry of its
+//! term.
 
 use quorate_core::id::{LogIndex, NodeId, Term};
 
 use super::Verdict;
 
-/// A follower took a message that shows its log to be equal up to `matched` and tells of `commit`.
+/// A follower handled a message with commit index `commit` that proves a match up to `matched`.
 ///
 /// # Errors
 /// It committed more.
@@ -25,7 +26,7 @@ pub fn follows(
 /// A leader of `term` has committed more, up to an entry of the term `last`.
 ///
 /// # Errors
-/// It counted for an entry of another term.
+/// It committed an entry of another term by counting replicas.
 pub fn leads(node: NodeId, term: Term, last: Option<Term>) -> Verdict {
     must!(
         last == Some(term),

@@ -7,7 +7,7 @@ use quorate_core::voters::Voters;
 
 use super::Verdict;
 use super::durable_state::DurableState;
-use super::elected_by_majority::sides;
+use super::elected_by_majority::voter_sets;
 
 /// A node is the first to commit the entry at `index`, under these voters.
 ///
@@ -21,7 +21,7 @@ pub fn check(
 ) -> Verdict {
     let holds = |node: &&NodeId| durable_state.held(**node, index, term);
     must!(
-        sides(voters).all(|side| 2 * side.iter().filter(holds).count() > side.len()),
+        voter_sets(voters).all(|side| 2 * side.iter().filter(holds).count() > side.len()),
         "entry {index} of term {term} is committed, and of the voters {voters} hold it {:?}",
         Vec::from_iter(voters.iter().filter(|node| holds(&node)))
     )

@@ -1,49 +1,49 @@
-//! Liveness beside faults that stay: a majority of the voters that runs and hears itself decides
-//! writes within a bound, whatever is wrong with the others and with the ways to them (Raft thesis
-//! §3.9, §9.6: a node outside may neither lead on without a majority nor unseat who leads).
+//! Liveness under lasting faults: a running, connected majority of the voters decides writes within
+//! a bound, whatever is wrong with the other nodes and the links to them (Raft thesis §3.9, §9.6:
+//! an outside node may neither keep leading without a majority nor depose the leader).
 
 use super::Verdict;
-use super::able_core::AbleCore;
+use super::liveness_core::LivenessCore;
 
-/// A dead leader is doubted, another is elected, and a client finds it through any node.
+/// Allows for detecting a dead leader, electing another, and a client reaching it via any node.
 pub const BOUND_NS: u64 = 15_000_000_000;
 
-/// Since when a core has been well and has decided nothing.
+/// Since when a healthy core has decided no write.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    /// The nodes that were mended.
-    pub core: AbleCore,
+    /// The nodes that were repaired.
+    pub core: LivenessCore,
     since: Option<u64>,
 }
 
 impl Checker {
-    /// These nodes were mended.
-    pub fn mended(&mut self, now: u64, core: AbleCore) {
+    /// These nodes were repaired. Starts the deadline.
+    pub fn mended(&mut self, now: u64, core: LivenessCore) {
         (self.core, self.since) = (core, Some(now));
     }
 
-    /// Something else has gone wrong, or everything heals: nothing is claimed.
+    /// Cancels the deadline, because another fault was injected or everything heals.
     pub fn disturbed(&mut self) {
         self.since = None;
     }
 
-    /// Nobody has anything to write.
+    /// Restarts the deadline, because no client has anything to write.
     pub fn excused(&mut self, now: u64) {
         self.since = self.since.map(|_| now);
     }
 
-    /// A write that was begun at that moment was decided: it took effect, or its epoch was found
-    /// to be over, which takes a place in the log as well.
+    /// A write that began at `begun` was decided: it took effect, or it was refused for a stale
+    /// epoch, which also needs a committed entry.
     pub fn decided(&mut self, begun: u64) {
         self.since = self.since.filter(|since| begun < *since);
     }
 
-    /// Time passes.
+    /// Checks the deadline.
     ///
     /// # Errors
-    /// The time is over.
+    /// The core has a quorum and has decided no write within the bound.
     pub fn check(&self, now: u64) -> Verdict {
-        let since = self.since.filter(|_| self.core.is_able());
+        let since = self.since.filter(|_| self.core.has_quorum());
         match since.filter(|since| now - since > BOUND_NS) {
             None => Ok(()),
             Some(since) => Err(format!(
@@ -63,7 +63,7 @@ mod tests {
     fn stalled_majority_is_rejected() {
         let mut checker = Checker::default();
         assert_eq!(checker.check(BOUND_NS * 2), Ok(()));
-        let core = AbleCore::of([NodeId(1), NodeId(3)].into());
+        let core = LivenessCore::of([NodeId(1), NodeId(3)].into());
         checker.mended(10, core);
         checker.decided(9);
         assert_eq!(checker.check(10 + BOUND_NS), Ok(()));

@@ -1,6 +1,6 @@
-//! Completeness: a process that is gone is dead to every other one within a bound (SWIM §3.1: a
-//! round robin bounds the first detection; §4.2: a suspicion ends). A node that finds itself ill
-//! takes as many times as long as its health says (Lifeguard §IV-A).
+//! Completeness: every node marks an ended process as dead within a bound (SWIM §3.1: round-robin
+//! probing bounds the first detection; §4.2: a suspicion times out). The bound grows with the
+//! observer's local health multiplier (Lifeguard §IV-A).
 
 use std::collections::BTreeMap;
 
@@ -8,27 +8,27 @@ use quorate_core::id::NodeId;
 
 use super::Verdict;
 
-/// Two sweeps over the members, a suspicion, and what a pause of the observer may cost.
+/// Allows for two probe rounds, a suspicion timeout, and a pause of the observer.
 pub const BOUND_NS: u64 = 20_000_000_000;
 
-/// Since when each pair has been so, and the observer's worst health since.
+/// Since when each observer has seen an ended process as live, and its worst health since then.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<(NodeId, NodeId), (u64, u32)>,
 }
 
 impl Checker {
-    /// A node's process has started: nobody is mistaken who holds it live.
+    /// A node's process has started, so observers that see it as live are right again.
     pub fn started(&mut self, node: NodeId) {
         self.since.retain(|(_, gone), _| *gone != node);
     }
 
-    /// An observer's process has ended, and its mistakes with it.
+    /// An observer's process has ended, so its view no longer counts.
     pub fn ended(&mut self, node: NodeId) {
         self.since.retain(|(observer, _), _| *observer != node);
     }
 
-    /// At `now`, whether a running observer of that health holds `gone` live, which has no process.
+    /// `is_mistaken` tells whether a running observer sees `gone`, which has no process, as live.
     ///
     /// # Errors
     /// It has done so for too long.

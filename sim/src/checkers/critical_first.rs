@@ -1,6 +1,6 @@
-//! What is critical waits on a connection for no more than one segment of bulk.
+//! A critical message waits on a connection behind at most one segment of bulk data.
 //!
-//! It reads the frames itself: `core/src/transport/frame.rs` says what they look like.
+//! The checker parses the frames itself; `core/src/transport/frame.rs` describes their layout.
 
 use super::Verdict;
 
@@ -8,24 +8,24 @@ use super::Verdict;
 const HEADER_LEN: usize = 16;
 /// Kinds of frames that are numbered: messages, requests, replies, data, credit.
 const NUMBERED: [u8; 5] = [3, 4, 5, 11, 12];
-/// The class of bulk.
+/// The priority class of bulk data.
 const LOW: u8 = 3;
-/// In the class: the message goes on.
+/// The flag in the class byte that marks a message as continued in the next frame.
 const MORE: u8 = 0x80;
 /// One segment.
 const BULK_BYTES_MAX: usize = 16 * 1024;
 
-/// What one host sends another.
+/// Tracks the frames that one host sends to another.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     /// The number of the last critical frame that waits on a connection.
     waiting: Option<u64>,
-    /// Bytes of bulk that left since it waits, or since the last critical frame left.
+    /// Bulk bytes sent since a critical frame began to wait, or since the last one was sent.
     bulk: usize,
 }
 
 impl Checker {
-    /// A critical message waits, up to the frame of this number.
+    /// A critical message was queued; its last frame has this number.
     pub fn submitted(&mut self, number: u64) {
         if self.waiting.is_none() {
             self.bulk = 0;
@@ -33,10 +33,10 @@ impl Checker {
         self.waiting = Some(number);
     }
 
-    /// A record of whole frames leaves.
+    /// A record of whole frames is sent.
     ///
     /// # Errors
-    /// It holds bulk for which something critical waits too long.
+    /// Too much bulk data goes out ahead of a waiting critical frame.
     pub fn left(&mut self, record: &[u8]) -> Verdict {
         let Some(mut waiting) = self.waiting else {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Reachability is complete and accurate: who hears both ends of a broken link, and holds both
-//! alive, sees that the cluster is not whole; and after the heal nobody goes on seeing a partition.
+//! Partition detection is complete and accurate: a node that reaches both ends of a broken link and
+//! sees both as alive reports a partition, and after the heal no node keeps reporting one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,60 +8,60 @@ use quorate_core::id::NodeId;
 
 use super::{Verdict, state_converges};
 
-/// With the preset for a LAN, a broken connection is noticed within 6 s, told after 4, spread
-/// within 3, settled within 4.
+/// With the LAN preset, a broken connection is detected within 6 s, reported after 4 s, gossiped
+/// within 3 s, and the status settles within 4 s.
 pub const SEEN_NS: u64 = 20_000_000_000;
-/// How long after the members agree, in a small cluster: a connection is up again within 4 s, the
-/// rest as above.
-pub const WHOLE_NS: u64 = 20_000_000_000;
-/// Of that, what is not the spreading.
-const UNSPREAD_NS: u64 = 8_000_000_000;
-/// What a node waits for before it reports a connection as broken, with the preset for a LAN.
-const PATIENCE: Duration = Duration::from_secs(11);
+/// The bound for clearing a partition once the member lists agree, in a small cluster: a reconnect
+/// takes up to 4 s, and the rest is as above.
+pub const HEALED_NS: u64 = 20_000_000_000;
+/// The part of that bound that does not depend on gossip.
+const FIXED_NS: u64 = 8_000_000_000;
+/// How long a node waits before it reports a connection as broken, with the LAN preset.
+const REPORT_DELAY: Duration = Duration::from_secs(11);
 
-/// How long after this many members agree nobody sees a partition: what is said of
-/// connections is state, and in a large cluster spreads by rounds like all of it.
+/// How long after the member lists agree a node may still report a partition. Reachability is
+/// gossiped state, so in a large cluster it takes several rounds to spread.
 #[must_use]
-pub fn whole_ns(nodes: usize) -> u64 {
+pub fn healed_ns(nodes: usize) -> u64 {
     match nodes < 16 {
-        true => WHOLE_NS,
-        false => state_converges::bound_ns(nodes) + UNSPREAD_NS,
+        true => HEALED_NS,
+        false => state_converges::bound_ns(nodes) + FIXED_NS,
     }
 }
 
-/// A third node, and the ends of a pair.
-type Place = (NodeId, [NodeId; 2]);
+/// An observing third node, and the two ends of a cut link.
+type ObservedCut = (NodeId, [NodeId; 2]);
 
-/// Since when third nodes ought to see cuts.
+/// Since when each third node has failed to report a cut.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    since: BTreeMap<Place, u64>,
-    /// How much longer everything may take because nodes are more patient.
+    since: BTreeMap<ObservedCut, u64>,
+    /// Extra time for configurations with a longer report delay.
     extra_ns: u64,
 }
 
 impl Checker {
-    /// Nodes wait this long before they report a connection as broken.
+    /// Creates a checker for nodes that wait this long to report a broken connection.
     #[must_use]
-    pub fn with_patience(patience: Duration) -> Checker {
-        let extra = patience.saturating_sub(PATIENCE) * 2;
+    pub fn with_report_delay(report_delay: Duration) -> Checker {
+        let extra = report_delay.saturating_sub(REPORT_DELAY) * 2;
         Checker {
             since: BTreeMap::new(),
             extra_ns: u64::try_from(extra.as_nanos()).unwrap_or(u64::MAX),
         }
     }
 
-    /// Whether a third node that ought to see a cut does so; `None` when it need not.
+    /// `seen` tells whether the third node reports the cut; it is `None` if it does not have to.
     ///
     /// # Errors
-    /// It has not for too long.
-    pub fn check(&mut self, now: u64, place: Place, seen: Option<bool>) -> Verdict {
+    /// It has missed the cut for too long.
+    pub fn check(&mut self, now: u64, cut: ObservedCut, seen: Option<bool>) -> Verdict {
         if seen != Some(false) {
-            self.since.remove(&place);
+            self.since.remove(&cut);
             return Ok(());
         }
-        let since = *self.since.entry(place).or_insert(now);
-        let (third, [one, other]) = place;
+        let since = *self.since.entry(cut).or_insert(now);
+        let (third, [one, other]) = cut;
         must!(
             now - since <= SEEN_NS.saturating_add(self.extra_ns),
             "{third} sees a whole cluster, {} ms after {one} and {other} lost each other",
@@ -69,13 +69,13 @@ impl Checker {
         )
     }
 
-    /// `since` the members agree after the heal, a node of this many that still sees a partition.
+    /// The member lists have agreed for `since` ns; `partitioned` still reports a partition.
     ///
     /// # Errors
-    /// The time is over.
-    pub fn whole(&self, since: u64, nodes: usize, partitioned: Option<NodeId>) -> Verdict {
+    /// The bound has passed.
+    pub fn healed(&self, since: u64, nodes: usize, partitioned: Option<NodeId>) -> Verdict {
         match partitioned {
-            Some(node) if since > whole_ns(nodes).saturating_add(self.extra_ns) => {
+            Some(node) if since > healed_ns(nodes).saturating_add(self.extra_ns) => {
                 let millis = since / 1_000_000;
                 Err(format!(
                     "{node} sees a partition, {millis} ms after the members agreed"
@@ -93,27 +93,23 @@ mod tests {
     #[test]
     fn undetected_cut_is_rejected() {
         let mut checker = Checker::default();
-        let place = (NodeId(3), [NodeId(1), NodeId(2)]);
-        assert_eq!(checker.check(0, place, Some(false)), Ok(()));
-        assert_eq!(
-            checker.check(SEEN_NS, place, None),
-            Ok(()),
-            "it was excused"
-        );
-        assert_eq!(checker.check(SEEN_NS + 1, place, Some(false)), Ok(()));
-        assert_eq!(checker.check(2 * SEEN_NS, place, Some(true)), Ok(()));
-        assert_eq!(checker.check(3 * SEEN_NS, place, Some(false)), Ok(()));
-        assert!(checker.check(4 * SEEN_NS + 1, place, Some(false)).is_err());
+        let cut = (NodeId(3), [NodeId(1), NodeId(2)]);
+        assert_eq!(checker.check(0, cut, Some(false)), Ok(()));
+        assert_eq!(checker.check(SEEN_NS, cut, None), Ok(()), "it was excused");
+        assert_eq!(checker.check(SEEN_NS + 1, cut, Some(false)), Ok(()));
+        assert_eq!(checker.check(2 * SEEN_NS, cut, Some(true)), Ok(()));
+        assert_eq!(checker.check(3 * SEEN_NS, cut, Some(false)), Ok(()));
+        assert!(checker.check(4 * SEEN_NS + 1, cut, Some(false)).is_err());
     }
 
     #[test]
     fn stale_partition_status_is_rejected() {
         let checker = Checker::default();
         for nodes in [5, 79] {
-            let late = whole_ns(nodes);
-            assert_eq!(checker.whole(late, nodes, Some(NodeId(1))), Ok(()));
-            assert_eq!(checker.whole(late + 1, nodes, None), Ok(()));
-            assert!(checker.whole(late + 1, nodes, Some(NodeId(1))).is_err());
+            let late = healed_ns(nodes);
+            assert_eq!(checker.healed(late, nodes, Some(NodeId(1))), Ok(()));
+            assert_eq!(checker.healed(late + 1, nodes, None), Ok(()));
+            assert!(checker.healed(late + 1, nodes, Some(NodeId(1))).is_err());
         }
     }
 }

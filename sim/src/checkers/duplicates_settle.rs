@@ -1,6 +1,6 @@
-//! Of two connections to one boot of a node, dialled by different ends, both ends keep the one the
-//! lower id dialled; otherwise each may hang up the other's, and both are lost. A direct connection
-//! comes before one that a third node forwards.
+//! Of two connections to one boot of a node, dialled by different ends, both ends keep the one that
+//! the lower id dialled. Otherwise each may close the other's, and both are lost. A direct
+//! connection takes precedence over a relayed one.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use quorate_core::id::{LinkId, NodeId, Peer};
 
 use super::Verdict;
 
-/// The lower, the sooner a connection is kept: whether it is forwarded, and who dialled.
+/// Whether a connection is relayed, and who dialled it. The lowest rank is kept.
 pub type Rank = (bool, NodeId);
 
 /// The connections that are up at each node: the other end, and the rank.
@@ -23,7 +23,7 @@ impl Checker {
         self.up.insert((node, link), (peer, rank));
     }
 
-    /// A node was called through a third one: the caller has lost all connections it had.
+    /// A peer dialled a node through a relay, which means that it lost its other connections to it.
     pub fn called_through_relay(&mut self, node: NodeId, by: Peer) {
         let lost = self.of(node).filter(|(_, (peer, _))| *peer == by);
         let lost: Vec<_> = lost.map(|(place, _)| *place).collect();
@@ -59,7 +59,7 @@ impl Checker {
         };
         let is_later = |boot: &Peer| boot.node == peer.node && boot.boot > peer.boot;
         if self.of(node).any(|(_, (to, _))| is_later(to)) {
-            // All connections to an earlier boot go.
+            // A node closes all connections to an earlier boot.
             return Ok(());
         }
         let others = self.of(node).filter(|(_, (to, _))| *to == peer);

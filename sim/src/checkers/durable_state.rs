@@ -21,9 +21,9 @@ struct Pending {
 struct Disk {
     boot: u64,
     vote: (Term, Option<NodeId>),
-    /// The last entry that a snapshot stands for.
+    /// The last entry that the snapshot covers.
     base: (LogIndex, Term),
-    /// The entries behind it.
+    /// The terms of the entries after it.
     log: Vec<Term>,
     pending: VecDeque<Pending>,
 }
@@ -47,7 +47,7 @@ impl Disk {
         }
     }
 
-    /// A snapshot is whole; what it stands for goes.
+    /// Installs a complete snapshot and drops the entries that it replaces.
     fn take(&mut self, index: LogIndex, term: Term) {
         match self.entry(index) == Some(term) {
             true => drop(self.log.drain(..=self.slot(index))),
@@ -77,12 +77,12 @@ impl Disk {
 #[derive(Clone, Debug, Default)]
 pub struct DurableState {
     disks: BTreeMap<NodeId, Disk>,
-    /// What those that are being rebuilt have lost, each time under the token of the loss.
+    /// The lost disks of nodes that are being rebuilt, each with its rebuild token.
     lost: BTreeMap<NodeId, Vec<(u64, Disk)>>,
 }
 
 impl DurableState {
-    /// A process has started and found this. `lost` is the token of what it has lost, if anything.
+    /// A process has started with this state. `lost` is the rebuild token if it lost its disk.
     pub fn started(&mut self, node: NodeId, found: &Durable, lost: Option<u64>) {
         let disk = Disk {
             boot: found.boot,
@@ -126,7 +126,7 @@ impl DurableState {
         }
     }
 
-    /// The last durable start.
+    /// The last boot number that is durable.
     #[must_use]
     pub fn boot(&self, node: NodeId) -> u64 {
         self.disks.get(&node).map_or(0, |disk| disk.boot)
@@ -140,15 +140,14 @@ impl DurableState {
             .map_or_else(Default::default, |disk| disk.vote)
     }
 
-    /// The term of the durable entry at `index`, if no snapshot stands for it.
+    /// The term of the durable entry at `index`, unless it was compacted away.
     #[must_use]
     pub fn entry(&self, node: NodeId, index: LogIndex) -> Option<Term> {
         self.disks.get(&node)?.entry(index)
     }
 
-    /// Whether the entry at `index` of this term is durable, or was on a disk that was lost after
-    /// it was acknowledged: until that node is rebuilt, no majority does without those that have
-    /// it.
+    /// Whether the entry at `index` of this term is durable, or was on a disk that has since been
+    /// lost. A lost copy counts because the node takes part in no majority until it is rebuilt.
     #[must_use]
     pub fn held(&self, node: NodeId, index: LogIndex, term: Term) -> bool {
         let lost = self.lost.get(&node).into_iter().flatten();
@@ -156,13 +155,13 @@ impl DurableState {
         disks.any(|disk| disk.entry(index) == Some(term))
     }
 
-    /// Whether the disk has the effect of the entry at `index`: itself, or a snapshot.
+    /// Whether the entry at `index` is durable, in the log or in a snapshot.
     #[must_use]
     pub fn holds(&self, node: NodeId, index: LogIndex) -> bool {
         self.disks.get(&node).is_some_and(|disk| disk.covers(index))
     }
 
-    /// Whether the disk has that, or a disk had that was lost: until the node is rebuilt.
+    /// Like `holds`, but a lost disk also counts until the node is rebuilt.
     #[must_use]
     pub fn had(&self, node: NodeId, index: LogIndex) -> bool {
         let mut lost = self.lost.get(&node).into_iter().flatten();
@@ -171,7 +170,7 @@ impl DurableState {
 
     /// Whether entries at or before `index`, written in `term` or earlier, are still unsynced.
     #[must_use]
-    pub fn lacks(&self, node: NodeId, term: Term, index: LogIndex) -> bool {
+    pub fn has_unsynced(&self, node: NodeId, term: Term, index: LogIndex) -> bool {
         let Some(disk) = self.disks.get(&node) else {
             return false;
         };
@@ -180,7 +179,7 @@ impl DurableState {
                 let first = entries.first().map(|entry| entry.index);
                 pending.term <= term && first.is_some_and(|first| first <= index)
             }
-            // One of the own log only repeats what stands there.
+            // A snapshot of the node's own log only repeats entries that are durable.
             Record::Raft(raft::Record::Snapshot(part)) => {
                 let (last, is_known) = (part.of.index, disk.entry(part.of.index).is_some());
                 pending.term <= term && last <= index && !is_known
@@ -226,18 +225,18 @@ mod tests {
             ),
             (1, None)
         );
-        assert!(durable_state.lacks(node, Term(1), LogIndex(1)));
-        assert!(!durable_state.lacks(node, Term(1), LogIndex(0)));
+        assert!(durable_state.has_unsynced(node, Term(1), LogIndex(1)));
+        assert!(!durable_state.has_unsynced(node, Term(1), LogIndex(0)));
         durable_state.synced(node, Lsn(2));
         assert_eq!(durable_state.entry(node, LogIndex(1)), Some(Term(1)));
         durable_state.wrote(node, Lsn(3), Term(2), &entries(2, 1));
         assert!(
-            !durable_state.lacks(node, Term(1), LogIndex(1)),
+            !durable_state.has_unsynced(node, Term(1), LogIndex(1)),
             "an older promise"
         );
         durable_state.started(node, &Durable::default(), None);
         assert_eq!(durable_state.entry(node, LogIndex(1)), None);
-        assert!(!durable_state.lacks(node, Term(9), LogIndex(9)));
+        assert!(!durable_state.has_unsynced(node, Term(9), LogIndex(9)));
     }
 
     #[test]
@@ -251,12 +250,12 @@ mod tests {
             let record = Record::Raft(raft::Record::Snapshot(part));
             durable_state.wrote(node, Lsn(lsn), Term(2), &record);
         }
-        assert!(durable_state.lacks(node, Term(2), LogIndex(5)));
-        assert!(!durable_state.lacks(node, Term(2), LogIndex(4)));
+        assert!(durable_state.has_unsynced(node, Term(2), LogIndex(5)));
+        assert!(!durable_state.has_unsynced(node, Term(2), LogIndex(4)));
         durable_state.synced(node, Lsn(2));
         assert_eq!(durable_state.entry(node, LogIndex(5)), None, "half of it");
         durable_state.synced(node, Lsn(3));
-        assert!(!durable_state.lacks(node, Term(2), LogIndex(5)));
+        assert!(!durable_state.has_unsynced(node, Term(2), LogIndex(5)));
         assert_eq!(durable_state.entry(node, LogIndex(5)), Some(Term(2)));
         assert_eq!(durable_state.entry(node, LogIndex(1)), None);
         durable_state.wrote(node, Lsn(4), Term(2), &entries(2, 6));

@@ -1,5 +1,5 @@
-//! A leader was voted for, in its term, by a majority of the voters, during a change of them by a
-//! majority of the old and of the new ones (Raft thesis §3.4, §4.3).
+//! A leader has the votes of a majority of the voters in its term. In a joint configuration it
+//! needs a majority of both the old and the new voters (Raft thesis §3.4, §4.3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,14 +28,14 @@ impl Checker {
         let none = BTreeSet::new();
         let votes = self.votes.get(&(term, node)).unwrap_or(&none);
         must!(
-            sides(voters).all(|side| 2 * side.intersection(votes).count() > side.len()),
+            voter_sets(voters).all(|side| 2 * side.intersection(votes).count() > side.len()),
             "{node} leads term {term} with {votes:?} of the voters {voters}"
         )
     }
 }
 
-/// The sets of which each must agree.
-pub fn sides(voters: &Voters) -> impl Iterator<Item = &BTreeSet<NodeId>> {
+/// The voter sets that each need a majority: one, or two in a joint configuration.
+pub fn voter_sets(voters: &Voters) -> impl Iterator<Item = &BTreeSet<NodeId>> {
     let before = voters.is_joint().then(|| voters.before());
     core::iter::once(voters.now()).chain(before)
 }

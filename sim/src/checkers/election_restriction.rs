@@ -1,5 +1,5 @@
-//! Election restriction: a voter helps only a candidate whose log holds at least what its own does
-//! (Raft thesis §3.6.1; for pre-votes §9.6).
+//! Election restriction: a voter votes only for a candidate whose log is at least as up to date as
+//! its own (Raft thesis §3.6.1; for pre-votes §9.6).
 
 use quorate_core::id::{LogIndex, NodeId, Term};
 
@@ -8,7 +8,7 @@ use super::Verdict;
 /// The end of a log: the term of its last entry, then that entry's index.
 pub type End = (Term, LogIndex);
 
-/// A voter with a log that ends at `own` helped a candidate whose log ends at `theirs`.
+/// A voter whose log ends at `own` granted a vote to a candidate whose log ends at `theirs`.
 ///
 /// # Errors
 /// The candidate's log lacks entries.

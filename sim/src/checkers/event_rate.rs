@@ -1,21 +1,21 @@
-//! No timer storms: a node is stepped a bounded number of times in five seconds. A machine that is
-//! due for ever, or two that wake each other, break no other property.
+//! No timer storms: a node is stepped a bounded number of times in five seconds. No other checker
+//! notices a timer that is always due, or two state machines that keep waking each other.
 //!
-//! One second would be too short: a new leader gets at once what all clients have waited with.
+//! One second would be too short, because a new leader gets all waiting requests at once.
 
 use super::Verdict;
 
 const WINDOW_SECONDS: u64 = 5;
 
-/// Steps of one node in a window: some of its own, and some for each node it may hear from, as a
-/// leader does that replicates to all of them. Each request of a client allows for what a write
-/// costs the leader: a few steps, and two acknowledgements of each node.
+/// The most steps of one node in a window: a base amount, plus some for each peer, which a leader
+/// needs for replication. Each client request adds what a write costs the leader: a few steps, and
+/// two acknowledgements from each node.
 #[must_use]
 pub fn steps_max(nodes: u64, requests: u64) -> u64 {
     WINDOW_SECONDS * (5_000 + 50 * nodes) + requests * (4 + 2 * nodes)
 }
 
-/// A count that begins anew with each window.
+/// A counter that resets with each window.
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
     /// The first second of its window.
@@ -43,7 +43,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A client of the workload has its turn.
+    /// A client of the workload sends a request.
     pub fn requested(&mut self, now: u64) {
         self.requests.add(now, 1);
     }
@@ -51,7 +51,7 @@ impl Checker {
     /// The node of this index, of a cluster of this many, was stepped.
     ///
     /// # Errors
-    /// Once too often in this window.
+    /// It exceeded its steps for this window.
     pub fn stepped(&mut self, now: u64, host: usize, nodes: u64) -> Verdict {
         if self.nodes.len() <= host {
             self.nodes.resize(host + 1, Count::default());

@@ -1,5 +1,5 @@
-//! A full exchange tells all the sender believes, the dead and the departed as well: partitions
-//! re-merge by it, because the dead hear of their death there and refute it (SWIM §4.2).
+//! A full sync lists every member that the sender knows, including dead and departed ones. That
+//! merges partitions: a member learns from it that it was declared dead, and refutes (SWIM §4.2).
 
 use std::collections::BTreeSet;
 
@@ -7,17 +7,17 @@ use quorate_core::id::NodeId;
 
 use super::Verdict;
 
-/// A node that knows `known` has told `to` of `told`, on all pages together.
+/// A node that knows the members `known` has sent `sent` to `to`, over all pages.
 ///
 /// # Errors
-/// Somebody is missing.
+/// A member is missing.
 pub fn check(
     node: NodeId,
     to: NodeId,
-    told: &BTreeSet<NodeId>,
+    sent: &BTreeSet<NodeId>,
     known: &BTreeSet<NodeId>,
 ) -> Verdict {
-    match known.difference(told).next() {
+    match known.difference(sent).next() {
         None => Ok(()),
         Some(missing) => Err(format!(
             "{node} tells {to} all it believes, except of {missing}"

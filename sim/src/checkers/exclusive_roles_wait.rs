@@ -1,17 +1,17 @@
-//! Placement: an exclusive role goes to its next holder when the last one may no longer act.
+//! Placement: an exclusive role moves only once the previous holder's lease has expired.
 
 use quorate_core::id::{Peer, RoleName};
 use quorate_core::time::Time;
 
 use super::Verdict;
 
-/// A clock that jumped ahead ends a lease too soon, this long after the jump at most.
+/// For this long after a clock jump, a lease may end early, so the check is skipped.
 const JUMP_NS: u64 = 30_000_000_000;
 
-/// Who believes to hold a role, until when it may act, and what its clock shows.
+/// A node that believes it holds the role, the end of its lease, and its current clock.
 pub type Belief = (Peer, Option<Time>, Time);
 
-/// When a clock jumped.
+/// When a clock last jumped.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     jumped: Option<u64>,
@@ -23,10 +23,10 @@ impl Checker {
         self.jumped = Some(now);
     }
 
-    /// An exclusive role has come to a holder.
+    /// An exclusive role was granted.
     ///
     /// # Errors
-    /// Another one may still act on it.
+    /// Another node's lease on it has not expired.
     pub fn granted(&self, now: u64, role: &RoleName, to: Peer, beliefs: &[Belief]) -> Verdict {
         if self
             .jumped

@@ -1,6 +1,6 @@
-//! A hostile peer that does not vote changes nothing: while it is all that is wrong, honest nodes
-//! stay members of each other, the same nodes vote, it gets no role that clients write under,
-//! writes are decided, and what a node holds is bounded.
+//! A hostile peer without a vote does no harm. While it is the only fault, honest nodes see each
+//! other as live, the voters stay the same, it never gets the clients' role, writes are decided,
+//! and memory stays bounded.
 
 use std::collections::BTreeSet;
 
@@ -11,9 +11,9 @@ use super::Verdict;
 
 /// The longest time between two decided writes.
 pub const GAP_NS: u64 = 10_000_000_000;
-/// Members that do not exist, in one list.
+/// The most invented members that one member list may hold.
 pub const INVENTED_MAX: usize = 300;
-/// What a node, its sessions and the machines beside it may hold.
+/// The most memory that a node, its sessions and its other state machines may hold.
 pub const HELD_BYTES_MAX: u64 = 64 << 20;
 
 /// When the last write was decided.
@@ -28,7 +28,7 @@ impl Checker {
         self.decided_at = Some(now);
     }
 
-    /// Time passes.
+    /// Checks the time since the last decided write.
     ///
     /// # Errors
     /// No write was decided for too long.
@@ -41,11 +41,11 @@ impl Checker {
         )
     }
 
-    /// A node holds these members live, of so many that it knows.
+    /// Checks the member list of `by`, which has `all` entries.
     ///
     /// # Errors
-    /// An honest node is missing, or the list grows.
-    pub fn observes(
+    /// An honest node is not live, or the list has too many invented members.
+    pub fn check_members(
         &self,
         by: Peer,
         is_live: impl Fn(Peer) -> bool,
@@ -61,11 +61,11 @@ impl Checker {
         )
     }
 
-    /// A node goes by these voters.
+    /// Checks a node's current voters.
     ///
     /// # Errors
-    /// They are others than at the beginning.
-    pub fn goes_by(&self, by: Peer, voters: &Voters, initial: &BTreeSet<NodeId>) -> Verdict {
+    /// They differ from the initial voters.
+    pub fn check_voters(&self, by: Peer, voters: &Voters, initial: &BTreeSet<NodeId>) -> Verdict {
         must!(
             voters.iter().eq(initial.iter().copied()),
             "{by} goes by the voters {:?}",
@@ -73,11 +73,11 @@ impl Checker {
         )
     }
 
-    /// A node knows this hostile peer as the holder of the clients' role, if there is one.
+    /// `hostile` is the holder of the clients' role as `by` sees it, if that holder is hostile.
     ///
     /// # Errors
-    /// There is one.
-    pub fn is_led_by(&self, by: Peer, hostile: Option<Peer>) -> Verdict {
+    /// A hostile peer holds the role.
+    pub fn check_primary(&self, by: Peer, hostile: Option<Peer>) -> Verdict {
         match hostile {
             None => Ok(()),
             Some(holder) => Err(format!("{by} takes the hostile {holder} for the primary")),
@@ -109,20 +109,24 @@ mod tests {
         checker.decided(5);
         assert_eq!(checker.check(5 + GAP_NS), Ok(()));
         assert!(checker.check(6 + GAP_NS).is_err());
-        let observes =
-            |live: &[Peer], all| checker.observes(one, |it| live.contains(&it), &[one, two], all);
-        assert_eq!(observes(&[one, two, peer(9)], 2 + INVENTED_MAX), Ok(()));
-        assert!(observes(&[one, two], 3 + INVENTED_MAX).is_err());
-        assert!(observes(&[one], 2).is_err());
+        let check_members = |live: &[Peer], all| {
+            checker.check_members(one, |it| live.contains(&it), &[one, two], all)
+        };
+        assert_eq!(
+            check_members(&[one, two, peer(9)], 2 + INVENTED_MAX),
+            Ok(())
+        );
+        assert!(check_members(&[one, two], 3 + INVENTED_MAX).is_err());
+        assert!(check_members(&[one], 2).is_err());
         let initial = BTreeSet::from([NodeId(1), NodeId(2)]);
         let voters = Voters::of(initial.clone());
-        assert_eq!(checker.goes_by(one, &voters, &initial), Ok(()));
+        assert_eq!(checker.check_voters(one, &voters, &initial), Ok(()));
         assert!(
             checker
-                .goes_by(one, &Voters::of([NodeId(1)].into()), &initial)
+                .check_voters(one, &Voters::of([NodeId(1)].into()), &initial)
                 .is_err()
         );
-        assert!(checker.is_led_by(one, Some(two)).is_err());
+        assert!(checker.check_primary(one, Some(two)).is_err());
         assert!(holds(one, HELD_BYTES_MAX + 1).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! An incarnation is raised by its owner alone, with every refutation, and never falls (SWIM §4.2).
+//! Only a node itself raises its incarnation, with every refutation. It never falls (SWIM §4.2).
 
 use std::collections::BTreeMap;
 
@@ -27,10 +27,10 @@ impl Checker {
         Ok(())
     }
 
-    /// A node that had the incarnation `before` says that it refutes an accusation with another.
+    /// A node that had the incarnation `before` refutes a suspicion with `incarnation`.
     ///
     /// # Errors
-    /// It is no higher: nobody will believe that.
+    /// The new incarnation is no higher, so peers will ignore the refutation.
     pub fn refutes(&self, node: NodeId, before: Incarnation, incarnation: Incarnation) -> Verdict {
         must!(
             incarnation > before,

@@ -7,7 +7,7 @@ use quorate_core::id::NodeId;
 
 use super::Verdict;
 
-/// A leader must be none this long after a majority was last heard.
+/// A leader must step down within this time after it last heard from a majority.
 pub const BOUND_NS: u64 = 2_000_000_000;
 
 /// When each leader was elected, or last woke from a pause.
@@ -17,7 +17,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// `contact` is when a node that leads last heard from a majority.
+    /// `contact` is when a leader last heard from a majority; `None` if the node does not lead.
     ///
     /// # Errors
     /// That is too long ago.

@@ -1,5 +1,5 @@
-//! A node that has left the cluster has handed over its vote and never leads again: its host may
-//! end it for good, and the others still decide. Only the last voter keeps its vote.
+//! A node that has left the cluster is no longer a voter and never leads again, so its host may
+//! shut it down without costing the others their quorum. Only the last voter keeps its vote.
 
 use quorate_core::id::NodeId;
 use quorate_core::voters::Voters;
@@ -19,11 +19,11 @@ impl Checker {
         self.voters = Some(voters.clone());
     }
 
-    /// A node begins to tell that it has left. `known` are the voters in its own log: it may not
-    /// have heard yet that it was to become one.
+    /// A node announces that it has left. `known` are the voters in its own log, which may not yet
+    /// contain its promotion.
     ///
     /// # Errors
-    /// It still votes, beside others.
+    /// It is still a voter, and not the only one.
     pub fn left(&self, node: NodeId, known: &Voters) -> Verdict {
         let voters = self.voters.as_ref().unwrap_or(known);
         let is_voter = voters.contains(node) && known.contains(node);
@@ -33,10 +33,10 @@ impl Checker {
         )
     }
 
-    /// A node comes to lead.
+    /// A node becomes leader.
     ///
     /// # Errors
-    /// It had left, and others vote.
+    /// It has left, and is not the only voter.
     pub fn leads(&self, node: NodeId, has_left: bool, known: &Voters) -> Verdict {
         let may_lead = !has_left || known.is_only(node);
         must!(may_lead, "{node} comes to lead {known} after it has left")

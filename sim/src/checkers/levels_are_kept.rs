@@ -1,13 +1,13 @@
-//! The feature level keeps builds of two versions together: none acts under a level that it does
-//! not know, a leader raises it only to what every voter knows, and what a level brings is used
-//! only while it is in force.
+//! The feature level lets two versions coexist: no node runs at a level that its build does not
+//! support, a leader raises the level only to one that every voter supports, and a feature is used
+//! only once its level is in force.
 
 use quorate_core::id::NodeId;
 use quorate_core::level::{Level, LevelRange};
 
 use super::Verdict;
 
-/// A node acts under a level, as far as it has applied the log.
+/// A node runs at `level`, according to the log it has applied.
 pub fn acts(node: NodeId, level: Level, knows: LevelRange) -> Verdict {
     must!(
         knows.contains(level),
@@ -23,7 +23,7 @@ pub fn halts(node: NodeId, level: Level, knows: LevelRange) -> Verdict {
     )
 }
 
-/// A leader appends that the level shall be raised; `voters` with what their builds know.
+/// A leader appends an entry that raises the level; `voters` lists the levels each supports.
 pub fn raises(leader: NodeId, to: Level, voters: &[(NodeId, LevelRange)]) -> Verdict {
     let lacks = |(_, knows): &&(NodeId, LevelRange)| !knows.contains(to);
     match voters.iter().find(lacks) {
@@ -34,7 +34,7 @@ pub fn raises(leader: NodeId, to: Level, voters: &[(NodeId, LevelRange)]) -> Ver
     }
 }
 
-/// A node uses what a level brings.
+/// A node uses a feature that was introduced at the level `brought_by`.
 pub fn uses(node: NodeId, brought_by: Level, in_force: Level) -> Verdict {
     must!(
         brought_by <= in_force,

@@ -1,6 +1,6 @@
-//! A session hands each message of the host over once, in the order of its class and before it
-//! acknowledges it, over any number of connections; and of messages that wait together the most
-//! urgent first. A connection never accuses an honest other end.
+//! A session delivers each host message once, in order within its class and before it acknowledges
+//! it, across any number of connections. Of messages queued together, the most urgent goes first. A
+//! connection never reports a protocol error against an honest peer.
 
 use std::collections::VecDeque;
 
@@ -8,10 +8,10 @@ use quorate_core::transport::Priority;
 
 use super::Verdict;
 
-/// A message on its way, as it was handed over.
+/// A message that was submitted and is not yet delivered.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
-    /// Those of one batch wait together; none once another connection carries on.
+    /// Messages of one batch were queued together; `None` after a reconnect.
     batch: Option<u64>,
     priority: Priority,
     number: u64,
@@ -20,44 +20,44 @@ struct Sent {
 /// One direction of one session.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    on_its_way: VecDeque<Sent>,
+    in_flight: VecDeque<Sent>,
 }
 
 impl Checker {
-    /// The host has handed over a message; those of one batch wait together, and with nothing else
-    /// that could make it the turn of the least urgent.
+    /// The host has submitted a message. Messages of one batch are queued together, with no other
+    /// traffic that could give the least urgent class its turn.
     pub fn submitted(&mut self, batch: Option<u64>, priority: Priority, number: u64) {
-        self.on_its_way.push_back(Sent {
+        self.in_flight.push_back(Sent {
             batch,
             priority,
             number,
         });
     }
 
-    /// Another connection carries on: what the earlier one still brings may come in between.
+    /// The session resumed on a new connection; messages from the old one may still interleave.
     pub fn resumed(&mut self) {
-        for sent in &mut self.on_its_way {
+        for sent in &mut self.in_flight {
             sent.batch = None;
         }
     }
 
-    /// The other end's host has received it.
+    /// The receiving host got a message.
     ///
     /// # Errors
-    /// Another one was due.
+    /// Another message should have come first.
     pub fn delivered(&mut self, priority: Priority, number: u64) -> Verdict {
         let of_its_class = |sent: &Sent| sent.priority == priority;
-        let first = self.on_its_way.iter().position(of_its_class);
-        let due = first.map(|at| self.on_its_way[at].number);
+        let first = self.in_flight.iter().position(of_its_class);
+        let due = first.map(|at| self.in_flight[at].number);
         must!(
             due == Some(number),
             "a connection delivers message {number} of {priority:?}, due was {due:?}"
         )?;
-        let sent = first.and_then(|at| self.on_its_way.remove(at));
+        let sent = first.and_then(|at| self.in_flight.remove(at));
         let batch = sent.and_then(|sent| sent.batch);
         let is_passed_over =
             |other: &&Sent| batch.is_some() && other.batch == batch && other.priority < priority;
-        if let Some(urgent) = self.on_its_way.iter().find(is_passed_over) {
+        if let Some(urgent) = self.in_flight.iter().find(is_passed_over) {
             return Err(format!(
                 "a connection delivers message {number} of {priority:?} before the more urgent \
                  message {} of {:?}",
@@ -73,7 +73,7 @@ impl Checker {
     /// They have not.
     pub fn acknowledged(&self, priority: Priority, number: u64) -> Verdict {
         let early = |sent: &&Sent| sent.priority == priority && sent.number <= number;
-        if let Some(sent) = self.on_its_way.iter().find(early) {
+        if let Some(sent) = self.in_flight.iter().find(early) {
             return Err(format!(
                 "a connection acknowledges message {} of {priority:?}, which is not delivered",
                 sent.number

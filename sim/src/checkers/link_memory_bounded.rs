@@ -5,15 +5,15 @@ use quorate_core::transport::Config;
 
 use super::Verdict;
 
-/// What may be under way at most, twice the widest window: what is urgent may overdraw it.
-const FLYING_BYTES_MAX: usize = 32 << 20;
-/// Classes there are.
+/// The most bytes in flight: twice the largest window, since urgent data may exceed it.
+const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
+/// The number of priority classes.
 const CLASSES: usize = 4;
-/// Memory is asked for in larger pieces than it is filled.
+/// Buffers allocate up to this many times the bytes they hold.
 const SLACK: usize = 2;
 
-/// A host handed over something of a class of which this many bytes waited before and wait now. A
-/// reply may exceed the bound once.
+/// A send was accepted, and the queue of its class went from `before` to `after` bytes. A reply may
+/// exceed the bound once.
 ///
 /// # Errors
 /// It should have been refused.
@@ -30,7 +30,7 @@ pub fn accepted(before: usize, after: usize, is_reply: bool, config: &Config) ->
 pub fn session_bytes_max(config: &Config) -> usize {
     let message = config.message_bytes_max.min(config.credit_bytes / 4);
     let waiting = config.queue_bytes_max.max(message);
-    SLACK * (CLASSES * (waiting + message) + FLYING_BYTES_MAX)
+    SLACK * (CLASSES * (waiting + message) + IN_FLIGHT_BYTES_MAX)
 }
 
 /// The most that a connection may keep, if the machines' messages are no longer than a queue.

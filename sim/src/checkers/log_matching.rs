@@ -12,7 +12,7 @@ use quorate_core::raft::Entry;
 use super::Verdict;
 use crate::trace::digest;
 
-/// What an index and a term stand for.
+/// The command digest and previous term first seen for an index and term, and on which node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
     data: u64,
@@ -27,10 +27,10 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A node wrote an entry behind one of the term `before`.
+    /// A node wrote an entry after one of the term `before`.
     ///
     /// # Errors
-    /// The same index and term stood for something else.
+    /// Another entry with this index and term has a different command or predecessor.
     pub fn wrote(&mut self, node: NodeId, entry: &Entry, before: Term) -> Verdict {
         let data = digest(&entry.data);
         let (index, term) = (entry.index, entry.term);

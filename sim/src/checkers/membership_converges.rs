@@ -1,6 +1,6 @@
-//! Completeness and accuracy after the faults: once everything is healed, every live node believes
-//! exactly the live nodes to be alive, in their present boots, within a bound (SWIM §3; healing by
-//! retried addresses).
+//! Completeness and accuracy: within a bound after the heal, every running node sees exactly the
+//! running nodes as alive, in their current boots (SWIM §3; nodes find each other again by retrying
+//! known addresses).
 
 use quorate_core::id::Peer;
 
@@ -16,11 +16,11 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// `since_heal` after the heal, somebody whose view differs from the truth, if there is anyone,
-    /// and that view.
+    /// `outlier` is a node whose member list differs from `truth`, with that list, if there is such
+    /// a node `since_heal` ns after the heal.
     ///
     /// # Errors
-    /// The time is over.
+    /// There is still an outlier after the bound.
     pub fn check(
         &mut self,
         since_heal: u64,

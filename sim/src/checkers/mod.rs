@@ -1,10 +1,10 @@
-//! What may never happen, one property per file.
+//! The checkers: one safety or liveness property per file.
 //!
-//! A checker sees the real machines from outside and keeps its own account; it shares no code with
-//! what it checks. It answers `Err` with what it saw. Each has a test with a trace it must refuse
-//! and one it must accept: a wrong checker is the commonest false alarm.
+//! A checker observes the real state machines and keeps its own model; it shares no code with them.
+//! It returns `Err` with a description of the violation. Each has tests with a trace it must reject
+//! and one it must accept, because a wrong checker is the commonest false alarm.
 
-/// A verdict: that something holds, or else what was seen.
+/// Returns `Ok(())` if the condition holds, and otherwise the formatted message as an error.
 macro_rules! must {
     ($holds:expr, $($seen:tt)+) => {
         if $holds {
@@ -15,7 +15,6 @@ macro_rules! must {
     };
 }
 
-pub mod able_core;
 pub mod accusations_are_confirmed;
 pub mod accused_refute;
 pub mod acknowledged_survive;
@@ -49,6 +48,7 @@ pub mod leavers_hand_over;
 pub mod levels_are_kept;
 pub mod link_delivers;
 pub mod link_memory_bounded;
+pub mod liveness_core;
 pub mod log_matching;
 pub mod membership_converges;
 pub mod no_stale_epoch_write;
@@ -86,21 +86,21 @@ use serde::Serialize;
 
 use crate::simulation::Direction;
 
-/// The verdict of a checker on what it just saw.
+/// The result of a check. An error describes the violation.
 pub type Verdict = Result<(), String>;
 
-/// A property was broken.
+/// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Violation {
-    /// Which property: the name of its checker.
+    /// The name of the checker that found it.
     pub checker: &'static str,
     /// When, in simulated nanoseconds.
     pub at_ns: u64,
-    /// What was seen.
+    /// A description of what the checker observed.
     pub what: String,
 }
 
-/// All checkers of a run. Each has a module of its name, which says what it demands.
+/// All checkers of a run. The module of the same name describes each property.
 #[derive(Clone, Debug, Default)]
 #[allow(missing_docs)]
 pub struct Checkers {
@@ -155,8 +155,8 @@ pub struct Checkers {
 }
 
 impl Checkers {
-    /// A process has started from what its disk held. With `lost` it takes no part yet, since an
-    /// earlier disk was lost, or may have been.
+    /// A process has started from the state on its disk. `lost` is the rebuild token if an earlier
+    /// disk was lost, or may have been; the node then stays out of consensus for now.
     pub fn started(&mut self, node: NodeId, found: &Durable, lost: Option<u64>) {
         self.durable_state.started(node, found, lost);
         self.rebuilding_nodes_are_passive.started(node, lost);
@@ -172,7 +172,7 @@ impl Checkers {
         let node = boot.node;
         self.roles_stay.gone(boot);
         self.sends_end.gone(boot);
-        self.leader_is_kept.doubts(node, None);
+        self.leader_is_kept.forget_leader(node, None);
         self.relay_answers.excused(node, None);
         self.answered_once.ended(node);
         self.duplicates_settle.ended(node);

@@ -1,8 +1,8 @@
 //! Fencing: a write takes effect only under the epoch in force of its role, epochs only grow, and a
 //! retried request takes effect once, also when its first try was refused for its epoch.
 //!
-//! A naive twin folds the applied log by itself: no tables of limited size, no index of ages. Every
-//! node that has applied as much must hold what the twin holds.
+//! A naive reference model applies the log independently, without size limits or eviction. Every
+//! node that has applied the same prefix must have the same state as the model.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use quorate_core::id::{ClientId, Epoch, LogIndex, NodeId, Peer, RequestId, RoleN
 
 use super::Verdict;
 
-/// The twin.
+/// The reference model.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     applied: LogIndex,
@@ -19,12 +19,12 @@ pub struct Checker {
     /// Version and epoch of the last accepted write.
     registers: BTreeMap<String, (u64, Epoch)>,
     requests: BTreeMap<ClientId, RequestId>,
-    /// Where each accepted write stands.
+    /// The request of each accepted write, by log index.
     written: BTreeMap<LogIndex, (ClientId, RequestId)>,
 }
 
 impl Checker {
-    /// The next entry of the log, decoded; none if it carries no command.
+    /// Applies the next log entry; `envelope` is `None` if it carries no command.
     pub fn apply(&mut self, index: LogIndex, envelope: Option<&Envelope>) {
         self.applied = index;
         let Some(envelope) = envelope else { return };
@@ -37,7 +37,7 @@ impl Checker {
         }
     }
 
-    /// Whether that uses up the request: one that is refused for its epoch may be retried.
+    /// Returns whether the request is used up. One that is refused for its epoch may be retried.
     fn execute(&mut self, index: LogIndex, envelope: &Envelope) -> bool {
         match &envelope.command {
             Command::GrantRole {
@@ -119,7 +119,7 @@ impl Checker {
         self.roles.get(role).copied().unwrap_or_default()
     }
 
-    /// Compares a node's state, if it has applied as much.
+    /// Compares a node's state with the model, if both have applied the same entries.
     ///
     /// # Errors
     /// It holds something else.
@@ -136,7 +136,7 @@ impl Checker {
             "{node} holds other roles at {} than the log says",
             self.applied
         )?;
-        // What differs stays so: many registers need not be compared every time.
+        // A difference persists, so a large set of registers is compared only now and then.
         if self.registers.len() > 64 && !self.applied.0.is_multiple_of(32) {
             return Ok(());
         }
@@ -161,10 +161,10 @@ impl Checker {
         )
     }
 
-    /// A client was told that its try under `epoch` is refused, since `current` is in force.
+    /// A client was told that its attempt under `epoch` is stale, since `current` is in force.
     ///
     /// # Errors
-    /// The refusal is that of another try.
+    /// The epoch is in force, so the refusal belongs to another attempt.
     pub fn refused(client: ClientId, epoch: Epoch, current: Epoch, is_held: bool) -> Verdict {
         must!(
             epoch != current || !is_held,

@@ -5,8 +5,8 @@ use quorate_core::id::{NodeId, Peer};
 
 use super::Verdict;
 
-/// `by` suspects a member; `is_quiet` while no fault has struck and the network is fast and loses
-/// nothing.
+/// `by` suspects a member. `is_quiet` holds while no fault has been injected and the network is
+/// fast and lossless.
 ///
 /// # Errors
 /// Nothing was wrong.

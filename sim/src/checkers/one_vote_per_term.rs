@@ -28,8 +28,8 @@ impl Checker {
         )
     }
 
-    /// All initial voters have agreed that nothing an earlier log of this node promised can matter.
-    pub fn forgiven(&mut self, voter: NodeId) {
+    /// Forgets a node's votes: the initial voters agreed that its earlier log no longer matters.
+    pub fn forget_votes(&mut self, voter: NodeId) {
         self.votes.retain(|(of, _), _| *of != voter);
     }
 }
@@ -46,9 +46,9 @@ mod tests {
         assert_eq!(checker.voted(voter, Term(5), one), Ok(()));
         assert_eq!(checker.voted(voter, Term(6), two), Ok(()));
         assert!(checker.voted(voter, Term(5), two).is_err());
-        checker.forgiven(one);
+        checker.forget_votes(one);
         assert!(checker.voted(voter, Term(5), two).is_err());
-        checker.forgiven(voter);
+        checker.forget_votes(voter);
         assert_eq!(checker.voted(voter, Term(5), two), Ok(()));
     }
 }

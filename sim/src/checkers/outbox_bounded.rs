@@ -1,4 +1,4 @@
-//! What waits for a connection is bounded, however long the other end is away.
+//! The queue of messages waiting for a connection is bounded, however long the peer is away.
 
 use quorate_core::id::NodeId;
 use quorate_core::node::OUTBOX_MAX;

@@ -1,13 +1,13 @@
-//! Liveness after the faults: once everything is healed, a write that is made then is acknowledged
-//! within a bound (Raft thesis §3.9), if those that are left can decide: a disk may have failed for
-//! good, a node may have left.
+//! Liveness: a write that begins after the heal is acknowledged within a bound (Raft thesis §3.9),
+//! provided that the remaining nodes have a quorum. A disk may have failed permanently, or a node
+//! may have left.
 
 use std::collections::BTreeMap;
 
 use quorate_core::id::NodeId;
 
 use super::Verdict;
-use super::able_core::AbleCore;
+use super::liveness_core::LivenessCore;
 
 /// How long it may take after the heal.
 pub const BOUND_NS: u64 = 15_000_000_000;
@@ -16,23 +16,23 @@ pub const BOUND_NS: u64 = 15_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     /// The nodes that run after the heal.
-    pub core: AbleCore,
+    pub core: LivenessCore,
     /// When each node first acknowledged one, in nanoseconds after the heal.
     acknowledged_after: BTreeMap<NodeId, u64>,
 }
 
 impl Checker {
-    /// A node acknowledged a write begun after the heal, so long after the heal.
+    /// A node acknowledged a write that began after the heal, `since_heal` ns after it.
     pub fn acknowledged(&mut self, by: NodeId, since_heal: u64) {
         self.acknowledged_after.entry(by).or_insert(since_heal);
     }
 
-    /// Time passes.
+    /// Checks the deadline.
     ///
     /// # Errors
-    /// The time is over.
+    /// The running nodes have a quorum and have acknowledged no write within the bound.
     pub fn check(&self, since_heal: u64) -> Verdict {
-        let is_done = !self.acknowledged_after.is_empty() || !self.core.is_able();
+        let is_done = !self.acknowledged_after.is_empty() || !self.core.has_quorum();
         must!(
             is_done || since_heal <= BOUND_NS,
             "no write acknowledged {} ms after the heal",
@@ -46,7 +46,7 @@ impl Checker {
         self.acknowledged_after.values().min().copied()
     }
 
-    /// The same for the last of `nodes` that acknowledged one, if all have.
+    /// How long the slowest of `nodes` took to acknowledge a write, if all have.
     #[must_use]
     pub fn all_serve_after(&self, mut nodes: impl Iterator<Item = NodeId>) -> Option<u64> {
         nodes.try_fold(0, |last, node| {
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn missing_progress_is_rejected_after_the_bound() {
-        let core = AbleCore::of([NodeId(1)].into());
+        let core = LivenessCore::of([NodeId(1)].into());
         let mut checker = Checker {
             core,
             ..Checker::default()

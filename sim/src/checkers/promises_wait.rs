@@ -1,17 +1,17 @@
-//! Persist before send: what promises something leaves only when what it promises is durable (Raft
-//! thesis §3.8; a vote, a request for votes and an acknowledgement are promises), and a process
-//! speaks only when its own start is.
+//! Persist before send: a promise (a vote, a vote request or an acknowledgement) is sent only once
+//! what it claims is durable (Raft thesis §3.8). A process sends nothing before its boot number is
+//! durable.
 
 use quorate_core::id::{LogIndex, NodeId, Term};
 
 use super::Verdict;
 use super::durable_state::DurableState;
 
-/// A node of boot `boot` sends anything at all.
+/// A node sends any message in boot `boot`.
 ///
 /// # Errors
-/// Its start is not durable.
-pub fn speaks(durable_state: &DurableState, node: NodeId, boot: u64) -> Verdict {
+/// Its boot number is not durable.
+pub fn sends(durable_state: &DurableState, node: NodeId, boot: u64) -> Verdict {
     must!(
         durable_state.boot(node) >= boot,
         "{node} speaks before its start {boot} is durable"
@@ -34,7 +34,7 @@ pub fn votes(durable_state: &DurableState, node: NodeId, term: Term, to: NodeId)
 /// A node acknowledges, in `term`, everything up to `index`.
 ///
 /// # Errors
-/// Something of that is not durable.
+/// Some of those entries are not durable.
 pub fn acknowledges(
     durable_state: &DurableState,
     node: NodeId,
@@ -42,7 +42,7 @@ pub fn acknowledges(
     index: LogIndex,
 ) -> Verdict {
     must!(
-        !durable_state.lacks(node, term, index),
+        !durable_state.has_unsynced(node, term, index),
         "{node} acknowledges entries up to {index} in term {term} before they are durable"
     )
 }
@@ -76,7 +76,7 @@ mod tests {
         }
         let all = |durable_state: &DurableState| {
             [
-                speaks(durable_state, node, 1),
+                sends(durable_state, node, 1),
                 votes(durable_state, node, term, to),
                 acknowledges(durable_state, node, term, LogIndex(1)),
             ]

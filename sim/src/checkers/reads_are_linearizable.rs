@@ -1,35 +1,35 @@
-//! A confirmed read sees every write that was acknowledged before it began, nothing that was not
-//! asked for, and never less than a read that ended before it began (Herlihy and Wing 1990).
+//! A confirmed read sees every write acknowledged before it began, no value that was never
+//! proposed, and nothing older than a read that ended before it began (Herlihy and Wing 1990).
 //!
-//! The clients make this cheap to tell: each writes a register of its own, and writes 1, 2, 3, … to
-//! it, one after the other. So a register is linearizable if its values only ever grow, from the
-//! moment on at which somebody was told of them.
+//! The workload makes this cheap to check: each client writes 1, 2, 3, … to its own register, one
+//! write at a time. So a register is linearizable if no read returns less than the highest value
+//! that any client had observed when the read began.
 
 use std::collections::BTreeMap;
 
 use super::Verdict;
 
-/// The least that each register holds, as somebody was told.
+/// The highest value of each register that a client has observed.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    told: BTreeMap<usize, u64>,
+    observed: BTreeMap<usize, u64>,
 }
 
 impl Checker {
     /// A write of `value` to the register of a client was acknowledged.
     pub fn written(&mut self, register: usize, value: u64) {
-        let told = self.told.entry(register).or_default();
-        *told = value.max(*told);
+        let observed = self.observed.entry(register).or_default();
+        *observed = value.max(*observed);
     }
 
-    /// The least that a read may see which begins now.
+    /// The lowest value that a read may return if it begins now.
     #[must_use]
     pub fn begins(&self, register: usize) -> u64 {
-        self.told.get(&register).copied().unwrap_or(0)
+        self.observed.get(&register).copied().unwrap_or(0)
     }
 
-    /// A read that had to see at least `least` was answered with `value`, 0 if there is none;
-    /// values up to `asked` were asked for.
+    /// A read that had to see at least `least` returned `value`, or 0 for an empty register. The
+    /// client has proposed values up to `asked`.
     ///
     /// # Errors
     /// It saw something older, or something that was never written.

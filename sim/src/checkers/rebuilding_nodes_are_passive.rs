@@ -1,6 +1,6 @@
 //! A node whose disk was lost, or may have been, takes no part in consensus before it is demoted,
-//! and gives no vote before its own log says so (Raft thesis §3.8: what a server promised must
-//! outlive it).
+//! and does not vote before it has committed that demotion itself (Raft thesis §3.8: a server's
+//! promises must survive it).
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use quorate_core::raft::Message;
 
 use super::Verdict;
 
-/// A loss, and what became of it.
+/// A lost disk, and the progress of the rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Loss {
-    /// Its vote is taken under this token.
+    /// The client id under which the node's demotion is proposed.
     token: u64,
-    /// By this committed entry.
-    vote_gone: Option<LogIndex>,
+    /// The committed entry that demoted it.
+    demoted_at: Option<LogIndex>,
 }
 
 /// The nodes that are being rebuilt.
@@ -25,7 +25,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A process has started, and found that it has lost its disk, or that it has not.
+    /// A process has started, with a rebuild token if it has lost its disk.
     pub fn started(&mut self, node: NodeId, token: Option<u64>) {
         let Some(token) = token else {
             self.losses.remove(&node);
@@ -33,7 +33,7 @@ impl Checker {
         };
         let fresh = Loss {
             token,
-            vote_gone: None,
+            demoted_at: None,
         };
         let known = self.losses.entry(node).or_insert(fresh);
         if known.token != token {
@@ -45,15 +45,15 @@ impl Checker {
     pub fn committed(&mut self, client: u64, index: LogIndex) {
         for loss in self.losses.values_mut() {
             if loss.token == client {
-                loss.vote_gone.get_or_insert(index);
+                loss.demoted_at.get_or_insert(index);
             }
         }
     }
 
-    /// A node that has committed everything up to `commit` sends a message of consensus.
+    /// A node with commit index `commit` sends a Raft message.
     ///
     /// # Errors
-    /// It must keep still.
+    /// It is being rebuilt and may not send this message yet.
     pub fn sent(&self, node: NodeId, commit: LogIndex, message: &Message) -> Verdict {
         let is_vote = match message {
             Message::PreVoteReply(reply) => reply.granted,
@@ -76,7 +76,7 @@ impl Checker {
         let Some(loss) = self.losses.get(&node) else {
             return Ok(());
         };
-        match loss.vote_gone {
+        match loss.demoted_at {
             None => Err(format!(
                 "{node} has lost its disk and takes part while its old vote counts"
             )),

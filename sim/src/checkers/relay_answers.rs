@@ -1,5 +1,5 @@
-//! A relay answers everyone who asks it to probe for them, with the target's answer or with its own
-//! "no" (SWIM §3.1, Lifeguard §IV-A), unless the same asks for something newer.
+//! A relay answers every indirect probe request with an ack or a nack (SWIM §3.1, Lifeguard §IV-A),
+//! unless a newer request from the same node replaces it.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +7,17 @@ use quorate_core::id::NodeId;
 
 use super::Verdict;
 
-/// The relay has half a probe period; the rest is for its own lateness.
+/// The relay has half a probe period; the rest is slack for its own delays.
 pub const BOUND_NS: u64 = 2_000_000_000;
 
-/// The open requests: by relay and requester, the number and since when.
+/// The probe number and start time of each open request, by relay and requester.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     open: BTreeMap<(NodeId, NodeId), (u64, u64)>,
 }
 
 impl Checker {
-    /// A relay is asked.
+    /// A relay receives an indirect probe request.
     pub fn asked(&mut self, relay: NodeId, requester: NodeId, probe: u64, now: u64) {
         self.open.insert((relay, requester), (probe, now));
     }
@@ -33,7 +33,7 @@ impl Checker {
         }
     }
 
-    /// A relay cannot answer one requester, or anybody.
+    /// Drops a relay's open request from one requester, or all of them, since it cannot answer.
     pub fn excused(&mut self, relay: NodeId, requester: Option<NodeId>) {
         let (first, last) = match requester {
             Some(it) => (it, it),
@@ -46,10 +46,10 @@ impl Checker {
         }
     }
 
-    /// Time passes.
+    /// Checks the open requests against the bound.
     ///
     /// # Errors
-    /// Somebody has waited for too long.
+    /// A request has been unanswered for too long.
     pub fn check(&self, now: u64) -> Verdict {
         let late = |(_, since): &&(u64, u64)| now - since > BOUND_NS;
         match self.open.iter().find(|(_, open)| late(open)) {

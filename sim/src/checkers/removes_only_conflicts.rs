@@ -1,6 +1,6 @@
-//! A node removes entries from its log only where they conflict: the first entry that is written
-//! over has another term (Raft thesis §3.5). A leader appends only. A snapshot of its own leaves
-//! the entries behind it as they are; only a leader's takes the place of the whole log.
+//! A node truncates its log only at a conflict: the first overwritten entry has another term (Raft
+//! thesis §3.5). A leader only appends. A node's own snapshot keeps the later entries; only a
+//! leader's snapshot replaces the whole log.
 
 use std::collections::BTreeMap;
 
@@ -33,14 +33,14 @@ impl Checker {
         self.logs.insert(node, log);
     }
 
-    /// An entry that a node has written. A step that commits much may take several snapshots of it
-    /// at once, and then the node itself can no longer be asked.
+    /// An entry that a node has written. A step that commits many entries may also compact them, so
+    /// the node itself may no longer have it.
     #[must_use]
     pub fn entry(&self, node: NodeId, index: LogIndex) -> Option<&Entry> {
         self.logs.get(&node)?.entries.get(&index)
     }
 
-    /// The checkers have seen all entries up to `seen` committed, and ask for them no more.
+    /// Drops the entries up to `seen`, which all checkers have seen committed.
     pub fn forget(&mut self, node: NodeId, seen: LogIndex) {
         let Some(log) = self.logs.get_mut(&node) else {
             return;
@@ -50,15 +50,15 @@ impl Checker {
         }
     }
 
-    /// A leader's snapshot has taken the place of the log.
+    /// A leader's snapshot has replaced the log.
     pub fn installed(&mut self, node: NodeId) {
         self.logs.remove(&node);
     }
 
-    /// A process has written what stands behind its snapshot again.
+    /// A process has rewritten the entries that follow its snapshot.
     ///
     /// # Errors
-    /// That is not what stood there.
+    /// They differ from the entries it had before.
     pub fn kept(&self, node: NodeId, entries: &[Entry]) -> Verdict {
         let log = self.logs.get(&node);
         let stands = |(index, term)| log.and_then(|log| log.terms.get(&index)) == Some(&term);
@@ -73,7 +73,7 @@ impl Checker {
     /// A process has written entries.
     ///
     /// # Errors
-    /// They write over an equal one.
+    /// They overwrite an entry of the same term.
     pub fn wrote(&mut self, node: NodeId, entries: &[Entry]) -> Verdict {
         let Some(first) = entries.first() else {
             return Ok(());

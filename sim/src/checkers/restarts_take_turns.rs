@@ -1,5 +1,5 @@
-//! Rolling restarts: a plan restarts a boot once, and the next node's turn comes when the last one
-//! has started again. A plan that follows one that was stopped may begin with the same boot.
+//! Rolling restarts: a restart plan restarts each boot once, and moves on only when the previous
+//! node is back. A plan that follows a cancelled one may begin with the same boot.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use quorate_core::id::{LogIndex, Peer};
 
 use super::Verdict;
 
-/// Who has started, and whose turn it was.
+/// The boots that have started, and those that each restart plan has asked to restart.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     started: BTreeSet<Peer>,

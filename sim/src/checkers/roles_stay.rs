@@ -1,6 +1,6 @@
-//! Placement: a role has one grant under way at a time, is not granted again to who holds it, and a
-//! role on any voter moves only off a boot that has ended, that somebody has seen gone, or that
-//! the leader has never heard of (fencing by epochs makes the move safe; this makes it rare).
+//! Placement: a role has one grant in flight at a time and is not granted again to its holder. A
+//! role placed on any voter moves only if its holder has ended, was seen as gone, or is unknown to
+//! the leader. Epoch fencing makes a move safe; this rule makes it rare.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,41 +11,41 @@ use super::Verdict;
 /// A grant that is neither applied nor refused is repeated after this long.
 pub const RETRY_NS: u64 = 1_000_000_000;
 
-/// One attempt to grant: in which term, which role, off which epoch.
+/// One attempt to grant a role: the term, the role, and the expected epoch.
 type Attempt = (Term, RoleName, Epoch);
 
-/// A process numbers its own proposals as clients that share their upper bits.
+/// The client ids of a process's internal proposals differ only in this many low bits.
 const CLIENT_BITS: u32 = 16;
 
 /// What was granted, and who was seen gone.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    /// The last attempt of a process, by its upper bits.
+    /// When each process, identified by the upper bits of its client ids, last made an attempt.
     attempts: BTreeMap<(u64, Attempt), u64>,
     /// What was appended once may be appended again by a later leader.
     requests: BTreeSet<(ClientId, RequestId)>,
     gone: BTreeSet<Peer>,
     holders: BTreeMap<RoleName, Peer>,
-    /// Where these are is somebody else's wish as well.
+    /// Roles that a host has granted or released explicitly.
     asked: BTreeSet<RoleName>,
 }
 
 impl Checker {
-    /// A boot of a node has ended, somebody holds it dead or has seen it leave, or a leader that
-    /// had time to hear of it has not.
+    /// A boot has ended, some node sees it as dead or left, or a leader that had time to learn of
+    /// it does not know it.
     pub fn gone(&mut self, peer: Peer) {
         self.gone.insert(peer);
     }
 
-    /// A host wants this role somewhere, or nowhere: from now on it may move for no other reason.
+    /// A host grants or releases this role explicitly. From now on any move of it is accepted.
     pub fn asked(&mut self, role: &RoleName) {
         self.asked.insert(role.clone());
     }
 
-    /// A leader appends a grant, at this time of its own.
+    /// A leader appends a grant, at `now` by its own clock.
     ///
     /// # Errors
-    /// Whoever proposed it has just proposed another one of the same role.
+    /// The same process proposed the same grant less than `RETRY_NS` ago.
     pub fn appended(
         &mut self,
         attempt: Attempt,
@@ -64,7 +64,7 @@ impl Checker {
         )
     }
 
-    /// A role has come to a holder; `is_settled` if it lives on any voter.
+    /// A role was granted; `is_settled` if it may be placed on any voter.
     ///
     /// # Errors
     /// It had no reason to move.
@@ -79,7 +79,7 @@ impl Checker {
         }
     }
 
-    /// Whether a host has had its wishes about where a role is.
+    /// Whether a host has granted or released this role explicitly.
     #[must_use]
     pub fn is_asked(&self, role: &RoleName) -> bool {
         self.asked.contains(role)

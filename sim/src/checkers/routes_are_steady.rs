@@ -1,5 +1,5 @@
-//! A node changes the way of its host's messages after three looks in a row at the earliest, and
-//! looks once in `health.route_interval`. So ways do not swing with every measurement.
+//! A node changes the route of its host's messages only after three consecutive evaluations, one
+//! per `health.route_interval`. So routes do not flap with every measurement.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use quorate_core::time::Time;
 
 use super::Verdict;
 
-/// When each boot chose a way to a member last, on its own clock, which begins with it.
+/// When each boot last chose a route to a member, by its own clock, which starts at zero.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     chosen: BTreeMap<(Peer, NodeId), Time>,
 }
 
 impl Checker {
-    /// A node chooses a way through a relay.
+    /// A node chooses a route through a relay.
     ///
     /// # Errors
     /// It chose one, or started, less than three intervals ago.
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn way_that_changes_after_fewer_than_three_looks_is_rejected() {
+    fn route_change_within_three_intervals_is_rejected() {
         let (node, boot) = (NodeId(1), 1);
         let by = Peer { node, boot };
         let interval = Duration::from_secs(60);

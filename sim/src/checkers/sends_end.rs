@@ -1,5 +1,5 @@
-//! Whatever a host sends ends in exactly one way, and soon once all is healed: it is delivered, it
-//! failed for a reason, or it is said to be unknown. Nothing is lost without a word.
+//! Every send has exactly one outcome, at the latest soon after the heal: it is delivered, it fails
+//! with a reason, or it is reported as unknown. Nothing is lost silently.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use super::Verdict;
 
-/// So long after the heal, or after it was begun, everything that is small has ended.
-const PATIENCE_NS: u64 = 25_000_000_000;
+/// A small send must end within this time after its start or the heal, whichever is later.
+const BOUND_NS: u64 = 25_000_000_000;
 
 /// How a send ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -20,15 +20,15 @@ pub enum Outcome {
     Delivered,
     /// The reply has come.
     Answered,
-    /// The deadline has come first.
+    /// The deadline passed first.
     Late,
-    /// The sender has given it up.
+    /// The sender cancelled it.
     Cancelled,
-    /// There was no room for too long.
+    /// The queue stayed full for too long.
     Full,
     /// Too many streams were open.
     TooManyStreams,
-    /// The other end did not want it.
+    /// The receiver refused it.
     Refused,
     /// There is no session with the other end.
     Unreachable,
@@ -55,7 +55,7 @@ impl From<transport::Outcome<'_>> for Outcome {
 struct Open {
     sender: Peer,
     since: u64,
-    /// It is so large that it may take so much longer.
+    /// Extra nanoseconds allowed for a large send.
     longer: u64,
 }
 
@@ -66,7 +66,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A boot sends something, so large that it may take so much longer than others.
+    /// A boot begins a send, which may take `longer` extra nanoseconds because of its size.
     pub fn begun(&mut self, id: u64, sender: Peer, now: u64, longer: u64) {
         let open = Open {
             sender,
@@ -88,18 +88,18 @@ impl Checker {
         )
     }
 
-    /// A boot is over: nobody waits for what it sent.
+    /// A boot has ended, so its sends need no outcome.
     pub fn gone(&mut self, boot: Peer) {
         self.open.retain(|_, open| open.sender != boot);
     }
 
-    /// Some time has passed, the last of it without faults since `healed`.
+    /// Checks the open sends against the bound; `healed` is the time of the heal.
     ///
     /// # Errors
     /// Something should have ended long ago.
     pub fn check(&self, now: u64, healed: u64) -> Verdict {
         let is_late =
-            |open: &Open| now.saturating_sub(open.since.max(healed)) > PATIENCE_NS + open.longer;
+            |open: &Open| now.saturating_sub(open.since.max(healed)) > BOUND_NS + open.longer;
         let Some((id, open)) = self.open.iter().find(|(_, open)| is_late(open)) else {
             return Ok(());
         };
@@ -124,9 +124,9 @@ mod tests {
     fn second_outcome_of_a_send_is_rejected() {
         let mut checker = Checker::default();
         checker.begun(1, SENDER, 5, 0);
-        assert_eq!(checker.check(PATIENCE_NS + 9, 10), Ok(()));
+        assert_eq!(checker.check(BOUND_NS + 9, 10), Ok(()));
         assert_eq!(checker.ended(1, Outcome::Unknown), Ok(()));
-        assert_eq!(checker.check(PATIENCE_NS * 2, 10), Ok(()));
+        assert_eq!(checker.check(BOUND_NS * 2, 10), Ok(()));
         assert!(checker.ended(1, Outcome::Delivered).is_err());
     }
 
@@ -134,11 +134,11 @@ mod tests {
     fn send_without_an_outcome_is_rejected() {
         let mut checker = Checker::default();
         checker.begun(1, SENDER, 20, 0);
-        assert!(checker.check(PATIENCE_NS + 21, 10).is_err());
+        assert!(checker.check(BOUND_NS + 21, 10).is_err());
         checker.begun(1, SENDER, 20, 9);
-        assert_eq!(checker.check(PATIENCE_NS + 21, 10), Ok(()));
-        assert!(checker.check(PATIENCE_NS + 30, 10).is_err());
+        assert_eq!(checker.check(BOUND_NS + 21, 10), Ok(()));
+        assert!(checker.check(BOUND_NS + 30, 10).is_err());
         checker.gone(SENDER);
-        assert_eq!(checker.check(PATIENCE_NS + 21, 10), Ok(()));
+        assert_eq!(checker.check(BOUND_NS + 21, 10), Ok(()));
     }
 }

@@ -1,6 +1,5 @@
-//! Sessions: a request of a client takes effect once and has one reply, a session that goes on
-//! elsewhere has everything that was ever acknowledged, and none is called lost that a living node
-//! holds.
+//! Sessions: a client request takes effect once and has one reply, a session resumed on another
+//! node has every acknowledged change, and no node reports a session as lost that it holds itself.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +28,8 @@ impl Checker {
         self.clients.insert(client, Client::default());
     }
 
-    /// The owner of a bucket says that a change is saved. It and the backup hold the session from
-    /// here on, and nobody else surely does.
+    /// A bucket's owner reports a change as saved. From now on only the owner and the backup are
+    /// certain to hold the session.
     pub fn saved(&mut self, client: usize, bucket: &Bucket) {
         let holders = [Some(bucket.owner), bucket.backup];
         let client = self.clients.entry(client).or_default();
@@ -40,7 +39,7 @@ impl Checker {
     /// A client is told the reply to a request.
     ///
     /// # Errors
-    /// It is another one than before, or a request was left out.
+    /// It differs from an earlier reply, or a request was skipped.
     pub fn replied(&mut self, client: usize, request: u64, reply: u64) -> Verdict {
         let known = self.clients.entry(client).or_default();
         let index = usize::try_from(request).unwrap_or(usize::MAX) - 1;
@@ -56,7 +55,7 @@ impl Checker {
         }
     }
 
-    /// A session goes on, with that many requests done.
+    /// A session resumes with `done` requests applied.
     ///
     /// # Errors
     /// The client has replies to more.
@@ -72,7 +71,7 @@ impl Checker {
     /// The owner of a bucket says that a session is lost.
     ///
     /// # Errors
-    /// It, or its predecessor whose copy it has, held the session.
+    /// This replica held the session when its last change was saved.
     pub fn lost(&self, client: usize, by: Replica) -> Verdict {
         let known = self.clients.get(&client);
         must!(

@@ -1,5 +1,5 @@
-//! A reader that is slow holds up only what it should read: once all is healed, what other readers
-//! on the same connection wait for is delivered in time and never fails for want of room.
+//! A slow reader delays only its own data. After the heal, sends to other readers on the same
+//! connection are delivered in time and never fail for lack of queue space.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use super::Verdict;
 use super::arrives_once::{Flow, NetworkLink};
 use super::sends_end::Outcome;
 
-/// After the heal, or the start of one of the two, things may take this long to run smoothly.
+/// Sends are checked only this long after the heal and after the start of both hosts.
 pub const SETTLED_NS: u64 = 8_000_000_000;
-/// Then a prompt reader has what was sent to it after this long.
-const PATIENCE_NS: u64 = 12_000_000_000;
+/// A checked send must reach a prompt reader within this time.
+const BOUND_NS: u64 = 12_000_000_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Sent {
@@ -59,18 +59,18 @@ impl Checker {
             .retain(|_, sent| sent.network_link.0 != host && sent.network_link.2 != host);
     }
 
-    /// The reader of a class is slow: what it should read waits for it.
+    /// The reader of a flow is slow, so the open sends of that flow are no longer checked.
     pub fn slowed(&mut self, network_link: NetworkLink, flow: Flow) {
         self.sent
             .retain(|_, sent| (sent.network_link, sent.flow) != (network_link, Some(flow)));
     }
 
-    /// The reader of one of them is slow, or does not want it.
+    /// Stops checking a send whose reader is slow or refuses it.
     pub fn excused(&mut self, id: u64) {
         self.sent.remove(&id);
     }
 
-    /// One of them has ended.
+    /// A send has ended.
     ///
     /// # Errors
     /// It failed although nothing was wrong and its reader read.
@@ -90,12 +90,12 @@ impl Checker {
         )
     }
 
-    /// Some time has passed.
+    /// Checks the open sends against the bound.
     ///
     /// # Errors
     /// Something has not arrived although its reader reads.
     pub fn check(&self, now: u64) -> Verdict {
-        let is_late = |sent: &Sent| now.saturating_sub(sent.since) > PATIENCE_NS;
+        let is_late = |sent: &Sent| now.saturating_sub(sent.since) > BOUND_NS;
         let Some((id, sent)) = self.sent.iter().find(|(_, sent)| is_late(sent)) else {
             return Ok(());
         };
@@ -111,36 +111,36 @@ mod tests {
     use super::*;
     use quorate_core::transport::Priority;
 
-    const WAY: NetworkLink = (0, 1, 2);
+    const LINK: NetworkLink = (0, 1, 2);
     const FLOW: Flow = Flow::Plain(Priority::Normal);
-    const LATE: u64 = SETTLED_NS + PATIENCE_NS + 1;
+    const LATE: u64 = SETTLED_NS + BOUND_NS + 1;
 
     fn begun() -> Checker {
         let mut checker = Checker::default();
         checker.started(0, 0);
         checker.started(2, 0);
-        checker.begun(1, SETTLED_NS, WAY, Some(FLOW));
+        checker.begun(1, SETTLED_NS, LINK, Some(FLOW));
         checker
     }
 
     #[test]
-    fn what_its_own_reader_holds_up_is_accepted() {
+    fn delay_by_its_own_slow_reader_is_accepted() {
         let mut checker = begun();
-        checker.slowed(WAY, FLOW);
+        checker.slowed(LINK, FLOW);
         assert_eq!(checker.check(LATE), Ok(()));
         let mut checker = begun();
         checker.excused(1);
         assert_eq!(checker.settled(1, Outcome::Full), Ok(()));
         let mut checker = begun();
         checker.ended(2);
-        checker.begun(2, SETTLED_NS, WAY, Some(FLOW));
+        checker.begun(2, SETTLED_NS, LINK, Some(FLOW));
         assert_eq!(checker.check(LATE), Ok(()), "nobody is there");
     }
 
     #[test]
-    fn what_another_reader_holds_up_is_refused() {
+    fn delay_by_another_slow_reader_is_rejected() {
         let mut checker = begun();
-        checker.slowed(WAY, Flow::Plain(Priority::Low));
+        checker.slowed(LINK, Flow::Plain(Priority::Low));
         checker.slowed((2, 1, 0), FLOW);
         assert_eq!(checker.check(LATE - 1), Ok(()));
         assert!(checker.check(LATE).is_err());

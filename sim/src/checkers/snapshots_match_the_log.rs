@@ -1,5 +1,5 @@
-//! A snapshot stands for the log up to its index, and for nothing else (Raft thesis §5): it names
-//! the term of its last entry and the voters as of there, and all snapshots of one index are equal.
+//! A snapshot represents exactly the log up to its index (Raft thesis §5): it has the term of its
+//! last entry and the voters at that index, and all snapshots of one index are equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use quorate_core::voters::Voters;
 
 use super::Verdict;
 
-/// The log as it was applied, in short, and the snapshots of it.
+/// The terms and voter changes of the applied log, and the snapshots taken of it.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     /// The terms of the entries, from the first one.
@@ -17,12 +17,12 @@ pub struct Checker {
     /// The voters that entries establish.
     voters: BTreeMap<LogIndex, Voters>,
     snapshots: BTreeMap<LogIndex, (NodeId, SnapshotMeta)>,
-    /// Some host's own state was newer than these when it was saved for them.
+    /// Snapshot indexes for which a host saved a state that was ahead of the index.
     newer: BTreeSet<LogIndex>,
 }
 
 impl Checker {
-    /// These vote before the log says anything.
+    /// Sets the initial voters.
     pub fn begins(&mut self, voters: BTreeSet<NodeId>) {
         self.voters.insert(LogIndex(0), Voters::of(voters));
     }
@@ -35,8 +35,8 @@ impl Checker {
         }
     }
 
-    /// A host saves its state for a snapshot of `index`. It found that state on its disk, and it is
-    /// newer.
+    /// For a snapshot at `index`, a host saves a state that it recovered from its disk and that is
+    /// ahead of that index.
     pub fn saves_newer_state(&mut self, index: LogIndex) {
         self.newer.insert(index);
     }

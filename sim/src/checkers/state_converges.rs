@@ -1,6 +1,6 @@
-//! Anti-entropy ends differences (Demers et al. 1987 §1.3): once all see the same members, they
-//! come to hold the same state within a few rounds of exchanges. Nodes go on writing how well they
-//! are linked, so a difference counts only once it has lasted that long.
+//! Anti-entropy converges (Demers et al. 1987 §1.3): once the member lists agree, all nodes reach
+//! the same state within a few rounds. Nodes keep publishing their link quality, so a difference
+//! counts only once it has lasted that long.
 
 use quorate_core::id::NodeId;
 
@@ -9,7 +9,7 @@ use super::Verdict;
 /// Each node opens an exchange every 7.5 s at the latest.
 const ROUND_NS: u64 = 7_500_000_000;
 
-/// How long it may take once this many members agree: what is new spreads by rounds.
+/// How long convergence may take in a cluster of this size, once the member lists agree.
 #[must_use]
 pub fn bound_ns(nodes: usize) -> u64 {
     ROUND_NS * (3 + u64::from(nodes.max(1).ilog2() / 4))
@@ -18,12 +18,12 @@ pub fn bound_ns(nodes: usize) -> u64 {
 /// When all states agreed.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    /// When they were last equal, on the clock of `since`.
+    /// When they were last equal, in nanoseconds after the member lists agreed.
     equal_at: u64,
 }
 
 impl Checker {
-    /// The members agree for `since`; these are the digests of all nodes, of this many.
+    /// Compares the state digests of all nodes, `since` ns after the member lists agreed.
     ///
     /// # Errors
     /// They have differed for too long.

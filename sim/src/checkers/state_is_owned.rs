@@ -9,7 +9,7 @@ use quorate_core::id::{NodeId, Peer};
 
 use super::Verdict;
 
-/// The states of all owners, and what every process held when it was last looked at.
+/// Every version of each owner's state, and the versions each process held at the last check.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     written: BTreeMap<(Peer, u64), NodeState>,
@@ -35,7 +35,7 @@ impl Checker {
         )
     }
 
-    /// What a node holds of everyone.
+    /// Checks a node's copies of all states.
     ///
     /// # Errors
     /// A copy differs from what its owner had at that version, or is older than before.

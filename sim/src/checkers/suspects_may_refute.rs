@@ -1,6 +1,6 @@
 //! Suspicion before death: a member is declared dead only after it was suspected for a while, so
-//! that it can refute (SWIM §4.2; Lifeguard §IV-B shortens the time with each witness). A process
-//! that has ended needs no such time.
+//! that it can refute (SWIM §4.2; Lifeguard §IV-B shortens the time with each confirmation). A
+//! process that has ended needs no such time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +8,8 @@ use quorate_core::id::{NodeId, Peer};
 
 use super::Verdict;
 
-/// The shortest suspicion: one probe period, however many witnesses there are.
-pub const LEAST_NS: u64 = 1_000_000_000;
+/// The shortest suspicion: one probe period, however many confirmations there are.
+pub const TIMEOUT_NS: u64 = 1_000_000_000;
 
 const MILLION: u64 = 1_000_000;
 
@@ -17,16 +17,16 @@ const MILLION: u64 = 1_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<Peer, u64>,
-    /// This many millionths too fast has a clock run.
+    /// The fastest clock drift so far, in parts per million.
     fast_ppm: u64,
-    /// When a clock jumped ahead last, and with it the end of a suspicion.
+    /// When a clock last jumped ahead, which ends a suspicion early.
     jumped: Option<u64>,
-    /// Processes that have ended on a machine that runs, and says so.
+    /// Processes that have ended; their machine may refuse connections, which proves it.
     ended: BTreeSet<Peer>,
 }
 
 impl Checker {
-    /// Some clock runs this many millionths too fast.
+    /// A clock drifts by this many parts per million.
     pub fn drifts(&mut self, ppm: i64) {
         self.fast_ppm = self.fast_ppm.max(u64::try_from(ppm).unwrap_or(0));
     }
@@ -41,17 +41,17 @@ impl Checker {
         self.ended.insert(peer);
     }
 
-    /// Somebody suspects it.
+    /// Some node suspects `peer`.
     pub fn suspected(&mut self, peer: Peer, now: u64) {
         self.since.entry(peer).or_insert(now);
     }
 
-    /// `by` holds it dead.
+    /// `by` declares `peer` dead.
     ///
     /// # Errors
     /// It had no time to refute.
     pub fn died(&self, by: NodeId, peer: Peer, now: u64) -> Verdict {
-        let least = LEAST_NS / (MILLION + self.fast_ppm) * MILLION;
+        let least = TIMEOUT_NS / (MILLION + self.fast_ppm) * MILLION;
         match self.since.get(&peer) {
             _ if self.ended.contains(&peer) => Ok(()),
             Some(since) if now - since >= least || self.jumped >= Some(*since) => Ok(()),
@@ -75,11 +75,11 @@ mod tests {
             node: NodeId(2),
             boot: 1,
         };
-        assert!(checker.died(by, peer, LEAST_NS).is_err());
+        assert!(checker.died(by, peer, TIMEOUT_NS).is_err());
         checker.suspected(peer, 10);
         checker.suspected(peer, 20);
-        assert!(checker.died(by, peer, 9 + LEAST_NS).is_err());
-        assert_eq!(checker.died(by, peer, 10 + LEAST_NS), Ok(()));
+        assert!(checker.died(by, peer, 9 + TIMEOUT_NS).is_err());
+        assert_eq!(checker.died(by, peer, 10 + TIMEOUT_NS), Ok(()));
         let ended = Peer { boot: 2, ..peer };
         assert!(checker.died(by, ended, 10).is_err());
         checker.ended(ended);
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_runs_fast_or_jumps_has_its_own_time() {
+    fn clock_drift_or_jump_may_shorten_the_suspicion() {
         let (mut checker, by) = (Checker::default(), NodeId(1));
         let peer = Peer {
             node: NodeId(2),
@@ -95,12 +95,12 @@ mod tests {
         };
         checker.jumps(9);
         checker.suspected(peer, 10);
-        assert!(checker.died(by, peer, LEAST_NS).is_err());
+        assert!(checker.died(by, peer, TIMEOUT_NS).is_err());
         checker.drifts(-50_000);
-        assert!(checker.died(by, peer, LEAST_NS).is_err());
+        assert!(checker.died(by, peer, TIMEOUT_NS).is_err());
         checker.drifts(50_000);
-        assert_eq!(checker.died(by, peer, LEAST_NS), Ok(()));
-        assert!(checker.died(by, peer, LEAST_NS / 100 * 94).is_err());
+        assert_eq!(checker.died(by, peer, TIMEOUT_NS), Ok(()));
+        assert!(checker.died(by, peer, TIMEOUT_NS / 100 * 94).is_err());
         checker.jumps(11);
         assert_eq!(checker.died(by, peer, 20), Ok(()));
     }

@@ -1,11 +1,11 @@
-//! Whoever learns of a higher term from entries or from an answer to entries takes it (Raft thesis
-//! §3.3, figure 3.1). A leader that does not goes on serving beside its successor.
+//! A node adopts a higher term that it sees in an append or an append reply (Raft thesis §3.3,
+//! figure 3.1). A leader that does not would keep serving alongside its successor.
 
 use quorate_core::id::{NodeId, Term};
 
 use super::Verdict;
 
-/// A node has worked off a message of term `told` and is now in term `after`.
+/// A node has handled a message of term `told` and is now in term `after`.
 ///
 /// # Errors
 /// It stayed behind.

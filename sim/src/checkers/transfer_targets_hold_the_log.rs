@@ -10,43 +10,44 @@ use quorate_core::id::{LogIndex, NodeId, Term};
 use super::Verdict;
 use super::durable_state::DurableState;
 
-/// Who was called, out of which term.
+/// The nodes that were sent `TimeoutNow`, each with the sender's term.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    calls: BTreeSet<(NodeId, Term)>,
+    targets: BTreeSet<(NodeId, Term)>,
 }
 
 impl Checker {
-    /// A leader whose log ends at `last` calls `to`.
+    /// A leader whose log ends at `last` sends `TimeoutNow` to `to`.
     ///
     /// # Errors
     /// The target's disk holds less than that.
-    pub fn calls(
+    pub fn sent_timeout_now(
         &mut self,
         durable_state: &DurableState,
         to: NodeId,
         term: Term,
         last: LogIndex,
     ) -> Verdict {
-        self.calls.insert((to, term));
+        self.targets.insert((to, term));
         must!(
             durable_state.had(to, last),
             "{to} is called to take over without entry {last}"
         )
     }
 
-    /// A node leads no more and campaigns in `term` at once, as if it had called itself.
-    pub fn renews(&mut self, node: NodeId, term: Term) {
-        self.calls.insert((node, Term(term.0.saturating_sub(1))));
+    /// A leader steps down and campaigns in `term` at once, which counts as a transfer to itself.
+    pub fn transfers_to_self(&mut self, node: NodeId, term: Term) {
+        self.targets.insert((node, Term(term.0.saturating_sub(1))));
     }
 
-    /// A node asks for votes in `term` and says that it was called.
+    /// A node requests votes in `term` and claims a leadership transfer.
     ///
     /// # Errors
-    /// It was not.
+    /// No leader of the previous term sent it `TimeoutNow`.
     pub fn campaigns(&self, node: NodeId, term: Term) -> Verdict {
         must!(
-            self.calls.contains(&(node, Term(term.0.saturating_sub(1)))),
+            self.targets
+                .contains(&(node, Term(term.0.saturating_sub(1)))),
             "{node} campaigns in {term} as if it were called"
         )
     }
@@ -67,7 +68,7 @@ mod tests {
         durable_state.started(to, &Durable::default(), None);
         assert!(
             checker
-                .calls(&durable_state, to, Term(4), LogIndex(1))
+                .sent_timeout_now(&durable_state, to, Term(4), LogIndex(1))
                 .is_err()
         );
         let entries = vec![Entry {
@@ -80,7 +81,7 @@ mod tests {
         durable_state.wrote(to, Lsn(1), Term(4), &record);
         durable_state.synced(to, Lsn(1));
         assert_eq!(
-            checker.calls(&durable_state, to, Term(4), LogIndex(1)),
+            checker.sent_timeout_now(&durable_state, to, Term(4), LogIndex(1)),
             Ok(())
         );
         assert_eq!(checker.campaigns(to, Term(5)), Ok(()));
@@ -88,12 +89,12 @@ mod tests {
         assert!(checker.campaigns(NodeId(3), Term(5)).is_err());
         durable_state.started(to, &Durable::default(), Some(7));
         assert_eq!(
-            checker.calls(&durable_state, to, Term(4), LogIndex(1)),
+            checker.sent_timeout_now(&durable_state, to, Term(4), LogIndex(1)),
             Ok(())
         );
         assert!(
             checker
-                .calls(&durable_state, to, Term(4), LogIndex(2))
+                .sent_timeout_now(&durable_state, to, Term(4), LogIndex(2))
                 .is_err()
         );
     }

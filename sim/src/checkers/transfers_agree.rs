@@ -1,6 +1,6 @@
-//! Two-phase commit: every participant of a transfer ends it the same way, its client is told that
-//! way, money is neither made nor lost, and ten seconds after the cluster can decide again nobody
-//! is in doubt.
+//! Two-phase commit: all participants and the client of a money transfer see the same outcome, the
+//! total balance stays the same, and no participant is in doubt ten seconds after the cluster
+//! regains its quorum.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use quorate_core::id::NodeId;
 
 use super::Verdict;
 
-/// So long after a majority is back a participant may be in doubt.
+/// How long a participant may stay in doubt after a majority is back.
 pub const DOUBT_MAX_NS: u64 = 10_000_000_000;
 
 /// How the transfers have ended.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    /// By their numbers: whether they took effect, and who said so first.
+    /// By transfer number: whether it committed, and who reported that first.
     ended: BTreeMap<u64, (bool, String)>,
 }
 
@@ -22,15 +22,15 @@ impl Checker {
     /// A client is told how its transfer ended.
     ///
     /// # Errors
-    /// A participant knows it otherwise.
-    pub fn told(&mut self, transfer: u64, commits: bool) -> Verdict {
+    /// A participant saw the opposite outcome.
+    pub fn replied(&mut self, transfer: u64, commits: bool) -> Verdict {
         self.ended(transfer, commits, "the client".to_string())
     }
 
-    /// A participant carries a transfer out, or undoes it.
+    /// A participant commits or aborts a transfer.
     ///
     /// # Errors
-    /// Somebody knows it otherwise.
+    /// The client or another participant saw the opposite outcome.
     pub fn finished(&mut self, transfer: u64, by: NodeId, commits: bool) -> Verdict {
         self.ended(transfer, commits, by.to_string())
     }
@@ -53,16 +53,16 @@ impl Checker {
             .is_some_and(|(commits, _)| *commits)
     }
 
-    /// The end: `sum` is what all accounts hold, with what is still prepared and known to be
-    /// committed. It was 0 at the beginning.
+    /// Checks the total at the end of a run: all balances, plus the prepared amounts of committed
+    /// transfers.
     ///
     /// # Errors
-    /// It is another one.
+    /// The total is not 0, its initial value.
     pub fn sum(sum: i64) -> Verdict {
         must!(sum == 0, "{sum} is on all accounts together, and it was 0")
     }
 
-    /// A participant has been in doubt for so long while the cluster could decide.
+    /// A participant has been in doubt for `for_ns` while the cluster had a quorum.
     ///
     /// # Errors
     /// That is too long.
@@ -80,19 +80,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transfer_that_ends_in_two_ways_is_refused_and_one_that_ends_in_one_is_not() {
+    fn conflicting_outcomes_of_a_transfer_are_rejected() {
         let mut checker = Checker::default();
         assert_eq!(checker.finished(1, NodeId(1), true), Ok(()));
         assert_eq!(checker.finished(1, NodeId(1), true), Ok(()), "repeated");
-        assert_eq!(checker.told(1, true), Ok(()));
+        assert_eq!(checker.replied(1, true), Ok(()));
         assert!(checker.finished(1, NodeId(2), false).is_err());
         assert_eq!(checker.finished(2, NodeId(2), false), Ok(()));
-        assert!(checker.told(2, true).is_err());
+        assert!(checker.replied(2, true).is_err());
         assert!(checker.is_committed(1) && !checker.is_committed(2) && !checker.is_committed(3));
     }
 
     #[test]
-    fn lost_money_and_long_doubts_are_refused() {
+    fn lost_money_and_long_in_doubt_periods_are_rejected() {
         assert_eq!(Checker::sum(0), Ok(()));
         assert!(Checker::sum(-5).is_err());
         assert_eq!(Checker::in_doubt(1, NodeId(1), DOUBT_MAX_NS), Ok(()));

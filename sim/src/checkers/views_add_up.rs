@@ -1,5 +1,5 @@
-//! The views a node tells, added up, are its live members: no change is told twice or left out, and
-//! their numbers rise by one.
+//! The view changes that a node reports add up to its live members: no change is repeated or
+//! skipped, and view numbers rise by one.
 
 use std::collections::BTreeMap;
 
@@ -8,53 +8,57 @@ use quorate_core::membership::View;
 
 use super::Verdict;
 
-/// What each node has told so far, in its present boot.
+/// The sum of the views that each node has reported in its current boot.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    told: BTreeMap<NodeId, Told>,
+    reported: BTreeMap<NodeId, Reported>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Told {
+struct Reported {
     boot: u64,
     number: u64,
     members: BTreeMap<NodeId, Peer>,
 }
 
 impl Checker {
-    /// A boot of a node tells a view.
+    /// A boot of a node reports a view.
     ///
     /// # Errors
     /// It does not follow from the one before.
-    pub fn tells(&mut self, by: Peer, view: &View) -> Verdict {
-        let told = self.told.entry(by.node).or_default();
-        if told.boot != by.boot {
+    pub fn reported(&mut self, by: Peer, view: &View) -> Verdict {
+        let reported = self.reported.entry(by.node).or_default();
+        if reported.boot != by.boot {
             let members = BTreeMap::from([(by.node, by)]);
-            *told = Told {
+            *reported = Reported {
                 boot: by.boot,
                 number: 0,
                 members,
             };
         }
-        told.number += 1;
+        reported.number += 1;
         let odd = |what: String| Err(format!("{by}, view {}: {what}", view.number));
-        if view.number != told.number {
-            return odd(format!("its number should be {}", told.number));
+        if view.number != reported.number {
+            return odd(format!("its number should be {}", reported.number));
         }
         for gone in view.left.iter().chain(&view.died) {
-            if told.members.remove(&gone.node) != Some(*gone) {
+            if reported.members.remove(&gone.node) != Some(*gone) {
                 return odd(format!("{gone} is gone and was no member"));
             }
         }
         for member in &view.joined {
-            if told.members.insert(member.node, member.peer()).is_some() {
+            if reported
+                .members
+                .insert(member.node, member.peer())
+                .is_some()
+            {
                 return odd(format!("{} joined and was a member already", member.peer()));
             }
         }
-        if told.members.len() as u64 != view.size {
-            let (told, size) = (told.members.len(), view.size);
+        if reported.members.len() as u64 != view.size {
+            let (reported, size) = (reported.members.len(), view.size);
             return odd(format!(
-                "its changes lead to {told} members, it says {size}"
+                "its changes lead to {reported} members, it says {size}"
             ));
         }
         Ok(())
@@ -104,14 +108,17 @@ mod tests {
         let mut checker = Checker::default();
         let me = peer(1, 1);
         assert_eq!(
-            checker.tells(me, &view(1, 3, &[(2, 1), (3, 1)], &[])),
+            checker.reported(me, &view(1, 3, &[(2, 1), (3, 1)], &[])),
             Ok(())
         );
         let replaced = view(2, 3, &[(3, 2)], &[peer(3, 1)]);
-        assert_eq!(checker.tells(me, &replaced), Ok(()));
-        assert_eq!(checker.tells(me, &view(3, 2, &[], &[peer(2, 1)])), Ok(()));
+        assert_eq!(checker.reported(me, &replaced), Ok(()));
         assert_eq!(
-            checker.tells(peer(1, 2), &view(1, 2, &[(2, 1)], &[])),
+            checker.reported(me, &view(3, 2, &[], &[peer(2, 1)])),
+            Ok(())
+        );
+        assert_eq!(
+            checker.reported(peer(1, 2), &view(1, 2, &[(2, 1)], &[])),
             Ok(()),
             "a new boot"
         );
@@ -129,8 +136,8 @@ mod tests {
             view(2, 2, &[], &[peer(3, 1)]),
         ] {
             let mut checker = Checker::default();
-            assert_eq!(checker.tells(peer(1, 1), &first), Ok(()));
-            assert!(checker.tells(peer(1, 1), &wrong).is_err(), "{wrong:?}");
+            assert_eq!(checker.reported(peer(1, 1), &first), Ok(()));
+            assert!(checker.reported(peer(1, 1), &wrong).is_err(), "{wrong:?}");
         }
     }
 }

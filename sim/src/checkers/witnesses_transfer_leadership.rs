@@ -1,5 +1,5 @@
-//! A witness holds nothing to serve with: no role is placed on it, and it does not lead on while a
-//! voter that is none follows it, is connected, and holds durably what is committed.
+//! A witness has no data to serve. So no role is placed on it, and it does not keep leading while a
+//! full voter follows it, is connected, and durably holds all committed entries.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +7,18 @@ use quorate_core::id::{NodeId, Peer, RoleName};
 
 use super::Verdict;
 
-/// A transfer target is seen at the next heartbeat and has an election timeout to take over; a disk
-/// may stand still for some seconds meanwhile.
+/// A transfer target is noticed at the next heartbeat and has an election timeout to take over; a
+/// disk may stall for some seconds meanwhile.
 pub const BOUND_NS: u64 = 10_000_000_000;
 
-/// Since when which witness has led beside a transfer target.
+/// For each leading witness, an available transfer target and since when it is available.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<NodeId, (NodeId, u64)>,
 }
 
 impl Checker {
-    /// A role that no host asked for has come to a holder.
+    /// Automatic placement has granted a role.
     ///
     /// # Errors
     /// The holder is a witness.
@@ -26,10 +26,10 @@ impl Checker {
         must!(!is_witness, "{role} is placed on {holder}, a witness")
     }
 
-    /// At `now`, who could lead instead of a witness that does; nobody if it does not.
+    /// `targets` are the nodes that could take over from a witness; empty if it does not lead.
     ///
     /// # Errors
-    /// The same transfer target has been there for too long.
+    /// The same transfer target has been available for too long.
     pub fn check(&mut self, now: u64, witness: NodeId, targets: &[NodeId]) -> Verdict {
         let last = self.since.get(&witness).copied();
         let goes_on = last.filter(|(target, _)| targets.contains(target));

@@ -1,9 +1,9 @@
-//! The verb that measures the simulator itself.
+//! The `bench` subcommand, which measures the simulator itself.
 
 use clap::{Args as Arguments, ValueEnum};
 use serde_json::json;
 
-use super::{Ended, OK, VIOLATED, complain, cores, say};
+use super::{OK, VIOLATED, VerbResult, complain, cores, say};
 use crate::bench::{self, Goal, Outcome, Row};
 use crate::{meter, mutants};
 
@@ -38,12 +38,12 @@ enum Case {
 }
 
 impl Case {
-    const USUAL: [Case; 4] = [Case::Chaos, Case::Step, Case::Hundred, Case::Thousand];
+    const DEFAULT: [Case; 4] = [Case::Chaos, Case::Step, Case::Hundred, Case::Thousand];
 }
 
-pub(super) fn run(args: &Args, json: bool) -> Ended {
+pub(super) fn run(args: &Args, json: bool) -> VerbResult {
     let cases = match args.cases.as_slice() {
-        [] => &Case::USUAL[..],
+        [] => &Case::DEFAULT[..],
         chosen => chosen,
     };
     if cases.contains(&Case::Shrink) && mutants::all().is_empty() {
@@ -102,13 +102,13 @@ fn object(row: &Row) -> serde_json::Value {
 }
 
 fn line(row: &Row) -> String {
-    let judged = |goal: String| match row.is_met() {
+    let with_result = |goal: String| match row.is_met() {
         true => format!("  goal {goal}: met"),
         false => format!("  goal {goal}: MISSED"),
     };
     let goal = row.goal.map_or_else(String::new, |goal| match goal {
-        Goal::AtLeast(least) => judged(format!(">= {least}")),
-        Goal::AtMost(most) => judged(format!("<= {most}")),
+        Goal::AtLeast(least) => with_result(format!(">= {least}")),
+        Goal::AtMost(most) => with_result(format!("<= {most}")),
     });
     let Row {
         case,

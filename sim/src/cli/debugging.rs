@@ -1,4 +1,4 @@
-//! The verbs that take a failing plan apart.
+//! The subcommands for debugging a failing plan: `shrink`, `replay`, `diff` and `why`.
 
 use std::path::{Path, PathBuf};
 
@@ -7,13 +7,13 @@ use quorate_core::id::NodeId;
 use serde_json::json;
 
 use super::{
-    Ended, Failure, OK, VIOLATED, complain, cores, mutant_problem, recordings, say, summary,
+    Failure, OK, VIOLATED, VerbResult, complain, cores, mutant_problem, recordings, say, summary,
 };
 use crate::diff::{self, Row};
 use crate::engine::des::{self, Options};
 use crate::plan::Plan;
 use crate::record::Record;
-use crate::recording_import::is_meant_by;
+use crate::recording_import::is_recording_path;
 use crate::replay::{self, Window};
 use crate::shrink;
 use crate::why::{self, Fact};
@@ -95,7 +95,7 @@ pub(super) struct Replay {
 }
 
 impl Verb {
-    pub(super) fn run(self, json: bool) -> Ended {
+    pub(super) fn run(self, json: bool) -> VerbResult {
         match self {
             Verb::Shrink {
                 plan,
@@ -104,13 +104,13 @@ impl Verb {
                 jobs,
                 output,
             } => {
-                let order = shrink::Order {
+                let config = shrink::ShrinkConfig {
                     retime: retime.max(1),
                     threads: jobs.unwrap_or_else(cores),
                     runs_max: runs,
                 };
-                let output = output.unwrap_or_else(|| beside(&plan));
-                shrink_plan(&read(&plan)?, order, &output, json)
+                let output = output.unwrap_or_else(|| default_output(&plan));
+                shrink_plan(&read(&plan)?, config, &output, json)
             }
             Verb::Replay(verb) => verb.run(json),
             Verb::Diff {
@@ -136,7 +136,7 @@ impl Verb {
                 fact,
                 at,
             } => {
-                if is_meant_by(&what) {
+                if is_recording_path(&what) {
                     return recordings::why(&what, node, fact, at, json);
                 }
                 let (_, record) = des::record(&read(&what)?);
@@ -146,7 +146,7 @@ impl Verb {
     }
 }
 
-/// Writes the rows of a run to a file.
+/// Runs a plan and writes its trace to a file, for `diff`.
 pub(super) fn write_trace(plan: &Plan, path: &Path) -> Result<(), String> {
     let text = diff::to_text(&diff::rows(&des::record(plan).1));
     std::fs::write(path, text).map_err(|error| format!("trace {}: {error}", path.display()))
@@ -166,7 +166,7 @@ fn read(path: &Path) -> Result<Plan, Failure> {
     runnable(Plan::read(path)?)
 }
 
-/// A plan that this build can carry out.
+/// Rejects a plan whose mutant is not in this build.
 pub(super) fn runnable(plan: Plan) -> Result<Plan, Failure> {
     match plan.mutant.as_deref().and_then(mutant_problem) {
         Some(problem) => Err(problem.into()),
@@ -174,13 +174,13 @@ pub(super) fn runnable(plan: Plan) -> Result<Plan, Failure> {
     }
 }
 
-fn beside(plan: &Path) -> PathBuf {
+fn default_output(plan: &Path) -> PathBuf {
     let name = plan.file_name().unwrap_or_default().to_string_lossy();
     let stem = name.trim_end_matches(".plan").trim_end_matches(".scenario");
     plan.with_file_name(format!("{stem}.min.plan"))
 }
 
-fn shrink_plan(plan: &Plan, order: shrink::Order, output: &Path, json: bool) -> Ended {
+fn shrink_plan(plan: &Plan, config: shrink::ShrinkConfig, output: &Path, json: bool) -> VerbResult {
     if !json {
         let faults = plan.faults.len();
         complain(&format!(
@@ -188,7 +188,7 @@ fn shrink_plan(plan: &Plan, order: shrink::Order, output: &Path, json: bool) -> 
             plan.name, plan.nodes
         ));
     }
-    let Some(shrunk) = shrink::shrink(plan, order) else {
+    let Some(shrunk) = shrink::shrink(plan, config) else {
         return Err(Failure::from(format!(
             "{} violates nothing and meets its expectations under seed {}; there is nothing to \
              shrink",
@@ -225,11 +225,11 @@ fn shrink_plan(plan: &Plan, order: shrink::Order, output: &Path, json: bool) -> 
 }
 
 impl Replay {
-    fn run(&self, json: bool) -> Ended {
+    fn run(&self, json: bool) -> VerbResult {
         let [plan] = self.what.as_slice() else {
             return recordings::replay(&self.what, self, json);
         };
-        if is_meant_by(plan) {
+        if is_recording_path(plan) {
             return recordings::replay(&self.what, self, json);
         }
         self.run_plan(&read(plan)?, json)
@@ -240,7 +240,7 @@ impl Replay {
         self.expect.as_ref()
     }
 
-    /// The events that were asked for, or a walk through its events.
+    /// Returns the lines of the selected events. With `--step`, runs the stepper instead.
     pub(super) fn lines(&self, record: &Record, json: bool) -> Result<Vec<String>, Failure> {
         if self.step && json {
             return Err("--step talks in lines; it cannot answer with one JSON object".into());
@@ -256,14 +256,14 @@ impl Replay {
             let stdin = std::io::stdin().lock();
             replay::step(record, window, stdin, std::io::stdout())?;
         }
-        let is_told = !self.step && !self.quiet;
-        Ok(match is_told {
+        let prints_events = !self.step && !self.quiet;
+        Ok(match prints_events {
             true => replay::lines(record, window),
             false => Vec::new(),
         })
     }
 
-    fn run_plan(&self, plan: &Plan, json: bool) -> Ended {
+    fn run_plan(&self, plan: &Plan, json: bool) -> VerbResult {
         let (report, record) = des::record(plan);
         let second = des::run(plan, Options::default()).fingerprint;
         let events = self.lines(&record, json)?;
@@ -304,7 +304,7 @@ fn compare(one: &[Row], two: &[Row], json: bool) -> u8 {
         say(&object.to_string());
     } else {
         match &found {
-            Some(found) => diff::tell(found).iter().for_each(|line| say(line)),
+            Some(found) => diff::describe(found).iter().for_each(|line| say(line)),
             None => say(&format!("no difference in {} events", one.len())),
         }
     }

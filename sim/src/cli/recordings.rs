@@ -1,4 +1,4 @@
-//! The commands of the simulator on recordings of real nodes.
+//! `replay`, `why` and `view` for recordings of real nodes.
 
 use std::path::{Path, PathBuf};
 
@@ -6,10 +6,10 @@ use quorate_core::id::NodeId;
 use serde_json::json;
 
 use super::debugging::{self, Replay};
-use super::{Ended, Failure, OK, say};
+use super::{Failure, OK, VerbResult, say};
 use crate::formatting;
 use crate::recording_import::{self, ImportedRecordings, RecordedBoot};
-use crate::view::{Caption, Window, render, stage};
+use crate::view::{Caption, Window, build_model, render};
 use crate::why::Fact;
 
 fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, Failure> {
@@ -19,26 +19,26 @@ fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, Failure> {
     })
 }
 
-pub(super) fn replay(paths: &[PathBuf], asked: &Replay, json: bool) -> Ended {
-    let recording_import = read(paths)?;
-    let events = asked.lines(&recording_import.record, json)?;
-    let fingerprint = recording_import.fingerprint();
+pub(super) fn replay(paths: &[PathBuf], args: &Replay, json: bool) -> VerbResult {
+    let imported = read(paths)?;
+    let events = args.lines(&imported.record, json)?;
+    let fingerprint = imported.fingerprint();
     if json {
         let object = json!({
             "ok": true,
-            "recordings": recording_import.recorded_boots,
-            "unix_ns": recording_import.unix_ns,
-            "drift_ns": recording_import.drift_ns,
+            "recordings": imported.recorded_boots,
+            "unix_ns": imported.unix_ns,
+            "drift_ns": imported.drift_ns,
             "fingerprint": fingerprint,
             "events": events,
         });
         say(&object.to_string());
     } else {
         events.iter().for_each(|line| say(line));
-        tell(&recording_import);
+        print_summary(&imported);
         say(&format!("fingerprint {fingerprint}"));
     }
-    match asked.expected().filter(|it| **it != fingerprint) {
+    match args.expected().filter(|it| **it != fingerprint) {
         Some(expected) => {
             let what = format!("other recordings, or other code: --expect has {expected}");
             Err(Failure::nondeterminism(what))
@@ -47,37 +47,37 @@ pub(super) fn replay(paths: &[PathBuf], asked: &Replay, json: bool) -> Ended {
     }
 }
 
-fn tell(recording_import: &ImportedRecordings) {
-    let many = if recording_import.recorded_boots.len() == 1 {
+fn print_summary(imported: &ImportedRecordings) {
+    let plural = if imported.recorded_boots.len() == 1 {
         ""
     } else {
         "s"
     };
     say(&format!(
-        "{} recording{many} replayed; every step agrees",
-        recording_import.recorded_boots.len()
+        "{} recording{plural} replayed; every step agrees",
+        imported.recorded_boots.len()
     ));
-    recording_import
+    imported
         .recorded_boots
         .iter()
         .for_each(|recorded_boot| say(&line(recorded_boot)));
-    if let Some(unix_ns) = recording_import.unix_ns {
+    if let Some(unix_ns) = imported.unix_ns {
         let (seconds, millis) = (unix_ns / 1_000_000_000, unix_ns / 1_000_000 % 1_000);
         say(&format!(
             "t=0 is second {seconds}.{millis:03} of Unix time by the wall clocks"
         ));
     }
-    if recording_import.drift_ns > 0 {
+    if imported.drift_ns > 0 {
         say(&format!(
             "the clocks drifted apart: moments of different nodes are comparable to {} only",
-            span(recording_import.drift_ns)
+            span(imported.drift_ns)
         ));
     }
 }
 
 fn line(recorded_boot: &RecordedBoot) -> String {
     let place = &recorded_boot.place;
-    let sure = match (place.earlier_ns, place.later_ns) {
+    let accuracy = match (place.earlier_ns, place.later_ns) {
         (Some(0), Some(0)) => "the other clocks are compared with its".to_string(),
         (Some(earlier), Some(later)) => format!("true within -{} +{}", span(earlier), span(later)),
         (Some(earlier), None) => format!("at most {} earlier, no bound on later", span(earlier)),
@@ -89,7 +89,7 @@ fn line(recorded_boot: &RecordedBoot) -> String {
         moved => format!(", moved +{}", span(moved)),
     };
     format!(
-        "  {:<6} {}..{} {:>7} steps  {}  {sure}{moved}; {}  {}",
+        "  {:<6} {}..{} {:>7} steps  {}  {accuracy}{moved}; {}  {}",
         recorded_boot.boot.to_string(),
         formatting::moment(place.from_ns).trim_end(),
         formatting::moment(place.until_ns).trim_end(),
@@ -107,20 +107,26 @@ fn span(nanos: u64) -> String {
     }
 }
 
-pub(super) fn why(path: &Path, node: NodeId, fact: Fact, at: Option<u64>, json: bool) -> Ended {
+pub(super) fn why(
+    path: &Path,
+    node: NodeId,
+    fact: Fact,
+    at: Option<u64>,
+    json: bool,
+) -> VerbResult {
     let record = read(&[path.to_owned()])?.record;
     Ok(debugging::explain(&record, node, fact, at, json))
 }
 
-/// The page of recordings.
+/// Renders the page for a recording, or for a directory of them.
 pub(super) fn page(path: &Path, window: Window) -> Result<(Caption, crate::view::Page), Failure> {
-    let recording_import = read(&[path.to_owned()])?;
+    let imported = read(&[path.to_owned()])?;
     let caption = Caption {
-        name: format!("recording of {}", recording_import.nodes()),
+        name: format!("recording of {}", imported.nodes()),
         detail: path.display().to_string(),
-        trace: recording_import.fingerprint(),
+        trace: imported.fingerprint(),
         ..Caption::default()
     };
-    let page = render(&caption, &stage(&recording_import.record), window);
+    let page = render(&caption, &build_model(&imported.record), window);
     Ok((caption, page))
 }

@@ -1,11 +1,11 @@
-//! The verbs `list` and `run`.
+//! The `list` and `run` subcommands.
 
 use std::path::PathBuf;
 
 use serde_json::json;
 
 use super::debugging::{self, runnable};
-use super::{Ended, Engine, Failure, OK, VIOLATED, names, say, summary};
+use super::{Engine, Failure, OK, VIOLATED, VerbResult, names, say, summary};
 use crate::engine::des::{self, Options};
 use crate::input_resolution::{ResolvedInput, SWARM};
 use crate::plan::Plan;
@@ -39,7 +39,7 @@ pub(super) struct Args {
     trace_out: Option<PathBuf>,
 }
 
-pub(super) fn list(json: bool) -> Ended {
+pub(super) fn list(json: bool) -> VerbResult {
     let all = scenarios::ALL.iter().filter_map(|it| it.read().ok());
     let rows: Vec<(String, String)> = all.map(|it| (it.name, it.about)).collect();
     if json {
@@ -58,7 +58,7 @@ pub(super) fn list(json: bool) -> Ended {
 }
 
 impl Args {
-    pub(super) fn run(&self, json: bool) -> Ended {
+    pub(super) fn run(&self, json: bool) -> VerbResult {
         if self.engine == Engine::Madsim {
             let seed = self
                 .seed
@@ -87,8 +87,8 @@ impl Args {
         run(&plan, self.check, self.quiet, json)
     }
 
-    /// One line a seed; the events of one are for `--seed`.
-    fn run_all(&self, input: &ResolvedInput, seeds: Seeds, json: bool) -> Ended {
+    /// Runs a range of seeds and prints one line for each, without events.
+    fn run_all(&self, input: &ResolvedInput, seeds: Seeds, json: bool) -> VerbResult {
         let (mut rows, mut code) = (Vec::new(), OK);
         for seed in seeds.first..=seeds.last {
             let plan = runnable(input.plan(seed)?)?;
@@ -140,7 +140,7 @@ fn as_json(report: &Report) -> serde_json::Value {
     object
 }
 
-fn run(plan: &Plan, check: bool, quiet: bool, json: bool) -> Ended {
+fn run(plan: &Plan, check: bool, quiet: bool, json: bool) -> VerbResult {
     let report = des::run(
         plan,
         Options {

@@ -1,4 +1,4 @@
-//! The verbs that run many seeds: the search, the hunt for mutants, and the comparison of
+//! The subcommands that run many seeds: `soak`, `soak --mutants`, and `check`, which compares two
 //! processes.
 
 use std::io::{IsTerminal, Write, stderr};
@@ -11,20 +11,22 @@ use clap::builder::PossibleValuesParser;
 use clap::{Args as Arguments, ValueEnum};
 use serde_json::json;
 
-use super::{Ended, Failure, NONDETERMINISTIC, OK, VIOLATED, complain, cores, mutant_problem, say};
+use super::{
+    Failure, NONDETERMINISTIC, OK, VIOLATED, VerbResult, complain, cores, mutant_problem, say,
+};
 use crate::marks::Mark;
 use crate::mutants;
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::simulation::attacks;
-use crate::soak::{self, Harvest, Order};
+use crate::soak::{self, SoakConfig, SoakSummary};
 use crate::swarm::Area;
 
-/// How many seeds without a word about it.
-const SEEDS: u64 = 1_000;
-/// How long one mutant may take.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// A bar is drawn so often at most.
+/// The number of seeds if neither `--seeds` nor `--minutes` is given.
+const DEFAULT_SEEDS: u64 = 1_000;
+/// How long the search for one mutant may take.
+const MUTANT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The shortest interval between two redraws of the progress bar.
 const REDRAW: Duration = Duration::from_millis(100);
 
 #[derive(Arguments, Debug)]
@@ -44,7 +46,7 @@ pub(super) struct Args {
     /// Draw faults, clusters and clients that trouble this area most.
     #[arg(long, value_enum)]
     focus: Option<Area>,
-    /// Plant this bug in every node.
+    /// Enable this mutant in every node.
     #[arg(long)]
     mutant: Option<String>,
     /// Hostile peers try nothing but this.
@@ -89,7 +91,7 @@ enum Marks {
     All,
 }
 
-pub(super) fn run(args: &Args, json: bool) -> Ended {
+pub(super) fn run(args: &Args, json: bool) -> VerbResult {
     let threads = args.jobs.unwrap_or_else(cores);
     if args.mutants {
         return hunt_mutants(threads, json);
@@ -100,37 +102,41 @@ pub(super) fn run(args: &Args, json: bool) -> Ended {
     let minutes = args
         .minutes
         .map(|minutes| Duration::from_secs(minutes * 60));
-    let order = Order {
+    let config = SoakConfig {
         start: args.start,
-        seeds: args.seeds.or(minutes.is_none().then_some(SEEDS)),
-        patience: minutes,
+        seeds: args.seeds.or(minutes.is_none().then_some(DEFAULT_SEEDS)),
+        time_limit: minutes,
         threads,
         focus: args.focus,
         mutant: args.mutant.clone(),
         attack: args.attack.clone(),
         failures_max: args.failures,
     };
-    let meter = Progress::new(&order, json);
-    let harvest = soak::soak(&order, |harvest| meter.show(harvest));
-    meter.clear();
+    let progress = Progress::new(&config, json);
+    let summary = soak::soak(&config, |summary| progress.show(summary));
+    progress.clear();
     if let Some(path) = &args.hashes {
-        std::fs::write(path, harvest.hashes())
+        std::fs::write(path, summary.hashes())
             .map_err(|error| format!("{}: {error}", path.display()))?;
     }
     let mut files = Vec::new();
-    for (plan, report) in &harvest.failures {
-        files.extend(keep_failure(plan, report, args.focus, json)?);
+    for (plan, report) in &summary.failures {
+        files.extend(save_failure(plan, report, args.focus, json)?);
     }
-    say_harvest(&harvest, files, args.marks, json);
-    let misses_marks = args.marks == Some(Marks::All) && harvest.marks.missing().next().is_some();
-    Ok(match harvest.failures.is_empty() && !misses_marks {
+    print_results(&summary, files, args.marks, json);
+    Ok(match has_passed(&summary, args.marks) {
         true => OK,
         false => VIOLATED,
     })
 }
 
-/// Writes the plan that failed, and says everything about it in one line.
-fn keep_failure(
+fn has_passed(summary: &SoakSummary, marks: Option<Marks>) -> bool {
+    let misses_marks = marks == Some(Marks::All) && summary.marks.missing().next().is_some();
+    summary.failures.is_empty() && !misses_marks
+}
+
+/// Writes the failing plan to `failures/`, and prints one line with the command that replays it.
+fn save_failure(
     plan: &Plan,
     report: &Report,
     focus: Option<Area>,
@@ -159,7 +165,7 @@ fn keep_failure(
     Ok(Some(path))
 }
 
-/// The version of the code, if it stands in a repository.
+/// The git commit of the working directory, or `unknown`.
 fn commit() -> String {
     let git = Command::new("git")
         .args(["describe", "--always", "--dirty"])
@@ -169,7 +175,7 @@ fn commit() -> String {
     name.unwrap_or_else(|| "unknown".to_string())
 }
 
-/// How far the search is: a bar on a terminal, a line now and then elsewhere.
+/// Shows the progress of a soak: a bar on a terminal, otherwise an occasional line.
 struct Progress {
     seeds: Option<u64>,
     is_silent: bool,
@@ -178,16 +184,16 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(order: &Order, json: bool) -> Progress {
+    fn new(config: &SoakConfig, json: bool) -> Progress {
         Progress {
-            seeds: order.seeds,
+            seeds: config.seeds,
             is_silent: json,
             is_terminal: stderr().is_terminal(),
             drawn: Mutex::new(Instant::now()),
         }
     }
 
-    fn show(&self, harvest: &Harvest) {
+    fn show(&self, summary: &SoakSummary) {
         if self.is_silent {
             return;
         }
@@ -197,26 +203,31 @@ impl Progress {
             };
             if drawn.elapsed() >= REDRAW {
                 *drawn = Instant::now();
-                let _ = write!(stderr(), "\r\x1b[2K{}{}", self.bar(harvest), tell(harvest));
+                let _ = write!(
+                    stderr(),
+                    "\r\x1b[2K{}{}",
+                    self.bar(summary),
+                    status(summary)
+                );
             }
             return;
         }
         let every = self.seeds.map_or(1_000, |seeds| (seeds / 10).max(1));
-        if harvest.runs.is_multiple_of(every) {
+        if summary.runs.is_multiple_of(every) {
             let of = self
                 .seeds
                 .map_or_else(String::new, |seeds| format!(" of {seeds}"));
-            complain(&format!("{}{of} seeds{}", harvest.runs, tell(harvest)));
+            complain(&format!("{}{of} seeds{}", summary.runs, status(summary)));
         }
     }
 
-    fn bar(&self, harvest: &Harvest) -> String {
+    fn bar(&self, summary: &SoakSummary) -> String {
         const WIDTH: u64 = 24;
         let Some(seeds) = self.seeds else {
-            return format!("{} seeds", harvest.runs);
+            return format!("{} seeds", summary.runs);
         };
-        let full = usize::try_from(harvest.runs * WIDTH / seeds.max(1)).unwrap_or(0);
-        format!("[{:<24}] {}/{seeds}", "=".repeat(full), harvest.runs)
+        let full = usize::try_from(summary.runs * WIDTH / seeds.max(1)).unwrap_or(0);
+        format!("[{:<24}] {}/{seeds}", "=".repeat(full), summary.runs)
     }
 
     fn clear(&self) {
@@ -226,32 +237,32 @@ impl Progress {
     }
 }
 
-/// The pace, the marks and the failures, behind how far it is.
-fn tell(harvest: &Harvest) -> String {
-    let (marks, all) = (harvest.marks.count(), Mark::ALL.len());
-    let mut text = format!(", {}, marks {marks}/{all}", pace(harvest));
-    for (checker, times) in &harvest.violations {
+/// The end of a progress line: throughput, marks hit and violations.
+fn status(summary: &SoakSummary) -> String {
+    let (marks, all) = (summary.marks.count(), Mark::ALL.len());
+    let mut text = format!(", {}, marks {marks}/{all}", throughput(summary));
+    for (checker, times) in &summary.violations {
         text.push_str(&format!(", {times} of {checker}"));
     }
     text
 }
 
-fn pace(harvest: &Harvest) -> String {
-    let milli = harvest.seeds_per_second_milli();
+fn throughput(summary: &SoakSummary) -> String {
+    let milli = summary.seeds_per_second_milli();
     format!(
         "{}.{} seeds/s, {} simulated hours per minute",
         milli / 1_000,
         milli % 1_000 / 100,
-        harvest.hours_per_minute(),
+        summary.hours_per_minute(),
     )
 }
 
-fn say_harvest(harvest: &Harvest, plans: Vec<String>, marks: Option<Marks>, json: bool) {
+fn print_results(summary: &SoakSummary, plans: Vec<String>, marks: Option<Marks>, json: bool) {
     if json {
-        let (per_second, hours) = (harvest.seeds_per_second_milli(), harvest.hours_per_minute());
-        let mut object = json!(harvest);
-        object["ok"] = harvest.failures.is_empty().into();
-        object["marks_missing"] = harvest.marks.missing().map(Mark::name).collect();
+        let (per_second, hours) = (summary.seeds_per_second_milli(), summary.hours_per_minute());
+        let mut object = json!(summary);
+        object["ok"] = has_passed(summary, marks).into();
+        object["marks_missing"] = summary.marks.missing().map(Mark::name).collect();
         object["seeds_per_second_milli"] = per_second.into();
         object["simulated_hours_per_minute"] = hours.into();
         object["plans"] = plans.into();
@@ -260,39 +271,39 @@ fn say_harvest(harvest: &Harvest, plans: Vec<String>, marks: Option<Marks>, json
     }
     say(&format!(
         "{} seeds, {}; {} writes acknowledged, {} refused as stale",
-        harvest.runs,
-        pace(harvest),
-        harvest.acknowledged,
-        harvest.stale_refused,
+        summary.runs,
+        throughput(summary),
+        summary.acknowledged,
+        summary.stale_refused,
     ));
     say(&format!(
         "slowest after a heal: first write {} ms, member lists agree {} ms",
-        harvest.progress_after_ns_max / 1_000_000,
-        harvest.converged_after_ns_max / 1_000_000,
+        summary.progress_after_ns_max / 1_000_000,
+        summary.converged_after_ns_max / 1_000_000,
     ));
     say(&format!(
         "marks hit {}/{}",
-        harvest.marks.count(),
+        summary.marks.count(),
         Mark::ALL.len()
     ));
-    for mark in harvest.marks.missing().filter(|_| marks.is_some()) {
+    for mark in summary.marks.missing().filter(|_| marks.is_some()) {
         say(&format!("  never {}: {}", mark.name(), mark.about().trim()));
     }
-    let violations: u64 = harvest.violations.values().sum();
+    let violations: u64 = summary.violations.values().sum();
     say(&format!("{violations} violations"));
-    for (checker, times) in &harvest.violations {
+    for (checker, times) in &summary.violations {
         say(&format!("  {times} of {checker}"));
     }
 }
 
-fn hunt_mutants(threads: usize, json: bool) -> Ended {
+fn hunt_mutants(threads: usize, json: bool) -> VerbResult {
     let all = mutants::all();
     if all.is_empty() {
         return Err("no mutants in this build; build with `--features mutants`".into());
     }
     let mut hunts = Vec::new();
     for mutant in all {
-        let hunt = mutants::hunt(mutant, threads, PATIENCE);
+        let hunt = mutants::search(mutant, threads, MUTANT_TIMEOUT);
         if !json {
             say(&format!(
                 "{:<30} {:<28} {:>6} seeds {:>4}.{} s",
@@ -314,8 +325,8 @@ fn hunt_mutants(threads: usize, json: bool) -> Ended {
     Ok(if survivors == 0 { OK } else { VIOLATED })
 }
 
-/// Runs the seeds in two processes and compares what each says of them.
-pub(super) fn check(check: &Check, json: bool) -> Ended {
+/// Runs the seeds in two processes and compares their trace hashes.
+pub(super) fn check(check: &Check, json: bool) -> VerbResult {
     let hashes = |program: &Path, name: &str| {
         let file = std::env::temp_dir().join(format!("sim-{}-{name}.hashes", std::process::id()));
         let mut command = Command::new(program);

@@ -1,14 +1,14 @@
-//! The verb `view`: draws a run into one HTML file.
+//! The `view` subcommand, which draws a run into one HTML file.
 
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::{Ended, Failure, OK, complain, debugging, recordings, say};
+use super::{Failure, OK, VerbResult, complain, debugging, recordings, say};
 use crate::engine::des;
-use crate::recording_import::is_meant_by;
+use crate::recording_import::is_recording_path;
 use crate::replay;
-use crate::view::{Caption, Page, Window, render, stage};
+use crate::view::{Caption, Page, Window, build_model, render};
 
 /// What shall be drawn, and where to.
 #[derive(clap::Args, Debug)]
@@ -30,14 +30,14 @@ pub(super) struct Args {
     out: PathBuf,
 }
 
-/// Draws; the exit code says whether there is a page, not how the run ended.
-pub(super) fn run(args: &Args, json: bool) -> Ended {
+/// Writes the page. The exit code says whether that worked, not how the run ended.
+pub(super) fn run(args: &Args, json: bool) -> VerbResult {
     let window = Window {
         from_us: args.from.map(|nanos| nanos / 1_000),
         for_us: args.length.map(|nanos| nanos / 1_000),
     };
     let path = Path::new(&args.what);
-    let (caption, page) = match is_meant_by(path) {
+    let (caption, page) = match is_recording_path(path) {
         true => recordings::page(path, window)?,
         false => page_of_plan(args, window)?,
     };
@@ -53,7 +53,7 @@ pub(super) fn run(args: &Args, json: bool) -> Ended {
     let file = args.out.display().to_string();
     made.and_then(|()| std::fs::write(&args.out, &page.html))
         .map_err(|error| format!("page {file}: {error}"))?;
-    tell(&file, &caption, &page, json);
+    print_summary(&file, &caption, &page, json);
     Ok(OK)
 }
 
@@ -61,11 +61,11 @@ fn page_of_plan(args: &Args, window: Window) -> Result<(Caption, Page), Failure>
     let plan = debugging::find(&args.what, args.seed)?;
     let (report, record) = des::record(&plan);
     let caption = Caption::of_run(&plan, &report);
-    let page = render(&caption, &stage(&record), window);
+    let page = render(&caption, &build_model(&record), window);
     Ok((caption, page))
 }
 
-fn tell(file: &str, caption: &Caption, page: &Page, json: bool) {
+fn print_summary(file: &str, caption: &Caption, page: &Page, json: bool) {
     let violation = caption.violation.as_ref();
     if json {
         let object = json!({

@@ -1,11 +1,11 @@
-//! The loop of a run.
+//! The discrete-event loop that runs a plan.
 //!
 //! * I1: a run is a function of its plan.
 
 use quorate_core::id::{LinkId, Peer};
 
 use super::memory;
-use crate::host_state::Begin;
+use crate::host_state::StateFactory;
 use crate::plan::Plan;
 use crate::record::Record;
 use crate::report::Report;
@@ -13,184 +13,184 @@ use crate::simulation::Simulation;
 use crate::span::Span;
 use crate::steps::Stopwatch;
 
-/// What is due.
+/// A scheduled event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
-    /// Something of a process, which matters only if that boot still runs.
+    /// An event for one process. It is dropped if that boot has ended.
     Process {
         /// The index of the host.
         host: usize,
-        /// Its boot.
+        /// The boot of that host's process.
         boot: u64,
-        /// What.
+        /// The event.
         what: ProcessDue,
     },
-    /// A slow process comes to what waits for it.
-    Turn {
+    /// A process with a slow CPU is ready for its next deferred event.
+    CpuFree {
         /// The index of the host.
         host: usize,
     },
-    /// A segment has arrived at an end.
+    /// A segment arrives at one end of a connection.
     Arrived {
-        /// The connection.
+        /// The index of the connection.
         conn: usize,
-        /// The end.
+        /// The end of the connection: 0 dialled, 1 accepted.
         end: usize,
     },
-    /// A socket that was full takes bytes again.
+    /// A full socket accepts bytes again.
     Writable {
-        /// The connection.
+        /// The index of the connection.
         conn: usize,
-        /// The end.
+        /// The end of the connection: 0 dialled, 1 accepted.
         end: usize,
     },
     /// The client of a session acts.
     Session {
-        /// Which.
+        /// Its index.
         client: usize,
-        /// Which of its turns.
+        /// Its turn counter. The event is dropped if the counter has moved on.
         turn: u64,
     },
-    /// A link's deadline.
+    /// A link's deadline expires.
     LinkTick {
-        /// The connection.
+        /// The index of the connection.
         conn: usize,
-        /// The end.
+        /// The end of the connection: 0 dialled, 1 accepted.
         end: usize,
     },
-    /// A connection's opening has reached whom it was for.
+    /// A connection attempt reaches its target address.
     Opened {
         /// The dialling host.
         from: usize,
-        /// Its boot.
+        /// The boot of that host's process.
         boot: u64,
-        /// Which of its pending dials.
+        /// The index into the process's dials.
         dial: usize,
     },
-    /// A fault of the plan strikes.
+    /// The plan's fault with this index starts.
     Fault(usize),
-    /// A hostile peer sends something forged.
-    Lie {
+    /// A hostile peer sends a forged message.
+    Attack {
         /// The fault that made it hostile.
         fault: usize,
     },
-    /// A crashed process is started.
+    /// A process starts, for the first time or after it ended.
     Restart {
         /// The index of the host.
         host: usize,
-        /// The boot that crashed.
+        /// The boot that ended, or 0 for the first start.
         boot: u64,
     },
-    /// A fault that lasts a while is over.
-    Over(usize),
+    /// The plan's timed fault with this index ends.
+    FaultEnd(usize),
     /// A client acts.
     Client {
-        /// Which.
+        /// Its index.
         client: usize,
-        /// Which of its turns.
+        /// Its turn counter. The event is dropped if the counter has moved on.
         turn: u64,
     },
     /// A reader acts.
     Reader {
-        /// Which.
+        /// Its index.
         reader: usize,
-        /// Which of its turns.
+        /// Its turn counter. The event is dropped if the counter has moved on.
         turn: u64,
     },
-    /// Everything heals.
+    /// All faults end.
     HealAll,
-    /// The checkers look at the whole.
-    Look,
+    /// The checkers inspect the whole cluster.
+    PeriodicCheck,
 }
 
-/// What is due for one process.
+/// A scheduled event for one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessDue {
-    /// Its node's deadline.
+    /// The node's deadline expires.
     Wake,
-    /// Its node's sync is complete.
+    /// A disk sync completes.
     Synced,
-    /// Its node's sync takes this long that the driver says so.
+    /// A disk sync has taken long enough to be reported as stalled.
     Stalled,
-    /// The deadline of the machines beside its node.
+    /// The transaction and session machines have queued input or an expired deadline.
     ServiceWake,
-    /// Its host knows that nobody uses any more what an exclusive role protects.
+    /// The host learns that a peer has stopped using the resource of the exclusive role.
     Release {
-        /// Who has stopped using it.
+        /// The peer that stopped using it.
         holder: Peer,
     },
-    /// Its host begins a transfer.
+    /// The host begins a transfer between accounts.
     Transfer,
-    /// Its senders and readers act.
+    /// The senders and readers of the message workload run.
     Workload,
-    /// A dial came to nothing.
+    /// A dial fails.
     DialFailed {
-        /// Which of its pending dials.
+        /// The index into the process's dials.
         dial: usize,
-        /// No process runs there.
+        /// The target refused the connection; otherwise the dial timed out.
         is_refused: bool,
     },
-    /// Its node must be told that a connection it hung up is down.
+    /// The node gets `LinkDown` for a connection that it hung up.
     HungUp {
-        /// The connection, as the node calls it.
+        /// The node's id for the connection.
         link: LinkId,
     },
-    /// Its host has saved its own state.
+    /// The host finishes saving its state machine for a snapshot.
     HostStateSaved,
-    /// It may speak, and joins the others.
+    /// The node has started and joins the cluster.
     Join,
 }
 
-/// How a run is watched.
+/// What a run collects in addition to its report.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     /// Keep the lines of a timeline.
     pub timeline: bool,
 }
 
-/// Carries out a plan.
+/// Runs a plan.
 #[must_use]
 pub fn run(plan: &Plan, options: Options) -> Report {
-    run_with(plan, Begin::default(), options)
+    run_with(plan, StateFactory::default(), options)
 }
 
-/// The same, where the hosts have this state.
-pub(crate) fn run_with(plan: &Plan, begin: Begin, options: Options) -> Report {
+/// Like [`run`], with a custom replicated state machine on the hosts.
+pub(crate) fn run_with(plan: &Plan, begin: StateFactory, options: Options) -> Report {
     let mut simulation = Simulation::with_host_state(plan, begin);
     if options.timeline {
         simulation.keep_record();
     }
-    carry_out(plan, &mut simulation);
+    run_to_end(plan, &mut simulation);
     simulation.finish()
 }
 
-/// Carries out a plan and keeps the record of everything that happened.
+/// Runs a plan and records everything that happens.
 #[must_use]
 pub fn record(plan: &Plan) -> (Report, Record) {
     let mut simulation = Simulation::new(plan);
     simulation.keep_record();
-    carry_out(plan, &mut simulation);
+    run_to_end(plan, &mut simulation);
     // The last checks may add a violation, which belongs to the record as well.
-    simulation.check_last();
+    simulation.run_final_checks();
     let record = simulation.take_record().unwrap_or_default();
     (simulation.finish(), record)
 }
 
-/// Carries out a plan and times every step.
+/// Runs a plan and times every step.
 #[must_use]
 pub fn time(plan: &Plan) -> (Report, Stopwatch) {
     let mut simulation = Simulation::new(plan);
     simulation.stopwatch = Some(Stopwatch::default());
-    carry_out(plan, &mut simulation);
+    run_to_end(plan, &mut simulation);
     let stopwatch = simulation.stopwatch.take().unwrap_or_default();
     (simulation.finish(), stopwatch)
 }
 
-/// Carries out a plan, and tells every so often how many bytes the nodes hold.
+/// Runs a plan, and passes `check` the time and the nodes' memory use in bytes at each interval.
 #[must_use]
-pub fn watch(plan: &Plan, every: Span, mut check: impl FnMut(Span, u64)) -> Report {
+pub fn sample_memory(plan: &Plan, every: Span, mut check: impl FnMut(Span, u64)) -> Report {
     let (mut simulation, mut next) = (Simulation::new(plan), every);
-    carry_on(plan, &mut simulation, |simulation, at| {
+    run_loop(plan, &mut simulation, |simulation, at| {
         if at >= next.ns() {
             check(next, simulation.held_bytes());
             next = next.plus(every);
@@ -199,25 +199,25 @@ pub fn watch(plan: &Plan, every: Span, mut check: impl FnMut(Span, u64)) -> Repo
     simulation.finish()
 }
 
-fn carry_out(plan: &Plan, simulation: &mut Simulation) {
-    carry_on(plan, simulation, |_, _| {});
+fn run_to_end(plan: &Plan, simulation: &mut Simulation) {
+    run_loop(plan, simulation, |_, _| {});
 }
 
-/// Each moment is shown before anything happens in it.
-fn carry_on(plan: &Plan, simulation: &mut Simulation, mut show: impl FnMut(&Simulation, u64)) {
+/// Runs the event loop, and calls `observe` with the time of each event before handling it.
+fn run_loop(plan: &Plan, simulation: &mut Simulation, mut observe: impl FnMut(&Simulation, u64)) {
     memory::prepare(plan.nodes);
     let end = plan.end.ns();
     while let Some((at, due)) = simulation.queue.pop() {
         if at > end || simulation.is_over() {
             break;
         }
-        show(simulation, at);
-        simulation.judge_until(at);
+        observe(simulation, at);
+        simulation.evaluate_until(at);
         simulation.now = at;
         simulation.on_due(due);
         simulation.note_conditions();
     }
     if !simulation.is_over() {
-        simulation.judge_until(end);
+        simulation.evaluate_until(end);
     }
 }

@@ -1,16 +1,16 @@
-//! Memory for large clusters: another core clears it before it is used, and gives it back.
+//! Pre-faults and frees the memory of large clusters on a background thread.
 //!
-//! Nodes that all know each other need gigabytes, and the kernel clears each page when it is first
-//! touched: a fifth of a large run, if the thread that runs it does so. Another core does it
-//! meanwhile. It takes as much as will be needed from the allocator, touches it piece by piece, and
-//! gives each piece back at once: the allocator keeps it for the run (`.cargo/config.toml`).
+//! Nodes that all know each other need gigabytes, and the kernel zeroes each page on first touch.
+//! That would take a fifth of a large run. So a background thread allocates the expected amount,
+//! touches it chunk by chunk, and frees each chunk at once. The allocator keeps the pages for the
+//! run (`.cargo/config.toml`).
 
 use std::hint::black_box;
 use std::thread;
 
 /// Smaller clusters need too little to be worth a thread.
 const NODES_MIN: usize = 500;
-/// What a node keeps of one other in the first minutes, in bytes.
+/// The bytes that a node holds per peer in the first minutes of a run.
 const PAIR_BYTES: u64 = 1_300;
 const PIECE_BYTES: usize = 8 << 20;
 const PAGE_BYTES: usize = 4_096;
@@ -32,7 +32,7 @@ pub(super) fn prepare(nodes: u64) {
     });
 }
 
-/// Drops what a large run leaves, without making anybody wait for it.
+/// Drops the state of a run, on a background thread if the cluster is large.
 pub(crate) fn release(nodes: usize, rest: impl Send + 'static) {
     if nodes >= NODES_MIN {
         thread::spawn(move || drop(rest));

@@ -1,4 +1,4 @@
-//! The engines that carry out a plan.
+//! The engines that run a plan.
 //!
 //! `des`, here, is a seeded event loop over the pure machines. The other engine runs the tokio
 //! adapter on a simulated runtime; it is a package of its own beside this crate, because it

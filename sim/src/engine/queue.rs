@@ -1,11 +1,11 @@
-//! What is due when.
+//! The event queue: a timing wheel between two heaps.
 //!
-//! * I1: entries at one moment come in an order drawn from the seed, not in that of their making:
-//!   a machine must not depend on luck.
+//! * I1: the seed, not the insertion order, orders events with the same time, so that runs expose
+//!   code that depends on one order.
 //!
-//! Most of what waits is far away: the timers of connections on which nothing happens. So only what
-//! is due in the present slot of time is kept in order; the rest lies in a ring of slots, unsorted,
-//! and beyond the ring in one heap.
+//! Most events are far in the future: the timers of idle connections. So only the events of the
+//! current time slot are sorted. Later ones wait unsorted in a ring of slots, and those beyond the
+//! ring in a second heap.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -24,13 +24,13 @@ const SLOT_ENTRIES_KEPT: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Entry {
     at: u64,
-    tie: u64,
+    tiebreak: u64,
     due: Due,
 }
 
 impl Ord for Entry {
     fn cmp(&self, other: &Entry) -> Ordering {
-        (self.at, self.tie).cmp(&(other.at, other.tie))
+        (self.at, self.tiebreak).cmp(&(other.at, other.tiebreak))
     }
 }
 
@@ -40,18 +40,18 @@ impl PartialOrd for Entry {
     }
 }
 
-/// What is due when.
+/// Scheduled events, ordered by time.
 #[derive(Clone, Debug)]
 pub struct Queue {
-    /// What is due in the present slot or before.
+    /// Events in the current slot or earlier.
     near: BinaryHeap<Reverse<Entry>>,
-    /// What is due in the slots behind it, each at its number modulo their count.
+    /// Events in the following slots, indexed by slot number modulo `SLOTS`.
     ring: Vec<Vec<Entry>>,
     in_ring: usize,
-    /// What is due behind the ring.
+    /// Events beyond the ring.
     far: BinaryHeap<Reverse<Entry>>,
-    /// The number of the present slot.
-    present: u64,
+    /// The number of the current slot.
+    current: u64,
     order: Random,
     word: u64,
     number: u64,
@@ -61,13 +61,12 @@ fn slot_of(at: u64) -> u64 {
     at >> SLOT_BITS
 }
 
-/// Where a slot lies in the ring.
-fn place(slot: u64) -> usize {
+fn ring_index(slot: u64) -> usize {
     usize::try_from(slot % SLOTS as u64).unwrap_or(0)
 }
 
 impl Queue {
-    /// Nothing yet.
+    /// Creates an empty queue.
     #[must_use]
     pub fn new(seed: &Seed) -> Queue {
         let mut order = seed.stream(Stream::Order);
@@ -77,42 +76,42 @@ impl Queue {
             ring: vec![Vec::new(); SLOTS],
             in_ring: 0,
             far: BinaryHeap::new(),
-            present: 0,
+            current: 0,
             order,
             word,
             number: 0,
         }
     }
 
-    /// Adds an entry.
+    /// Schedules an event at a time in nanoseconds.
     pub fn push(&mut self, at: u64, due: Due) {
         self.number += 1;
         // One drawn word serves 64 entries; mixing in the number keeps their order unpredictable.
         if self.number.is_multiple_of(64) {
             self.word = self.order.word();
         }
-        let tie = (self.word ^ self.number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        self.file(Entry { at, tie, due });
+        let tiebreak = (self.word ^ self.number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.insert(Entry { at, tiebreak, due });
     }
 
-    fn file(&mut self, entry: Entry) {
+    fn insert(&mut self, entry: Entry) {
         let slot = slot_of(entry.at);
-        if slot <= self.present {
+        if slot <= self.current {
             self.near.push(Reverse(entry));
-        } else if slot - self.present < SLOTS as u64 {
-            self.ring[place(slot)].push(entry);
+        } else if slot - self.current < SLOTS as u64 {
+            self.ring[ring_index(slot)].push(entry);
             self.in_ring += 1;
         } else {
             self.far.push(Reverse(entry));
         }
     }
 
-    /// The next word of the stream that orders entries at one moment.
+    /// Draws the next value of the tie-breaking random stream.
     pub fn draw(&mut self) -> u64 {
         self.order.word()
     }
 
-    /// The next entry.
+    /// Removes the earliest event and returns it with its time.
     pub fn pop(&mut self) -> Option<(u64, Due)> {
         while self.near.is_empty() {
             if !self.advance() {
@@ -122,25 +121,25 @@ impl Queue {
         self.near.pop().map(|Reverse(entry)| (entry.at, entry.due))
     }
 
-    /// Goes on to the next slot that may hold something; false if nothing is left.
+    /// Moves to the next slot that may hold events. Returns false if the queue is empty.
     fn advance(&mut self) -> bool {
         if self.in_ring > 0 {
-            self.present += 1;
+            self.current += 1;
         } else if let Some(Reverse(first)) = self.far.peek() {
-            self.present = slot_of(first.at);
+            self.current = slot_of(first.at);
         } else {
             return false;
         }
-        let slot = &mut self.ring[place(self.present)];
+        let slot = &mut self.ring[ring_index(self.current)];
         self.in_ring -= slot.len();
         self.near.extend(slot.drain(..).map(Reverse));
-        // What one burst needed is not kept for ever.
+        // Free the capacity that a burst left behind.
         slot.shrink_to(SLOT_ENTRIES_KEPT);
         while let Some(Reverse(entry)) = self.far.peek().copied()
-            && slot_of(entry.at) - self.present < SLOTS as u64
+            && slot_of(entry.at) - self.current < SLOTS as u64
         {
             self.far.pop();
-            self.file(entry);
+            self.insert(entry);
         }
         true
     }
@@ -155,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn time_orders_first_and_the_seed_orders_the_rest() {
+    fn events_pop_in_time_order_and_the_seed_breaks_ties() {
         let order = |seed: u64| {
             let mut queue = Queue::new(&Seed::from_number(seed));
             queue.push(9, Due::HealAll);
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn however_far_away_something_is_it_comes_in_its_turn() {
+    fn near_and_far_events_pop_in_time_order() {
         let seed = Seed::from_number(1);
         let (mut queue, mut random) = (Queue::new(&seed), seed.stream(Stream::Network));
         let far = (SLOTS as u64 + 3) << SLOT_BITS;

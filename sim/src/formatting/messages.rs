@@ -5,8 +5,8 @@ use quorate_core::raft::AppendOutcome;
 use quorate_core::wire::Message;
 use quorate_core::{control, gossip, membership, raft};
 
-/// The most updates of one message that are spelled out.
-const UPDATES_TOLD: usize = 3;
+/// At most this many updates of a message are listed; the rest are counted.
+const UPDATES_SHOWN: usize = 3;
 
 /// A message in one phrase.
 #[must_use]
@@ -47,11 +47,11 @@ fn list(updates: &[Update]) -> String {
     if updates.is_empty() {
         return String::new();
     }
-    let mut told: Vec<String> = updates.iter().take(UPDATES_TOLD).map(update).collect();
-    if updates.len() > UPDATES_TOLD {
-        told.push(format!("{} more", updates.len() - UPDATES_TOLD));
+    let mut shown: Vec<String> = updates.iter().take(UPDATES_SHOWN).map(update).collect();
+    if updates.len() > UPDATES_SHOWN {
+        shown.push(format!("{} more", updates.len() - UPDATES_SHOWN));
     }
-    format!("[{}]", told.join(", "))
+    format!("[{}]", shown.join(", "))
 }
 
 fn update(update: &Update) -> String {

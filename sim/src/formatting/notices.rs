@@ -15,7 +15,7 @@ use quorate_core::raft::{self, Cause};
 pub struct Change {
     /// What changed.
     pub what: String,
-    /// Why.
+    /// The cause, or an empty string.
     pub why: String,
 }
 
@@ -32,7 +32,7 @@ fn change(what: String, why: String) -> Change {
     Change { what, why }
 }
 
-/// A notice as a change with its cause; `from` is who told the node, if anyone did.
+/// Formats a notice as a change and its cause. `from` sent the message that triggered it, if any.
 #[must_use]
 pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
     let none = String::new;
@@ -40,7 +40,7 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
         Notice::Started { incarnation } => {
             change(format!("may speak, incarnation {incarnation}"), none())
         }
-        Notice::Member(fact) => of_member_event(fact, from),
+        Notice::Member(event) => of_member_event(event, from),
         Notice::Membership(membership::Notice::Refuting {
             accuser,
             incarnation,
@@ -75,7 +75,7 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
         Notice::Voters(voters) => change(format!("voters {voters}"), none()),
         Notice::Raft(notice) => of_raft_notice(notice),
         Notice::Partition(status) => change("partition status".to_string(), format!("{status:?}")),
-        Notice::State(fact) => of_state(fact),
+        Notice::State(event) => of_state(event),
         Notice::GossipFault { from, fault } => {
             change(format!("gossip: {from} broke a rule"), format!("{fault:?}"))
         }
@@ -89,8 +89,8 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
         }
         Notice::Link(link) => of_link(link),
         Notice::Route { node, relay } => {
-            let way = relay.map_or("directly".to_string(), |relay| format!("through {relay}"));
-            change(format!("the messages to {node} go {way}"), none())
+            let route = relay.map_or("directly".to_string(), |relay| format!("through {relay}"));
+            change(format!("the messages to {node} go {route}"), none())
         }
         Notice::Placement(notice) => of_placement(notice),
         Notice::LinkUp { peer, .. } => change(format!("connected to {peer}"), none()),
@@ -165,7 +165,7 @@ fn accused_by(accuser: Option<NodeId>) -> String {
     accuser.map_or(String::new(), |by| format!("accused by {by}"))
 }
 
-/// A notice of consensus.
+/// Formats a Raft notice.
 fn of_raft_notice(notice: &raft::Notice) -> Change {
     let none = String::new;
     match notice {
@@ -223,7 +223,7 @@ fn of_raft_notice(notice: &raft::Notice) -> Change {
     }
 }
 
-/// A change of what nodes write about themselves.
+/// Formats a change of the key-value state that a node gossips about itself.
 fn of_state(event: &gossip::StateEvent) -> Change {
     let none = String::new;
     match event {
@@ -245,32 +245,34 @@ fn of_state(event: &gossip::StateEvent) -> Change {
     }
 }
 
-fn of_member_event(fact: &MemberEvent, from: Option<NodeId>) -> Change {
-    let heard = |why: String| match (from, why.as_str()) {
+fn of_member_event(event: &MemberEvent, from: Option<NodeId>) -> Change {
+    let with_from = |why: String| match (from, why.as_str()) {
         (Some(from), "") => format!("heard from {from}"),
         (Some(from), why) => format!("{why}, heard from {from}"),
         (None, _) => why,
     };
-    match fact {
+    match event {
         MemberEvent::Joined(member) => change(
             format!("sees {} alive", member.peer()),
-            heard(String::new()),
+            with_from(String::new()),
         ),
         MemberEvent::Suspected { peer, evidence } => change(
             format!("suspects {peer}"),
-            heard(format!("accused by {}", evidence.accuser)),
+            with_from(format!("accused by {}", evidence.accuser)),
         ),
-        MemberEvent::Refuted { peer } => {
-            change(format!("trusts {peer} again"), heard("refuted".to_string()))
-        }
+        MemberEvent::Refuted { peer } => change(
+            format!("trusts {peer} again"),
+            with_from("refuted".to_string()),
+        ),
         MemberEvent::Died { peer, evidence } => {
             let why = format!("accused by {}, not refuted", evidence.accuser);
-            change(format!("holds {peer} dead"), heard(why))
+            change(format!("holds {peer} dead"), with_from(why))
         }
-        MemberEvent::Left { peer } => change(format!("saw {peer} leave"), heard(String::new())),
-        MemberEvent::Moved { peer, address } => {
-            change(format!("finds {peer} at {address}"), heard(String::new()))
-        }
+        MemberEvent::Left { peer } => change(format!("saw {peer} leave"), with_from(String::new())),
+        MemberEvent::Moved { peer, address } => change(
+            format!("finds {peer} at {address}"),
+            with_from(String::new()),
+        ),
     }
 }
 

@@ -1,98 +1,98 @@
-//! The kinds of faults, and of what mends them.
+//! The kinds of faults and repairs.
 
-use super::{Change, Fate, Moment, NetworkLinks, PartitionMember, Who};
+use super::{Change, CrashPoint, DiskOutcome, NetworkLinks, PartitionMember, Who};
 use crate::span::Span;
 
-/// What goes wrong, or is mended.
+/// A fault, a repair, or a command to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Nothing gets along these ways; what was under way is held until they heal.
+    /// These links carry nothing; data in flight is held until they heal.
     Cut(NetworkLinks),
-    /// These ways open again.
+    /// These links open again.
     Heal(NetworkLinks),
-    /// Groups that hear only themselves; a node in no group hears nobody.
+    /// Only nodes of the same group reach each other; a node in no group is isolated.
     Partition(Vec<Vec<PartitionMember>>),
-    /// The quality of these ways changes.
+    /// The quality of these links changes.
     Network(NetworkLinks, Change),
-    /// The quality of these ways is again what it was at the beginning.
+    /// These links return to their initial quality.
     Calm(NetworkLinks),
-    /// A process ends without a word.
+    /// A process crashes.
     Crash(Who, Crash),
     /// A crashed process is started again; every one, if none is named.
-    Restart(Option<Who>, Return),
-    /// The connections along these ways are forgotten between their ends: what is sent over them
-    /// vanishes, and nobody is told.
+    Restart(Option<Who>, RestartOptions),
+    /// The connections over these links become half-open: sent data vanishes, and neither end is
+    /// notified.
     HalfOpen(NetworkLinks),
-    /// The connections along these ways break, at both ends.
+    /// The connections over these links are reset at both ends.
     Reset(NetworkLinks),
-    /// What is under way along these ways is held, and delivered at once in the end.
+    /// These links hold their data and deliver it in one burst when the fault ends.
     Stall(NetworkLinks),
-    /// A process stands still, then catches up with everything that came meanwhile.
+    /// A process is paused. When it resumes, it handles everything that arrived meanwhile.
     Pause(Who),
-    /// A paused process goes on.
+    /// A paused process resumes.
     Resume(Who),
-    /// Each event costs a node so much time, and the next ones wait.
+    /// Each event takes a node this long, and later events queue up.
     SlowCpu(Who, Span),
-    /// A node's clock runs this many millionths faster, or slower if negative.
+    /// A node's clock runs fast by this many parts per million, or slow if negative.
     Drift(Who, i64),
     /// A node's clock jumps ahead.
     Jump(Who, Span),
-    /// A node's syncs take so much longer.
+    /// A node's syncs take this much longer.
     SlowDisk(Who, Span),
     /// No sync of a node completes.
     StallDisk(Who),
-    /// A node's next sync fails; the node has halted for good then.
+    /// A node's next sync fails, and the node halts permanently.
     FailDisk(Who),
     /// One bit of a node's log flips, somewhere before its last record.
     FlipBit(Who),
     /// A node is started for the first time, or again after it left.
     Join(Who),
-    /// A node is asked something.
-    Ask(Who, Question),
+    /// A node receives a command from its host.
+    Ask(Who, NodeCommand),
     /// A node turns hostile: its messages are altered on the way out, and it sends forged ones.
     Hostile(Who, Hostile),
-    /// These nodes run, their machines are well, and the ways between them are open and calm; what
-    /// troubles the others stays. If they are a majority of the voters, they must go on.
+    /// Repairs these nodes, their machines and the links between them; all other faults persist. If
+    /// they are a majority of the voters, they must make progress.
     Mend(Vec<Who>),
 }
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Crash {
-    /// When exactly.
-    pub moment: Moment,
+    /// The point in its work at which it crashes.
+    pub moment: CrashPoint,
     /// What its disk keeps.
-    pub fate: Fate,
-    /// Its machine is gone with it: the others' connections learn nothing, and new ones hang.
+    pub disk_outcome: DiskOutcome,
+    /// Its machine vanishes too: peers' connections stay half-open, and new ones hang.
     pub silent: bool,
-    /// Started again so long after it crashed.
+    /// The delay after which it restarts, if it does.
     pub restart: Option<Span>,
 }
 
 impl Crash {
-    /// The process ends alone: its disk keeps everything that it was given.
+    /// A crash of the process alone: its disk keeps all writes, synced or not.
     #[must_use]
     pub fn orderly(restart: Option<Span>) -> Crash {
         Crash {
-            fate: Fate::Kept,
+            disk_outcome: DiskOutcome::Kept,
             restart,
             ..Crash::default()
         }
     }
 }
 
-/// How a process comes back.
+/// How a process restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Return {
-    /// What its disk has kept, if other than the crash said.
-    pub fate: Option<Fate>,
+pub struct RestartOptions {
+    /// Overrides the disk outcome of the crash.
+    pub disk_outcome: Option<DiskOutcome>,
     /// It listens at a new address.
     pub moved: bool,
-    /// It is of the oldest build, which knows the first feature level only.
+    /// It runs the oldest build, which supports only the first feature level.
     pub older: bool,
 }
 
-/// What a hostile peer is to the others.
+/// The kind of a hostile peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hostile {
     /// A member without a vote.
@@ -105,9 +105,9 @@ pub enum Hostile {
     Client,
 }
 
-/// What a node may be asked: the commands of its host.
+/// A command that a plan makes a host give to its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum NodeCommand {
     /// To leave; its process ends when it has.
     Leave,
     /// To hand leadership over, to this node or to the best one.
@@ -118,18 +118,18 @@ pub enum Question {
     RemoveVoter(u64),
     /// To raise the feature level to this one.
     RaiseLevel(u8),
-    /// Whom it knows.
+    /// To list its members.
     Members,
-    /// Its standing.
+    /// To report its status.
     Status,
-    /// Who holds a role.
+    /// To report the holder of a role.
     Role(String),
     /// To give a role to this node, if it is still held under this epoch; without one, under the
     /// epoch that the asked node knows.
     Grant(String, u64, Option<u64>),
     /// To take a role from its holder, on the same condition.
     Release(String, Option<u64>),
-    /// What a register holds.
+    /// To read a register.
     Read(String),
     /// To write a register under the role `primary`: the key and the value.
     Write(String, String),
@@ -141,29 +141,29 @@ pub enum Question {
     SetState(String, String),
     /// To delete a key of its own state.
     DeleteState(String),
-    /// What nodes wrote about themselves, under keys that begin so.
+    /// To read the gossiped state of all nodes under this key prefix.
     ReadState(String),
 }
 
-/// Whether a fault can end by itself.
+/// Whether a fault takes a duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lasting {
-    /// It is over as soon as it has happened.
+    /// It is instantaneous.
     Never,
-    /// It lasts until it is mended, or for a while.
+    /// It lasts until it is repaired, or for an optional duration.
     Perhaps,
-    /// It lasts for a while that must be said.
+    /// It needs a duration.
     Always,
 }
 
 impl Fault {
-    /// Every way opens.
+    /// The fault that opens every link.
     #[must_use]
     pub fn heal_all() -> Fault {
         Fault::Heal(NetworkLinks::default())
     }
 
-    /// Whether it can end by itself.
+    /// Whether it takes a duration.
     #[must_use]
     pub fn lasting(&self) -> Lasting {
         match self {
@@ -193,7 +193,7 @@ impl Fault {
         }
     }
 
-    /// Whether it mends something rather than breaks it.
+    /// Whether it is a repair, a join or a command rather than a failure.
     #[must_use]
     pub fn mends(&self) -> bool {
         matches!(
@@ -208,7 +208,7 @@ impl Fault {
         )
     }
 
-    /// The nodes it strikes or mends.
+    /// The nodes that it names.
     #[must_use]
     pub fn names(&self) -> Vec<Who> {
         let mut names = Vec::new();
@@ -235,8 +235,8 @@ impl Fault {
         )
     }
 
-    /// Asks `keep` about each node that the fault strikes or mends, and removes those it refuses.
-    /// Returns whether anything is left of the fault.
+    /// Calls `keep` on each node that the fault names, and removes those that it rejects. Returns
+    /// whether anything is left of the fault.
     pub fn retain(&mut self, mut keep: impl FnMut(&mut Who) -> bool) -> bool {
         match self {
             Fault::Cut(links)

@@ -10,7 +10,7 @@ use quorate_core::time::Time;
 use super::{Record, TraceEvent, What};
 use crate::mutants;
 
-/// A node in its boot.
+/// One boot of a node, as replayed.
 #[derive(Clone, Debug)]
 pub struct ReplayedNode {
     /// The node.
@@ -51,13 +51,13 @@ impl<'a> ReplayedNodes<'a> {
         }
     }
 
-    /// Lets the next trace event happen.
+    /// Replays the next trace event, and returns it with its number.
     pub fn advance(&mut self) -> Option<(usize, &'a TraceEvent)> {
         let (number, record) = (self.next, self.record);
         let this = record.all.get(number)?;
         self.next += 1;
         if let Some(node) = this.node {
-            self.live(node, this);
+            self.replay(node, this);
         }
         Some((number, this))
     }
@@ -68,7 +68,7 @@ impl<'a> ReplayedNodes<'a> {
         self.running.get(&node)
     }
 
-    fn live(&mut self, node: NodeId, this: &TraceEvent) {
+    fn replay(&mut self, node: NodeId, this: &TraceEvent) {
         match &this.what {
             What::Started { boot, start } => {
                 let mutant = self.record.mutant.as_deref();
@@ -85,13 +85,13 @@ impl<'a> ReplayedNodes<'a> {
             What::Crashed { .. } | What::Stopped(_) | What::Ended(_) => {
                 self.running.remove(&node);
             }
-            What::Struck { .. } | What::WentOn | What::Healed | What::Violated(_) => {}
+            What::FaultInjected { .. } | What::Resumed | What::Healed | What::Violated(_) => {}
         }
     }
 }
 
 impl Record {
-    /// A node right after the first this many trace events; none while it does not run.
+    /// A node after the first `trace_events` events; `None` if it is not running then.
     #[must_use]
     pub fn node_after(&self, trace_events: usize, node: NodeId) -> Option<ReplayedNode> {
         let until = trace_events.min(self.all.len());
@@ -102,7 +102,7 @@ impl Record {
             .rposition(|this| own(&this) && is_start(this))?;
         let mut boots = ReplayedNodes::new(self);
         for this in self.all[begun..until].iter().filter(own) {
-            boots.live(node, this);
+            boots.replay(node, this);
         }
         boots.running.remove(&node)
     }

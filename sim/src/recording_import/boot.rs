@@ -1,4 +1,4 @@
-//! One recording, replayed to its end.
+//! Replays the recording of one boot to its end.
 
 use std::path::{Path, PathBuf};
 
@@ -7,13 +7,13 @@ use quorate_core::node::{Action, Event};
 use quorate_core::recording::{Fingerprint, Replay, ReplayError, Start, Tail};
 use quorate_core::time::{Time, Wake};
 
-use super::clock::Place;
+use super::clock::Alignment;
 use super::{ImportError, RecordedBoot};
 use crate::formatting;
 
-/// A step of a boot, with all that came of it.
+/// One step of a boot: its input event and the actions it produced.
 #[derive(Clone, Debug)]
-pub(super) struct Taken {
+pub(super) struct ReplayedStep {
     pub(super) now: Time,
     pub(super) event: Event,
     /// Which timer was due, if the event is a tick.
@@ -21,14 +21,14 @@ pub(super) struct Taken {
     pub(super) actions: Vec<Action>,
 }
 
-/// A boot, replayed.
+/// A boot with all its replayed steps.
 #[derive(Clone, Debug)]
 pub(super) struct ReplayedBoot {
     pub(super) file: PathBuf,
     pub(super) peer: Peer,
     pub(super) start: Start,
     pub(super) unix_ns: Option<u64>,
-    pub(super) steps: Vec<Taken>,
+    pub(super) steps: Vec<ReplayedStep>,
     pub(super) tail: Tail,
     made_by: String,
     fingerprint: Fingerprint,
@@ -50,7 +50,7 @@ impl ReplayedBoot {
         loop {
             let deadline = replay.node().deadline();
             match replay.step() {
-                Ok(Some(step)) => steps.push(Taken {
+                Ok(Some(step)) => steps.push(ReplayedStep {
                     now: step.now,
                     event: step.event.clone(),
                     due: deadline
@@ -60,7 +60,7 @@ impl ReplayedBoot {
                 }),
                 Ok(None) => break,
                 Err(error) => {
-                    let instead = instead(&replay, &error);
+                    let instead = describe_divergence(&replay, &error);
                     return Err(ImportError::Replay {
                         file: file.to_owned(),
                         error,
@@ -81,12 +81,12 @@ impl ReplayedBoot {
         })
     }
 
-    /// The moment after its last step, by its own clock.
+    /// The time of its last step, by its own clock.
     pub(super) fn end(&self) -> Time {
         self.steps.last().map_or(self.start.now, |step| step.now)
     }
 
-    /// Whether the process was over when the recording was.
+    /// Whether the recording ends because the process ended.
     pub(super) fn is_over(&self) -> bool {
         use quorate_core::recording::End;
         match self.tail {
@@ -95,7 +95,7 @@ impl ReplayedBoot {
         }
     }
 
-    pub(super) fn recorded_boot(&self, place: Place) -> RecordedBoot {
+    pub(super) fn recorded_boot(&self, place: Alignment) -> RecordedBoot {
         RecordedBoot {
             file: self.file.clone(),
             boot: self.peer,
@@ -108,8 +108,8 @@ impl ReplayedBoot {
     }
 }
 
-/// What a node that diverged was told and did.
-fn instead(replay: &Replay<'_>, error: &ReplayError) -> Option<String> {
+/// Describes the step at which a replay diverged: its event, and the actions it now produces.
+fn describe_divergence(replay: &Replay<'_>, error: &ReplayError) -> Option<String> {
     let ReplayError::Diverged { .. } = error else {
         return None;
     };

@@ -1,60 +1,59 @@
-//! One time line for boots that each had a clock of their own.
+//! Aligns boots, each with its own clock, on one timeline.
 //!
-//! A recording says what the wall clock showed when the node's own clock showed zero. That puts it
-//! on the line as well as the wall clocks agree. Then causality corrects: a message is not received
-//! before it is sent, and a boot does not begin before the one before it has ended. Where the wall
-//! clocks say otherwise, boots are moved later, as little as is needed for all messages at once.
+//! A recording holds the wall-clock time at which the node's own clock was zero. That gives a first
+//! alignment, as good as the wall clocks. Causality then corrects it: a message is not received
+//! before it is sent, and a boot does not start before the node's previous boot ends. Boots that
+//! violate this move later, by the least amount that satisfies all constraints.
 //!
-//! How sure that is, the messages say too: those to a node bound how early it can lie, those from
-//! it how late.
+//! The messages also give error bounds: those to a node limit how early its boot can be, and those
+//! from it limit how late.
 
 use serde::Serialize;
 
 use super::boot::ReplayedBoot;
 use super::connections::Matches;
 
-/// Where a boot lies on the line, and how sure that is.
+/// The position of a boot on the timeline, with error bounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Place {
-    /// The moment of its first step.
+pub struct Alignment {
+    /// The time at which it started.
     pub from_ns: u64,
-    /// The moment of its last.
+    /// The time of its last step.
     pub until_ns: u64,
     /// How far it was moved from where its wall clock puts it.
     pub moved_ns: u64,
-    /// So much earlier it may lie, measured against the first recording; unknown when no message
-    /// bounds it.
+    /// How much earlier it may really be, relative to the first recording. `None` if no bound is
+    /// known.
     pub earlier_ns: Option<u64>,
-    /// So much later.
+    /// How much later it may really be.
     pub later_ns: Option<u64>,
 }
 
-/// The line.
+/// The common timeline of all boots.
 #[derive(Clone, Debug)]
-pub(super) struct Line {
-    /// Of each boot.
-    pub(super) places: Vec<Place>,
-    /// What to add to the own clock of each.
+pub(super) struct Timeline {
+    /// The position of each boot.
+    pub(super) places: Vec<Alignment>,
+    /// The offset from each boot's own clock to the timeline.
     shifts: Vec<i128>,
     pub(super) unix_ns: Option<u64>,
     pub(super) drift_ns: u64,
 }
 
-impl Line {
-    /// The moment on the line when the clock of a boot shows this.
+impl Timeline {
+    /// Converts a time of a boot's own clock to the timeline.
     pub(super) fn at(&self, boot: usize, own_ns: u64) -> u64 {
         clamped(self.shifts[boot] + i128::from(own_ns))
     }
 }
 
-/// More boots than this are not measured against each other, which takes their number to the third
-/// power.
+/// With more boots than this, error bounds are not computed, because that takes cubic time.
 const MEASURED_MAX: usize = 200;
 
-/// How much later than the clock of `a` that of `b` must be read, at least: `bounds[a][b]`.
+/// `bounds[a][b]` is a lower bound on the clock offset of boot `b` minus that of boot `a`.
 type Bounds = Vec<Vec<Option<i128>>>;
 
-pub(super) fn lay(boots: &[ReplayedBoot], matches: &Matches) -> Line {
+pub(super) fn align(boots: &[ReplayedBoot], matches: &Matches) -> Timeline {
     let bounds = bounds(boots, matches);
     let known = boots.iter().filter_map(|boot| boot.unix_ns).min();
     let wall = |boot: &ReplayedBoot| i128::from(boot.unix_ns.or(known).unwrap_or(0));
@@ -64,13 +63,13 @@ pub(super) fn lay(boots: &[ReplayedBoot], matches: &Matches) -> Line {
         |(boot, shift): (&ReplayedBoot, &i128)| shift + i128::from(boot.start.now.as_nanos());
     let zero = boots.iter().zip(&moved).map(begin).min().unwrap_or(0);
     let shifts: Vec<i128> = moved.iter().map(|shift| shift - zero).collect();
-    let longest = longest_ways(&bounds);
+    let longest = longest_paths(&bounds);
     let places = boots.iter().enumerate().map(|(index, boot)| {
         let at = |own: u64| clamped(shifts[index] + i128::from(own));
         let distance = moved[index] - moved[0];
-        let least = longest.as_ref().and_then(|links| links[0][index]);
-        let most = longest.as_ref().and_then(|links| links[index][0]);
-        Place {
+        let least = longest.as_ref().and_then(|paths| paths[0][index]);
+        let most = longest.as_ref().and_then(|paths| paths[index][0]);
+        Alignment {
             from_ns: at(boot.start.now.as_nanos()),
             until_ns: at(boot.end().as_nanos()),
             moved_ns: clamped(moved[index] - given[index]),
@@ -78,7 +77,7 @@ pub(super) fn lay(boots: &[ReplayedBoot], matches: &Matches) -> Line {
             later_ns: most.map(|most| clamped(-most - distance)),
         }
     });
-    Line {
+    Timeline {
         places: places.collect(),
         shifts,
         unix_ns: known.map(|_| clamped(zero)),
@@ -93,19 +92,19 @@ fn clamped(nanos: i128) -> u64 {
 fn bounds(boots: &[ReplayedBoot], matches: &Matches) -> Bounds {
     let mut bounds: Bounds = vec![vec![None; boots.len()]; boots.len()];
     let own = |nanos: u64| i128::from(nanos);
-    let mut demand = |before: usize, after: usize, least: i128| {
+    let mut require = |before: usize, after: usize, least: i128| {
         let bound = &mut bounds[before][after];
         *bound = Some(bound.map_or(least, |known: i128| known.max(least)));
     };
     for ((receiver, received), (sender, sent)) in matches {
         let sent = boots[*sender].steps[*sent].now.as_nanos();
         let received = boots[*receiver].steps[*received].now.as_nanos();
-        demand(*sender, *receiver, own(sent) - own(received));
+        require(*sender, *receiver, own(sent) - own(received));
     }
     for (index, pair) in boots.windows(2).enumerate() {
         if pair[0].peer.node == pair[1].peer.node {
             let (end, begin) = (pair[0].end(), pair[1].start.now);
-            demand(
+            require(
                 index,
                 index + 1,
                 own(end.as_nanos()) - own(begin.as_nanos()),
@@ -115,12 +114,12 @@ fn bounds(boots: &[ReplayedBoot], matches: &Matches) -> Bounds {
     bounds
 }
 
-/// The least move later that satisfies all bounds, and what is left unsatisfied: that cannot be
-/// when no clock drifts, since then the true places satisfy them all.
+/// Raises the offsets as little as needed to satisfy all bounds (Bellman-Ford). Also returns the
+/// remaining violation, which is 0 unless clocks drift: the true offsets satisfy all bounds.
 fn relax(given: &[i128], bounds: &Bounds) -> (Vec<i128>, i128) {
     let mut places = given.to_vec();
     let mut left = 0;
-    // As many rounds as boots, and one more to see what they left.
+    // One round for each boot, and one more to measure what remains.
     for _ in 0..=given.len() {
         left = 0;
         for before in 0..given.len() {
@@ -135,28 +134,27 @@ fn relax(given: &[i128], bounds: &Bounds) -> (Vec<i128>, i128) {
     (places, left)
 }
 
-/// The strongest bound between each two boots, over all others; none for too many boots.
-fn longest_ways(bounds: &Bounds) -> Option<Bounds> {
+/// The tightest bound between each pair of boots (Floyd-Warshall); `None` for too many boots.
+fn longest_paths(bounds: &Bounds) -> Option<Bounds> {
     let count = bounds.len();
     if count > MEASURED_MAX {
         return None;
     }
-    let mut links = bounds.clone();
-    for (boot, row) in links.iter_mut().enumerate() {
+    let mut paths = bounds.clone();
+    for (boot, row) in paths.iter_mut().enumerate() {
         row[boot] = Some(0);
     }
-    for over in 0..count {
+    for via in 0..count {
         for from in 0..count {
             for to in 0..count {
-                if let (Some(first), Some(second)) = (links[from][over], links[over][to]) {
-                    let network_link = first + second;
-                    links[from][to] =
-                        Some(links[from][to].map_or(network_link, |known| known.max(network_link)));
+                if let (Some(first), Some(second)) = (paths[from][via], paths[via][to]) {
+                    let sum = first + second;
+                    paths[from][to] = Some(paths[from][to].map_or(sum, |known| known.max(sum)));
                 }
             }
         }
     }
-    Some(links)
+    Some(paths)
 }
 
 #[cfg(test)]
@@ -172,8 +170,8 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_behind_is_moved_as_far_as_messages_say_and_pushes_the_next() {
-        // The wall clock of 1 is 50 behind that of 0; 2 hears from 1 alone.
+    fn slow_clock_is_shifted_by_its_messages_and_shifts_its_receiver() {
+        // The wall clock of 1 is 50 behind that of 0; 2 receives messages only from 1.
         let bounds = bounds_of(&[(0, 1, -10), (1, 0, -20), (1, 2, -5)], 3);
         let (places, left) = relax(&[100, 50, 60], &bounds);
         assert_eq!((places, left), (vec![100, 90, 85], 0));
@@ -182,13 +180,13 @@ mod tests {
             [100, 95, 95],
             "all is well"
         );
-        let links = longest_ways(&bounds).expect("few");
-        assert_eq!((links[0][1], links[1][0]), (Some(-10), Some(-20)));
-        assert_eq!((links[0][2], links[2][0]), (Some(-15), None));
+        let paths = longest_paths(&bounds).expect("few");
+        assert_eq!((paths[0][1], paths[1][0]), (Some(-10), Some(-20)));
+        assert_eq!((paths[0][2], paths[2][0]), (Some(-15), None));
     }
 
     #[test]
-    fn clocks_that_drift_leave_a_rest() {
+    fn drifting_clocks_leave_bounds_unsatisfied() {
         let bounds = bounds_of(&[(0, 1, 5), (1, 0, 5)], 2);
         let (_, left) = relax(&[0, 0], &bounds);
         assert!(left > 0);

@@ -1,9 +1,8 @@
-//! Which connection of one node is which of another's, and which message is which.
+//! Pairs the two ends of each connection, and matches each received message to its send.
 //!
-//! Each node numbers its connections for itself. Two ends belong together when one was dialled by
-//! the boot that the other came from, and what the one received is what the other sent. Most
-//! messages carry a number of a probe or a round that no other message has, so the content tells
-//! even connections apart that followed each other closely.
+//! Each node numbers its connections independently. Two ends belong together if one boot dialled
+//! the other, and one end received what the other sent. Most messages carry a unique probe or round
+//! number, so the content distinguishes even connections that follow each other closely.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,7 +19,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    /// The end that a link of a boot is.
+    /// The connection end that a link of the boot at `index` belongs to.
     pub(super) fn end(&self, index: usize, link: LinkId) -> Option<End> {
         self.ends.get(index)?.get(&link).copied()
     }
@@ -31,11 +30,11 @@ impl Connections {
     }
 }
 
-/// Which step of which boot sent what a step received: from the receiver's place to the sender's.
+/// Maps the `(boot, step)` that received a message to the `(boot, step)` that sent it.
 pub(super) type Matches = BTreeMap<(usize, usize), (usize, usize)>;
 
 /// One end of a connection, as its boot saw it.
-struct Seen {
+struct LocalEnd {
     index: usize,
     link: LinkId,
     from: Peer,
@@ -47,7 +46,7 @@ struct Seen {
 
 /// Finds the two ends of each connection.
 pub(super) fn pair(boots: &[ReplayedBoot]) -> Connections {
-    let mut seen: Vec<Seen> = Vec::new();
+    let mut seen: Vec<LocalEnd> = Vec::new();
     for (index, this) in boots.iter().enumerate() {
         seen.extend(ends_of(index, this));
     }
@@ -60,13 +59,13 @@ pub(super) fn pair(boots: &[ReplayedBoot]) -> Connections {
     for dialed in seen.iter().filter(|end| end.is_dialed) {
         ends[dialed.index].insert(dialed.link, (next, 0));
         let candidates = open.entry((dialed.from, dialed.to)).or_default();
-        let alike = |index: &usize| {
+        let shared_messages = |index: &usize| {
             let other = &seen[*index];
             dialed.sent.intersection(&other.received).count()
                 + other.sent.intersection(&dialed.received).count()
         };
-        let scores = candidates.iter().map(alike).enumerate();
-        // The first of equals: connections of a pair come up in one order at both ends.
+        let scores = candidates.iter().map(shared_messages).enumerate();
+        // On a tie take the first: both nodes see their connections come up in the same order.
         let best = scores.rev().max_by_key(|(_, score)| *score);
         if let Some((place, _)) = best.filter(|(_, score)| *score > 0) {
             let other = &seen[candidates.remove(place)];
@@ -83,16 +82,16 @@ pub(super) fn pair(boots: &[ReplayedBoot]) -> Connections {
     Connections { ends }
 }
 
-fn ends_of(index: usize, this: &ReplayedBoot) -> Vec<Seen> {
+fn ends_of(index: usize, this: &ReplayedBoot) -> Vec<LocalEnd> {
     let mut places: BTreeMap<LinkId, usize> = BTreeMap::new();
-    let mut seen: Vec<Seen> = Vec::new();
+    let mut seen: Vec<LocalEnd> = Vec::new();
     for step in &this.steps {
         if let Event::LinkUp {
             link, peer, dialed, ..
         } = &step.event
         {
             places.insert(*link, seen.len());
-            seen.push(Seen {
+            seen.push(LocalEnd {
                 index,
                 link: *link,
                 from: this.peer,
@@ -117,7 +116,7 @@ fn ends_of(index: usize, this: &ReplayedBoot) -> Vec<Seen> {
     seen
 }
 
-/// Matches what was received to what was sent: equal messages of a connection in their order.
+/// Matches receives to sends. Equal messages on one connection are matched in order.
 pub(super) fn matches(boots: &[ReplayedBoot], connections: &Connections) -> Matches {
     let mut sent: BTreeMap<(End, u64), VecDeque<(usize, usize)>> = BTreeMap::new();
     for (index, this) in boots.iter().enumerate() {

@@ -1,24 +1,24 @@
-//! The steps of all boots in one order: by the common time line, but a cause always first.
+//! Merges the steps of all boots in timeline order, but always puts a send before its receive.
 
 use quorate_core::node::Event;
 
 use super::boot::ReplayedBoot;
-use super::clock::Line;
+use super::clock::Timeline;
 use super::connections::{Connections, Matches};
 use crate::record::{Record, Step, What};
 
-/// Fills a record.
+/// Merges the boots into one record.
 pub(super) fn merge(
     boots: &[ReplayedBoot],
     connections: &Connections,
     matches: &Matches,
-    line: &Line,
+    timeline: &Timeline,
 ) -> Record {
     let mut merge = Merge {
         boots,
         connections,
         matches,
-        line,
+        timeline,
         record: Record::new(None),
         taken: vec![None; boots.len()],
         now_ns: 0,
@@ -33,15 +33,15 @@ struct Merge<'a> {
     boots: &'a [ReplayedBoot],
     connections: &'a Connections,
     matches: &'a Matches,
-    line: &'a Line,
+    timeline: &'a Timeline,
     record: Record,
-    /// The steps taken of each boot; none before its start.
+    /// How many steps of each boot are merged; `None` until its start is merged.
     taken: Vec<Option<usize>>,
     now_ns: u64,
 }
 
 impl Merge<'_> {
-    /// The boot that is next by the line.
+    /// The boot whose next step is the earliest on the timeline.
     fn earliest(&self) -> Option<usize> {
         let next = |index: usize| Some((self.next_ns(index)?, index));
         let earliest = (0..self.boots.len()).filter_map(next).min();
@@ -54,15 +54,18 @@ impl Merge<'_> {
             None => this.start.now,
             Some(taken) => this.steps.get(taken)?.now,
         };
-        Some(self.line.at(index, own.as_nanos()))
+        Some(self.timeline.at(index, own.as_nanos()))
     }
 
-    /// Takes the next of a boot, and before it whatever must have come before. Two clocks that
-    /// drift may put an effect before its cause; then the order of cause and effect holds.
+    /// Merges the next step of a boot, after all steps that it depends on. If clock drift puts an
+    /// effect before its cause, causal order wins.
     fn take(&mut self, index: usize) {
         let mut open = vec![index];
         while let Some(index) = open.last().copied() {
-            match self.missing(index).filter(|sender| !open.contains(sender)) {
+            match self
+                .pending_sender(index)
+                .filter(|sender| !open.contains(sender))
+            {
                 Some(sender) => open.push(sender),
                 None => {
                     self.take_one(index);
@@ -73,8 +76,8 @@ impl Merge<'_> {
         }
     }
 
-    /// The boot that has not yet taken the step which sent what this one receives next.
-    fn missing(&self, index: usize) -> Option<usize> {
+    /// The boot whose unmerged step sent the message that this boot receives next.
+    fn pending_sender(&self, index: usize) -> Option<usize> {
         let next = self.taken[index]?;
         let (sender, step) = self.matches.get(&(index, next))?;
         let is_taken = self.taken[*sender].is_some_and(|taken| taken > *step);

@@ -1,4 +1,4 @@
-//! What happens at a moment: `crash leader torn, restart after 3s`.
+//! Parses the actions of an event: `crash leader torn, restart after 3s`.
 
 use super::clause::{Clause, Parsed};
 use super::draft::Draft;
@@ -6,7 +6,8 @@ use super::network;
 use super::problem::{Place, Problem};
 use super::values::{self, Drawn};
 use crate::plan::{
-    Change, Crash, Fate, Fault, Hostile, Lasting, Moment, NetworkLinks, Part, Question, Return, Who,
+    Change, Crash, CrashPoint, DiskOutcome, Fault, Hostile, Lasting, NetworkLinks, NodeCommand,
+    RaftRole, RestartOptions, Who,
 };
 
 /// The words that begin an action.
@@ -15,8 +16,8 @@ pub(super) const VERBS: &str = "\
     loss duplication duplicate reordering reorder spikes bandwidth network calm disk half-open \
     reset stall cpu slow clock drift flip hostile join leave ask transfer add remove promote \
     demote drain undrain rolling burst expect";
-/// Verbs for what this version cannot do yet, and what that is.
-const BEYOND: [(&str, &str); 3] = [
+/// Verbs that are recognised but not implemented, each with the text for its error.
+const UNSUPPORTED: [(&str, &str); 3] = [
     ("drain", "drain a node"),
     ("undrain", "drain a node"),
     (
@@ -25,15 +26,15 @@ const BEYOND: [(&str, &str); 3] = [
     ),
 ];
 
-/// What a crash may be followed by.
+/// The words that may follow `crash`, for spelling suggestions.
 const CRASH: &str = "\
     silently torn wiped rebuilt keeping losing maybe at after between restart for and then";
 
-/// Faults, each of which ends by itself after this long, if it does.
+/// Faults, each with its duration if it has one.
 type Faults = Vec<(Fault, Option<Drawn>)>;
 
 impl Draft {
-    /// Reads one action that happens at a moment.
+    /// Parses one action and schedules its faults at `at`.
     pub(super) fn action(
         &mut self,
         verb: &'static str,
@@ -47,17 +48,17 @@ impl Draft {
         for (fault, lasts) in faults {
             self.schedule(place, at, fault, lasts)?;
         }
-        self.last = at;
+        self.last_event = at;
         Ok(())
     }
 
     fn faults(&mut self, verb: &'static str, clause: &mut Clause<'_>) -> Parsed<Faults> {
         match verb {
-            "crash" => self.crash(Fate::Lost, clause),
-            "kill" => self.crash(Fate::Kept, clause),
+            "crash" => self.crash(DiskOutcome::Lost, clause),
+            "kill" => self.crash(DiskOutcome::Kept, clause),
             "restart" => self.restart(clause),
-            "pause" => self.of_each(clause, Fault::Pause),
-            "resume" => self.of_each(clause, Fault::Resume),
+            "pause" => self.per_node(clause, Fault::Pause),
+            "resume" => self.per_node(clause, Fault::Resume),
             "partition" => {
                 let groups = self.groups(clause)?;
                 self.lasting(clause, vec![Fault::Partition(groups)])
@@ -66,15 +67,15 @@ impl Draft {
                 let links = self.links(clause)?;
                 self.lasting(clause, vec![Fault::Cut(links)])
             }
-            "isolate" => self.of_each(clause, |who| cut(vec![who], vec![], true)),
-            "deafen" => self.of_each(clause, |who| cut(vec![], vec![who], false)),
-            "mute" => self.of_each(clause, |who| cut(vec![who], vec![], false)),
+            "isolate" => self.per_node(clause, |who| cut(vec![who], vec![], true)),
+            "deafen" => self.per_node(clause, |who| cut(vec![], vec![who], false)),
+            "mute" => self.per_node(clause, |who| cut(vec![who], vec![], false)),
             "heal" => {
                 let _ = clause.eat("partition");
-                Ok(vec![(Fault::Heal(self.ways_or_all(clause)?), None)])
+                Ok(vec![(Fault::Heal(self.links_or_all(clause)?), None)])
             }
             "disk" => self.disk(clause),
-            "mend" => Ok(vec![(Fault::Mend(self.each(clause)?), None)]),
+            "mend" => Ok(vec![(Fault::Mend(self.node_list(clause)?), None)]),
             "half-open" => Ok(vec![(Fault::HalfOpen(self.links(clause)?), None)]),
             "reset" => Ok(vec![(Fault::Reset(self.links(clause)?), None)]),
             "stall" | "burst" => {
@@ -86,27 +87,29 @@ impl Draft {
             "drift" => self.drift(clause),
             "flip" => {
                 let _ = clause.eat("a");
-                clause.must("bit")?;
-                clause.must("on")?;
-                self.of_each(clause, Fault::FlipBit)
+                clause.require("bit")?;
+                clause.require("on")?;
+                self.per_node(clause, Fault::FlipBit)
             }
             "hostile" => self.hostile(clause),
-            "join" => self.of_each(clause, Fault::Join),
-            "leave" => self.of_each(clause, |who| Fault::Ask(who, Question::Leave)),
+            "join" => self.per_node(clause, Fault::Join),
+            "leave" => self.per_node(clause, |who| Fault::Ask(who, NodeCommand::Leave)),
             "ask" => {
-                let who = self.who(clause)?;
-                let question = self.question(clause)?;
-                Ok(vec![(Fault::Ask(who, question), None)])
+                let who = self.one_node(clause)?;
+                let command = self.command(clause)?;
+                Ok(vec![(Fault::Ask(who, command), None)])
             }
-            "add" | "promote" => self.change_voters(clause, Question::AddVoter),
-            "remove" | "demote" => self.change_voters(clause, Question::RemoveVoter),
+            "add" | "promote" => self.change_voters(clause, NodeCommand::AddVoter),
+            "remove" | "demote" => self.change_voters(clause, NodeCommand::RemoveVoter),
             "transfer" => self.transfer(clause),
-            verb if BEYOND.iter().any(|(it, _)| *it == verb) => {
-                let what = BEYOND.iter().find(|(it, _)| *it == verb);
+            verb if UNSUPPORTED.iter().any(|(it, _)| *it == verb) => {
+                let what = UNSUPPORTED.iter().find(|(it, _)| *it == verb);
                 let what = what.map_or(verb, |(_, what)| what);
-                Err(clause.before().problem(format!("this build cannot {what}")))
+                Err(clause
+                    .last_place()
+                    .problem(format!("this build cannot {what}")))
             }
-            "calm" => Ok(vec![(Fault::Calm(self.ways_or_all(clause)?), None)]),
+            "calm" => Ok(vec![(Fault::Calm(self.links_or_all(clause)?), None)]),
             "network" => {
                 let links = self.links(clause)?;
                 let change = network::change(clause, &mut self.random)?;
@@ -120,25 +123,25 @@ impl Draft {
         }
     }
 
-    /// The ways that are named, or all of them.
-    fn ways_or_all(&mut self, clause: &mut Clause<'_>) -> Parsed<NetworkLinks> {
+    /// The named links, or all links if the clause names none.
+    fn links_or_all(&mut self, clause: &mut Clause<'_>) -> Parsed<NetworkLinks> {
         match clause.peek() {
             None => Ok(NetworkLinks::default()),
             Some(_) => self.links(clause),
         }
     }
 
-    /// `add voters n4 and n5`, `demote n1`: the leader is asked, once for each.
+    /// `add voters n4 n5`, `demote n1`: sends the leader one command for each node.
     fn change_voters(
         &mut self,
         clause: &mut Clause<'_>,
-        question: fn(u64) -> Question,
+        command: fn(u64) -> NodeCommand,
     ) -> Parsed<Faults> {
         let _ = clause.eat("voter") || clause.eat("voters");
-        let whom = self.each(clause)?.into_iter();
+        let whom = self.node_list(clause)?.into_iter();
         let asked = whom.map(|who| match who {
-            Who::Node(node) => Ok((Fault::Ask(Who::Part(Part::Leader), question(node)), None)),
-            Who::Part(_) => Err(played_later(clause)),
+            Who::Node(node) => Ok((Fault::Ask(Who::Role(RaftRole::Leader), command(node)), None)),
+            Who::Role(_) => Err(needs_node_number(clause)),
         });
         asked.collect()
     }
@@ -147,22 +150,26 @@ impl Draft {
     fn transfer(&mut self, clause: &mut Clause<'_>) -> Parsed<Faults> {
         let _ = clause.eat("leadership") || clause.eat("leader");
         let who = match clause.eat("from") {
-            true => self.who(clause)?,
-            false => Who::Part(Part::Leader),
+            true => self.one_node(clause)?,
+            false => Who::Role(RaftRole::Leader),
         };
-        let question = Question::Transfer(self.target(clause)?);
-        Ok(vec![(Fault::Ask(who, question), None)])
+        let command = NodeCommand::Transfer(self.target(clause)?);
+        Ok(vec![(Fault::Ask(who, command), None)])
     }
 
-    fn of_each(&mut self, clause: &mut Clause<'_>, fault: impl Fn(Who) -> Fault) -> Parsed<Faults> {
-        let all = self.each(clause)?;
+    fn per_node(
+        &mut self,
+        clause: &mut Clause<'_>,
+        fault: impl Fn(Who) -> Fault,
+    ) -> Parsed<Faults> {
+        let all = self.node_list(clause)?;
         self.lasting(clause, all.into_iter().map(fault).collect())
     }
 
     /// `hostile n7`, `hostile n8 removed`, `hostile n9 with key of n6`, `hostile client of n2`.
     fn hostile(&mut self, clause: &mut Clause<'_>) -> Parsed<Faults> {
         let is_client = clause.eat_all("client of");
-        let all = self.each(clause)?;
+        let all = self.node_list(clause)?;
         let kind = match () {
             () if is_client => Hostile::Client,
             () if clause.eat("removed") => Hostile::Removed,
@@ -173,7 +180,7 @@ impl Draft {
         self.lasting(clause, faults.collect())
     }
 
-    /// `for 4s` behind faults that can end by themselves.
+    /// Parses an optional `for 4s`, and checks that the faults allow or require a duration.
     fn lasting(&mut self, clause: &mut Clause<'_>, faults: Vec<Fault>) -> Parsed<Faults> {
         let place = clause.place();
         let lasts = if clause.eat("for") {
@@ -193,19 +200,19 @@ impl Draft {
     }
 
     /// `crash n1 at persist 3 torn, restart after 2s`.
-    fn crash(&mut self, fate: Fate, clause: &mut Clause<'_>) -> Parsed<Faults> {
-        let all = self.each(clause)?;
-        let (mut moment, mut fate, mut restart) = (Moment::Now, fate, None);
+    fn crash(&mut self, disk_outcome: DiskOutcome, clause: &mut Clause<'_>) -> Parsed<Faults> {
+        let all = self.node_list(clause)?;
+        let (mut moment, mut disk_outcome, mut restart) = (CrashPoint::Now, disk_outcome, None);
         let mut silent = false;
         while clause.peek().is_some() {
-            if let Some(found) = self.fate(clause) {
-                fate = found;
+            if let Some(found) = self.disk_outcome(clause) {
+                disk_outcome = found;
             } else if clause.eat("for") || clause.eat_all("restart after") {
                 restart = Some(values::drawn(clause, &mut self.random)?);
             } else if clause.eat("silently") || clause.eat("silent") {
                 silent = true;
             } else if clause.eat_all("between persist and send") {
-                moment = Moment::Synced(1);
+                moment = CrashPoint::Synced(1);
             } else if matches!(clause.word(), Some("at" | "after")) {
                 moment = moment_of(clause)?;
             } else if !clause.eat("and") && !clause.eat("then") && !clause.eat("disk") {
@@ -213,12 +220,12 @@ impl Draft {
             }
         }
         if let Some(restart) = restart {
-            self.reach(restart.high);
+            self.extend_to(restart.high);
         }
         let restart = restart.map(|restart| restart.value);
         let crash = Crash {
             moment,
-            fate,
+            disk_outcome,
             silent,
             restart,
         };
@@ -226,24 +233,28 @@ impl Draft {
         Ok(all.map(|who| (Fault::Crash(who, crash), None)).collect())
     }
 
-    /// What becomes of the disk, if the next words say so.
-    fn fate(&mut self, clause: &mut Clause<'_>) -> Option<Fate> {
+    /// Parses what a crash does to the disk, if the next words say so.
+    fn disk_outcome(&mut self, clause: &mut Clause<'_>) -> Option<DiskOutcome> {
         if clause.eat_all("maybe torn") {
             let is_torn = self.random.chance(500);
-            return Some(if is_torn { Fate::Torn } else { Fate::Lost });
+            return Some(if is_torn {
+                DiskOutcome::Torn
+            } else {
+                DiskOutcome::Lost
+            });
         }
         clause.eat_any([
-            ("torn record", Fate::Torn),
-            ("torn", Fate::Torn),
-            ("wiped", Fate::Wiped),
-            ("rebuilt", Fate::Rebuilt),
-            ("disk kept", Fate::Kept),
-            ("keeping disk", Fate::Kept),
-            ("kept", Fate::Kept),
-            ("losing unsynced", Fate::Lost),
-            ("unsynced tail lost", Fate::Lost),
-            ("unsynced lost", Fate::Lost),
-            ("disk wiped", Fate::Wiped),
+            ("torn record", DiskOutcome::Torn),
+            ("torn", DiskOutcome::Torn),
+            ("wiped", DiskOutcome::Wiped),
+            ("rebuilt", DiskOutcome::Rebuilt),
+            ("disk kept", DiskOutcome::Kept),
+            ("keeping disk", DiskOutcome::Kept),
+            ("kept", DiskOutcome::Kept),
+            ("losing unsynced", DiskOutcome::Lost),
+            ("unsynced tail lost", DiskOutcome::Lost),
+            ("unsynced lost", DiskOutcome::Lost),
+            ("disk wiped", DiskOutcome::Wiped),
         ])
     }
 
@@ -252,9 +263,9 @@ impl Draft {
         let is_all = clause.peek().is_none() || clause.eat("all") || clause.eat("everyone");
         let named = match is_all {
             true => vec![None],
-            false => self.each(clause)?.into_iter().map(Some).collect(),
+            false => self.node_list(clause)?.into_iter().map(Some).collect(),
         };
-        let mut back = Return::default();
+        let mut back = RestartOptions::default();
         while clause.peek().is_some() {
             if clause.eat_all("at new address")
                 || clause.eat_all("at a new address")
@@ -263,8 +274,8 @@ impl Draft {
                 back.moved = true;
             } else if clause.eat("older") {
                 back.older = true;
-            } else if let Some(fate) = self.fate(clause) {
-                back.fate = Some(fate);
+            } else if let Some(disk_outcome) = self.disk_outcome(clause) {
+                back.disk_outcome = Some(disk_outcome);
             } else if !clause.eat("and") {
                 clause.end("torn wiped rebuilt older at new address keeping losing")?;
             }
@@ -275,7 +286,7 @@ impl Draft {
 
     /// `disk n1 slow 100ms for 3s`, `disk n1 stall for 2s`, `disk n1 error`, `disk n1 bit flip`.
     fn disk(&mut self, clause: &mut Clause<'_>) -> Parsed<Faults> {
-        let all = self.each(clause)?.into_iter();
+        let all = self.node_list(clause)?.into_iter();
         let known = "slow stall stalls error fails bit flip";
         let faults: Vec<Fault> = match clause.one_of("what is wrong with the disk", known)? {
             "slow" => {
@@ -296,7 +307,7 @@ impl Draft {
     /// `cpu n1 slow 5ms for 10s`, `slow cpu n1 5ms`, `slow n1 by 5ms`.
     fn slow_cpu(&mut self, clause: &mut Clause<'_>) -> Parsed<Faults> {
         let _ = clause.eat("cpu");
-        let all = self.each(clause)?.into_iter();
+        let all = self.node_list(clause)?.into_iter();
         while clause.eat("slow") || clause.eat("by") {}
         let step = values::drawn(clause, &mut self.random)?.value;
         self.lasting(clause, all.map(|who| Fault::SlowCpu(who, step)).collect())
@@ -304,7 +315,7 @@ impl Draft {
 
     /// `clock n3 drift +200ppm for 10s`, `clock n3 jump 2s`.
     fn clock(&mut self, clause: &mut Clause<'_>) -> Parsed<Faults> {
-        let all = self.each(clause)?;
+        let all = self.node_list(clause)?;
         match clause.one_of("what a clock does", "drift drifts jump jumps")? {
             "jump" | "jumps" => {
                 let span = values::drawn(clause, &mut self.random)?.value;
@@ -319,7 +330,7 @@ impl Draft {
 
     fn drift(&mut self, clause: &mut Clause<'_>) -> Parsed<Faults> {
         let _ = clause.eat("clock");
-        let all = self.each(clause)?;
+        let all = self.node_list(clause)?;
         self.drifting(all, clause)
     }
 
@@ -330,7 +341,7 @@ impl Draft {
         self.lasting(clause, all.map(|who| Fault::Drift(who, ppm)).collect())
     }
 
-    /// `to n2`, or nobody in particular.
+    /// Parses an optional `to n2`.
     pub(super) fn target(&mut self, clause: &mut Clause<'_>) -> Parsed<Option<u64>> {
         if !clause.eat("to") {
             return Ok(None);
@@ -339,9 +350,9 @@ impl Draft {
     }
 
     pub(super) fn numbered(&mut self, clause: &mut Clause<'_>) -> Parsed<u64> {
-        match self.who(clause)? {
+        match self.one_node(clause)? {
             Who::Node(node) => Ok(node),
-            Who::Part(_) => Err(played_later(clause)),
+            Who::Role(_) => Err(needs_node_number(clause)),
         }
     }
 }
@@ -351,13 +362,13 @@ fn cut(from: Vec<Who>, to: Vec<Who>, both: bool) -> Fault {
     Fault::Cut(NetworkLinks { from, to, both })
 }
 
-fn played_later(clause: &Clause<'_>) -> Problem {
-    let place = clause.before();
-    place.problem("a part is played later; name a node")
+fn needs_node_number(clause: &Clause<'_>) -> Problem {
+    let place = clause.last_place();
+    place.problem("a Raft role is known only during the run; name a node")
 }
 
 /// `at persist 3`, `at 2nd vote`, `after vote`, `at sync`.
-fn moment_of(clause: &mut Clause<'_>) -> Parsed<Moment> {
+fn moment_of(clause: &mut Clause<'_>) -> Parsed<CrashPoint> {
     let is_after = clause.eat("after");
     let _ = is_after || clause.eat("at");
     let _ = clause.eat("its") || clause.eat("the");
@@ -370,9 +381,9 @@ fn moment_of(clause: &mut Clause<'_>) -> Parsed<Moment> {
     let word = clause.one_of("a moment of its work", known)?;
     let nth = before.or_else(|| values::ordinal(clause)).unwrap_or(1);
     Ok(match word {
-        "persist" => Moment::Persist(nth),
-        "sync" => Moment::Synced(nth),
-        _ if is_after => Moment::VoteSent(nth),
-        _ => Moment::Vote(nth),
+        "persist" => CrashPoint::Persist(nth),
+        "sync" => CrashPoint::Synced(nth),
+        _ if is_after => CrashPoint::VoteSent(nth),
+        _ => CrashPoint::Vote(nth),
     })
 }

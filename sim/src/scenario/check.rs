@@ -1,32 +1,32 @@
-//! What can be said only of the whole: impossible times, contradictions, a configuration that the
-//! nodes would refuse.
+//! Validates a parsed plan as a whole: impossible times, contradictions, and configurations that
+//! the nodes would reject.
 
 use super::Limits;
 use super::draft::Draft;
 use super::problem::Place;
 use super::values::Drawn;
 use crate::expect::When;
-use crate::plan::{Fault, Hostile, Question, Who};
+use crate::plan::{Fault, Hostile, NodeCommand, Who};
 use crate::span::Span;
 
-/// Without `end`, a run ends so long after its heal, which leaves time to converge and to say so,
+/// Without `end`, a run lasts at least this long after its heal, so the cluster can converge.
 const AFTER_HEAL: Span = Span::from_ms(30_000);
-/// or so long after the last moment that the text names.
-const AFTER_ALL: Span = Span::from_ms(10_000);
+/// Without `end`, a run lasts at least this long after the last time that the text mentions.
+const AFTER_LAST_EVENT: Span = Span::from_ms(10_000);
 /// The longest run: a simulated day.
 const END_MAX: Span = Span::from_ms(24 * 3_600_000);
 
 impl Draft {
-    /// Looks at the whole.
+    /// Sets the default end and runs all checks on the whole plan.
     pub(super) fn check(&mut self) {
-        self.settle_end();
+        self.resolve_end();
         self.check_times();
         self.check_restarts();
         self.check_hostile();
         self.check_settings();
     }
 
-    /// What an engine cannot do, with its place.
+    /// Reports everything in the plan that the engine does not support.
     pub(super) fn check_limits(&mut self, limits: &Limits) {
         let (engine, problems) = (limits.engine, &mut self.problems);
         for ((place, _), scheduled) in self.scheduled_faults.iter().zip(&self.plan.faults) {
@@ -44,7 +44,7 @@ impl Draft {
         for (word, why) in (limits.head)(&self.plan) {
             let place = match word {
                 "config" => self.settings.first(),
-                word => self.said.get(word),
+                word => self.declared.get(word),
             };
             let place = place.unwrap_or(&Place::START);
             problems.push(place.problem(format!("{engine} cannot do `{word}`: {why}")));
@@ -52,27 +52,27 @@ impl Draft {
     }
 
     fn place_of(&self, word: &str) -> Place {
-        self.said.get(word).copied().unwrap_or(Place::START)
+        self.declared.get(word).copied().unwrap_or(Place::START)
     }
 
-    fn settle_end(&mut self) {
-        if !self.said.contains_key("end") {
+    fn resolve_end(&mut self) {
+        if !self.declared.contains_key("end") {
             let healed = self
                 .plan
                 .heal
                 .map_or(Span::ZERO, |heal| heal.plus(AFTER_HEAL));
-            self.plan.end = healed.max(self.latest.plus(AFTER_ALL));
+            self.plan.end = healed.max(self.latest.plus(AFTER_LAST_EVENT));
         }
         let (end, at) = (self.plan.end, self.place_of("end"));
         if end == Span::ZERO || end > END_MAX {
             let what = format!("a run ends between 0s and {END_MAX}, not at {end}");
             self.problems.push(at.problem(what));
         }
-        let unsaid = |it: &mut crate::expect::Expectation| match &mut it.when {
+        let default_to_end = |it: &mut crate::expect::Expectation| match &mut it.when {
             When::By(at) | When::Until(at) if at.ns() == u64::MAX => *at = end,
             When::Within(_) | When::By(_) | When::Until(_) => {}
         };
-        self.plan.expect.iter_mut().for_each(unsaid);
+        self.plan.expect.iter_mut().for_each(default_to_end);
     }
 
     fn check_times(&mut self) {
@@ -99,31 +99,35 @@ impl Draft {
         }
     }
 
-    /// What is mended must have been broken before.
+    /// A restart, a resume and a rejoin need an earlier crash, pause and leave of that node.
     fn check_restarts(&mut self) {
         let problems = &mut self.problems;
         let scheduled_faults = || self.scheduled_faults.iter().zip(&self.plan.faults);
-        let struck = |is: fn(&Fault) -> bool, who: &Who, before: &Drawn| {
+        let was_injected = |is: fn(&Fault) -> bool, who: &Who, before: &Drawn| {
             let mut earlier = scheduled_faults().filter(|((_, at), _)| at.low <= before.high);
-            // A part may have been played by anyone.
-            let is_hit = |it: &Who| it == who || matches!(it, Who::Part(_));
+            // `leader` and `follower` may turn out to be any node.
+            let is_hit = |it: &Who| it == who || matches!(it, Who::Role(_));
             earlier.any(|(_, it)| is(&it.fault) && it.fault.names().iter().any(is_hit))
         };
         for ((place, at), scheduled) in scheduled_faults() {
             let fault = &scheduled.fault;
             if let Fault::Restart(Some(who @ Who::Node(n)), _) = fault
-                && !struck(|it| matches!(it, Fault::Crash(..)), who, at)
+                && !was_injected(|it| matches!(it, Fault::Crash(..)), who, at)
             {
                 problems.push(place.problem(format!("n{n} never crashed before {}", at.high)));
             }
             if let Fault::Resume(who @ Who::Node(n)) = fault
-                && !struck(|it| matches!(it, Fault::Pause(_)), who, at)
+                && !was_injected(|it| matches!(it, Fault::Pause(_)), who, at)
             {
                 problems.push(place.problem(format!("n{n} was never paused before {}", at.high)));
             }
             if let Fault::Join(who @ Who::Node(n)) = fault
                 && self.plan.is_there(*n)
-                && !struck(|it| matches!(it, Fault::Ask(_, Question::Leave)), who, at)
+                && !was_injected(
+                    |it| matches!(it, Fault::Ask(_, NodeCommand::Leave)),
+                    who,
+                    at,
+                )
             {
                 let what = format!("n{n} is in the cluster already and never left");
                 problems.push(place.problem(what));
@@ -131,29 +135,29 @@ impl Draft {
         }
     }
 
-    /// A voter that lies can break any Raft, so a hostile node has no vote, and gets none.
+    /// Raft does not tolerate a Byzantine voter, so a hostile node must be and stay a learner.
     fn check_hostile(&mut self) {
-        let mut has_liars = false;
+        let mut has_hostile_nodes = false;
         for ((place, _), scheduled) in self.scheduled_faults.iter().zip(&self.plan.faults) {
             let Fault::Hostile(who, kind) = &scheduled.fault else {
                 continue;
             };
             let is_node = *kind != Hostile::Client;
-            has_liars |= is_node;
+            has_hostile_nodes |= is_node;
             if is_node && matches!(who, Who::Node(node) if *node <= self.plan.voters) {
                 let what = "a hostile node may not vote: choose a learner, as in `voters 3`";
                 self.problems.push(place.problem(what));
             }
         }
         let key = "voter_management.target";
-        if has_liars && self.plan.settings.iter().all(|it| it.key != key) {
+        if has_hostile_nodes && self.plan.settings.iter().all(|it| it.key != key) {
             self.plan.set(key, "0", None);
         }
     }
 
-    /// The nodes' own validation, with the places of the settings.
+    /// Runs the core's configuration validation, and attributes each error to a line.
     fn check_settings(&mut self) {
-        let said_at = |word: &str| self.said.get(word).copied().unwrap_or(Place::START);
+        let place_of = |word: &str| self.declared.get(word).copied().unwrap_or(Place::START);
         for node in 1..=self.plan.nodes {
             let of_node = |it: &crate::plan::Setting| it.node == Some(node);
             if node > 1 && !self.plan.settings.iter().any(of_node) {
@@ -163,15 +167,15 @@ impl Draft {
                 continue;
             };
             for problem in error.problems {
-                let said = self.plan.settings.iter().zip(&self.settings);
-                let mut said = said.filter(|(it, _)| it.key == problem.key);
+                let exact = self.plan.settings.iter().zip(&self.settings);
+                let mut exact = exact.filter(|(it, _)| it.key == problem.key);
                 let section = problem.key.split('.').next().unwrap_or_default();
                 let near = self.plan.settings.iter().zip(&self.settings);
                 let mut near = near.filter(|(it, _)| it.key.starts_with(section));
-                let place = match said.next_back().or_else(|| near.next_back()) {
+                let place = match exact.next_back().or_else(|| near.next_back()) {
                     Some((_, place)) => *place,
-                    None if problem.key == "voters" => said_at("voters"),
-                    None => said_at("preset"),
+                    None if problem.key == "voters" => place_of("voters"),
+                    None => place_of("preset"),
                 };
                 let what = format!("{}: {}", problem.key, problem.what);
                 self.problems.push(place.problem(what));

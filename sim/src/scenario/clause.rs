@@ -1,12 +1,12 @@
-//! A run of tokens that is read from left to right: a line, or a part of one between `;`.
+//! A cursor over the tokens of a line, or of a part of a line between `;`.
 
 use super::lex::{Kind, Token};
 use super::problem::{Place, Problem, nearest};
 
-/// What reading gives.
+/// The result of parsing; it stops at the first problem.
 pub(super) type Parsed<T> = Result<T, Problem>;
 
-/// Tokens still to be read.
+/// The tokens of a clause, and the position of the next one.
 #[derive(Clone, Debug)]
 pub(super) struct Clause<'t> {
     tokens: &'t [Token<'t>],
@@ -14,7 +14,7 @@ pub(super) struct Clause<'t> {
 }
 
 impl<'t> Clause<'t> {
-    /// All tokens of a clause; at least one.
+    /// Starts at the first token. There must be at least one.
     #[must_use]
     pub(super) fn new(tokens: &'t [Token<'t>]) -> Clause<'t> {
         Clause { tokens, at: 0 }
@@ -33,14 +33,14 @@ impl<'t> Clause<'t> {
         Some(token)
     }
 
-    /// The text of the next token, unless it stands in quotes.
+    /// The text of the next token, unless it is quoted.
     #[must_use]
     pub(super) fn word(&self) -> Option<&'t str> {
         let token = self.peek()?;
-        (token.kind != Kind::Text).then_some(token.text)
+        (token.kind != Kind::Quoted).then_some(token.text)
     }
 
-    /// Takes the next token if it is that word or sign.
+    /// Takes the next token if it is that word or symbol.
     pub(super) fn eat(&mut self, word: &str) -> bool {
         let is_next = self.word() == Some(word);
         self.at += usize::from(is_next);
@@ -65,10 +65,10 @@ impl<'t> Clause<'t> {
         found.map(|(_, value)| value)
     }
 
-    /// Takes the next word, from which `read` must get a value.
+    /// Takes the next word and converts it with `read`.
     ///
     /// # Errors
-    /// It gets none, or no word is left.
+    /// `read` rejects the word, or no word is left.
     pub(super) fn take<T>(&mut self, what: &str, read: impl Fn(&str) -> Option<T>) -> Parsed<T> {
         let Some(value) = self.word().and_then(read) else {
             return Err(self.problem(&format!("expected {what}")));
@@ -77,7 +77,7 @@ impl<'t> Clause<'t> {
         Ok(value)
     }
 
-    /// Takes the next token, which must be one of these words.
+    /// Takes the next token, which must be one of the space-separated `words`.
     ///
     /// # Errors
     /// It is another one, or missing.
@@ -91,18 +91,18 @@ impl<'t> Clause<'t> {
         }
     }
 
-    /// Takes that word.
+    /// Takes the next token, which must be `word`.
     ///
     /// # Errors
     /// It is another one, or missing.
-    pub(super) fn must(&mut self, word: &'static str) -> Parsed<()> {
+    pub(super) fn require(&mut self, word: &'static str) -> Parsed<()> {
         if self.eat(word) {
             return Ok(());
         }
         Err(self.problem(&format!("expected `{word}`")))
     }
 
-    /// Where the next token stands, or the place behind the last.
+    /// The place of the next token, or the place just after the last one.
     #[must_use]
     pub(super) fn place(&self) -> Place {
         match (self.peek(), self.tokens.last()) {
@@ -116,9 +116,9 @@ impl<'t> Clause<'t> {
         }
     }
 
-    /// Where the last taken token stands.
+    /// The place of the token that was taken last.
     #[must_use]
-    pub(super) fn before(&self) -> Place {
+    pub(super) fn last_place(&self) -> Place {
         let taken = self.at.checked_sub(1).and_then(|at| self.tokens.get(at));
         taken.map_or(self.place(), |token| token.place)
     }
@@ -127,7 +127,7 @@ impl<'t> Clause<'t> {
     #[must_use]
     pub(super) fn problem(&self, what: &str) -> Problem {
         let what = match self.peek() {
-            Some(token) => format!("{what}, found `{}`", shown(token.text)),
+            Some(token) => format!("{what}, found `{}`", excerpt(token.text)),
             None => format!("{what}, found the end of the line"),
         };
         self.place().problem(what)
@@ -145,10 +145,10 @@ impl<'t> Clause<'t> {
         problem
     }
 
-    /// Nothing may be left.
+    /// Checks that no token is left.
     ///
     /// # Errors
-    /// Something is.
+    /// A token is left. The problem suggests the closest word in `known`.
     pub(super) fn end(&self, known: &str) -> Parsed<()> {
         let Some(token) = self.peek() else {
             return Ok(());
@@ -158,32 +158,32 @@ impl<'t> Clause<'t> {
             Some(word) if word != token.text => {
                 format!(
                     "`{}` is not understood here; did you mean `{word}`?",
-                    shown(token.text)
+                    excerpt(token.text)
                 )
             }
-            Some(_) | None => format!("`{}` is not understood here", shown(token.text)),
+            Some(_) | None => format!("`{}` is not understood here", excerpt(token.text)),
         };
         Err(token.place.problem(what))
     }
 }
 
-/// The word, if it is one of those that stand between the spaces.
+/// Looks `word` up in a space-separated list.
 pub(super) fn known(word: &str, words: &'static str) -> Option<&'static str> {
     words.split(' ').find(|it| *it == word)
 }
 
-/// So much of a wrong word is repeated.
-const SHOWN: usize = 40;
+/// A problem quotes at most this many characters of a word.
+const EXCERPT_CHARS_MAX: usize = 40;
 
-/// A word as it is repeated in a problem.
+/// Escapes and truncates a word to quote it in a problem.
 #[must_use]
-pub(super) fn shown(text: &str) -> String {
+pub(super) fn excerpt(text: &str) -> String {
     let mut short: String = text
         .chars()
-        .take(SHOWN)
+        .take(EXCERPT_CHARS_MAX)
         .flat_map(char::escape_debug)
         .collect();
-    if text.chars().count() > SHOWN {
+    if text.chars().count() > EXCERPT_CHARS_MAX {
         short.push('…');
     }
     short

@@ -1,4 +1,4 @@
-//! A scenario being read: the plan so far, and what must be remembered to judge it.
+//! The parser's state: the plan so far, and what validating it needs.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +11,26 @@ use super::{FAULTS_MAX, Seeds};
 use crate::plan::{Fault, Plan, ScheduledFault};
 use crate::span::Span;
 
-/// What is known beside the plan.
+/// A plan under construction, with the source places of its parts.
 pub(super) struct Draft {
     pub(super) plan: Plan,
-    /// What windows are drawn from.
+    /// Draws the values of windows and the random nodes.
     pub(super) random: Random,
-    /// What the voters of a minority are drawn from, once this moment names one.
-    pub(super) sides: Option<u64>,
+    /// Splits the voters into `minority` and `majority`. Drawn on first use in each event.
+    pub(super) minority_seed: Option<u64>,
     pub(super) problems: Vec<Problem>,
-    /// Where each word that may be said once was said.
-    pub(super) said: BTreeMap<&'static str, Place>,
+    /// The place of each keyword that may appear only once.
+    pub(super) declared: BTreeMap<&'static str, Place>,
     pub(super) seeds: Seeds,
-    /// The event that came last in the text.
-    pub(super) last: Drawn,
-    /// Where each fault stands, and when it may strike.
+    /// The time of the previous event in the text; `after` and `expect` count from it.
+    pub(super) last_event: Drawn,
+    /// The place and the time window of each fault in `plan.faults`.
     pub(super) scheduled_faults: Vec<(Place, Drawn)>,
-    /// Where each expectation stands.
+    /// The place of each expectation in `plan.expect`.
     pub(super) expects: Vec<Place>,
-    /// Where each setting stands.
+    /// The place of each setting in `plan.settings`.
     pub(super) settings: Vec<Place>,
-    /// The latest moment that anything names.
+    /// The latest time that the text mentions; the default end follows from it.
     pub(super) latest: Span,
 }
 
@@ -41,11 +41,11 @@ impl Draft {
         Draft {
             plan,
             random: Seed::from_number(seed).part(1).stream(Stream::Plan),
-            sides: None,
+            minority_seed: None,
             problems: Vec::new(),
-            said: BTreeMap::new(),
+            declared: BTreeMap::new(),
             seeds,
-            last: Drawn::default(),
+            last_event: Drawn::default(),
             scheduled_faults: Vec::new(),
             expects: Vec::new(),
             settings: Vec::new(),
@@ -53,21 +53,21 @@ impl Draft {
         }
     }
 
-    /// A word that may stand once.
-    pub(super) fn say_once(&mut self, word: &'static str, place: Place) -> Parsed<()> {
-        match self.said.get(word) {
+    /// Records a keyword, and rejects it if it appeared before.
+    pub(super) fn declare_once(&mut self, word: &'static str, place: Place) -> Parsed<()> {
+        match self.declared.get(word) {
             Some(first) => {
                 Err(place.problem(format!("`{word}` was given in line {} already", first.line)))
             }
             None => {
-                self.said.insert(word, place);
+                self.declared.insert(word, place);
                 Ok(())
             }
         }
     }
 
-    /// Something is said about this moment.
-    pub(super) fn reach(&mut self, at: Span) {
+    /// Makes the default end of the run lie after `at`.
+    pub(super) fn extend_to(&mut self, at: Span) {
         self.latest = self.latest.max(at);
     }
 
@@ -82,7 +82,7 @@ impl Draft {
             return Err(place.problem(format!("more than {FAULTS_MAX} events")));
         }
         let over = lasts.map_or(at, |lasts| at.plus(lasts));
-        self.reach(over.high);
+        self.extend_to(over.high);
         self.scheduled_faults.push((place, at));
         self.plan.faults.push(ScheduledFault {
             at: at.value,

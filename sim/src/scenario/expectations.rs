@@ -1,4 +1,4 @@
-//! `expect leader within 2s`.
+//! Parses expectations: `expect leader within 2s`.
 
 use quorate_core::membership::State;
 
@@ -7,21 +7,21 @@ use super::draft::Draft;
 use super::nodes::is_name;
 use super::problem::Place;
 use super::values;
-use crate::expect::{Claim, Count, Expectation, Observers, Process, Way, When};
+use crate::expect::{Claim, Count, Expectation, Observers, Process, RouteKind, When};
 use crate::span::Span;
 
 /// The words an expectation may begin with.
 const CLAIMS: &str = "\
     leader no same new terms leaders acknowledged stale lost suspicions deaths gap alive \
     suspected dead left converged running down halted corrupt refused answered gone route";
-/// The words behind a claim.
+/// The words that may follow a claim.
 const TAIL: &str = "within by until for since of everywhere somewhere on";
 
 impl Draft {
     /// Reads one expectation; its `within` counts from the event before it in the text.
     pub(super) fn expectation(&mut self, place: Place, clause: &mut Clause<'_>) -> Parsed<()> {
         let claim = self.claim(clause)?;
-        let (mut when, mut since, mut lasts) = (None, self.last.value, None);
+        let (mut when, mut since, mut lasts) = (None, self.last_event.value, None);
         let mut word = clause.place();
         while clause.peek().is_some() {
             word = clause.place();
@@ -44,7 +44,8 @@ impl Draft {
             }
         }
         let when = lasts.map(|lasts| When::Until(since.plus(lasts))).or(when);
-        let when = when.unwrap_or_else(|| Expectation::unsaid(&claim, Span::from_ns(u64::MAX)));
+        let when =
+            when.unwrap_or_else(|| Expectation::default_when(&claim, Span::from_ns(u64::MAX)));
         let expectation = Expectation { claim, since, when };
         if expectation.deadline() < since {
             let what = format!("this is over before the event it follows, at {since}");
@@ -63,7 +64,7 @@ impl Draft {
     ) -> Parsed<()> {
         let claim = self.claim(clause)?;
         clause.end("everywhere somewhere on of")?;
-        let (since, when) = (self.last.value.min(at), When::By(at));
+        let (since, when) = (self.last_event.value.min(at), When::By(at));
         self.expect(place, Expectation { claim, since, when });
         Ok(())
     }
@@ -71,7 +72,7 @@ impl Draft {
     fn expect(&mut self, place: Place, expectation: Expectation) {
         let deadline = expectation.deadline();
         if deadline.ns() < u64::MAX {
-            self.reach(deadline);
+            self.extend_to(deadline);
         }
         self.expects.push(place);
         self.plan.expect.push(expectation);
@@ -80,20 +81,20 @@ impl Draft {
     fn claim(&mut self, clause: &mut Clause<'_>) -> Parsed<Claim> {
         let word = clause.one_of("an expectation", CLAIMS)?;
         if let Some(state) = Process::find(word) {
-            return Ok(Claim::Process(state, self.who(clause)?));
+            return Ok(Claim::Process(state, self.one_node(clause)?));
         }
         Ok(match word {
             "leader" if clause.word().is_some_and(is_name) => {
-                Claim::Leader(Some(self.who(clause)?))
+                Claim::Leader(Some(self.one_node(clause)?))
             }
             "leader" => Claim::Leader(None),
-            "no" => return self.denial(clause),
+            "no" => return self.negated_claim(clause),
             "same" => {
-                clause.must("leader")?;
+                clause.require("leader")?;
                 Claim::SameLeader
             }
             "new" => {
-                clause.must("leader")?;
+                clause.require("leader")?;
                 Claim::NewLeader
             }
             "acknowledged" if clause.eat("lost") => counted(Count::Lost, clause)?,
@@ -125,28 +126,28 @@ impl Draft {
             "gap" => Claim::Gap(values::compare(clause), values::span(clause)?),
             "converged" => Claim::Converged,
             "route" => {
-                let (from, to) = (self.who(clause)?, self.who(clause)?);
+                let (from, to) = (self.one_node(clause)?, self.one_node(clause)?);
                 let ways = "direct relayed through";
                 let way = match clause.one_of("a way", ways)? {
-                    "direct" => Way::Direct,
-                    "relayed" => Way::Relayed,
-                    _ => Way::Through(self.who(clause)?),
+                    "direct" => RouteKind::Direct,
+                    "relayed" => RouteKind::Relayed,
+                    _ => RouteKind::Through(self.one_node(clause)?),
                 };
                 Claim::Route(from, to, way)
             }
-            "alive" => self.belief(State::Alive, clause)?,
-            "suspected" => self.belief(State::Suspect, clause)?,
-            "dead" => self.belief(State::Dead, clause)?,
-            _ => self.belief(State::Left, clause)?,
+            "alive" => self.member_state_claim(State::Alive, clause)?,
+            "suspected" => self.member_state_claim(State::Suspect, clause)?,
+            "dead" => self.member_state_claim(State::Dead, clause)?,
+            _ => self.member_state_claim(State::Left, clause)?,
         })
     }
 
-    fn belief(&mut self, belief: State, clause: &mut Clause<'_>) -> Parsed<Claim> {
-        let of = self.who(clause)?;
+    fn member_state_claim(&mut self, belief: State, clause: &mut Clause<'_>) -> Parsed<Claim> {
+        let of = self.one_node(clause)?;
         let by = if clause.eat("somewhere") {
             Observers::Somewhere
         } else if clause.eat("on") {
-            Observers::On(self.who(clause)?)
+            Observers::On(self.one_node(clause)?)
         } else {
             let _ = clause.eat("everywhere");
             Observers::Everywhere
@@ -154,7 +155,7 @@ impl Draft {
         Ok(Claim::Belief(belief, of, by))
     }
 
-    fn denial(&mut self, clause: &mut Clause<'_>) -> Parsed<Claim> {
+    fn negated_claim(&mut self, clause: &mut Clause<'_>) -> Parsed<Claim> {
         let known = "leader suspicion suspicions death deaths";
         let belief = match clause.one_of("what must not be", known)? {
             "leader" => return Ok(Claim::NoLeader),
@@ -162,7 +163,7 @@ impl Draft {
             _ => State::Suspect,
         };
         let of = if clause.eat("of") {
-            Some(self.who(clause)?)
+            Some(self.one_node(clause)?)
         } else {
             None
         };

@@ -1,18 +1,17 @@
-//! From lines to tokens.
+//! Splits a line into tokens.
 //!
-//! `#` begins a comment, `"` a text, `,` separates nothing that spaces do not. The signs are
-//! `->` `<->` `|` `;` `..` `+` `<=` `>=` `<` `>` `=`; everything else between spaces is a word.
+//! `#` starts a comment, `"` quotes a string, and `,` counts as whitespace. The symbols are `->`
+//! `<->` `|` `;` `..` `+` `<=` `>=` `==` `<` `>` `=`; everything else is a word.
 
 use super::problem::{Place, Problem};
 
 /// One token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Token<'a> {
-    /// What kind.
     pub(super) kind: Kind,
-    /// Its characters; of a text, those between the quotes.
+    /// Its characters; for a quoted string, without the quotes.
     pub(super) text: &'a str,
-    /// Where it stands.
+    /// Its position in the text.
     pub(super) place: Place,
 }
 
@@ -21,21 +20,21 @@ pub(super) struct Token<'a> {
 pub(super) enum Kind {
     /// A word or a number.
     Word,
-    /// A text in quotes.
-    Text,
-    /// A sign.
-    Sign,
+    /// A string in double quotes.
+    Quoted,
+    /// One of `SYMBOLS`.
+    Symbol,
 }
 
-/// Longer signs first.
-const SIGNS: [&str; 12] = [
+/// Longer symbols come first, so that the longest match wins.
+const SYMBOLS: [&str; 12] = [
     "<->", "->", "<=", ">=", "==", "..", "|", ";", "<", ">", "=", "+",
 ];
 
 /// The tokens of one line.
 ///
 /// # Errors
-/// A text without its end.
+/// A string has no closing quote.
 pub(super) fn line(number: usize, text: &str) -> Result<Vec<Token<'_>>, Problem> {
     let mut tokens = Vec::new();
     let (mut rest, mut column) = (text, 1);
@@ -45,7 +44,7 @@ pub(super) fn line(number: usize, text: &str) -> Result<Vec<Token<'_>>, Problem>
             column,
             width,
         };
-        let sign = SIGNS.into_iter().find(|sign| rest.starts_with(sign));
+        let symbol = SYMBOLS.into_iter().find(|symbol| rest.starts_with(symbol));
         let (len, token) = if first == '#' {
             break;
         } else if first.is_whitespace() || first == ',' || first == '\u{feff}' {
@@ -55,11 +54,11 @@ pub(super) fn line(number: usize, text: &str) -> Result<Vec<Token<'_>>, Problem>
                 let place = at(rest.chars().count());
                 return Err(place.problem("this text has no closing quote \""));
             };
-            (len + 2, Some((Kind::Text, &rest[1..=len])))
-        } else if let Some(sign) = sign {
-            (sign.len(), Some((Kind::Sign, &rest[..sign.len()])))
+            (len + 2, Some((Kind::Quoted, &rest[1..=len])))
+        } else if let Some(symbol) = symbol {
+            (symbol.len(), Some((Kind::Symbol, &rest[..symbol.len()])))
         } else {
-            let len = word(rest);
+            let len = word_len(rest);
             (len, Some((Kind::Word, &rest[..len])))
         };
         let width = rest[..len].chars().count();
@@ -73,12 +72,14 @@ pub(super) fn line(number: usize, text: &str) -> Result<Vec<Token<'_>>, Problem>
     Ok(tokens)
 }
 
-/// How far the word at the beginning goes.
-fn word(text: &str) -> usize {
+/// The length in bytes of the word that `text` starts with.
+fn word_len(text: &str) -> usize {
     let ends = |(at, c): &(usize, char)| {
         c.is_whitespace()
             || matches!(c, ',' | '"' | '#')
-            || SIGNS.into_iter().any(|sign| text[*at..].starts_with(sign))
+            || SYMBOLS
+                .into_iter()
+                .any(|symbol| text[*at..].starts_with(symbol))
     };
     text.char_indices()
         .find(ends)
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn signs_need_no_spaces_and_commas_mean_nothing() {
+    fn symbols_need_no_spaces_and_commas_are_ignored() {
         assert_eq!(
             texts("cut n1->n2,n3 # why"),
             ["cut", "n1", "->", "n2", "n3"]
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_count_characters_and_an_open_text_is_a_problem() {
+    fn columns_count_characters_and_an_unclosed_quote_is_a_problem() {
         let tokens = line(3, "ü \"x\" y").unwrap();
         let columns: Vec<usize> = tokens.iter().map(|token| token.place.column).collect();
         assert_eq!(columns, [1, 3, 7]);

@@ -1,20 +1,21 @@
-//! The scenario language: what a person writes, and what a seed expands to.
+//! The scenario language: people write scenarios in it, and generated plans are printed in it.
 //!
 //! ```text
 //! text ── lex ── parse ──► Draft ── check ──► Plan ── print ──► text
 //! ```
 //!
-//! A text may leave things to chance: a window of time, a random node. Reading it under a seed
-//! draws them, and gives a plan, which leaves nothing to chance and has a text of its own.
+//! A scenario may contain random choices, such as a time window or a random node. Parsing it with a
+//! seed draws them and gives a plan, which is fully determined and can be printed again.
 //! `docs/scenarios.md` is the manual.
 //!
-//! * I1: reading is total: any bytes give a plan or problems, in bounded memory.
+//! * I1: parsing is total: any input gives a plan or a list of problems, in bounded memory.
 //! * I2: all problems of a text are reported at once, each with its line and column.
-//! * I3: reading a plan's text gives the plan.
+//! * I3: parsing a printed plan gives the same plan.
 
 mod actions;
 mod check;
 mod clause;
+mod commands;
 mod draft;
 mod expectations;
 mod lex;
@@ -23,7 +24,6 @@ mod nodes;
 mod parse;
 mod print;
 mod problem;
-mod questions;
 mod senders;
 mod settings;
 #[cfg(test)]
@@ -39,22 +39,22 @@ pub use self::settings::{NET, address, config};
 use crate::expect::Expectation;
 use crate::plan::{Fault, Plan};
 
-/// A larger file is not read.
+/// The largest scenario file that is accepted.
 pub const FILE_BYTES_MAX: usize = 1 << 20;
-/// A text has no more events.
+/// The most faults that one scenario may schedule.
 pub const FAULTS_MAX: usize = 10_000;
 
-/// The seeds a text is for, both ends included.
+/// The range of seeds that a scenario runs with, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seeds {
-    /// The first.
+    /// The first seed.
     pub first: u64,
-    /// The last.
+    /// The last seed, inclusive.
     pub last: u64,
 }
 
 impl Seeds {
-    /// A single one.
+    /// A range of one seed.
     #[must_use]
     pub fn one(seed: u64) -> Seeds {
         Seeds {
@@ -64,33 +64,33 @@ impl Seeds {
     }
 }
 
-/// What an engine cannot do: each function says why, where it cannot.
+/// What an engine does not support. Each function returns the reason if its input is unsupported.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Its name.
+    /// The engine's name, for error messages.
     pub engine: &'static str,
-    /// Faults.
+    /// Checks a fault.
     pub fault: fn(&Fault) -> Option<&'static str>,
-    /// Expectations.
+    /// Checks an expectation.
     pub claim: fn(&Expectation) -> Option<&'static str>,
-    /// What a plan says beside them, by the words it is said with.
+    /// Checks the header lines of a plan, and returns each unsupported keyword with the reason.
     pub head: fn(&Plan) -> Vec<(&'static str, &'static str)>,
 }
 
-/// A text that can be read under any seed.
+/// A valid scenario text, from which a plan can be made for any seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scenario {
     file: String,
     text: String,
     /// The seeds it names; 1 if it names none.
     pub seeds: Seeds,
-    /// What it is called.
+    /// The name from its `scenario` line.
     pub name: String,
-    /// What it tells.
+    /// The description from its `about` line.
     pub about: String,
 }
 
-/// Why there is no plan.
+/// Why a scenario could not be loaded or saved.
 #[derive(Debug, thiserror::Error)]
 pub enum ScenarioError {
     /// The file cannot be read or written.
@@ -98,7 +98,7 @@ pub enum ScenarioError {
     File {
         /// The file.
         path: String,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// The file is too large.
@@ -107,12 +107,12 @@ pub enum ScenarioError {
         /// The file.
         path: String,
     },
-    /// The file is no text.
+    /// The file is not UTF-8.
     #[error("{path}:{line}: this is not UTF-8 text")]
     NotText {
         /// The file.
         path: String,
-        /// The first line that is none.
+        /// The first line with invalid UTF-8.
         line: usize,
     },
     /// There is no scenario of that name, and no such file.
@@ -122,16 +122,16 @@ pub enum ScenarioError {
     Unknown {
         /// The name.
         what: String,
-        /// A scenario with nearly that name.
+        /// The built-in scenario with the most similar name.
         near: Option<&'static str>,
     },
-    /// The text is no scenario.
+    /// The text is not a valid scenario.
     #[error(transparent)]
     Malformed(#[from] Problems),
 }
 
 impl Scenario {
-    /// Reads a text; `file` is named in problems.
+    /// Parses a scenario; `file` labels the problems.
     ///
     /// # Errors
     /// All problems of the text.
@@ -176,19 +176,19 @@ impl Scenario {
         Ok(Scenario::parse(&name, &text)?)
     }
 
-    /// Its plan under a seed.
+    /// Makes the plan for a seed.
     ///
     /// # Errors
-    /// What was drawn contradicts something.
+    /// The values drawn for this seed make the plan invalid.
     pub fn plan(&self, seed: u64) -> Result<Plan, Problems> {
         let draft = parse::parse(&self.text, Some(seed));
         finish(&self.file, &self.text, draft).map(|(plan, _)| plan)
     }
 
-    /// Its plan under a seed, for an engine that cannot do everything.
+    /// Makes the plan for a seed, and checks that the engine supports all of it.
     ///
     /// # Errors
-    /// What the engine cannot do, all of it, each with its place.
+    /// Everything that the engine does not support, each with its place in the text.
     pub fn plan_within(&self, seed: u64, limits: &Limits) -> Result<Plan, Problems> {
         let mut draft = parse::parse(&self.text, Some(seed));
         draft.check_limits(limits);
@@ -196,7 +196,7 @@ impl Scenario {
     }
 }
 
-/// The plan, if nothing is wrong with it, and the seeds that the text names.
+/// Returns the plan and the scenario's seeds, or the problems if there are any.
 fn finish(file: &str, text: &str, draft: Draft) -> Result<(Plan, Seeds), Problems> {
     match draft.problems.is_empty() {
         true => Ok((draft.plan, draft.seeds)),
@@ -205,7 +205,7 @@ fn finish(file: &str, text: &str, draft: Draft) -> Result<(Plan, Seeds), Problem
 }
 
 impl Plan {
-    /// Reads a plan's text, or a scenario's under its first seed; `file` is named in problems.
+    /// Parses a plan, or a scenario with its first seed; `file` labels the problems.
     ///
     /// # Errors
     /// All problems of the text.

@@ -1,4 +1,4 @@
-//! How segments fare: `latency 40ms jitter 10ms loss 1%`.
+//! Parses the properties of network links: `latency 40ms jitter 10ms loss 1%`.
 
 use quorate_core::seed::Random;
 
@@ -7,11 +7,11 @@ use super::values;
 use crate::plan::Change;
 use crate::span::Span;
 
-/// The properties of a way.
+/// The properties of a link.
 const PROPERTIES: &str = "\
     latency delay loss duplication duplicate reordering reorder spikes bandwidth";
 
-/// Whether a word is a property of a way.
+/// Whether a word is a property of a link.
 pub(super) fn is_property(word: &str) -> bool {
     known(word, PROPERTIES).is_some()
 }
@@ -45,7 +45,7 @@ pub(super) fn read(
         "reordering" | "reorder" => change.reordering_permille = Some(values::permille(clause)?),
         "spikes" => {
             let permille = values::permille(clause)?;
-            clause.must("of")?;
+            clause.require("of")?;
             change.spikes = Some((permille, values::span(clause)?));
         }
         _ => change.bandwidth = Some(values::rate(clause)?),
@@ -65,7 +65,7 @@ fn latency(clause: &mut Clause<'_>) -> Parsed<(Span, Span)> {
     }
     let jitter = values::span(clause)?;
     if jitter > low {
-        let place = clause.before();
+        let place = clause.last_place();
         let what = format!("a jitter of {jitter} exceeds the latency of {low}");
         return Err(place.problem(what));
     }

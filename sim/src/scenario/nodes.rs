@@ -1,17 +1,17 @@
-//! Whom a scenario means: single nodes, parts, zones, and nodes left to chance.
+//! Parses node selectors: numbered nodes, Raft roles, zones, and random nodes.
 
 use quorate_core::seed::{Seed, Stream};
 
-use super::clause::{Clause, Parsed, known, shown};
+use super::clause::{Clause, Parsed, excerpt, known};
 use super::draft::Draft;
 use super::problem::nearest;
-use crate::plan::{NetworkLinks, Part, PartitionMember, Who};
+use crate::plan::{NetworkLinks, PartitionMember, RaftRole, Who};
 
 /// The words for nodes, beside `n1`, `n2` and so on.
 const NODES: &str = "\
     leader follower random all everyone zone voters learners minority majority rest";
 
-/// Whether a word begins to name nodes.
+/// Whether a word begins a node selector.
 pub(super) fn is_name(word: &str) -> bool {
     numbered(word).is_some() || known(word, NODES).is_some()
 }
@@ -38,23 +38,23 @@ impl Draft {
     }
 
     /// Exactly one node.
-    pub(super) fn who(&mut self, clause: &mut Clause<'_>) -> Parsed<Who> {
+    pub(super) fn one_node(&mut self, clause: &mut Clause<'_>) -> Parsed<Who> {
         let place = clause.place();
-        let found = self.some(clause)?;
+        let found = self.selector(clause)?;
         match found[..] {
             [who] => Ok(who),
             _ => Err(place.problem("expected one node, such as n1 or leader")),
         }
     }
 
-    /// One or more nodes, each by itself.
-    pub(super) fn each(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
-        let mut all = self.some(clause)?;
+    /// Parses one or more selectors, and returns their nodes without duplicates.
+    pub(super) fn node_list(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
+        let mut all = self.selector(clause)?;
         while clause
             .word()
             .is_some_and(|word| is_name(word) && word != "rest")
         {
-            for who in self.some(clause)? {
+            for who in self.selector(clause)? {
                 if !all.contains(&who) {
                     all.push(who);
                 }
@@ -63,8 +63,8 @@ impl Draft {
         Ok(all)
     }
 
-    /// The nodes that one name stands for.
-    fn some(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
+    /// Parses one selector, and returns its nodes.
+    fn selector(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
         let Some(word) = clause.word() else {
             return Err(clause.unknown("a node, such as n1", NODES));
         };
@@ -75,8 +75,8 @@ impl Draft {
         let numbers = |all: std::ops::RangeInclusive<u64>| all.map(Who::Node).collect();
         let place = clause.place();
         match clause.one_of("a node, such as n1", NODES)? {
-            "leader" => Ok(vec![Who::Part(Part::Leader)]),
-            "follower" => Ok(vec![Who::Part(Part::Follower)]),
+            "leader" => Ok(vec![Who::Role(RaftRole::Leader)]),
+            "follower" => Ok(vec![Who::Role(RaftRole::Follower)]),
             "random" => self.random_nodes(clause),
             "voters" => Ok(numbers(1..=self.plan.voters)),
             "learners" if self.plan.voters == nodes => {
@@ -98,7 +98,7 @@ impl Draft {
     fn random_nodes(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
         let count = super::values::ordinal(clause).map_or(1, u64::from);
         let (voters, nodes) = (self.plan.voters, self.plan.nodes);
-        let place = clause.before();
+        let place = clause.last_place();
         let among = if clause.eat("voter") || clause.eat("voters") {
             1..=voters
         } else if clause.eat("learner") || clause.eat("learners") {
@@ -120,10 +120,10 @@ impl Draft {
         Ok(all.into_iter().map(Who::Node).collect())
     }
 
-    /// The same draw gives both sides, so that `minority | majority` are disjoint in one action.
+    /// Both sides come from one shuffle, so `minority` and `majority` of one event are disjoint.
     fn side_of_the_voters(&mut self, minority: bool) -> Vec<Who> {
         let mut all: Vec<u64> = (1..=self.plan.voters).collect();
-        let word = *self.sides.get_or_insert_with(|| self.random.word());
+        let word = *self.minority_seed.get_or_insert_with(|| self.random.word());
         let mut random = Seed::from_number(word).stream(Stream::Workload);
         random.shuffle(&mut all);
         let few = (all.len().saturating_sub(1)) / 2;
@@ -144,8 +144,8 @@ impl Draft {
         if members.is_empty() {
             let what = match nearest(word, zones.iter().map(String::as_str)) {
                 _ if zones.is_empty() => "there are no zones; name them: `zones a a b`".to_string(),
-                Some(near) => format!("no zone `{}`; did you mean `{near}`?", shown(word)),
-                None => format!("no zone `{}`", shown(word)),
+                Some(near) => format!("no zone `{}`; did you mean `{near}`?", excerpt(word)),
+                None => format!("no zone `{}`", excerpt(word)),
             };
             let place = clause.place();
             return Err(place.problem(what));
@@ -154,7 +154,7 @@ impl Draft {
         Ok(members)
     }
 
-    /// `n1 n2 -> n3`, `zone a <-> zone b`, `leader`: one node alone stands for all its ways.
+    /// `n1 n2 -> n3`, `zone a <-> zone b`, `leader`: one side alone means all its links.
     pub(super) fn links(&mut self, clause: &mut Clause<'_>) -> Parsed<NetworkLinks> {
         let place = clause.place();
         let from = self.side(clause)?;
@@ -162,7 +162,7 @@ impl Draft {
             Some("<->") => true,
             Some("->") => false,
             _ => {
-                // One side alone: all its ways, there and back.
+                // One side alone means all its links, in both directions.
                 let both = !from.is_empty();
                 let to = Vec::new();
                 return Ok(NetworkLinks { from, to, both });
@@ -176,17 +176,17 @@ impl Draft {
         Ok(NetworkLinks { from, to, both })
     }
 
-    /// Nodes at one end; none named stands for all.
+    /// The nodes at one end of the links. An empty list means all nodes.
     fn side(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
         let is_all = clause.eat("all") || clause.eat("everyone") || clause.eat("*");
         if is_all {
             Ok(Vec::new())
         } else {
-            self.each(clause)
+            self.node_list(clause)
         }
     }
 
-    /// `leader + 1 | rest`, `n1 n2 | n3 n4`, `zone a`: one group alone stands against the rest.
+    /// `leader + 1 | rest`, `n1 n2 | n3 n4`, `zone a`: a single group is split from the rest.
     pub(super) fn groups(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Vec<PartitionMember>>> {
         let place = clause.place();
         let mut groups = vec![self.group(clause)?];
@@ -238,7 +238,7 @@ impl Draft {
                 }
                 Some(word) if is_name(word) => {
                     partition_members
-                        .extend(self.some(clause)?.into_iter().map(PartitionMember::One));
+                        .extend(self.selector(clause)?.into_iter().map(PartitionMember::One));
                 }
                 Some("|" | "vs" | "for") | None if !partition_members.is_empty() => {
                     return Ok(partition_members);

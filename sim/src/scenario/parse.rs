@@ -1,6 +1,6 @@
-//! From tokens to a plan: what is said once first, in any order, then the events in theirs.
+//! Parses tokens into a plan: first the header lines, in any order, then the events in text order.
 //!
-//! A problem ends the clause it stands in, not the reading: all problems are found at once.
+//! A problem ends only its own clause, so one pass finds all problems.
 
 use quorate_core::id::Zone;
 use quorate_core::node::VOTERS_MAX;
@@ -15,21 +15,21 @@ use crate::plan::{NODES_MAX, NetworkLinks, Preset, SessionClients};
 use crate::simulation;
 use crate::span::Span;
 
-/// The words that may begin a line and are no events.
-const HEAD: &str = "\
+/// The keywords that begin a header line, which is any line but an event.
+const HEADER: &str = "\
     scenario about nodes voters zones preset config seed seeds network disk clients zombies \
     readers messages senders sessions transactions queries workload mutant attack fingerprint \
     heal end";
 /// The words that begin an event.
 const EVENTS: &str = "at between after every expect";
-/// The hosts' messages keep to the beat of the checkers' looks.
-const TURN: Span = Span::from_ms(100);
-/// No host begins transactions, and no client of a session asks, faster than that.
+/// Hosts send messages during the periodic check, so their interval is a multiple of this.
+const CHECK_INTERVAL: Span = Span::from_ms(100);
+/// The shortest interval between transactions, session requests or attacks.
 const SERVICE_INTERVAL_MIN: Span = Span::from_ms(1);
 /// These decide what other lines mean, so they are read first, in this order.
 const FIRST: [&str; 3] = ["nodes", "voters", "zones"];
 
-/// What a text came to: the plan under one seed, the seeds it is for, and what is wrong.
+/// Parses a text with `seed`, or else with its own first seed. The draft holds the problems.
 pub(super) fn parse(text: &str, seed: Option<u64>) -> Draft {
     let mut problems = Vec::new();
     let mut lines: Vec<Vec<Token<'_>>> = Vec::new();
@@ -40,16 +40,18 @@ pub(super) fn parse(text: &str, seed: Option<u64>) -> Draft {
             Err(problem) => problems.push(problem),
         }
     }
-    let (seeds, said) = seeds(&lines, &mut problems);
+    let (seeds, seed_place) = seeds(&lines, &mut problems);
     let mut draft = Draft::new(seeds, seed.unwrap_or(seeds.first));
     draft.problems = problems;
-    draft.said.extend(said.map(|place| ("seed", place)));
+    draft
+        .declared
+        .extend(seed_place.map(|place| ("seed", place)));
     let first = |word: &str| FIRST.iter().position(|it| *it == word);
     let begins = |line: &[Token<'_>]| first(line[0].text).unwrap_or(FIRST.len());
-    let mut head: Vec<&Vec<Token<'_>>> = lines.iter().filter(|line| is_head(line)).collect();
-    head.sort_by_key(|line| begins(line));
-    for line in head {
-        draft.read(line, Draft::head);
+    let mut header: Vec<&Vec<Token<'_>>> = lines.iter().filter(|line| is_header(line)).collect();
+    header.sort_by_key(|line| begins(line));
+    for line in header {
+        draft.read(line, Draft::header);
     }
     draft.default_voters();
     for line in &lines {
@@ -59,11 +61,11 @@ pub(super) fn parse(text: &str, seed: Option<u64>) -> Draft {
     draft
 }
 
-fn is_head(line: &[Token<'_>]) -> bool {
-    known(line[0].text, HEAD).is_some()
+fn is_header(line: &[Token<'_>]) -> bool {
+    known(line[0].text, HEADER).is_some()
 }
 
-/// The seeds are needed before anything is drawn.
+/// Parses the `seed` or `seeds` line, which is needed before anything is drawn.
 fn seeds(lines: &[Vec<Token<'_>>], problems: &mut Vec<Problem>) -> (Seeds, Option<Place>) {
     let mut found: (Seeds, Option<Place>) = (Seeds::one(1), None);
     for line in lines
@@ -78,7 +80,7 @@ fn seeds(lines: &[Vec<Token<'_>>], problems: &mut Vec<Problem>) -> (Seeds, Optio
                 return Err(place.problem(format!("`seed` was given in line {line} already")));
             }
             let first = values::number(&mut clause, "a seed, a whole number", 0, u64::MAX)?;
-            let at = clause.before();
+            let at = clause.last_place();
             let is_range = clause.eat("..") || clause.eat("to");
             let last = if is_range {
                 values::number(&mut clause, "a seed, a whole number", 0, u64::MAX)?
@@ -110,16 +112,16 @@ impl Draft {
         }
     }
 
-    /// A line that is no event.
-    fn head(&mut self, line: &[Token<'_>]) -> Parsed<()> {
+    /// Parses a header line.
+    fn header(&mut self, line: &[Token<'_>]) -> Parsed<()> {
         let mut clause = Clause::new(line);
-        let word = clause.one_of("a line", HEAD)?;
+        let word = clause.one_of("a line", HEADER)?;
         let place = line[0].place;
         if matches!(word, "seed" | "seeds") {
             return Ok(());
         }
         if word != "config" && !(word == "network" && is_link_profile(line)) {
-            self.say_once(word, place)?;
+            self.declare_once(word, place)?;
         }
         match word {
             "scenario" => self.plan.name = values::name(&mut clause, "a name", 80)?,
@@ -143,7 +145,7 @@ impl Draft {
             "messages" => self.messages(&mut clause)?,
             "senders" => self.plan.workload.senders = senders::read(&mut clause)?,
             "transactions" => {
-                clause.must("every")?;
+                clause.require("every")?;
                 let every = values::drawn(&mut clause, &mut self.random)?.value;
                 self.plan.workload.transactions = Some(every.max(SERVICE_INTERVAL_MIN));
             }
@@ -169,7 +171,7 @@ impl Draft {
             }
             "heal" => {
                 let at = self.moment(&mut clause)?;
-                self.reach(at.high);
+                self.extend_to(at.high);
                 self.plan.heal = Some(at.value);
             }
             _ => self.plan.end = self.moment(&mut clause)?.value,
@@ -185,7 +187,7 @@ impl Draft {
 
     /// `disk sync 1ms..4ms`.
     fn disk_sync(&mut self, clause: &mut Clause<'_>) -> Parsed<()> {
-        clause.must("sync")?;
+        clause.require("sync")?;
         let low = values::span(clause)?;
         let high = values::window_end(clause, "window", low)?.unwrap_or(low);
         (self.plan.disk.sync_min, self.plan.disk.sync_max) = (low, high);
@@ -198,11 +200,11 @@ impl Draft {
             self.plan.workload.messages = None;
             return Ok(());
         }
-        clause.must("every")?;
+        clause.require("every")?;
         let every = values::drawn(clause, &mut self.random)?.value;
-        let place = clause.before();
-        if every < TURN || !every.ns().is_multiple_of(TURN.ns()) {
-            let what = format!("messages are sent at multiples of {TURN}, or `none`");
+        let place = clause.last_place();
+        if every < CHECK_INTERVAL || !every.ns().is_multiple_of(CHECK_INTERVAL.ns()) {
+            let what = format!("messages are sent at multiples of {CHECK_INTERVAL}, or `none`");
             return Err(place.problem(what));
         }
         self.plan.workload.messages = Some(every);
@@ -212,7 +214,7 @@ impl Draft {
     fn voters(&mut self, clause: &mut Clause<'_>) -> Parsed<()> {
         let voters = values::number(clause, "a number of voters", 1, VOTERS_MAX as u64)?;
         if voters > self.plan.nodes {
-            let place = clause.before();
+            let place = clause.last_place();
             let what = format!("{voters} voters, but only {} nodes", self.plan.nodes);
             return Err(place.problem(what));
         }
@@ -221,7 +223,7 @@ impl Draft {
     }
 
     fn default_voters(&mut self) {
-        if !self.said.contains_key("voters") {
+        if !self.declared.contains_key("voters") {
             self.plan.voters = self.plan.nodes.min(5);
         }
         self.plan.voters = self.plan.voters.min(self.plan.nodes);
@@ -232,7 +234,7 @@ impl Draft {
         while clause.peek().is_some() {
             let name = values::name(clause, "a zone", 64)?;
             if let Err(error) = Zone::new(&name) {
-                return Err(clause.before().problem(error.to_string()));
+                return Err(clause.last_place().problem(error.to_string()));
             }
             zones.push(name);
         }
@@ -245,7 +247,7 @@ impl Draft {
         Ok(())
     }
 
-    /// `network latency 1ms..2ms`, or of some ways only.
+    /// `network latency 1ms..2ms`, for the whole network or for the named links.
     fn network(&mut self, clause: &mut Clause<'_>) -> Parsed<()> {
         let is_everywhere = clause.word().is_some_and(network::is_property);
         let links = if is_everywhere {
@@ -273,7 +275,7 @@ impl Draft {
             } else {
                 let what = "`every` or `from` and a time, or a number of `requests`";
                 self.plan.workload.requests = values::number(clause, what, 1, 1_000_000)?;
-                clause.must("requests")?;
+                clause.require("requests")?;
             }
         }
         Ok(())
@@ -301,15 +303,15 @@ impl Draft {
         Ok(())
     }
 
-    /// A line that is an event, or none at all.
+    /// Parses an event line. Skips header lines and rejects unknown ones.
     fn event<'t>(&mut self, line: &'t [Token<'t>]) -> Parsed<()> {
         let mut clause = Clause::new(line);
         let place = line[0].place;
         let word = line[0].text;
-        if is_head(line) {
-            // A heal is an event for the expectations behind it.
+        if is_header(line) {
+            // The `expect` and `after` lines that follow a heal count from it.
             if let ("heal", Some(heal)) = (word, self.plan.heal) {
-                self.last = Drawn::fixed(heal);
+                self.last_event = Drawn::fixed(heal);
             }
             return Ok(());
         }
@@ -327,17 +329,17 @@ impl Draft {
         }
     }
 
-    /// The moment an event begins with, and how many tokens say it.
+    /// Parses the time of an event. Also returns the number of tokens before its actions.
     fn when(&mut self, word: &str, line: &[Token<'_>]) -> Parsed<(Drawn, usize)> {
         let mut clause = Clause::new(line);
         clause.next();
         let place = clause.place();
         let mut at = values::drawn(&mut clause, &mut self.random)?;
         if word == "after" {
-            at = self.last.plus(at);
+            at = self.last_event.plus(at);
         }
         if word == "between" {
-            clause.must("and")?;
+            clause.require("and")?;
             let high = values::span(&mut clause)?;
             if high < at.low {
                 return Err(place.problem(format!("the window {} to {high} is reversed", at.low)));
@@ -358,10 +360,10 @@ impl Draft {
         let mut clause = Clause::new(line);
         clause.next();
         let step = values::span(&mut clause)?;
-        let place = clause.before();
-        clause.must("from")?;
+        let place = clause.last_place();
+        clause.require("from")?;
         let from = values::span(&mut clause)?;
-        clause.must("to")?;
+        clause.require("to")?;
         let to = values::span(&mut clause)?;
         if step == Span::ZERO || to < from {
             return Err(place.problem("nothing is repeated so"));
@@ -383,13 +385,13 @@ impl Draft {
         Ok(())
     }
 
-    /// The actions of one moment, parted by `;`; one without a verb repeats the verb before.
+    /// Parses the actions of one event, separated by `;`. One without a verb reuses the last verb.
     fn actions(&mut self, at: Drawn, tokens: &[Token<'_>], place: Place) -> Parsed<()> {
         if tokens.is_empty() {
             return Err(place.problem("expected what happens then, found the end of the line"));
         }
         let mut verb = None;
-        self.sides = None;
+        self.minority_seed = None;
         for tokens in tokens.split(|token| token.text == ";") {
             let Some(first) = tokens.first() else {
                 continue;
@@ -424,30 +426,30 @@ fn clients(clause: &mut Clause<'_>) -> Parsed<u32> {
     Ok(u32::try_from(number).unwrap_or(0))
 }
 
-/// Whether a line describes some ways and not the whole network.
+/// Whether a `network` line describes particular links and not the whole network.
 fn is_link_profile(line: &[Token<'_>]) -> bool {
     line.get(1)
         .is_some_and(|token| !network::is_property(token.text))
 }
 
-/// A line that begins with no known word.
+/// The problem for a line that begins with an unknown word.
 fn unknown_line(line: &[Token<'_>]) -> Problem {
     let first = &line[0];
-    let word = super::clause::shown(first.text);
-    let (place, begins) = (first.place, HEAD.split(' ').chain(EVENTS.split(' ')));
+    let word = super::clause::excerpt(first.text);
+    let (place, begins) = (first.place, HEADER.split(' ').chain(EVENTS.split(' ')));
     place.problem(match nearest(first.text, begins) {
         _ if known(first.text, actions::VERBS).is_some() => {
             format!("`{word}` needs a moment; write `at 5s {word} …`")
         }
         Some(near) => format!("no line begins with `{word}`; did you mean `{near}`?"),
         None => {
-            let begins = format!("{EVENTS} {HEAD}").replace(' ', ", ");
+            let begins = format!("{EVENTS} {HEADER}").replace(' ', ", ");
             format!("no line begins with `{word}`; known are {begins}")
         }
     })
 }
 
-/// What hostile peers try.
+/// Parses the name of an attack by hostile peers.
 fn attack(clause: &mut Clause<'_>) -> Parsed<String> {
     let place = clause.peek().map(|token| token.place);
     let name = values::name(clause, "the name of an attack", 80)?;

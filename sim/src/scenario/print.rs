@@ -1,15 +1,15 @@
-//! A plan as text: the one way in which everything in it is said.
+//! Prints a plan in the canonical form of the scenario language.
 //!
-//! * I1: reading the text gives the plan again.
+//! * I1: parsing the text gives the same plan.
 
 use std::fmt::{self, Display, Formatter, Write};
 
 use quorate_core::membership::State;
 
-use crate::expect::{Claim, Expectation, Observers, Way, When, belief};
+use crate::expect::{Claim, Expectation, Observers, RouteKind, When, belief};
 use crate::plan::{
-    Change, Fate, Fault, Hostile, Moment, NetworkLinks, Part, PartitionMember, Plan, Quality,
-    Question, ScheduledFault, Setting, Who,
+    Change, CrashPoint, DiskOutcome, Fault, Hostile, NetworkLinks, NodeCommand, PartitionMember,
+    Plan, Quality, RaftRole, ScheduledFault, Setting, Who,
 };
 
 impl Plan {
@@ -17,13 +17,13 @@ impl Plan {
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut text = String::new();
-        // Writing to a text cannot fail.
-        let _ = self.write_head(&mut text);
+        // Writing to a `String` cannot fail.
+        let _ = self.write_header(&mut text);
         let _ = self.write_body(&mut text);
         text
     }
 
-    fn write_head(&self, text: &mut String) -> fmt::Result {
+    fn write_header(&self, text: &mut String) -> fmt::Result {
         writeln!(text, "scenario \"{}\"", self.name)?;
         if !self.about.is_empty() {
             writeln!(text, "about \"{}\"", self.about)?;
@@ -96,10 +96,10 @@ impl Plan {
         writeln!(text)?;
         for Expectation { claim, since, when } in &self.expect {
             write!(text, "expect {claim}")?;
-            if *when != Expectation::unsaid(claim, self.end) {
+            if *when != Expectation::default_when(claim, self.end) {
                 write!(text, " {when}")?;
             }
-            // Without a moment it would count from the last event.
+            // Without `since`, the parser would count from the last event.
             if since.ns() > 0 || !self.faults.is_empty() {
                 write!(text, " since {since}")?;
             }
@@ -139,8 +139,8 @@ impl Display for Fault {
             Fault::Calm(links) => write!(f, "calm {links}"),
             Fault::Crash(who, crash) => {
                 write!(f, "crash {who}{}", moment(crash.moment))?;
-                if crash.fate != Fate::Lost {
-                    write!(f, " {}", crash.fate.name())?;
+                if crash.disk_outcome != DiskOutcome::Lost {
+                    write!(f, " {}", crash.disk_outcome.name())?;
                 }
                 f.write_str(if crash.silent { " silently" } else { "" })?;
                 match crash.restart {
@@ -153,8 +153,8 @@ impl Display for Fault {
                     Some(who) => write!(f, "restart {who}")?,
                     None => f.write_str("restart all")?,
                 }
-                if let Some(fate) = back.fate {
-                    write!(f, " {}", fate.name())?;
+                if let Some(disk_outcome) = back.disk_outcome {
+                    write!(f, " {}", disk_outcome.name())?;
                 }
                 f.write_str(if back.older { " older" } else { "" })?;
                 f.write_str(if back.moved { " at new address" } else { "" })
@@ -175,8 +175,8 @@ impl Display for Fault {
                 write!(f, "hostile {who} with key of n{of}")
             }
             Fault::Hostile(who, Hostile::Client) => write!(f, "hostile client of {who}"),
-            Fault::Ask(who, Question::Leave) => write!(f, "leave {who}"),
-            Fault::Ask(who, question) => write!(f, "ask {who} {question}"),
+            Fault::Ask(who, NodeCommand::Leave) => write!(f, "leave {who}"),
+            Fault::Ask(who, command) => write!(f, "ask {who} {command}"),
             Fault::Pause(who) => write!(f, "pause {who}"),
             Fault::Resume(who) => write!(f, "resume {who}"),
             Fault::SlowDisk(who, sync) => write!(f, "disk {who} slow {sync}"),
@@ -228,9 +228,9 @@ impl Display for Claim {
             Claim::Never(state, None) => write!(f, "no {}", never(*state)),
             Claim::Never(state, Some(of)) => write!(f, "no {} of {of}", never(*state)),
             Claim::Converged => f.write_str("converged"),
-            Claim::Route(from, to, Way::Direct) => write!(f, "route {from} {to} direct"),
-            Claim::Route(from, to, Way::Relayed) => write!(f, "route {from} {to} relayed"),
-            Claim::Route(from, to, Way::Through(relay)) => {
+            Claim::Route(from, to, RouteKind::Direct) => write!(f, "route {from} {to} direct"),
+            Claim::Route(from, to, RouteKind::Relayed) => write!(f, "route {from} {to} relayed"),
+            Claim::Route(from, to, RouteKind::Through(relay)) => {
                 write!(f, "route {from} {to} through {relay}")
             }
             Claim::Answered => f.write_str("answered"),
@@ -245,8 +245,8 @@ impl Display for Who {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Who::Node(number) => write!(f, "n{number}"),
-            Who::Part(Part::Leader) => f.write_str("leader"),
-            Who::Part(Part::Follower) => f.write_str("follower"),
+            Who::Role(RaftRole::Leader) => f.write_str("leader"),
+            Who::Role(RaftRole::Follower) => f.write_str("follower"),
         }
     }
 }
@@ -303,15 +303,15 @@ impl Display for Change {
             true => format!("latency {low}"),
             false => format!("latency {low}..{high}"),
         };
-        let shared =
-            |name, permille: Option<u16>| permille.map(|it| format!("{name} {}", share(it)));
-        let spikes = |(permille, of)| format!("spikes {} of {of}", share(permille));
+        let percentage =
+            |name, permille: Option<u16>| permille.map(|it| format!("{name} {}", percent(it)));
+        let spikes = |(permille, of)| format!("spikes {} of {of}", percent(permille));
         let properties = [
             self.latency.map(latency),
             self.delay.map(|delay| format!("delay {delay}")),
-            shared("loss", self.loss_permille),
-            shared("duplication", self.duplication_permille),
-            shared("reordering", self.reordering_permille),
+            percentage("loss", self.loss_permille),
+            percentage("duplication", self.duplication_permille),
+            percentage("reordering", self.reordering_permille),
             self.spikes.map(spikes),
             self.bandwidth.map(|it| format!("bandwidth {}", rate(it))),
         ];
@@ -320,7 +320,7 @@ impl Display for Change {
     }
 }
 
-pub(super) fn share(permille: u16) -> String {
+pub(super) fn percent(permille: u16) -> String {
     match permille % 10 {
         0 => format!("{}%", permille / 10),
         part => format!("{}.{part}%", permille / 10),
@@ -336,13 +336,13 @@ fn rate(bytes: u64) -> String {
     }
 }
 
-fn moment(moment: Moment) -> String {
+fn moment(moment: CrashPoint) -> String {
     match moment {
-        Moment::Now => String::new(),
-        Moment::Persist(nth) => format!(" at persist {nth}"),
-        Moment::Vote(nth) => format!(" at vote {nth}"),
-        Moment::VoteSent(nth) => format!(" after vote {nth}"),
-        Moment::Synced(nth) => format!(" at sync {nth}"),
+        CrashPoint::Now => String::new(),
+        CrashPoint::Persist(nth) => format!(" at persist {nth}"),
+        CrashPoint::Vote(nth) => format!(" at vote {nth}"),
+        CrashPoint::VoteSent(nth) => format!(" after vote {nth}"),
+        CrashPoint::Synced(nth) => format!(" at sync {nth}"),
     }
 }
 

@@ -1,13 +1,13 @@
-//! What is wrong with a scenario's text: all of it at once, each with its place.
+//! Parse errors: all problems of a scenario, each with its place in the text.
 
 use std::fmt::{self, Write};
 
 use strsim::osa_distance;
 
-/// More problems than these are not listed: the first ones explain the rest.
+/// At most this many problems are listed; the rest are only counted.
 pub(super) const PROBLEMS_MAX: usize = 50;
 
-/// Where in a text something stands; lines and columns count from 1, columns in characters.
+/// A position in a text. Lines and columns count from 1, columns in characters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     /// The line.
@@ -26,7 +26,7 @@ impl Place {
         width: 1,
     };
 
-    /// What is wrong here.
+    /// Creates a problem at this place.
     #[must_use]
     pub fn problem(self, what: impl Into<String>) -> Problem {
         let (place, what) = (self, what.into());
@@ -37,7 +37,7 @@ impl Place {
 /// One problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Where.
+    /// The token that the problem is about.
     pub place: Place,
     /// What is wrong, and what to write instead.
     pub what: String,
@@ -48,14 +48,14 @@ pub struct Problem {
 pub struct Problems {
     /// The file's name.
     pub file: String,
-    /// Each problem with the line it stands in.
+    /// Each problem with its source line.
     pub all: Vec<(Problem, String)>,
-    /// How many more there are.
+    /// How many further problems are not listed.
     pub more: usize,
 }
 
 impl Problems {
-    /// In the order of their places, without repetitions.
+    /// Sorts the problems by place, removes duplicates and attaches the source lines.
     #[must_use]
     pub fn new(file: &str, text: &str, mut found: Vec<Problem>) -> Problems {
         found.sort_by(|one, two| (one.place, &one.what).cmp(&(two.place, &two.what)));
@@ -65,7 +65,7 @@ impl Problems {
         let lines: Vec<&str> = text.lines().collect();
         let line = |problem: &Problem| {
             let line = lines.get(problem.place.line.wrapping_sub(1)).copied();
-            let line = line.unwrap_or_default().chars().take(LINE_SHOWN);
+            let line = line.unwrap_or_default().chars().take(LINE_CHARS_MAX);
             line.map(|c| if c.is_control() { ' ' } else { c }).collect()
         };
         Problems {
@@ -79,8 +79,8 @@ impl Problems {
     }
 }
 
-/// So much of a line is shown.
-const LINE_SHOWN: usize = 200;
+/// Source lines are truncated to this many characters.
+const LINE_CHARS_MAX: usize = 200;
 
 impl fmt::Display for Problems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -109,7 +109,7 @@ impl fmt::Display for Problems {
 
 impl std::error::Error for Problems {}
 
-/// The word among the known ones that was probably meant.
+/// The known word that is closest to a misspelled one, if any is close enough.
 #[must_use]
 pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_lowercase();
@@ -117,10 +117,10 @@ pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
     if length > WORD_MAX {
         return None;
     }
-    let near = (length / 3).clamp(1, 3);
+    let distance_max = (length / 3).clamp(1, 3);
     let known = known.into_iter().map(|it| (osa_distance(&word, it), it));
-    let (far, found) = known.min_by_key(|(far, _)| *far)?;
-    (far <= near).then_some(found)
+    let (distance, found) = known.min_by_key(|(distance, _)| *distance)?;
+    (distance <= distance_max).then_some(found)
 }
 
 /// Longer words are not compared.

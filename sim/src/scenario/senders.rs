@@ -1,15 +1,15 @@
-//! The statement `senders`: what it reads like, and back.
+//! Parses and prints the `senders` line.
 
 use std::fmt;
 
 use super::clause::{Clause, Parsed};
-use super::print::share;
+use super::print::percent;
 use super::values;
 use crate::plan::Senders;
 use crate::span::Span;
 
-/// What is not said of them.
-const USUAL: Senders = Senders {
+/// The values of options that the line omits.
+const DEFAULTS: Senders = Senders {
     per_node: 1,
     interval: Span::from_ms(100),
     sends: 0,
@@ -17,7 +17,7 @@ const USUAL: Senders = Senders {
     slow_permille: 50,
     cancelled_permille: 50,
 };
-/// Senders act at most so often.
+/// The shortest interval between two sends of a sender.
 const INTERVAL_MIN: Span = Span::from_ms(1);
 
 /// `2 every 50ms, 300 sends, large 2%, slow 20%, cancelled 5%`, or `none`.
@@ -28,7 +28,7 @@ pub(super) fn read(clause: &mut Clause<'_>) -> Parsed<Option<Senders>> {
     let per_node = values::number(clause, "a number of senders per node", 1, 100)?;
     let mut senders = Senders {
         per_node: u32::try_from(per_node).unwrap_or(1),
-        ..USUAL
+        ..DEFAULTS
     };
     while clause.peek().is_some() {
         if clause.eat("every") {
@@ -42,7 +42,7 @@ pub(super) fn read(clause: &mut Clause<'_>) -> Parsed<Option<Senders>> {
         } else {
             let what = "`every`, `large`, `slow`, `cancelled`, or a number of `sends`";
             senders.sends = values::number(clause, what, 1, 1_000_000)?;
-            clause.must("sends")?;
+            clause.require("sends")?;
         }
     }
     Ok(Some(senders))
@@ -54,8 +54,8 @@ impl fmt::Display for Senders {
         if self.sends > 0 {
             write!(f, ", {} sends", self.sends)?;
         }
-        let (large, slow) = (share(self.large_permille), share(self.slow_permille));
-        let cancelled = share(self.cancelled_permille);
+        let (large, slow) = (percent(self.large_permille), percent(self.slow_permille));
+        let cancelled = percent(self.cancelled_permille);
         write!(f, ", large {large}, slow {slow}, cancelled {cancelled}")
     }
 }
@@ -64,7 +64,7 @@ impl fmt::Display for Senders {
 mod tests {
     use crate::plan::Plan;
 
-    fn said(line: &str) -> String {
+    fn round_trip(line: &str) -> String {
         let text = format!("scenario \"a\"\nnodes 2\n{line}\n");
         let plan = Plan::from_text("the test", &text).expect("a plan");
         let again = Plan::from_text("the test", &plan.to_text()).expect("a plan");
@@ -74,12 +74,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_said_is_usual_and_what_is_written_is_read() {
-        let usual = "senders 2 every 100ms, large 1%, slow 5%, cancelled 5%";
-        assert_eq!(said("senders 2"), usual);
+    fn omitted_options_get_defaults_and_given_ones_round_trip() {
+        let defaults = "senders 2 every 100ms, large 1%, slow 5%, cancelled 5%";
+        assert_eq!(round_trip("senders 2"), defaults);
         let all = "senders 3 every 20ms, 300 sends, large 2.5%, slow 0%, cancelled 100%";
-        assert_eq!(said(all), all);
-        assert_eq!(said("senders none"), "");
+        assert_eq!(round_trip(all), all);
+        assert_eq!(round_trip("senders none"), "");
         let wrong = Plan::from_text("the test", "nodes 2\nsenders 2 fast\n");
         assert!(wrong.is_err());
     }

@@ -1,7 +1,7 @@
 //! `config raft.heartbeat_interval 50ms`: any key of the nodes' configuration.
 //!
-//! The keys are those of the core's own type, found by looking at a preset as data, so that a new
-//! key needs nothing here.
+//! The keys come from serializing a preset of the core's `Config`, so a new key needs no change
+//! here.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use quorate_core::node::{Bootstrap, Config, ConfigError, ValidConfig};
 use quorate_core::placement::{Placement, RoleSpec};
 use serde_json::{Value, json};
 
-use super::clause::{Clause, Parsed, shown};
+use super::clause::{Clause, Parsed, excerpt};
 use super::draft::Draft;
 use super::problem::{Place, nearest};
 use super::values;
@@ -19,8 +19,8 @@ use crate::plan::{Plan, Preset, Setting};
 use crate::simulation::{EXCLUSIVE, PRIMARY};
 use crate::span::Span;
 
-/// What a scenario says in its own words.
-const OWN: [(&str, &str); 6] = [
+/// Keys that `config` may not set, each with a hint for the error message.
+const RESERVED_KEYS: [(&str, &str); 6] = [
     ("cluster", "every scenario has the cluster `sim`"),
     ("node", "say `nodes`"),
     ("address", "addresses are given by the simulator"),
@@ -37,17 +37,17 @@ impl Draft {
     pub(super) fn setting(&mut self, place: Place, clause: &mut Clause<'_>) -> Parsed<()> {
         let keys = keys(&preset(Preset::Lan, 1));
         let at = clause.place();
-        let said = values::name(clause, "a key, such as raft.heartbeat_interval", 80)?;
+        let input = values::name(clause, "a key, such as raft.heartbeat_interval", 80)?;
         let _ = clause.eat("=");
-        let key = find(&said, &keys).map_err(|what| at.problem(what))?;
+        let key = find(&input, &keys).map_err(|what| at.problem(what))?;
         let value = match key.kind {
-            Kind::Span if said.ends_with("_ms") && !values::is_span(clause) => {
+            Kind::Span if input.ends_with("_ms") && !values::is_span(clause) => {
                 let ms = values::number(clause, "milliseconds", 0, 1 << 40)?;
                 Span::from_ms(ms).to_string()
             }
             Kind::Span => values::span(clause)?.to_string(),
             Kind::Number => values::number(clause, "a number", 0, u64::MAX)?.to_string(),
-            Kind::Switch => clause.one_of("a switch", "true false")?.to_string(),
+            Kind::Bool => clause.one_of("a switch", "true false")?.to_string(),
             Kind::Name => values::name(clause, "a name", 80)?,
         };
         let node = if clause.eat("on") {
@@ -60,7 +60,7 @@ impl Draft {
             value,
             node,
         };
-        if let Err(error) = with([&setting], &preset(Preset::Lan, 1)) {
+        if let Err(error) = apply([&setting], &preset(Preset::Lan, 1)) {
             return Err(at.problem(format!("`{}`: {error}", setting.key)));
         }
         let same = |it: &&Setting| (&it.key, it.node) == (&setting.key, setting.node);
@@ -79,20 +79,20 @@ struct Key {
     kind: Kind,
 }
 
-/// What a key's value is.
+/// The type of a key's value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Span,
     Number,
-    Switch,
+    Bool,
     Name,
 }
 
 fn keys(config: &Config) -> Vec<Key> {
     let mut keys = Vec::new();
     if let Ok(Value::Object(all)) = serde_json::to_value(config) {
-        let own = |name: &str| OWN.iter().any(|(own, _)| *own == name);
-        for (name, value) in all.iter().filter(|(name, _)| !own(name)) {
+        let reserved = |name: &str| RESERVED_KEYS.iter().any(|(reserved, _)| *reserved == name);
+        for (name, value) in all.iter().filter(|(name, _)| !reserved(name)) {
             collect(name, value, &mut keys);
         }
     }
@@ -109,7 +109,7 @@ fn collect(name: &str, value: &Value, keys: &mut Vec<Key>) {
             return;
         }
         Value::Number(_) => Kind::Number,
-        Value::Bool(_) => Kind::Switch,
+        Value::Bool(_) => Kind::Bool,
         Value::String(_) => Kind::Name,
         Value::Null | Value::Array(_) => return,
     };
@@ -117,40 +117,47 @@ fn collect(name: &str, value: &Value, keys: &mut Vec<Key>) {
     keys.push(Key { name, kind });
 }
 
-/// Beginnings of keys that were renamed, and their new names.
+/// Old prefixes of renamed keys, and their new names.
 const OLD_KEYS: [(&str, &str); 3] = [
     ("electorate.", "voter_management."),
     ("raft.learner_beats", "raft.learner_heartbeat_divisor"),
     ("raft.election_handicap", "raft.election_priority_delay"),
 ];
 
-/// The key that is meant: by its name, or shortened to a beginning that only one key has; with
-/// `_ms` behind it, of a length of time.
-fn find<'a>(said: &str, keys: &'a [Key]) -> Result<&'a Key, String> {
+/// Finds a key by its full name or by a unique prefix. The name of a duration may have the suffix
+/// `_ms`.
+fn find<'a>(input: &str, keys: &'a [Key]) -> Result<&'a Key, String> {
     let renamed = OLD_KEYS.iter().find_map(|(old, new)| {
-        let rest = said.strip_prefix(old)?;
+        let rest = input.strip_prefix(old)?;
         Some(format!("{new}{rest}"))
     });
-    let said = renamed.as_deref().unwrap_or(said);
-    if let Some((_, instead)) = OWN.iter().find(|(own, _)| *own == said) {
-        return Err(format!("`{said}` is no setting of a scenario: {instead}"));
+    let input = renamed.as_deref().unwrap_or(input);
+    if let Some((_, instead)) = RESERVED_KEYS
+        .iter()
+        .find(|(reserved, _)| *reserved == input)
+    {
+        return Err(format!("`{input}` is no setting of a scenario: {instead}"));
     }
-    if let Some(key) = keys.iter().find(|key| key.name == said) {
+    if let Some(key) = keys.iter().find(|key| key.name == input) {
         return Ok(key);
     }
-    let stem = said.strip_suffix("_ms").unwrap_or(said);
-    let is_time = stem.len() < said.len();
+    let stem = input.strip_suffix("_ms").unwrap_or(input);
+    let is_time = stem.len() < input.len();
     let mut alike = keys.iter().filter(|key| {
         key.name.starts_with(stem) && stem.contains('.') && (!is_time || key.kind == Kind::Span)
     });
     match (alike.next(), alike.next()) {
         (Some(key), None) => Ok(key),
         _ => Err(
-            match nearest(said, keys.iter().map(|key| key.name.as_str())) {
-                Some(near) => format!("no key `{}`; did you mean `{near}`?", shown(said)),
+            match nearest(input, keys.iter().map(|key| key.name.as_str())) {
+                Some(near) => format!("no key `{}`; did you mean `{near}`?", excerpt(input)),
                 None => {
                     let names: Vec<&str> = keys.iter().map(|key| key.name.as_str()).collect();
-                    format!("no key `{}`; there are {}", shown(said), names.join(", "))
+                    format!(
+                        "no key `{}`; there are {}",
+                        excerpt(input),
+                        names.join(", ")
+                    )
                 }
             },
         ),
@@ -168,7 +175,7 @@ fn preset(preset: Preset, node: u64) -> Config {
         Preset::Wan => Config::wan(cluster, node, address),
         Preset::Local => Config::local(cluster, node, address),
     };
-    // Scenarios begin with nodes that are down or cut off; those that are about this say so.
+    // Scenarios may start with nodes that are down or cut off. Bootstrap tests override this.
     config.bootstrap = Bootstrap::Static;
     // Runs are short: a dead voter must be replaced within one.
     config.voter_management.replace_after = Duration::from_secs(4);
@@ -178,14 +185,14 @@ fn preset(preset: Preset, node: u64) -> Config {
 /// The first byte of the addresses of nodes that have never moved.
 pub const NET: u8 = 10;
 
-/// Where a node listens after this many moves: its number makes up the lower three bytes.
+/// The address of a node after `moves` address changes. Its number is the lower three bytes.
 #[must_use]
 pub fn address(node: u64, moves: u8) -> SocketAddr {
     let [.., a, b, c] = node.to_be_bytes();
     SocketAddr::from(([NET.saturating_add(moves), a, b, c], 7000))
 }
 
-/// The configuration of a plan's node, after this many moves.
+/// The configuration of a plan's node after `moves` address changes.
 ///
 /// # Errors
 /// The core's own validation refuses it.
@@ -218,29 +225,29 @@ pub fn config(plan: &Plan, node: u64, moves: u8) -> Result<ValidConfig, ConfigEr
 
 fn with_settings(plan: &Plan, node: u64) -> Config {
     let config = preset(plan.preset, node);
-    let mine = |it: &&Setting| it.node.is_none_or(|its| its == node);
-    if !plan.settings.iter().any(|it| mine(&it)) {
+    let applies = |it: &&Setting| it.node.is_none_or(|its| its == node);
+    if !plan.settings.iter().any(|it| applies(&it)) {
         return config;
     }
-    // A setting of one node goes before one of all.
+    // A setting for one node overrides a setting for all nodes.
     let (of_all, of_one): (Vec<_>, Vec<_>) = plan
         .settings
         .iter()
-        .filter(mine)
+        .filter(applies)
         .partition(|it| it.node.is_none());
-    let mut config = with(of_all.into_iter().chain(of_one), &config).unwrap_or(config);
-    // Election timeouts that the scenario leaves alone follow a longer heartbeat.
+    let mut config = apply(of_all.into_iter().chain(of_one), &config).unwrap_or(config);
+    // Unless the scenario sets the election timeouts, they grow with the heartbeat interval.
     let is_timeout = |it: &Setting| it.key.starts_with("raft.election_timeout");
     let raft = &mut config.raft;
     let least = raft.heartbeat_interval.saturating_mul(3);
-    if raft.election_timeout_min < least && !plan.settings.iter().filter(mine).any(is_timeout) {
+    if raft.election_timeout_min < least && !plan.settings.iter().filter(applies).any(is_timeout) {
         raft.election_timeout_min = least;
         raft.election_timeout_max = least.saturating_mul(2);
     }
     config
 }
 
-fn with<'a>(
+fn apply<'a>(
     settings: impl IntoIterator<Item = &'a Setting>,
     config: &Config,
 ) -> Result<Config, serde_json::Error> {
@@ -254,7 +261,7 @@ fn with<'a>(
     serde_json::from_value(data)
 }
 
-/// A setting's text as data of the shape that stands in its place.
+/// Converts a setting's text to JSON of the same type as the value it replaces.
 fn value(text: &str, before: &Value) -> Value {
     match (before, Span::parse(text)) {
         (Value::Object(_), Some(span)) => {

@@ -1,28 +1,28 @@
-//! The language as a whole: texts that are plans, texts that are none, and noise.
+//! Tests of the whole language: valid texts, invalid texts, and random input.
 
 use quorate_core::seed::{Random, Seed, Stream};
 
 use super::*;
 use crate::engine::des::{self, Options};
 use crate::marks::Mark;
-use crate::plan::{Crash, Fate, Fault, Part, Who};
+use crate::plan::{Crash, DiskOutcome, Fault, RaftRole, Who};
 use crate::span::Span;
 
 fn problems(text: &str) -> Vec<String> {
     let Err(problems) = Plan::from_text("t", text) else {
         return Vec::new();
     };
-    let told = |(problem, _): &(Problem, String)| {
+    let describe = |(problem, _): &(Problem, String)| {
         let place = problem.place;
         format!("{}:{}: {}", place.line, place.column, problem.what)
     };
-    problems.all.iter().map(told).collect()
+    problems.all.iter().map(describe).collect()
 }
 
 #[track_caller]
 fn refused(text: &str, at: &str, what: &str) {
     let found = problems(text);
-    let is_it = |told: &String| told.starts_with(at) && told.contains(what);
+    let is_it = |message: &String| message.starts_with(at) && message.contains(what);
     assert!(found.iter().any(is_it), "{text}\n{found:#?}");
 }
 
@@ -32,7 +32,7 @@ fn faults(lines: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_plan_survives_its_text() {
+fn plan_round_trips_through_its_text() {
     for seed in 0..400 {
         let plan = crate::swarm::expand(seed);
         let text = plan.to_text();
@@ -44,8 +44,8 @@ fn a_plan_survives_its_text() {
 }
 
 #[test]
-fn an_action_may_be_said_in_several_ways() {
-    let said = |text: &str| faults(&format!("nodes 5\nzones a a b b c\n{text}"));
+fn action_synonyms_parse_to_the_canonical_fault() {
+    let parsed = |text: &str| faults(&format!("nodes 5\nzones a a b b c\n{text}"));
     let rows = [
         (
             "at 5s crash leader torn, restart after 3s",
@@ -123,9 +123,9 @@ fn an_action_may_be_said_in_several_ways() {
         ),
     ];
     for (text, expected) in rows {
-        assert_eq!(said(text), [expected], "{text}");
+        assert_eq!(parsed(text), [expected], "{text}");
     }
-    let two = said("at 7s latency n1 <-> n2 40ms ; zone a <-> zone b 30ms; crash n3 n4");
+    let two = parsed("at 7s latency n1 <-> n2 40ms ; zone a <-> zone b 30ms; crash n3 n4");
     assert_eq!(
         two,
         [
@@ -136,7 +136,7 @@ fn an_action_may_be_said_in_several_ways() {
         ]
     );
     assert_eq!(
-        said("every 2s from 4s to 8s pause random for 100ms").len(),
+        parsed("every 2s from 4s to 8s pause random for 100ms").len(),
         3
     );
 }
@@ -159,7 +159,7 @@ fn windows_are_drawn_from_the_seed() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_its_place() {
+fn invalid_scenario_is_refused_with_line_and_column() {
     refused("nodes 3\nvoters 4", "2:8", "4 voters, but only 3 nodes");
     refused("seed 1\nseed 2", "2:1", "given in line 1");
     refused("seed 1\nseeds 2..3", "2:1", "given in line 1");
@@ -200,7 +200,7 @@ fn what_cannot_be_is_refused_with_its_place() {
 }
 
 #[test]
-fn words_that_are_nearly_right_are_corrected() {
+fn misspelled_words_get_a_suggestion() {
     refused("nods 3", "1:1", "did you mean `nodes`");
     refused("at 5s crahs n1", "1:7", "did you mean `crash`");
     refused("at 5s crash leder", "1:13", "did you mean `leader`");
@@ -223,18 +223,18 @@ fn words_that_are_nearly_right_are_corrected() {
 }
 
 #[test]
-fn all_problems_come_at_once_in_order() {
+fn all_problems_are_reported_together_in_line_order() {
     let text = "nodes 3\nvoters 9\nat 5s explode\n\n# fine\nat 5s crash n8; pause n9\nend at 4s";
     let found = problems(text);
     let lines: Vec<&str> = found
         .iter()
-        .filter_map(|told| told.split(':').next())
+        .filter_map(|message| message.split(':').next())
         .collect();
     assert_eq!(lines, ["2", "3", "6", "6"], "{found:#?}");
 }
 
 #[test]
-fn a_setting_reaches_the_nodes_and_a_bad_one_is_refused_where_it_stands() {
+fn setting_reaches_the_config_and_a_bad_one_is_refused_with_its_line() {
     let text = "nodes 3\npreset wan\nconfig raft.heartbeat_interval 100ms\n\
                 config control.proposals_max 7 on n2";
     let plan = Plan::from_text("t", text).unwrap();
@@ -265,7 +265,7 @@ fn a_setting_reaches_the_nodes_and_a_bad_one_is_refused_where_it_stands() {
 }
 
 #[test]
-fn an_end_that_is_not_said_leaves_time_for_all_that_is() {
+fn default_end_leaves_time_after_the_last_event() {
     let plan = Plan::from_text("t", "at 5s crash n1").unwrap();
     assert_eq!((plan.heal, plan.end), (None, Span::from_ms(15_000)));
     let plan = Plan::from_text("t", "at 5s crash n1\nexpect dead n1 within 9s").unwrap();
@@ -279,9 +279,9 @@ fn expectations_count_from_the_event_before_them() {
     let text = "nodes 5\nat 5s crash leader\nexpect new leader within 2s\nheal at 20s\n\
                 expect converged within 20s";
     let plan = Plan::from_text("t", text).unwrap();
-    let said: Vec<String> = plan.expect.iter().map(ToString::to_string).collect();
+    let printed: Vec<String> = plan.expect.iter().map(ToString::to_string).collect();
     assert_eq!(
-        said,
+        printed,
         [
             "new leader within 2s since 5s",
             "converged within 20s since 20s"
@@ -290,14 +290,14 @@ fn expectations_count_from_the_event_before_them() {
 }
 
 #[test]
-fn a_file_that_is_no_text_or_too_large_is_refused() {
+fn non_utf8_or_oversized_file_is_refused() {
     let path = |name: &str| std::env::temp_dir().join(format!("{}-{name}", std::process::id()));
     let (noise, huge) = (path("noise"), path("huge"));
     std::fs::write(&noise, b"nodes 3\nseed \xff\xfe").unwrap();
     std::fs::write(&huge, vec![b'#'; FILE_BYTES_MAX + 1]).unwrap();
-    let told = |path: &Path| Scenario::read(path).unwrap_err().to_string();
-    assert!(told(&noise).ends_with("noise:2: this is not UTF-8 text"));
-    assert!(told(&huge).contains("bytes"));
+    let message = |path: &Path| Scenario::read(path).unwrap_err().to_string();
+    assert!(message(&noise).ends_with("noise:2: this is not UTF-8 text"));
+    assert!(message(&huge).contains("bytes"));
     let gone = path("gone");
     assert!(matches!(
         Scenario::read(&gone),
@@ -307,7 +307,7 @@ fn a_file_that_is_no_text_or_too_large_is_refused() {
     std::fs::remove_file(huge).unwrap();
 }
 
-/// Words that stand next to each other by chance find what no thought-out test does.
+/// Replaces, inserts, removes or reverses random words, or truncates lines.
 fn mutated(text: &str, random: &mut Random) -> String {
     let words = [
         "at",
@@ -365,7 +365,7 @@ fn mutated(text: &str, random: &mut Random) -> String {
 }
 
 #[test]
-fn noise_gives_a_plan_or_problems_with_places_and_never_a_panic() {
+fn fuzzed_text_gives_a_plan_or_problems_and_never_panics() {
     let mut random = Seed::from_number(3).stream(Stream::Plan);
     let mut texts: Vec<String> = (0..40)
         .map(|seed| crate::swarm::expand(seed).to_text())
@@ -399,7 +399,7 @@ fn noise_gives_a_plan_or_problems_with_places_and_never_a_panic() {
 }
 
 #[test]
-fn an_expectation_is_met_or_names_what_was_found_and_changes_nothing() {
+fn expectations_are_checked_without_changing_the_trace() {
     let head = "nodes 3\nat 5s crash leader, restart after 9s\n";
     let good = "expect new leader within 2s\nexpect dead leader within 9s\nexpect terms >= 2\n";
     let bad = "expect same leader for 3s\nexpect no death\nexpect terms <= 1\n";
@@ -413,9 +413,9 @@ fn an_expectation_is_met_or_names_what_was_found_and_changes_nothing() {
     assert_eq!((&none.trace, &none.trace), (&met.trace, &unmet.trace));
 }
 
-/// Runs a text; all expectations must be met and no property broken.
+/// Runs a scenario, and asserts that it meets its expectations and violates no property.
 #[track_caller]
-fn goes_as_told(text: &str) -> crate::marks::Marks {
+fn assert_passes(text: &str) -> crate::marks::Marks {
     let plan = Plan::from_text("t", text).unwrap_or_else(|problems| panic!("{problems}"));
     assert_eq!(Plan::from_text("t", &plan.to_text()).as_ref(), Ok(&plan));
     let report = des::run(&plan, Options::default());
@@ -426,7 +426,7 @@ fn goes_as_told(text: &str) -> crate::marks::Marks {
 
 #[test]
 fn cluster_survives_a_flipped_bit_and_a_failed_sync() {
-    let marks = goes_as_told(
+    let marks = assert_passes(
         "nodes 5\nat 5s flip bit on n2\nat 6s crash n2, restart after 1s\n\
          expect corrupt n2 by 9s\nat 10s disk n3 error\nexpect halted n3 within 3s\n\
          expect dead n3 within 10s\nat 14s disk leader stall for 3s\n\
@@ -440,7 +440,7 @@ fn cluster_survives_a_flipped_bit_and_a_failed_sync() {
 
 #[test]
 fn cluster_survives_every_kind_of_broken_connection() {
-    let marks = goes_as_told(
+    let marks = assert_passes(
         "nodes 5\nseed 2\nat 4s half-open leader <-> all\nexpect leader by 11s\n\
          at 12s reset leader\n\
          at 14s stall leader -> all for 400ms\nat 16s crash leader silently, restart after 8s\n\
@@ -455,7 +455,7 @@ fn cluster_survives_every_kind_of_broken_connection() {
 
 #[test]
 fn clock_drift_and_a_slow_processor_cause_no_death() {
-    let marks = goes_as_told(
+    let marks = assert_passes(
         "nodes 5\nat 4s clock n1 drift +20000ppm for 10s ; n2 drift -20000ppm for 8s\n\
          at 5s cpu n4 slow 500us for 3s\nat 9s clock n3 jump 300ms\n\
          expect leader by 15s\nexpect no death\nheal at 20s\nend at 50s",
@@ -478,8 +478,8 @@ fn none_means_no_clients() {
 }
 
 #[test]
-fn nodes_join_leave_move_and_are_asked() {
-    let marks = goes_as_told(
+fn nodes_join_leave_change_address_and_answer_commands() {
+    let marks = assert_passes(
         "nodes 6\nvoters 3\nconfig voter_management.target 0\nat 5s join n6\n\
          expect alive n6 everywhere within 5s\nat 10s leave n5\nexpect gone n5 within 6s\n\
          expect answered\nat 18s transfer leadership to n2\nexpect leader n2 within 2s\n\
@@ -512,7 +512,7 @@ fn contradictions_are_refused_with_their_reason() {
 }
 
 #[test]
-fn repeated_expectation_is_judged_each_time() {
+fn repeated_expectation_is_checked_each_time() {
     let plan = Plan::from_text("t", "nodes 3\nevery 1s from 5s to 9s expect leader").unwrap();
     assert_eq!(plan.expect.len(), 5);
     let lasts = |text| Plan::from_text("t", text).unwrap().expect.remove(0);
@@ -523,7 +523,7 @@ fn repeated_expectation_is_judged_each_time() {
 }
 
 #[test]
-fn minority_and_a_random_voter_are_drawn_apart() {
+fn minority_and_a_random_voter_are_drawn_independently() {
     let is_in = |seed: u64| {
         let text = format!(
             "nodes 5\nseed {seed}\nat 5s pause minority for 1s\nat 8s pause random voter for 1s"
@@ -537,29 +537,29 @@ fn minority_and_a_random_voter_are_drawn_apart() {
     assert!((4..30).contains(&both), "{both} of 40, and 16 expected");
 }
 
-/// Clients that have made all their requests, or have not begun, are owed nothing.
+/// Clients that have finished, or have not started, do not count as a lack of progress.
 #[test]
-fn idle_clients_are_no_stalled_cluster() {
-    goes_as_told("nodes 3\nclients 2 every 150ms from 2s, 20 requests\nheal at 10s");
-    goes_as_told("nodes 3\nclients 2 every 150ms from 40s\nheal at 10s\nend at 50s");
+fn idle_clients_do_not_count_as_a_stalled_cluster() {
+    assert_passes("nodes 3\nclients 2 every 150ms from 2s, 20 requests\nheal at 10s");
+    assert_passes("nodes 3\nclients 2 every 150ms from 40s\nheal at 10s\nend at 50s");
 }
 
 #[test]
-fn outage_that_lasts_is_a_gap() {
+fn outage_until_the_end_counts_as_a_gap() {
     let text = "nodes 3\nat 5s crash n1 n2\nexpect gap <= 1s\nend at 20s";
     let report = des::run(&Plan::from_text("t", text).unwrap(), Options::default());
     assert!(!report.expectations[0].met);
 }
 
 #[test]
-fn a_plan_can_be_built_by_hand_as_well() {
+fn plan_built_in_code_round_trips_through_its_text() {
     let mut plan = Plan::quiet("q", 1, 3);
     plan.schedule(
         5_000,
         Fault::Crash(
-            Who::Part(Part::Leader),
+            Who::Role(RaftRole::Leader),
             Crash {
-                fate: Fate::Torn,
+                disk_outcome: DiskOutcome::Torn,
                 ..Crash::default()
             },
         ),

@@ -1,10 +1,10 @@
-//! Numbers, lengths of time, shares, rates: what stands between the words.
+//! Parses values: numbers, durations, percentages, rates and names.
 //!
-//! Where a length of time may stand, a window `2s..5s` may stand too; one value of it is drawn.
+//! Most durations may be given as a window, `2s..5s`, from which the seed draws one value.
 
 use quorate_core::seed::Random;
 
-use super::clause::{Clause, Parsed, shown};
+use super::clause::{Clause, Parsed, excerpt};
 use super::lex::Kind;
 use crate::expect::Compare;
 use crate::span::Span;
@@ -12,23 +12,23 @@ use crate::span::Span;
 /// A value drawn from a window, and the window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Drawn {
-    /// The least it might have been.
+    /// The lower end of the window.
     pub(super) low: Span,
-    /// The most.
+    /// The upper end, inclusive.
     pub(super) high: Span,
-    /// What it is.
+    /// The drawn value.
     pub(super) value: Span,
 }
 
 impl Drawn {
-    /// Nothing was drawn.
+    /// A window of a single value.
     #[must_use]
     pub(super) fn fixed(value: Span) -> Drawn {
         let (low, high) = (value, value);
         Drawn { low, high, value }
     }
 
-    /// One of the window.
+    /// Draws a value from `low..=high`.
     pub(super) fn from(low: Span, high: Span, random: &mut Random) -> Drawn {
         // A round window has round values, which are easier to read.
         let steps = [1_000_000, 1_000, 1];
@@ -39,7 +39,7 @@ impl Drawn {
         Drawn { low, high, value }
     }
 
-    /// So much after that.
+    /// Adds both the windows and the values.
     #[must_use]
     pub(super) fn plus(self, other: Drawn) -> Drawn {
         Drawn {
@@ -50,7 +50,7 @@ impl Drawn {
     }
 }
 
-/// Whether the next token is a length of time.
+/// Whether the next token is a duration.
 #[must_use]
 pub(super) fn is_span(clause: &Clause<'_>) -> bool {
     clause
@@ -58,13 +58,13 @@ pub(super) fn is_span(clause: &Clause<'_>) -> bool {
         .is_some_and(|word| Span::parse(word).is_some())
 }
 
-/// Far longer than any run, and sums of them are still numbers.
+/// Far longer than any run, and short enough that adding two does not overflow.
 const SPAN_MAX: Span = Span::from_ms(1000 * 24 * 3_600_000);
 
-/// A length of time.
+/// Parses a duration.
 ///
 /// # Errors
-/// The next token is none.
+/// The next token is not a duration, or exceeds `SPAN_MAX`.
 pub(super) fn span(clause: &mut Clause<'_>) -> Parsed<Span> {
     let found = clause.word().and_then(Span::parse);
     if found.is_some_and(|span| span > SPAN_MAX) {
@@ -74,12 +74,12 @@ pub(super) fn span(clause: &mut Clause<'_>) -> Parsed<Span> {
     clause.take(what, Span::parse)
 }
 
-/// The end of a window, `..5s` behind its beginning; nothing if a single time stands there.
+/// Parses the upper end of a window, `..5s`. Returns `None` if no `..` follows.
 ///
 /// # Errors
-/// It is no time, or the window is reversed.
+/// The end is not a duration, or the window is reversed.
 pub(super) fn window_end(clause: &mut Clause<'_>, what: &str, low: Span) -> Parsed<Option<Span>> {
-    let place = clause.before();
+    let place = clause.last_place();
     if !clause.eat("..") {
         return Ok(None);
     }
@@ -89,10 +89,10 @@ pub(super) fn window_end(clause: &mut Clause<'_>, what: &str, low: Span) -> Pars
     }
 }
 
-/// A length of time, or a window of it.
+/// Parses a duration, or a window and draws from it.
 ///
 /// # Errors
-/// It is none, or the window is reversed.
+/// The next token is not a duration, or the window is reversed.
 pub(super) fn drawn(clause: &mut Clause<'_>, random: &mut Random) -> Parsed<Drawn> {
     let low = span(clause)?;
     Ok(match window_end(clause, "window", low)? {
@@ -101,10 +101,10 @@ pub(super) fn drawn(clause: &mut Clause<'_>, random: &mut Random) -> Parsed<Draw
     })
 }
 
-/// A whole number.
+/// Parses an integer in `low..=high`.
 ///
 /// # Errors
-/// The next token is none, or lies outside.
+/// The next token is not an integer, or is out of range.
 pub(super) fn number(clause: &mut Clause<'_>, what: &str, low: u64, high: u64) -> Parsed<u64> {
     let what = match high {
         u64::MAX => what.to_string(),
@@ -116,7 +116,7 @@ pub(super) fn number(clause: &mut Clause<'_>, what: &str, low: u64, high: u64) -
     })
 }
 
-/// A number that may be left out; `3rd` is one too.
+/// Parses an optional positive number, written as `3` or `3rd`.
 pub(super) fn ordinal(clause: &mut Clause<'_>) -> Option<u32> {
     let word = clause.word()?;
     let digits = word.trim_end_matches(|c: char| c.is_ascii_lowercase());
@@ -129,10 +129,10 @@ pub(super) fn ordinal(clause: &mut Clause<'_>) -> Option<u32> {
     Some(number)
 }
 
-/// A share in thousandths: `5%`, `0.5%`.
+/// Parses a percentage, `5%` or `0.5%`, into thousandths.
 ///
 /// # Errors
-/// It is none.
+/// The next token is not a percentage from 0% to 100%.
 pub(super) fn permille(clause: &mut Clause<'_>) -> Parsed<u16> {
     clause.take("a share from 0% to 100% in steps of 0.1%", |word| {
         let number = word.strip_suffix('%')?;
@@ -144,7 +144,7 @@ pub(super) fn permille(clause: &mut Clause<'_>) -> Parsed<u16> {
     })
 }
 
-/// How much faster a clock runs, in millionths: `200ppm`, `+200ppm`, `-50ppm`, `1%`.
+/// Parses a clock drift, in parts per million: `200ppm`, `+200ppm`, `-50ppm`, `1%`.
 pub(super) fn ppm(clause: &mut Clause<'_>) -> Parsed<i64> {
     let _ = clause.eat("+");
     clause.take("a drift such as 200ppm, -50ppm or 1%", |word| {
@@ -181,10 +181,10 @@ const RATES: [(&str, u64); 17] = [
     ("mbit/s", 1_000_000),
 ];
 
-/// Bytes in a second: `1MB/s`, `10Mbit/s`, or `unlimited`, which is 0.
+/// Parses a rate into bytes per second: `1MB/s`, `10Mbit/s`, or `unlimited`, which is 0.
 ///
 /// # Errors
-/// It is none.
+/// The next token is not a rate of at least one byte per second.
 pub(super) fn rate(clause: &mut Clause<'_>) -> Parsed<u64> {
     if clause.eat("unlimited") {
         return Ok(0);
@@ -198,7 +198,7 @@ pub(super) fn rate(clause: &mut Clause<'_>) -> Parsed<u64> {
     })
 }
 
-/// `<= 2`, `at most 2` and the like; a bare number must be met exactly.
+/// Parses the operator of `<= 2`, `at most 2` and the like. No operator means equality.
 pub(super) fn compare(clause: &mut Clause<'_>) -> Compare {
     let found = clause.eat_any([
         ("<=", Compare::AtMost),
@@ -215,12 +215,12 @@ pub(super) fn compare(clause: &mut Clause<'_>) -> Compare {
     found.unwrap_or(Compare::Equal)
 }
 
-/// A name: a word or a text of printable characters without quotes.
+/// Parses a name: a word, or a quoted string of printable characters.
 ///
 /// # Errors
-/// There is none, or it is too long.
+/// The name is missing, blank or too long, or has control characters.
 pub(super) fn name(clause: &mut Clause<'_>, what: &str, chars_max: usize) -> Parsed<String> {
-    let Some(token) = clause.peek().filter(|token| token.kind != Kind::Sign) else {
+    let Some(token) = clause.peek().filter(|token| token.kind != Kind::Symbol) else {
         return Err(clause.problem(&format!("expected {what}")));
     };
     let fits = token.text.chars().count() <= chars_max && !token.text.trim().is_empty();
@@ -228,7 +228,7 @@ pub(super) fn name(clause: &mut Clause<'_>, what: &str, chars_max: usize) -> Par
         let place = token.place;
         let what = format!(
             "expected {what} of 1 to {chars_max} printable characters, found `{}`",
-            shown(token.text)
+            excerpt(token.text)
         );
         return Err(place.problem(what));
     }

@@ -1,17 +1,18 @@
-//! The ways in which a plan can be simpler, beside having fewer faults.
+//! The simplifications of a plan other than dropping faults.
 //!
-//! Each step gives candidates that are strictly simpler than the plan, so that taking them ends.
+//! Each step yields candidates that are strictly simpler than the plan, so shrinking terminates.
 
 use crate::plan::{
-    Crash, Fate, Fault, Hostile, Moment, Plan, Quality, Question, ScheduledFault, Senders, Who,
+    Crash, CrashPoint, DiskOutcome, Fault, Hostile, NodeCommand, Plan, Quality, ScheduledFault,
+    Senders, Who,
 };
 use crate::span::Span;
 
-/// Candidates for a plan, the boldest first. Each is made when it is asked for.
+/// Simpler variants of a plan, generated lazily, the largest simplification first.
 type Candidates<'a> = Box<dyn Iterator<Item = Plan> + 'a>;
 pub(super) type Step = fn(&Plan) -> Candidates<'_>;
 
-/// All steps, in the order in which they pay: fewer nodes and shorter runs make the rest cheap.
+/// All steps, most useful first: fewer nodes and shorter runs make the later steps cheap.
 pub(super) const STEPS: [Step; 8] = [
     fewer_nodes,
     earlier,
@@ -26,15 +27,15 @@ pub(super) const STEPS: [Step; 8] = [
 /// The steps that leave nodes, clients and moments as they are.
 pub(super) const IN_PLACE: [Step; 4] = [quiet_network, quiet_disk, plainer_faults, shorter_faults];
 /// Those that leave the faults as they are, too.
-pub(super) const SURROUNDINGS: [Step; 2] = [quiet_network, quiet_disk];
+pub(super) const ENVIRONMENT: [Step; 2] = [quiet_network, quiet_disk];
 
 /// Spans below this are no longer shortened.
 const SHORT: Span = Span::from_ms(4);
-/// An opening runs so long after its last fault.
-const OPENING: Span = Span::from_ms(3_000);
+/// An early-window plan runs this long after its last fault.
+const WINDOW_TAIL: Span = Span::from_ms(3_000);
 
 /// One, two or three neighbouring faults alone, during the first election or soon after it.
-pub(super) fn openings(plan: &Plan) -> Vec<Plan> {
+pub(super) fn early_windows(plan: &Plan) -> Vec<Plan> {
     let mut candidates: Vec<Plan> = Vec::new();
     for len in 1..=3.min(plan.faults.len().saturating_sub(1)) {
         for window in plan.faults.windows(len) {
@@ -46,7 +47,7 @@ pub(super) fn openings(plan: &Plan) -> Vec<Plan> {
                     scheduled.at = scheduled.at.minus(first).plus(start);
                 }
                 let last = plan.faults.last().map_or(start, |scheduled| scheduled.at);
-                plan.end_at_the_latest(last.plus(OPENING));
+                plan.end_at_the_latest(last.plus(WINDOW_TAIL));
                 let latest = plan.heal.unwrap_or(plan.end);
                 if last <= latest && !candidates.contains(&plan) {
                     candidates.push(plan);
@@ -62,7 +63,7 @@ fn fewer_nodes(plan: &Plan) -> Candidates<'_> {
     Box::new(nodes.map(|node| without_node(plan, node)))
 }
 
-/// The plan without a node; the nodes behind it move up.
+/// The plan without a node; the higher nodes are renumbered.
 fn without_node(plan: &Plan, gone: u64) -> Plan {
     let mut plan = plan.clone();
     plan.faults
@@ -84,10 +85,10 @@ fn without_node(plan: &Plan, gone: u64) -> Plan {
 fn keeps(fault: &mut Fault, gone: u64) -> bool {
     if let Fault::Ask(
         _,
-        Question::Transfer(Some(of))
-        | Question::AddVoter(of)
-        | Question::RemoveVoter(of)
-        | Question::Grant(_, of, _),
+        NodeCommand::Transfer(Some(of))
+        | NodeCommand::AddVoter(of)
+        | NodeCommand::RemoveVoter(of)
+        | NodeCommand::Grant(_, of, _),
     )
     | Fault::Hostile(_, Hostile::CopyOf(of)) = fault
         && !stays(of, gone)
@@ -100,18 +101,18 @@ fn keeps(fault: &mut Fault, gone: u64) -> bool {
 fn who_stays(who: &mut Who, gone: u64) -> bool {
     match who {
         Who::Node(node) => stays(node, gone),
-        Who::Part(_) => true,
+        Who::Role(_) => true,
     }
 }
 
-/// Moves a node behind the one that is gone up by one. Returns false for the one that is gone.
+/// Renumbers a node after the removal of `gone`. Returns false for `gone` itself.
 fn stays(node: &mut u64, gone: u64) -> bool {
     let stays = *node != gone;
     *node -= u64::from(*node > gone);
     stays
 }
 
-/// The same faults, sooner: all of them, or those behind one of them.
+/// The same faults, sooner: all of them, or those from one of them on.
 fn earlier(plan: &Plan) -> Candidates<'_> {
     let candidates = (0..plan.faults.len()).flat_map(move |from| {
         let before = from
@@ -222,16 +223,24 @@ fn quiet_disk(plan: &Plan) -> Candidates<'_> {
 /// One fault a little plainer: an untorn crash, a crash at the first such moment.
 fn plainer_faults(plan: &Plan) -> Candidates<'_> {
     each_fault(plan, |scheduled| {
-        let Fault::Crash(_, Crash { moment, fate, .. }) = &mut scheduled.fault else {
+        let Fault::Crash(
+            _,
+            Crash {
+                moment,
+                disk_outcome,
+                ..
+            },
+        ) = &mut scheduled.fault
+        else {
             return false;
         };
         let nth = match moment {
-            Moment::Persist(nth) | Moment::Synced(nth) => Some(nth),
-            Moment::Vote(nth) | Moment::VoteSent(nth) => Some(nth),
-            Moment::Now => None,
+            CrashPoint::Persist(nth) | CrashPoint::Synced(nth) => Some(nth),
+            CrashPoint::Vote(nth) | CrashPoint::VoteSent(nth) => Some(nth),
+            CrashPoint::Now => None,
         };
         let counts_more = nth.is_some_and(|nth| std::mem::replace(nth, 1) > 1);
-        std::mem::replace(fate, Fate::Lost) != Fate::Lost || counts_more
+        std::mem::replace(disk_outcome, DiskOutcome::Lost) != DiskOutcome::Lost || counts_more
     })
 }
 
@@ -271,7 +280,7 @@ mod tests {
     use crate::plan::PartitionMember;
 
     #[test]
-    fn candidates_are_plans_and_taking_them_ends() {
+    fn candidates_are_valid_plans_and_simplifying_terminates() {
         for seed in 0..60 {
             let first = crate::swarm::expand(seed);
             for step in STEPS {

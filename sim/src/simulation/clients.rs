@@ -1,4 +1,4 @@
-//! The clients reach the nodes, and the answers reach the clients.
+//! Sends the writes of the clients to nodes and handles the replies.
 
 use quorate_core::control::{Effect, Refused};
 use quorate_core::id::{Epoch, LogIndex, Ticket};
@@ -8,14 +8,14 @@ use super::Simulation;
 use crate::checkers::no_stale_epoch_write::Checker as Fencing;
 use crate::engine::des::Due;
 use crate::marks::Mark;
-use crate::workload::{Asked, Ending, TIMEOUT_NS};
+use crate::workload::{Asked, AttemptOutcome, TIMEOUT_NS};
 
-/// No client begins or repeats anything so long before the end of a run.
+/// Clients send and retry nothing during this final part of a run.
 pub(super) const CLOSING_NS: u64 = 3_000_000_000;
 
 impl Simulation {
-    /// The longest time without an acknowledgement while clients had something to write, the
-    /// present one included, and when it began.
+    /// The length and start of the longest gap between acknowledgements while clients were writing,
+    /// including a gap that is still open.
     pub(super) fn longest_gap(&self) -> (u64, u64) {
         let until = self.now.min(self.plan.end.ns().saturating_sub(CLOSING_NS));
         let asked_for = self.workload.asks_for(until).unwrap_or(0);
@@ -38,7 +38,7 @@ impl Simulation {
                 self.command(host, ticket, command);
             }
         }
-        // An answer may have come at once, and with it another turn.
+        // An immediate reply may already have scheduled the next turn.
         if self.workload.is_turn(client, turn) {
             let turn = self.workload.next_turn(client);
             self.queue
@@ -46,7 +46,7 @@ impl Simulation {
         }
     }
 
-    /// The nodes that can be asked. Who asks a hostile peer gets lies, and no service.
+    /// The hosts that clients can use: started and not hostile.
     pub(super) fn live(&self) -> Vec<usize> {
         let is_live = |index: &usize| self.hosts[*index].is_up() && !self.is_hostile(*index);
         (0..self.hosts.len()).filter(is_live).collect()
@@ -71,7 +71,7 @@ impl Simulation {
         answer: Result<Answer, Refusal>,
     ) {
         if self.on_service_reply(ticket, &answer)
-            || self.on_told(host, ticket, &answer)
+            || self.on_plan_reply(host, ticket, &answer)
             || self.on_read(host, ticket, &answer)
         {
             return;
@@ -88,7 +88,7 @@ impl Simulation {
                 self.on_acknowledged(host, &asked, index);
                 let checker = &mut self.checkers.reads_are_linearizable;
                 checker.written(asked.client, asked.request.0);
-                Ending::Done
+                AttemptOutcome::Done
             }
             Ok(Answer::Applied {
                 index,
@@ -96,34 +96,34 @@ impl Simulation {
             }) => {
                 self.on_acknowledged(host, &asked, index);
                 self.check_reply(host, index);
-                Ending::Done
+                AttemptOutcome::Done
             }
             Ok(Answer::Applied {
                 outcome: Err(Refused::StaleEpoch { current, holder }),
                 ..
             }) => {
                 self.on_stale(asked, current, holder.is_some());
-                Ending::Stale
+                AttemptOutcome::Stale
             }
             Ok(Answer::Applied {
                 outcome: Err(Refused::Superseded),
                 ..
             }) => {
                 let what = format!("somebody else made a later request of {client_id}");
-                return self.demand("hostile_peer", Err(what));
+                return self.verify("hostile_peer", Err(what));
             }
             Ok(Answer::Applied {
                 outcome: Err(_), ..
-            }) => Ending::Done,
+            }) => AttemptOutcome::Done,
             Err(Refusal::Busy) => {
                 self.marks.hit(Mark::ProposalCrowdedOut);
-                Ending::Again
+                AttemptOutcome::Again
             }
-            Err(Refusal::Unknown | Refusal::Stopping | Refusal::Pending) => Ending::Again,
+            Err(Refusal::Unknown | Refusal::Stopping | Refusal::Pending) => AttemptOutcome::Again,
             Ok(_) | Err(_) => {
                 let id = self.hosts[host].id;
                 let what = format!("{id} gave {client_id} an answer that fits no write");
-                return self.demand("acknowledged_survive", Err(what));
+                return self.verify("acknowledged_survive", Err(what));
             }
         };
         let wait = self.workload.answered(asked.client, ending);
@@ -140,7 +140,7 @@ impl Simulation {
     fn on_stale(&mut self, asked: Asked, current: Epoch, is_held: bool) {
         if let Some(epoch) = asked.epoch {
             let verdict = Fencing::refused(asked.id, epoch, current, is_held);
-            self.demand("no_stale_epoch_write", verdict);
+            self.verify("no_stale_epoch_write", verdict);
         }
         self.totals.stale_refused += 1;
         self.marks.hit(Mark::StaleEpochRefused);
@@ -150,8 +150,8 @@ impl Simulation {
 
     fn on_acknowledged(&mut self, host: usize, asked: &Asked, index: LogIndex) {
         let (client, request, begun) = (asked.id, asked.request, asked.begun);
-        demand!(self: acknowledged_survive.acknowledged(client, request, index));
-        demand!(self: no_stale_epoch_write.acknowledged(index, client, request));
+        verify!(self: acknowledged_survive.acknowledged(client, request, index));
+        verify!(self: no_stale_epoch_write.acknowledged(index, client, request));
         self.checkers.core_goes_on.decided(begun);
         self.checkers.hostile_peer.decided(self.now);
         if let Some(heal) = self.plan.heal.filter(|heal| begun >= heal.ns()) {

@@ -1,4 +1,4 @@
-//! Dialling, moving bytes, closing.
+//! Simulated TCP connections: dialling, moving bytes, closing.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,18 +14,18 @@ use quorate_core::transport::{
 use quorate_core::wire::Message;
 
 use super::host::{PendingDial, host_at};
-use super::sessions::keep;
-use super::traffic::Tie;
+use super::sessions::owned_output;
+use super::traffic::SessionIds;
 use super::{NEVER, Simulation, slot};
 use crate::engine::des::{Due, ProcessDue};
 use crate::marks::Mark;
-use crate::network::{Conn, End, Pipe, Segment, ways};
+use crate::network::{Conn, End, Pipe, Segment, hops};
 
-/// The opening of a connection that is held by a stall tries again after this long.
+/// A connection attempt over a stalled link retries after this long.
 const RETRY_NS: u64 = 20_000_000;
-/// Bytes handed to the network at a time.
-const BUDGET: usize = 64 * 1024;
-/// A socket takes no more while this many bytes are on their way.
+/// A segment takes no further record once it has this many bytes.
+const SEGMENT_BYTES: usize = 64 * 1024;
+/// A socket is full while this many bytes are in flight.
 const SOCKET_BYTES: usize = 256 * 1024;
 
 fn nanos(time: Duration) -> u64 {
@@ -33,12 +33,12 @@ fn nanos(time: Duration) -> u64 {
 }
 
 impl Simulation {
-    /// Dials an address, or has it dialled by a relay.
+    /// Dials an address, directly or through a relay.
     pub(super) fn dial(&mut self, from: usize, pending: PendingDial) {
         let PendingDial { address, relay, .. } = pending;
         let boot = self.hosts[from].boot;
         let to = host_at(address).filter(|to| *to < self.hosts.len());
-        let way = ways(from, relay.map(|(relay, _)| relay), to.unwrap_or(from));
+        let way = hops(from, relay.map(|(relay, _)| relay), to.unwrap_or(from));
         let at = self.links.arrival_over(self.now, way, 0, &mut self.network);
         if let Some(process) = &mut self.hosts[from].process {
             let until = self.now + nanos(CONNECT_TIMEOUT);
@@ -48,7 +48,7 @@ impl Simulation {
         }
     }
 
-    /// The opening of a connection is where it was sent, or would be.
+    /// A connection attempt reaches its target address: it connects, retries or fails.
     pub(super) fn on_opened(&mut self, from: usize, boot: u64, dial: usize) {
         let host = &self.hosts[from];
         let Some(process) = host.process.as_ref().filter(|_| host.boot == boot) else {
@@ -62,10 +62,10 @@ impl Simulation {
         } = pending;
         let target = host_at(address).filter(|target| *target < self.hosts.len());
         if let Some((relay, is_detour)) = relay {
-            // A relay that cannot connect closes the connection, and nobody is told.
+            // If the relay cannot connect, the dialling node gets no event.
             let is_open = |to: &usize| {
-                let there = self.links.is_blocked(ways(from, Some(relay), *to));
-                let back = self.links.is_blocked(ways(*to, Some(relay), from));
+                let there = self.links.is_blocked(hops(from, Some(relay), *to));
+                let back = self.links.is_blocked(hops(*to, Some(relay), from));
                 let up = [relay, *to].iter().all(|host| self.hosts[*host].is_up());
                 self.is_at(*to, address) && up && !there && !back
             };
@@ -162,7 +162,7 @@ impl Simulation {
             versions: VersionRange::OURS,
             cluster,
             peer,
-            // Starts of one host are told apart by their boots, and a copy claims any boot.
+            // The boot serves as process id. A peer with a copied key claims a random one.
             process: peer.boot,
             address,
             generation,
@@ -203,7 +203,7 @@ impl Simulation {
         self.transmit(host, link, priority, altered.as_ref().unwrap_or(message));
     }
 
-    /// Sends a message of a host, whoever wrote it.
+    /// Queues a genuine or forged message on a link.
     pub(super) fn transmit(
         &mut self,
         host: usize,
@@ -223,33 +223,33 @@ impl Simulation {
         if let (Err(_), Some(record)) = (&sent, &mut self.record) {
             record.refused((conn, end), message);
         }
-        if !self.touched.contains(&(conn, end)) {
-            self.touched.push((conn, end));
+        if !self.unflushed.contains(&(conn, end)) {
+            self.unflushed.push((conn, end));
         }
         Some(())
     }
 
-    /// The connection that a process knows under this name, and which end of it is its own.
+    /// The connection and end behind a link id of a process.
     pub(super) fn end_of(&self, host: usize, link: LinkId) -> Option<(usize, usize)> {
         let links = &self.hosts[host].process.as_ref()?.links;
         links.get(slot(link)).copied()
     }
 
-    /// Sends what the last step has submitted.
-    pub(super) fn flush_touched(&mut self) {
-        let mut touched = std::mem::take(&mut self.touched);
-        for (conn, end) in touched.drain(..) {
+    /// Flushes the connection ends that have newly submitted messages.
+    pub(super) fn flush_submitted(&mut self) {
+        let mut unflushed = std::mem::take(&mut self.unflushed);
+        for (conn, end) in unflushed.drain(..) {
             self.flush(conn, end);
         }
-        self.touched = touched;
+        self.unflushed = unflushed;
     }
 
-    /// Sends what an end has to send, as far as its socket takes it.
+    /// Sends an end's pending bytes until its socket is full.
     pub(super) fn flush(&mut self, conn: usize, end: usize) {
         while self.flush_some(conn, end) == Some(true) {}
     }
 
-    /// Sends a segment, if there is something to send; whether there is more.
+    /// Sends one segment and returns whether more is pending, or `None` if it sent nothing.
     fn flush_some(&mut self, conn: usize, end: usize) -> Option<bool> {
         let state = self.conns[conn].as_mut()?;
         let peer = state.ends[1 - end].host;
@@ -259,26 +259,26 @@ impl Simulation {
         let traffic = process.sessions.get_mut(peer).filter(|_| from.open)?;
         let session = &mut traffic.session;
         let now = process.clock.at(self.now);
-        let (mut bytes, mut wrong) = (Vec::new(), Ok(()));
+        let (mut bytes, mut verdict) = (Vec::new(), Ok(()));
         let checker = self.checkers.critical_first.get_mut(&(from.host, peer));
         let mut checker = checker.filter(|_| from.link.carries(session));
         let mut has_more = room > 0;
-        while has_more && bytes.len() < BUDGET.min(room) {
+        while has_more && bytes.len() < SEGMENT_BYTES.min(room) {
             let record = |record: &[u8]| {
                 bytes.extend_from_slice(record);
                 if let Some(checker) = &mut checker {
-                    wrong = checker.left(record);
+                    verdict = checker.left(record);
                 }
             };
             has_more = from.link.transmit(now, session, &mut self.scratch, record) > 0
                 && from.link.wants_transmit(session)
-                && wrong.is_ok();
+                && verdict.is_ok();
         }
         if bytes.is_empty() {
             return None;
         }
         state.pipes[end].bytes += bytes.len();
-        self.demand("critical_first", wrong);
+        self.verify("critical_first", verdict);
         self.send_segment(conn, end, Segment::Bytes(bytes));
         Some(has_more)
     }
@@ -288,7 +288,7 @@ impl Simulation {
         let Some(state) = state.filter(|it| !it.pipes[end].is_dead) else {
             return;
         };
-        let ways = state.ways(end);
+        let ways = state.hops(end);
         let bytes = match &segment {
             Segment::Bytes(bytes) => bytes.len(),
             Segment::Close => 0,
@@ -301,10 +301,10 @@ impl Simulation {
         self.queue.push(at, Due::Arrived { conn, end: 1 - end });
     }
 
-    /// Hands over the next segment that has arrived at an end, unless the way is cut.
+    /// Delivers the next segment that has arrived at an end, unless the link is cut or stalled.
     pub(super) fn take_segment(&mut self, conn: usize, end: usize) -> Option<()> {
         let state = self.conns[conn].as_mut()?;
-        let ways = state.ways(1 - end);
+        let ways = state.hops(1 - end);
         let pipe = &mut state.pipes[1 - end];
         let has_arrived = pipe.segments.front().is_some_and(|(at, _)| *at <= self.now);
         if !has_arrived || self.links.is_blocked(ways) {
@@ -320,7 +320,7 @@ impl Simulation {
             }
         }
         if !state.ends[end].open {
-            self.refuse_stray(conn, end);
+            self.reset_abandoned(conn, end);
         } else if let Segment::Bytes(bytes) = segment {
             self.on_bytes(conn, end, &bytes);
         } else {
@@ -336,13 +336,13 @@ impl Simulation {
         let host = to.host;
         let process = self.hosts[host].process.as_mut()?;
         let traffic = process.sessions.get_mut(peer)?;
-        let (now, before) = (process.clock.at(self.now), Tie::of(&traffic.session));
-        let mut heard = std::mem::take(&mut self.heard);
+        let (now, before) = (process.clock.at(self.now), SessionIds::of(&traffic.session));
+        let mut outputs = std::mem::take(&mut self.link_outputs);
         traffic.receive(now, &mut to.link, bytes, &mut |output| {
-            heard.push(keep(output));
+            outputs.push(owned_output(output));
         });
-        let ties = [before, Tie::of(&traffic.session)];
-        self.on_heard(conn, end, ties, heard);
+        let ids = [before, SessionIds::of(&traffic.session)];
+        self.on_link_outputs(conn, end, ids, outputs);
         self.flush(conn, end);
         if self.plan.workload.senders.is_some() {
             self.flush_to(host, peer);
@@ -350,7 +350,7 @@ impl Simulation {
         self.arm_link(conn, end)
     }
 
-    /// An end is closed, not by its own process if it `is_lost`; both sides get to know.
+    /// Closes an end and notifies both sides. `is_lost` means that its own process did not ask.
     pub(super) fn close_end(&mut self, conn: usize, end: usize, is_lost: bool) {
         self.send_segment(conn, end, Segment::Close);
         let Some(state) = self.conns[conn].as_mut() else {
@@ -359,9 +359,9 @@ impl Simulation {
         let closed = &mut state.ends[end];
         closed.open = false;
         let (host, link, up, dialed) = (closed.host, closed.link_id, closed.up, closed.dialed);
-        self.carry_over(conn, end);
+        self.migrate_session(conn, end);
         self.note_disconnected(conn, end, is_lost);
-        self.forget(conn);
+        self.remove_if_closed(conn);
         if up {
             self.step(host, Event::LinkDown { link });
         } else if let Some(address) = dialed {
@@ -373,7 +373,7 @@ impl Simulation {
         }
     }
 
-    pub(super) fn forget(&mut self, conn: usize) {
+    pub(super) fn remove_if_closed(&mut self, conn: usize) {
         let is_over = |conn: &Conn| conn.ends.iter().all(|end| !end.open);
         if let Some(over) = self.conns[conn].take_if(|it| is_over(it)) {
             for (end, host) in over.ends.iter().map(|it| it.host).enumerate() {
@@ -390,34 +390,34 @@ impl Simulation {
         let state = self.conns[conn].as_mut()?;
         let own = state.ends.get_mut(end).filter(|end| end.open)?;
         own.link.close();
-        self.carry_over(conn, end);
+        self.migrate_session(conn, end);
         self.flush(conn, end);
         self.send_segment(conn, end, Segment::Close);
         self.conns[conn].as_mut()?.ends[end].open = false;
         self.note_disconnected(conn, end, false);
-        self.forget(conn);
+        self.remove_if_closed(conn);
         Some(())
     }
 
-    /// A node lets its host talk over a connection.
+    /// Admits a connection for application traffic.
     pub(super) fn admit(&mut self, host: usize, link: LinkId) -> Option<()> {
         let (conn, end) = self.end_of(host, link)?;
         let state = self.conns[conn].as_mut().filter(|it| it.ends[end].open)?;
         let process = self.hosts[host].process.as_mut()?;
         let traffic = process.sessions.get_mut(state.ends[1 - end].host)?;
-        let (now, before) = (process.clock.at(self.now), Tie::of(&traffic.session));
-        let mut heard = std::mem::take(&mut self.heard);
+        let (now, before) = (process.clock.at(self.now), SessionIds::of(&traffic.session));
+        let mut outputs = std::mem::take(&mut self.link_outputs);
         let own = &mut state.ends[end].link;
-        traffic.admit(now, own, &mut |output| heard.push(keep(output)));
+        traffic.admit(now, own, &mut |output| outputs.push(owned_output(output)));
         traffic.on_connected(now);
         state.ends[end].is_admitted = true;
-        let ties = [before, Tie::of(&traffic.session)];
-        self.on_heard(conn, end, ties, heard);
+        let ids = [before, SessionIds::of(&traffic.session)];
+        self.on_link_outputs(conn, end, ids, outputs);
         self.flush(conn, end);
         Some(())
     }
 
-    /// A process has died: the kernel closes its ends. With its machine gone nobody is told.
+    /// Closes the ends of a dead process, as its kernel would. A silent crash notifies no peer.
     pub(super) fn close_ends_of(&mut self, links: &[(usize, usize)], is_silent: bool) {
         for (conn, end) in links.iter().copied() {
             let state = self.conns[conn].as_mut();
@@ -429,7 +429,7 @@ impl Simulation {
             if !is_silent {
                 self.send_segment(conn, end, Segment::Close);
             }
-            self.forget(conn);
+            self.remove_if_closed(conn);
         }
     }
 
@@ -454,12 +454,12 @@ impl Simulation {
         let now = self.hosts[to.host].process.as_ref()?.clock.at(self.now);
         let deadline = to.link.deadline();
         if deadline.is_some_and(|deadline| deadline.at <= now) {
-            let mut heard = std::mem::take(&mut self.heard);
+            let mut outputs = std::mem::take(&mut self.link_outputs);
             to.link.tick(now, &mut |output| {
-                heard.push(keep(TrafficOutput::Link(output)))
+                outputs.push(owned_output(TrafficOutput::Link(output)))
             });
-            // No time that passes ends a session here.
-            self.on_heard(conn, end, [Tie::default(); 2], heard);
+            // A link tick never ends a session, so the session ids are unused.
+            self.on_link_outputs(conn, end, [SessionIds::default(); 2], outputs);
             self.flush(conn, end);
         }
         self.arm_link(conn, end)

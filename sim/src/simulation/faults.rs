@@ -1,4 +1,4 @@
-//! Carrying out the faults of a plan, and healing them.
+//! Injects and heals the faults of a plan.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,12 @@ use quorate_core::raft::Role;
 
 use super::Simulation;
 use super::host::{Condition, Process};
-use crate::checkers::able_core::AbleCore;
+use crate::checkers::liveness_core::LivenessCore;
 use crate::engine::des::Due;
 use crate::marks::Mark;
-use crate::plan::{Fate, Fault, Moment, NetworkLinks, Part, PartitionMember, Return, Who};
+use crate::plan::{
+    CrashPoint, DiskOutcome, Fault, NetworkLinks, PartitionMember, RaftRole, RestartOptions, Who,
+};
 use crate::record::What;
 use crate::span::Span;
 
@@ -21,21 +23,21 @@ impl Simulation {
             return;
         };
         let (fault, lasts) = (scheduled.fault.clone(), scheduled.lasts);
-        self.is_troubled = true;
+        self.had_fault = true;
         if !fault.mends() {
             self.checkers.core_goes_on.disturbed();
         }
         self.trace.note(self.now, &index);
         self.note_fault(index);
         if let Some(lasts) = lasts {
-            self.queue.push(self.now + lasts.ns(), Due::Over(index));
+            self.queue.push(self.now + lasts.ns(), Due::FaultEnd(index));
         }
         self.apply_fault(index, fault, lasts);
     }
 
-    /// What a fault does; nothing if nobody plays the part that it names.
+    /// Applies a fault. Does nothing if it targets a leader or follower and there is none.
     fn apply_fault(&mut self, index: usize, fault: Fault, lasts: Option<Span>) -> Option<()> {
-        // The fault that ends by itself, for what it closes.
+        // A timed fault tags the links that it cuts, so that its end can reopen them.
         let until = lasts.map(|_| index);
         match fault {
             Fault::Cut(links) => self.cut(&links, until),
@@ -52,7 +54,7 @@ impl Simulation {
             Fault::Crash(who, crash) => {
                 let who = self.resolve(who)?;
                 self.hosts[who].pending_crash = Some(crash);
-                if crash.moment == Moment::Now {
+                if crash.moment == CrashPoint::Now {
                     self.execute_pending_crash(who);
                 }
             }
@@ -94,23 +96,25 @@ impl Simulation {
             Fault::FlipBit(who) => self.flip_bit(self.resolve(who)?),
             Fault::Join(who) => self.join(self.resolve(who)?),
             Fault::Ask(who, question) => self.ask(self.resolve(who)?, &question, index),
-            Fault::Mend(core) => self.mend(&core),
+            Fault::Mend(core) => self.heal_core(&core),
             Fault::Hostile(who, kind) => self.become_hostile(who, kind, index),
         }
         Some(())
     }
 
-    /// A crashed process comes back, perhaps with another disk or address.
-    fn restart(&mut self, host: usize, back: Return) {
+    /// Restarts a crashed process, optionally with a different disk, build or address.
+    fn restart(&mut self, host: usize, back: RestartOptions) {
         if self.hosts[host].process.is_some() {
             return;
         }
-        if let Some(fate) = back.fate {
-            self.hosts[host].disk.reconsider(fate, &mut self.disks);
+        if let Some(disk_outcome) = back.disk_outcome {
+            self.hosts[host]
+                .disk
+                .redo_crash(disk_outcome, &mut self.disks);
             let condition = &mut self.hosts[host].condition;
-            let is_another = matches!(fate, Fate::Rebuilt | Fate::Wiped);
+            let is_another = matches!(disk_outcome, DiskOutcome::Rebuilt | DiskOutcome::Wiped);
             if is_another && *condition == Condition::Corrupt {
-                *condition = Condition::Fine;
+                *condition = Condition::Ready;
             }
         }
         self.hosts[host].is_older = back.older;
@@ -120,8 +124,8 @@ impl Simulation {
         self.on_restart(host);
     }
 
-    /// These hosts run and hear each other; what troubles the others stays.
-    fn mend(&mut self, core: &[Who]) {
+    /// Heals these hosts and the links between them. Faults elsewhere stay.
+    fn heal_core(&mut self, core: &[Who]) {
         let core: BTreeSet<usize> = core.iter().filter_map(|who| self.resolve(*who)).collect();
         let links = core
             .iter()
@@ -140,18 +144,18 @@ impl Simulation {
         self.checkers.core_goes_on.mended(self.now, core);
     }
 
-    /// Those of the hosts that run, which must go on if they can decide. Whoever is being rebuilt
-    /// does not decide with them.
-    fn core_of(&self, hosts: impl Iterator<Item = usize>) -> AbleCore {
+    /// The running hosts among these, which must make progress if they form a quorum. Nodes that
+    /// are rebuilding their log do not count.
+    fn core_of(&self, hosts: impl Iterator<Item = usize>) -> LivenessCore {
         let hosts = hosts.map(|host| &self.hosts[host]);
         let running: Vec<(NodeId, &Process)> = hosts
             .filter_map(|host| Some((host.id, host.process.as_ref()?)))
             .filter(|(_, process)| !process.node.view().raft().is_rebuilding())
             .collect();
-        let mut core = AbleCore::of(running.iter().map(|(id, _)| *id).collect())
+        let mut core = LivenessCore::of(running.iter().map(|(id, _)| *id).collect())
             .with_witnesses(self.witnesses());
         for (id, process) in &running {
-            core.goes_by(*id, process.node.view().raft().voters());
+            core.observe_voters(*id, process.node.view().raft().voters());
         }
         core
     }
@@ -168,8 +172,8 @@ impl Simulation {
         self.resume(host);
     }
 
-    /// A fault that lasts a while is over, unless a later one has taken its place.
-    pub(super) fn on_over(&mut self, fault: usize) {
+    /// Ends a timed fault, except where a later fault has replaced it.
+    pub(super) fn on_fault_end(&mut self, fault: usize) {
         self.end_hostile(Some(fault));
         for host in 0..self.hosts.len() {
             let state = &mut self.hosts[host];
@@ -223,7 +227,7 @@ impl Simulation {
         if !backlog.is_empty() {
             self.marks.hit(Mark::Backlog);
         }
-        self.note(Some(id), What::WentOn);
+        self.note(Some(id), What::Resumed);
         for due in backlog {
             self.queue.push(self.now, due);
         }
@@ -232,8 +236,8 @@ impl Simulation {
         }
     }
 
-    /// Counts towards a crash to come; true when its moment is there.
-    pub(super) fn count_down(&mut self, host: usize, counts: impl Fn(Moment) -> bool) -> bool {
+    /// Counts an event towards a pending crash. Returns true when the crash is due.
+    pub(super) fn count_down(&mut self, host: usize, counts: impl Fn(CrashPoint) -> bool) -> bool {
         let Some(pending_crash) = self.hosts[host]
             .pending_crash
             .as_mut()
@@ -242,25 +246,25 @@ impl Simulation {
             return false;
         };
         match &mut pending_crash.moment {
-            Moment::Now => true,
-            Moment::Persist(left)
-            | Moment::Vote(left)
-            | Moment::VoteSent(left)
-            | Moment::Synced(left) => {
+            CrashPoint::Now => true,
+            CrashPoint::Persist(left)
+            | CrashPoint::Vote(left)
+            | CrashPoint::VoteSent(left)
+            | CrashPoint::Synced(left) => {
                 *left = left.saturating_sub(1);
                 *left == 0
             }
         }
     }
 
-    /// Who is meant: a leader only if there is one.
+    /// The index of the host that `who` refers to now, if any.
     pub(super) fn resolve(&self, who: Who) -> Option<usize> {
         match who {
             Who::Node(number) => {
                 let index = usize::try_from(number).ok()?.checked_sub(1)?;
                 (index < self.hosts.len()).then_some(index)
             }
-            Who::Part(Part::Leader) => {
+            Who::Role(RaftRole::Leader) => {
                 let hosts = self.hosts.iter().enumerate();
                 let leads = hosts.filter_map(|(index, host)| {
                     let soft_state = host.process.as_ref()?.soft_state;
@@ -268,7 +272,7 @@ impl Simulation {
                 });
                 leads.max().map(|(_, index)| index)
             }
-            Who::Part(Part::Follower) => {
+            Who::Role(RaftRole::Follower) => {
                 let follows = |it: &Process| it.soft_state.role == Role::Follower;
                 let mut hosts = self.hosts.iter();
                 hosts.position(|host| host.process.as_ref().is_some_and(follows))
@@ -276,7 +280,7 @@ impl Simulation {
         }
     }
 
-    /// The ways between two sides, as pairs of hosts; none stands for all of them.
+    /// The directed links between two sides, as pairs of hosts. `None` means all links.
     pub(super) fn pairs(&self, links: &NetworkLinks) -> Option<BTreeSet<(usize, usize)>> {
         if links.from.is_empty() && links.to.is_empty() {
             return None;
@@ -322,7 +326,7 @@ impl Simulation {
         })
     }
 
-    /// Sets all ways at once: those within a group are open, all others closed.
+    /// Opens the links within each group and cuts all others.
     fn partition(&mut self, groups: &[Vec<PartitionMember>], until: Option<usize>) {
         let Some(groups) = self.partition_groups(groups) else {
             return;
@@ -341,8 +345,8 @@ impl Simulation {
         self.release_held();
     }
 
-    /// Who sits in which group. None if a part that is named is played by nobody: a partition
-    /// without the node it is about would be another one.
+    /// The hosts of each group. Returns `None` if a named node cannot be resolved, because the
+    /// partition would then not be the one that the plan means.
     fn partition_groups(&self, groups: &[Vec<PartitionMember>]) -> Option<Vec<Vec<usize>>> {
         let mut free: BTreeSet<usize> = (0..self.hosts.len()).collect();
         let mut hosts: Vec<Vec<usize>> = vec![Vec::new(); groups.len()];

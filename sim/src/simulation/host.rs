@@ -1,4 +1,4 @@
-//! A machine of the simulation: its disk stays when its process ends.
+//! Simulated hosts and the processes that run on them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -27,44 +27,44 @@ pub(super) struct Process {
     pub(super) node: Node,
     pub(super) clock: Clock,
     pub(super) started: bool,
-    /// It was asked to leave, and has not begun to tell so.
+    /// The node was asked to leave and has not announced it yet.
     pub(super) is_leaving: bool,
-    /// Why it ends by itself, if it does.
-    pub(super) stops: Option<&'static str>,
-    /// The heap entry armed for the node's deadline.
+    /// Set if the process exits on its own rather than crashing.
+    pub(super) stop_reason: Option<&'static str>,
+    /// The time of the queued wake-up for the node's deadline, or `NEVER`.
     pub(super) armed: u64,
     /// Connection and end of each link, by the link's number.
     pub(super) links: Vec<(usize, usize)>,
-    /// Those that are not over.
+    /// The links whose connection is still open at either end.
     pub(super) open_links: BTreeSet<(usize, usize)>,
     pub(super) sessions: Sessions,
     pub(super) process_workload: ProcessWorkload,
-    /// Each with the time at which it fails.
+    /// All dials of this boot, each with the time at which it times out.
     pub(super) dials: Vec<(PendingDial, u64)>,
     pub(super) soft_state: SoftState,
-    /// When it last received a message, by the host that sent it.
+    /// The time of the last message from each peer.
     pub(super) contacts: BTreeMap<NodeId, u64>,
-    /// The epoch of the exclusive role that its host has released last: it does not act any more.
+    /// The epoch of the exclusive role that this process last released and no longer acts under.
     pub(super) released: Epoch,
-    /// The voters it goes by, as of its last step but the one being looked at.
+    /// The node's voters. While a step is being checked, these are the voters before that step.
     pub(super) voters: Voters,
     /// The last committed entry a checker has seen of this boot.
     pub(super) seen: LogIndex,
     /// The last snapshot a checker has seen of this boot.
     pub(super) snapshot_seen: LogIndex,
-    /// How often the node had written of its own state when a checker last saw it.
+    /// The node's count of gossip state writes at the last check.
     pub(super) state_writes: u64,
-    /// The digest of the state that a checker has seen last.
+    /// The gossip digest at the last check.
     pub(super) state_seen: Option<u64>,
-    /// The state of the member list that a look has read.
+    /// The member list's change count at the last check.
     pub(super) members_seen: Option<u64>,
-    /// The replica of the host's own state.
+    /// This process's replica of the application state machine.
     pub(super) host_state: Box<dyn HostState>,
-    /// What it has saved for the next snapshot, until the node gets it.
+    /// The state saved for the next snapshot, until it is passed to the node.
     pub(super) saved: Option<(LogIndex, Vec<u8>)>,
-    /// The state of the member list that was the truth, and which truth.
+    /// The member list's change count and `process_changes` when the list was last correct.
     pub(super) agreed: Option<(u64, u64)>,
-    /// The machines beside the node, if hosts hold transactions or sessions.
+    /// The transaction and session machines, if the workload uses them.
     pub(super) services: Option<Box<ProcessServices>>,
 }
 
@@ -78,7 +78,7 @@ pub(super) struct PendingDial {
 }
 
 impl Process {
-    /// Whether it tells the others that it has left.
+    /// Whether the node has marked itself as left.
     pub(super) fn has_left(&self) -> bool {
         let view = self.node.view();
         let own = view.membership().member(view.me().node);
@@ -89,11 +89,11 @@ impl Process {
 /// Whether a host can have a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
-    /// It can.
-    Fine,
+    /// It can start a process.
+    Ready,
     /// It has not joined yet.
     Absent,
-    /// It has left.
+    /// It has left the cluster, or was a hostile peer.
     Gone,
     /// Its disk has failed.
     Halted,
@@ -108,30 +108,30 @@ pub(super) struct Host {
     pub(super) seed: Seed,
     pub(super) process: Option<Process>,
     pub(super) boot: u64,
-    /// It starts next from the oldest build.
+    /// The next start uses the oldest build.
     pub(super) is_older: bool,
     pub(super) disk: Disk,
-    /// What the host keeps of its own state, if it does.
+    /// The application state that the host has persisted, if any.
     pub(super) kept_state: Option<Vec<u8>>,
     pub(super) account: Account,
     pub(super) pending_crash: Option<Crash>,
     pub(super) paused: bool,
-    /// By which fault.
+    /// The index of the fault that paused it.
     pub(super) paused_by: usize,
     pub(super) backlog: Vec<Due>,
     pub(super) commands: Vec<(Ticket, Command)>,
     pub(super) condition: Condition,
-    /// How often it has got a new address.
+    /// The number of address changes.
     pub(super) moves: u8,
-    /// Its machine is gone with its process: nobody is told anything.
+    /// The whole machine crashed, so it neither closes nor refuses connections.
     pub(super) is_silent: bool,
-    /// What each event costs its process.
+    /// The CPU time per event; 0 unless the CPU is slowed.
     pub(super) step_ns: u64,
     pub(super) cpu_slowed_by: usize,
     pub(super) busy_until: u64,
-    /// What a slow process has not come to yet.
+    /// Events that wait for the slow CPU.
     pub(super) waiting: VecDeque<Due>,
-    /// How many millionths faster its clock runs.
+    /// The clock drift, in parts per million.
     pub(super) ppm: i64,
     pub(super) drifted_by: usize,
     /// No sync completes until then.
@@ -140,15 +140,15 @@ pub(super) struct Host {
     pub(super) is_sync_held: bool,
     /// The next sync fails.
     pub(super) is_disk_failing: bool,
-    /// A bit of its log is not what was written.
+    /// A bit of its log has been flipped.
     pub(super) is_flipped: bool,
     pub(super) slow_sync_ns: u64,
-    /// By which fault.
+    /// The index of the fault that slowed its disk.
     pub(super) slowed_by: usize,
 }
 
 impl Host {
-    /// Its process runs and may speak.
+    /// Whether its process runs and the node has reported `Started`.
     pub(super) fn is_up(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.started)
     }
@@ -158,8 +158,7 @@ impl Host {
         Some(self.process.as_ref()?.node.view())
     }
 
-    /// What a slow process has not come to yet will keep it busy for this long that it lives in the
-    /// past.
+    /// Whether the events that wait for the slow CPU amount to more than `BEHIND_NS` of work.
     pub(super) fn is_behind(&self) -> bool {
         self.step_ns.saturating_mul(self.waiting.len() as u64) > BEHIND_NS
     }
@@ -186,7 +185,7 @@ pub(super) fn host(plan: &Plan, seed: &Seed, node: u64) -> Host {
         backlog: Vec::new(),
         commands: Vec::new(),
         condition: if plan.is_there(node) {
-            Condition::Fine
+            Condition::Ready
         } else {
             Condition::Absent
         },
@@ -208,7 +207,7 @@ pub(super) fn host(plan: &Plan, seed: &Seed, node: u64) -> Host {
     }
 }
 
-/// The index of the host at an address, whether or not there is one.
+/// The host index that an address encodes. That host may not exist.
 pub(super) fn host_at(address: SocketAddr) -> Option<usize> {
     let IpAddr::V4(ip) = address.ip() else {
         return None;

@@ -1,7 +1,7 @@
-//! The host's own state at each node: what a driver and a host do with the work of a node for it.
+//! Runs the application's replicated state machine on each host, as the runtime would.
 //!
-//! The hosts of odd nodes keep their state on a disk of their own, and find it there after a crash,
-//! a few commands old. The others begin anew, with what the log says.
+//! Hosts with odd ids persist their state on a separate disk and recover it after a crash, a few
+//! commands old. The others start empty and rebuild it from the log.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -19,7 +19,7 @@ use crate::checkers::Verdict;
 use crate::checkers::applied_once::Application;
 use crate::engine::des::ProcessDue;
 
-/// The part of a run's seed that commands for the hosts' state are drawn from.
+/// The seed part for state machine commands.
 const COMMANDS: u64 = (1 << 32) + 2;
 /// One in this many requests of a client is such a command.
 const SHARE: u64 = 3;
@@ -27,8 +27,8 @@ const SHARE: u64 = 3;
 const KEPT_EVERY: u64 = 3;
 
 impl Simulation {
-    /// Every so often, the open request of a client is one to the hosts' state. A retry is the
-    /// same.
+    /// Turns every `SHARE`th write of a client into a state machine command. A retry yields the
+    /// same command.
     pub(super) fn for_host_state(&self, command: Command) -> Command {
         let Command::Propose {
             request: Some((client, request)),
@@ -59,8 +59,8 @@ impl Simulation {
         }
     }
 
-    /// What a driver asks its host about a command for the hosts' state that a node without a vote
-    /// forwards.
+    /// Whether a message may reach the node. Like the runtime, this rejects a command that a
+    /// non-voter forwards and the state machine cannot apply.
     pub(super) fn host_can_read(&self, host: usize, from: usize, message: &Message) -> bool {
         let Message::Control(message) = message else {
             return true;
@@ -84,7 +84,7 @@ impl Simulation {
     pub(super) fn on_machine_work(&mut self, index: usize, work: MachineWork) {
         let verdict = catch_unwind(AssertUnwindSafe(|| self.do_machine_work(index, work)));
         let panicked = |_| Err("the host's state panicked: its message stands above".to_string());
-        self.demand("applied_once", verdict.unwrap_or_else(panicked));
+        self.verify("applied_once", verdict.unwrap_or_else(panicked));
     }
 
     fn do_machine_work(&mut self, index: usize, work: MachineWork) -> Verdict {
@@ -94,7 +94,7 @@ impl Simulation {
                 client,
                 command: MachineCommand { machine, order, .. },
             } => match order {
-                // No host runs the states that hostile peers name.
+                // Only hostile peers name other state machines.
                 _ if machine != name() => Ok(()),
                 Order::Apply(data) => self.apply_to_host_state(index, at, client, &data),
                 Order::Check { from, sum } => {
@@ -141,7 +141,7 @@ impl Simulation {
         state.check()
     }
 
-    /// Some time later it is saved.
+    /// Saves the state now, and passes it to the node after a random delay.
     fn save_host_state(&mut self, index: usize, at: LogIndex) -> Verdict {
         let host = &mut self.hosts[index];
         let Some(process) = host.process.as_mut() else {
@@ -183,7 +183,7 @@ impl Simulation {
         }
     }
 
-    /// A caller was told that its command took effect: the host it asked has the reply, or will.
+    /// Checks that a host that has applied an acknowledged command still has its reply.
     pub(super) fn check_reply(&mut self, index: usize, at: LogIndex) {
         let host = &self.hosts[index];
         let is_forgotten = host.process.as_ref().is_some_and(|process| {
@@ -192,12 +192,12 @@ impl Simulation {
         });
         if is_forgotten {
             let what = format!("{} has no reply to the command of {at}", host.id);
-            self.demand("applied_once", Err(what));
+            self.verify("applied_once", Err(what));
         }
     }
 }
 
-/// The state that every host has.
+/// The name of the state machine that every host runs.
 pub(super) fn name() -> MachineName {
     match MachineName::new("state") {
         Ok(name) => name,

@@ -1,19 +1,19 @@
-//! Hostile peers: hosts whose messages are altered on the way out, and which send forged ones
-//! beside them.
+//! Hostile peers: hosts that replace some of their node's messages with forged ones, and send
+//! further forged messages of their own.
 //!
-//! The node of such a host is an ordinary one, and does not know what becomes of its messages. So a
-//! hostile peer knows what a member knows, and lies about all of it: terms, entries, votes,
-//! proposals and their answers, who lives, who is removed, and who there is.
+//! Such a host runs an ordinary node that is unaware of the tampering. So a hostile peer knows what
+//! a member knows, and lies about all of it: terms, entries, votes, proposals and their answers,
+//! and which members exist, are alive or are removed.
 //!
-//! An example: n7 has no vote. Its node acknowledges an entry to n1, which leads. What leaves is a
-//! vote request of a term that is 2^40 higher. A moment later n3 hears from n7 that n1 is dead, as
-//! n2 and n4 are said to confirm. The checker `hostile_peer` demands that the voters, and who is
-//! believed to live, stay as they are, and that writes go on.
+//! Example: n7 is not a voter. Its node acknowledges an entry to the leader n1, but the host sends
+//! a vote request with a term 2^40 higher instead. Then n7 tells n3 that n1 is dead, and names n2
+//! and n4 as confirmations. The checker `hostile_peer` requires that the voters and the live
+//! members stay the same, and that writes continue.
 //!
-//! A client has no connection of a node. It asks the node that it is connected with for whatever a
-//! host may ask, as far as the table of rights allows it.
+//! A hostile client has no node-to-node connection. It sends its node any command that the access
+//! rights allow a client.
 //!
-//! What they all try stands in the table of `attacks`.
+//! The module `attacks` lists all attacks.
 
 mod attacks;
 
@@ -32,39 +32,38 @@ use super::host::Condition;
 use super::{Simulation, host_states, services};
 use crate::checkers::{applied_agree, hostile_peer};
 use crate::engine::des::Due;
-use crate::plan::{Fault, Hostile, Part, Who};
+use crate::plan::{Fault, Hostile, RaftRole, Who};
 use crate::scenario;
 
-/// Between two forged messages of a hostile peer, unless the plan says otherwise.
+/// The default interval between two forged messages of a hostile peer.
 const PAUSE_NS: u64 = 10_000_000;
-/// Of a thousand messages of its node, so many leave as something else.
+/// The share of the node's messages that are replaced with forged ones, in thousandths.
 const ALTERED_PERMILLE: u16 = 200;
-/// Nodes that exist in lies alone: their numbers, and how many there are.
+/// The first id and the number of the nonexistent nodes that hostile peers invent.
 const INVENTED: u64 = 5_000;
 const INVENTED_MAX: u64 = 20;
-/// A node that probes one member a second has probed all of them after this long.
-pub(super) const FOUND_OUT_NS: u64 = INVENTED_MAX * 1_500_000_000;
-/// What forged proposals count their clients from, so that no host has the same.
+/// A node that probes one member a second has probed all invented nodes after this long.
+pub(super) const INVENTED_DETECTED_NS: u64 = INVENTED_MAX * 1_500_000_000;
+/// The base of the client ids in forged proposals, so that no honest client has the same id.
 const CLIENTS: u64 = 1 << 40;
 /// How far back in the log a hostile peer reads the requests of others.
 const READ_MAX: u64 = 200;
-/// What the nodes hold is added up so often.
+/// The interval between checks of the nodes' memory use.
 const MEMORY_CHECK_NS: u64 = 10_000_000_000;
 
-/// A hostile peer.
 #[derive(Clone, Debug)]
 pub(super) struct HostilePeer {
     host: usize,
     kind: Hostile,
-    /// By which fault.
+    /// The index of the fault that made it hostile.
     fault: usize,
     random: Random,
-    /// Forged proposals so far.
+    /// The client id of the latest forged proposal.
     serial: u64,
 }
 
 impl HostilePeer {
-    /// Whose key this host has, if it has that of another node.
+    /// The node whose key `host` has copied, if any.
     fn copied_by(&self, host: usize) -> Option<NodeId> {
         match self.kind {
             Hostile::CopyOf(node) if self.host == host => Some(NodeId(node)),
@@ -74,10 +73,10 @@ impl HostilePeer {
 }
 
 /// What a hostile peer sends.
-enum Lie {
-    /// To another node.
+enum Forgery {
+    /// A message for another node.
     Node(Message),
-    /// To the machines beside this host's node.
+    /// A message for the transaction and session machines of the host with this index.
     Service(usize, services::Message),
 }
 
@@ -87,7 +86,7 @@ pub fn attacks() -> impl Iterator<Item = &'static str> {
 }
 
 impl Simulation {
-    /// A node turns hostile, or a client of it.
+    /// Makes a node hostile, or attaches a hostile client to it.
     pub(super) fn become_hostile(&mut self, who: Who, kind: Hostile, fault: usize) {
         let Some(host) = self.resolve(who) else {
             return;
@@ -101,30 +100,30 @@ impl Simulation {
             random,
             serial: CLIENTS * (number + 1),
         });
-        self.is_lied_to = true;
+        self.had_hostile_peer = true;
         if kind == Hostile::Removed {
             self.remove_node(self.hosts[host].id);
         }
         if let Hostile::CopyOf(_) = kind {
-            // The other name needs other connections.
+            // The new identity takes effect only on new connections.
             let others = 0..self.hosts.len();
             let pairs: BTreeSet<(usize, usize)> = others.map(|other| (host, other)).collect();
             self.reset(&pairs);
         }
-        self.queue.push(self.now, Due::Lie { fault });
+        self.queue.push(self.now, Due::Attack { fault });
     }
 
-    /// The leader is asked to remove a node.
+    /// Asks the leader to remove a node.
     fn remove_node(&mut self, node: NodeId) {
-        if let Some(leader) = self.resolve(Who::Part(Part::Leader)) {
+        if let Some(leader) = self.resolve(Who::Role(RaftRole::Leader)) {
             let (request, command) = (None, control::Command::RemoveNode { node });
             let command = Command::Propose { request, command };
             self.command(leader, Ticket(0), command);
         }
     }
 
-    /// Ends the hostile peers of a fault, or all. Whoever sits at such a machine does not give it
-    /// back: its process ends for good.
+    /// Ends the hostile peers of one fault, or all of them. A compromised host does not become
+    /// honest again: its process stops.
     pub(super) fn end_hostile(&mut self, fault: Option<usize>) {
         let all = std::mem::take(&mut self.hostile_peers);
         let is_over = |peer: &HostilePeer| fault.is_none_or(|fault| fault == peer.fault);
@@ -133,7 +132,7 @@ impl Simulation {
         let over: Vec<HostilePeer> = over;
         for peer in over.iter().filter(|peer| peer.kind != Hostile::Client) {
             self.hosts[peer.host].condition = Condition::Gone;
-            self.end_of_leave(peer.host);
+            self.stop_departed(peer.host);
         }
     }
 
@@ -143,7 +142,7 @@ impl Simulation {
         peers.any(|peer| peer.host == host && peer.kind != Hostile::Client)
     }
 
-    /// Whom a host claims to be, if it has the key of another.
+    /// The identity that a host claims, if it has copied another node's key.
     pub(super) fn claimed_identity(&mut self, host: usize) -> Option<Peer> {
         let mut peers = self.hostile_peers.iter_mut();
         peers.find_map(|peer| {
@@ -152,16 +151,16 @@ impl Simulation {
         })
     }
 
-    /// As whom others know the host of a connection.
+    /// The node id under which other hosts know this host.
     pub(super) fn name_of(&self, host: usize) -> NodeId {
         let mut peers = self.hostile_peers.iter();
         let copied = peers.find_map(|peer| peer.copied_by(host));
         copied.unwrap_or(self.hosts[host].id)
     }
 
-    /// Whether a node is hostile at any time of the plan. Honest hosts begin no transactions with
-    /// it, in which it could lie by right.
-    pub(super) fn ever_lies(&self, node: NodeId) -> bool {
+    /// Whether a node is hostile at any time in the plan. Honest hosts begin no transactions with
+    /// it, because a participant can lie about its own part.
+    pub(super) fn is_ever_hostile(&self, node: NodeId) -> bool {
         let mut faults = self.plan.faults.iter();
         faults.any(|it| {
             let is_meant = |who, kind| who == Who::Node(node.0) && kind != Hostile::Client;
@@ -169,7 +168,7 @@ impl Simulation {
         })
     }
 
-    /// What leaves instead of a message, if it is altered.
+    /// The forged message to send in place of the node's next one, if any.
     pub(super) fn altered(&mut self, host: usize) -> Option<Message> {
         let at = self
             .hostile_peers
@@ -179,19 +178,19 @@ impl Simulation {
         let is_altered = peer.kind != Hostile::Client && peer.random.chance(ALTERED_PERMILLE);
         let to = peer.random.index(self.hosts.len());
         match is_altered.then(|| self.forge(at, to)).flatten()? {
-            Lie::Node(message) => Some(message),
-            Lie::Service(..) => None,
+            Forgery::Node(message) => Some(message),
+            Forgery::Service(..) => None,
         }
     }
 
-    /// A hostile peer says something that its node does not.
-    pub(super) fn on_lie(&mut self, fault: usize) {
+    /// Sends one forged message or client command, and schedules the next.
+    pub(super) fn on_attack(&mut self, fault: usize) {
         let is_meant = |peer: &HostilePeer| peer.fault == fault;
         let Some(at) = self.hostile_peers.iter().position(is_meant) else {
             return;
         };
         let pause = self.plan.attack_interval.map_or(PAUSE_NS, |it| it.ns());
-        self.queue.push(self.now + pause, Due::Lie { fault });
+        self.queue.push(self.now + pause, Due::Attack { fault });
         let (host, kind) = (self.hostile_peers[at].host, self.hostile_peers[at].kind);
         if kind == Hostile::Client {
             return self.ask_as_client(at);
@@ -204,11 +203,11 @@ impl Simulation {
         let (to, link) = links[self.hostile_peers[at].random.index(links.len())];
         let to = usize::try_from(to.0 - 1).unwrap_or(usize::MAX);
         match self.forge(at, to) {
-            Some(Lie::Node(message)) => {
+            Some(Forgery::Node(message)) => {
                 self.transmit(host, link, message.priority(), &message);
-                self.flush_touched();
+                self.flush_submitted();
             }
-            Some(Lie::Service(to, message)) => self.send_service(host, to, &message),
+            Some(Forgery::Service(to, message)) => self.send_service(host, to, &message),
             None => {}
         }
     }
@@ -220,7 +219,7 @@ impl Simulation {
             1 => Command::TransferLeadership { to: None },
             2 => Command::Status,
             _ => {
-                let Some((Attack::Proposes(propose), knowledge)) = self.prepare_attack(at, host)
+                let Some((Attack::Proposal(propose), knowledge)) = self.prepare_attack(at, host)
                 else {
                     return;
                 };
@@ -230,7 +229,7 @@ impl Simulation {
                 }
             }
         };
-        // A host checks what clients want of its states, and takes no plain commands for them.
+        // The runtime validates state machine commands of clients, and accepts no raw ones.
         let is_for_state = matches!(
             &command,
             Command::Propose {
@@ -245,26 +244,26 @@ impl Simulation {
         }
     }
 
-    /// Something that the node of a hostile peer would never say to another host.
-    fn forge(&mut self, at: usize, to: usize) -> Option<Lie> {
+    /// Forges a message for host `to`.
+    fn forge(&mut self, at: usize, to: usize) -> Option<Forgery> {
         let (attack, knowledge) = self.prepare_attack(at, to)?;
         let random = &mut self.hostile_peers[at].random;
         Some(match attack {
-            Attack::Says(say) => Lie::Node(say(random, &knowledge)),
-            Attack::Proposes(propose) => {
+            Attack::NodeMessage(generate) => Forgery::Node(generate(random, &knowledge)),
+            Attack::Proposal(propose) => {
                 let command = propose(random, &knowledge);
-                Lie::Node(attacks::forward(knowledge.own_request, command))
+                Forgery::Node(attacks::forward(knowledge.own_request, command))
             }
-            Attack::Serves(serve) => {
-                let message = serve(random, &knowledge);
-                // An answer is worth something only to who has asked.
+            Attack::ServiceMessage(generate) => {
+                let message = generate(random, &knowledge);
+                // A forged answer can only fool the host that asked.
                 let asker = message.is_answer().then_some(knowledge.session.host);
-                Lie::Service(asker.flatten().unwrap_or(to), message)
+                Forgery::Service(asker.flatten().unwrap_or(to), message)
             }
         })
     }
 
-    /// The attack of the plan, or any, and what the hostile peer knows for it.
+    /// Picks the plan's attack or a random one, and gathers what the hostile peer knows.
     fn prepare_attack(&mut self, at: usize, to: usize) -> Option<(Attack, Knowledge)> {
         let nodes = self.hosts.len() as u64;
         let peer = &mut self.hostile_peers[at];
@@ -286,7 +285,7 @@ impl Simulation {
         let last = raft.last_index();
         let read = LogIndex(last.0.saturating_sub(random.below(READ_MAX)));
         let read = raft.entry(read).and_then(applied_agree::request_of);
-        // The ids of clients from outside can be taken: `docs/security.md`.
+        // Skip client ids that this node may use, such as external ones: `docs/security.md`.
         let read =
             read.filter(|(client, _)| !control::may_use(view.me().node, *client, RequestId(2)));
         let (role, own_request) = (self.primary.clone(), (ClientId(serial), RequestId(1)));
@@ -317,7 +316,7 @@ impl Simulation {
         Some((attack, knowledge))
     }
 
-    /// What must hold while nothing but hostile peers troubles the cluster.
+    /// Checks that hostile peers do no harm. Applies only to plans without other faults.
     pub(super) fn check_hostile(&mut self) {
         let is_hostile = |fault: &Fault| matches!(fault, Fault::Hostile(..));
         let mut faults = self.plan.faults.iter();
@@ -343,17 +342,18 @@ impl Simulation {
                 member.is_some_and(|it| it.state.is_live() && it.peer() == peer)
             };
             let checker = &self.checkers.hostile_peer;
-            let stays = checker.observes(me, is_live, &truth, members.members().count());
-            let votes = checker.goes_by(me, view.raft().voters(), &initial);
+            let stays = checker.check_members(me, is_live, &truth, members.members().count());
+            let votes = checker.check_voters(me, view.raft().voters(), &initial);
             let role = view.control().state().role(&self.primary);
             let holder = role.and_then(|role| role.holder);
-            let holds = checker.is_led_by(me, holder.filter(|it| self.ever_lies(it.node)));
+            let holds =
+                checker.check_primary(me, holder.filter(|it| self.is_ever_hostile(it.node)));
             verdict = verdict.and(stays).and(votes).and(holds);
             if self.now.is_multiple_of(MEMORY_CHECK_NS) {
                 verdict = verdict.and(hostile_peer::holds(me, self.held_by(index)));
             }
         }
-        self.demand("hostile_peer", verdict);
+        self.verify("hostile_peer", verdict);
     }
 
     fn me(&self, index: usize) -> Peer {

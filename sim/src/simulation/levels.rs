@@ -1,6 +1,6 @@
-//! Builds of two versions in one cluster. A host whose `levels` the plan narrows runs an older
-//! build until its process ends: whoever starts it again starts the newest, unless the plan says
-//! `older`. Its operator does, too, when the cluster has no place for the older one any more.
+//! Mixed-version clusters. A host whose `levels` the plan narrows runs an older build until its
+//! process ends. A restart uses the newest build, unless the plan says `older`. A node that is too
+//! old for the cluster's level stops and is upgraded.
 
 use quorate_core::control::Command;
 use quorate_core::id::NodeId;
@@ -12,14 +12,14 @@ use quorate_core::raft::Entry;
 
 use super::Simulation;
 use crate::marks::Mark;
-use crate::plan::{Fault, Question, ScheduledFault};
+use crate::plan::{Fault, NodeCommand, ScheduledFault};
 use crate::span::Span;
 
-/// An operator needs so long to start another build.
+/// The time that an operator needs to upgrade a stopped node.
 const UPGRADE: Span = Span::from_ms(1_000);
 
 impl Simulation {
-    /// A process that starts again is of the newest build, or of the oldest.
+    /// Picks the build for a restart: the newest, or the oldest if the plan says so.
     pub(super) fn choose_build(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         let levels = match std::mem::take(&mut host.is_older) {
@@ -39,38 +39,38 @@ impl Simulation {
         }
     }
 
-    /// A node cannot go on under the level in force; true, as its process ends.
-    pub(super) fn on_unfit(&mut self, index: usize) -> bool {
+    /// Stops a node that does not support the cluster's level. Returns true: the process ends.
+    pub(super) fn on_incompatible(&mut self, index: usize) -> bool {
         self.marks.hit(Mark::OldBuildStopped);
         self.stop(index, "its build is too old for the cluster", Some(UPGRADE));
         true
     }
 
-    /// A node halts.
+    /// Checks that a node halts only for a level that it does not support.
     pub(super) fn observe_halt(&mut self, index: usize, incompatible: Incompatible) {
         let host = &self.hosts[index];
-        demand!(self: levels_are_kept::halts(host.id, incompatible.level, host.config.levels));
+        verify!(self: levels_are_kept::halts(host.id, incompatible.level, host.config.levels));
     }
 
-    /// Under which level a node acts after a step, unless it has halted.
+    /// Checks that a node supports its current level after a step, unless it has halted.
     pub(super) fn observe_level(&mut self, index: usize, actions: &[Action]) {
         let halts = actions.iter().any(|it| matches!(it, Action::Halt(_)));
         if let Some(level) = self.level_of(index).filter(|_| !halts) {
             let host = &self.hosts[index];
-            demand!(self: levels_are_kept::acts(host.id, level, host.config.levels));
+            verify!(self: levels_are_kept::acts(host.id, level, host.config.levels));
         }
     }
 
-    /// A node asks the leader what a read must see.
+    /// Checks that the current level allows a node to send `ReadIndex`.
     pub(super) fn observe_forwarded_read(&mut self, index: usize) {
         if let Some(level) = self.level_of(index) {
             let id = self.hosts[index].id;
-            demand!(self: levels_are_kept::uses(id, Level::FORWARDED_READS, level));
+            verify!(self: levels_are_kept::uses(id, Level::FORWARDED_READS, level));
         }
     }
 
-    /// A leader appends that the level shall be raised. It may not know yet that a voter has come
-    /// back older than it was; the plan does.
+    /// Checks that all voters support the level that a leader raises to. Skips plans that downgrade
+    /// a node, because the leader may not know of the downgrade yet.
     pub(super) fn observe_raise(
         &mut self,
         index: usize,
@@ -89,18 +89,18 @@ impl Simulation {
         let of = |node: NodeId| self.hosts.iter().find(|host| host.id == node);
         let known = voters.iter().filter_map(of);
         let known: Vec<_> = known.map(|host| (host.id, host.config.levels)).collect();
-        demand!(self: levels_are_kept::raises(self.hosts[index].id, to, &known));
+        verify!(self: levels_are_kept::raises(self.hosts[index].id, to, &known));
         Some(())
     }
 
-    /// What became of a command of the plan to raise the level.
+    /// Marks coverage for the result of a plan's command to raise the level.
     pub(super) fn mark_raise(&mut self, fault: usize, is_done: bool) {
         let scheduled = self
             .plan
             .faults
             .get(fault)
             .map(|scheduled| &scheduled.fault);
-        if let Some(Fault::Ask(_, Question::RaiseLevel(_))) = scheduled {
+        if let Some(Fault::Ask(_, NodeCommand::RaiseLevel(_))) = scheduled {
             self.marks.hit(match is_done {
                 true => Mark::LevelRaised,
                 false => Mark::LevelRefused,
@@ -113,8 +113,8 @@ impl Simulation {
     }
 }
 
-/// A member has said that this build has no place in the cluster.
-pub(super) fn says_unfit(notice: &Notice) -> bool {
+/// Whether a notice reports a join that was rejected because of this build's levels.
+pub(super) fn is_level_rejection(notice: &Notice) -> bool {
     let Notice::Membership(membership::Notice::JoinRejected { reason, .. }) = notice else {
         return false;
     };

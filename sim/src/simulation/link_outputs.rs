@@ -1,5 +1,5 @@
-//! Passes on the outputs of a connection: messages of the node to the node, those of a session to
-//! the host.
+//! Dispatches the outputs of a connection: node messages go to the node, and session traffic goes
+//! to the host.
 
 use quorate_core::health::Relay;
 use quorate_core::node::Event;
@@ -7,56 +7,56 @@ use quorate_core::transport::CloseReason;
 
 use super::Simulation;
 use super::sessions::{LinkOutput, NodeInput};
-use super::traffic::Tie;
+use super::traffic::SessionIds;
 use crate::marks::Mark;
 
 impl Simulation {
-    pub(super) fn on_heard(
+    pub(super) fn on_link_outputs(
         &mut self,
         conn: usize,
         end: usize,
-        [before, after]: [Tie; 2],
-        mut heard: Vec<LinkOutput>,
+        [before, after]: [SessionIds; 2],
+        mut outputs: Vec<LinkOutput>,
     ) -> Option<()> {
         let state = self.conns[conn].as_ref()?;
         let (host, peer) = (state.ends[end].host, state.ends[1 - end].host);
-        let (boot, mut tie) = (self.hosts[host].boot, before);
+        let (boot, mut ids) = (self.hosts[host].boot, before);
         let is_for_host = |it: &mut LinkOutput| !matches!(it, LinkOutput::NodeInput(_));
-        // What a session has brought is the host's, even if the connection is closed now, and
-        // before what the node is told ends the process.
-        for heard in heard.extract_if(.., is_for_host) {
-            match heard {
+        // Session outputs go first. The host must get them even if the connection is now closed, or
+        // if a node input ends the process.
+        for output in outputs.extract_if(.., is_for_host) {
+            match output {
                 LinkOutput::Resumed | LinkOutput::Lost => {
-                    tie = after;
-                    let directions = self.directions_of(host, peer, tie);
-                    self.on_joined(directions, heard == LinkOutput::Lost);
+                    ids = after;
+                    let directions = self.directions_of(host, peer, ids);
+                    self.on_session_up(directions, output == LinkOutput::Lost);
                 }
                 LinkOutput::Ended(waiter, outcome) => {
                     self.on_send_ended(host, peer, waiter, outcome);
                 }
                 LinkOutput::Service(message) => self.on_service_message(peer, host, *message),
                 LinkOutput::SessionOutput(session_output) => {
-                    if let Some(directions) = self.directions_of(host, peer, tie) {
+                    if let Some(directions) = self.directions_of(host, peer, ids) {
                         self.on_session_output(directions, session_output);
                     }
                 }
                 LinkOutput::NodeInput(_) => {}
             }
         }
-        for heard in heard.drain(..) {
-            if let LinkOutput::NodeInput(news) = heard
-                && self.is_life(host, boot)
+        for output in outputs.drain(..) {
+            if let LinkOutput::NodeInput(input) = output
+                && self.is_current_boot(host, boot)
             {
-                self.on_news(conn, end, news);
+                self.on_node_input(conn, end, input);
             }
         }
-        self.heard = heard;
+        self.link_outputs = outputs;
         self.on_session_outputs_taken(host, peer);
         Some(())
     }
 
-    /// What a connection tells the node, as long as it is open.
-    fn on_news(&mut self, conn: usize, end: usize, news: NodeInput) {
+    /// Passes an input to the node, unless the connection has closed.
+    fn on_node_input(&mut self, conn: usize, end: usize, input: NodeInput) {
         let Some(state) = self.conns[conn].as_mut().filter(|conn| conn.ends[end].open) else {
             return;
         };
@@ -67,7 +67,7 @@ impl Simulation {
         });
         let to = &mut state.ends[end];
         let (host, link) = (to.host, to.link_id);
-        match news {
+        match input {
             NodeInput::Established(hello) => {
                 to.up = true;
                 let address = to.dialed.unwrap_or(hello.address);
@@ -90,14 +90,14 @@ impl Simulation {
             }
             NodeInput::Node(Err(what)) => {
                 let id = self.hosts[host].id;
-                self.demand("wire", Err(format!("{id} cannot read {what}")));
+                self.verify("wire", Err(format!("{id} cannot read {what}")));
             }
             NodeInput::Closed(reason) => {
                 self.on_closed(&reason);
                 self.close_end(conn, end, true);
             }
-            NodeInput::Unasked => {
-                self.demand("wire", Err("a host's frame that nobody sent".to_string()));
+            NodeInput::Unexpected => {
+                self.verify("wire", Err("a host's frame that nobody sent".to_string()));
             }
         }
     }
@@ -108,7 +108,7 @@ impl Simulation {
         }
         if let CloseReason::Fault(fault) = reason {
             let what = format!("a connection accuses an honest end of {fault:?}");
-            self.demand("link_delivers", Err(what));
+            self.verify("link_delivers", Err(what));
         }
     }
 }

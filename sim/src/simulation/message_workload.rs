@@ -1,9 +1,9 @@
 //! The message workload: on every process senders send messages, broadcasts, requests and streams
 //! to others, and readers take them, some slowly.
 //!
-//! * I1: a host does here what the adapters do: it waits for room, writes streams as they are read,
-//!   and tells every sender how its send ended.
-//! * I2: nothing here knows whether the other end lives; the checkers do.
+//! * I1: a host does what the adapters do: it waits for queue space, writes streams as they are
+//!   read, and reports the outcome of every send.
+//! * I2: only the checkers know whether the other end is alive.
 
 mod endpoint;
 mod receiving;
@@ -34,21 +34,21 @@ use crate::workload::pause;
 
 /// A host without a connection dials again after this long.
 const DIAL_AGAIN_NS: u64 = 2_000_000_000;
-/// Larger sends take their time.
+/// A send above this size counts as large and gets extra time.
 const LARGE_BYTES: usize = 64 * 1024;
-/// None is larger than this many times what may be under way of it.
+/// A send is at most this many flow-control windows long.
 const LARGE_CREDITS: usize = 32;
-/// ... each of which takes this long at most where segments are lost and a reader is slow.
+/// The extra time per window of a large send; it allows for lost segments and slow readers.
 const ROUND_NS: u64 = 2_000_000_000;
-/// On a slower network nothing is promised by the clock.
+/// Delivery times are not checked on networks with a higher latency.
 const LATENCY_NS_MAX: u64 = 60_000_000;
 
-/// One process at its desk for one other host.
+/// Everything that one process needs to exchange traffic with one other host.
 struct EndpointContext<'a> {
     now: u64,
     local: Time,
     me: Peer,
-    /// From here to there.
+    /// The link from this process to the other host.
     network_link: NetworkLink,
     config: &'a Config,
     spec: Senders,
@@ -61,21 +61,22 @@ struct EndpointContext<'a> {
     trace: &'a mut Trace,
     marks: &'a mut Marks,
     serial: &'a mut u64,
-    wrong: &'a mut Vec<(&'static str, String)>,
+    violations: &'a mut Vec<(&'static str, String)>,
 }
 
 impl EndpointContext<'_> {
-    fn demand(&mut self, checker: &'static str, verdict: Verdict) {
-        self.wrong.extend(verdict.err().map(|what| (checker, what)));
+    fn verify(&mut self, checker: &'static str, verdict: Verdict) {
+        self.violations
+            .extend(verdict.err().map(|what| (checker, what)));
     }
 
-    /// The number of a new send; its last bits say the class.
+    /// Allocates a send id. Its low two bits hold the priority class.
     fn number(&mut self, class: Priority) -> u64 {
         *self.serial += 1;
         (*self.serial << 2) | class.index() as u64
     }
 
-    /// The host is told how a send ended.
+    /// Reports the outcome of a send to the checkers.
     fn end(&mut self, id: u64, outcome: Outcome) {
         self.trace.note(self.now, &(id, outcome));
         if outcome == Outcome::Unknown {
@@ -87,8 +88,8 @@ impl EndpointContext<'_> {
         }
         self.large.remove(&id);
         self.checkers.arrives_once.settled(id);
-        demand!(self: sends_end.ended(id, outcome));
-        demand!(self: slow_reader_alone.settled(id, outcome));
+        verify!(self: sends_end.ended(id, outcome));
+        verify!(self: slow_reader_alone.settled(id, outcome));
     }
 }
 
@@ -116,7 +117,7 @@ impl Simulation {
             network_link: (host, me.boot, to),
             config: &state.config.transport,
             spec,
-            endpoint: process_workload.desks.entry(to).or_default(),
+            endpoint: process_workload.endpoints.entry(to).or_default(),
             senders: &mut process_workload.senders,
             large: &mut process_workload.large,
             traffic: sessions.get_mut(to)?,
@@ -125,19 +126,19 @@ impl Simulation {
             trace: &mut self.trace,
             marks: &mut self.marks,
             serial: &mut self.message_workload.serial,
-            wrong: &mut self.message_workload.wrong,
+            violations: &mut self.message_workload.violations,
         })
     }
 
-    /// A process acts at its endpoint for another host, and the checkers say what they saw.
+    /// Runs `act` on a process's endpoint for another host, then reports any violations.
     fn at_endpoint(&mut self, host: usize, to: usize, act: impl FnOnce(&mut EndpointContext<'_>)) {
         if let Some(mut context) = self.endpoint_context(host, to) {
             act(&mut context);
-            self.demand_workload();
+            self.verify_workload();
         }
     }
 
-    /// The turn of all senders and readers of a process.
+    /// Runs all senders and readers of a process once.
     pub(super) fn on_workload_turn(&mut self, host: usize) {
         let Some(spec) = self.plan.workload.senders else {
             return;
@@ -153,16 +154,16 @@ impl Simulation {
             self.send_next(&spec, host, sender);
         }
         let process = self.hosts[host].process.as_ref();
-        let desks = process.map(|it| it.process_workload.desks.keys().copied());
-        let desks: Vec<usize> = desks.into_iter().flatten().collect();
-        for to in desks {
+        let endpoints = process.map(|it| it.process_workload.endpoints.keys().copied());
+        let endpoints: Vec<usize> = endpoints.into_iter().flatten().collect();
+        for to in endpoints {
             if let Some(mut context) = self.endpoint_context(host, to) {
                 context.read();
-                context.work();
+                context.send_pending();
             }
             self.flush_to(host, to);
         }
-        self.demand_workload();
+        self.verify_workload();
     }
 
     fn send_next(&mut self, spec: &Senders, host: usize, sender: usize) {
@@ -194,7 +195,7 @@ impl Simulation {
         }
     }
 
-    /// A host sends something to another; what is done with it at once is done later in the turn.
+    /// Queues a send to another host. `on_workload_turn` submits it later in the same turn.
     fn begin(&mut self, choice: Choice, host: usize, to: usize, sender: usize) {
         let has_session = self.hosts[host].process.as_ref();
         let has_session = has_session.is_some_and(|it| it.sessions.get(to).is_some());
@@ -209,8 +210,8 @@ impl Simulation {
             ..choice
         };
         let is_large = choice.len > LARGE_BYTES;
-        let is_judged =
-            self.is_smooth() && !is_large && !self.is_slow_reader(host, to, choice.class);
+        let is_timed =
+            self.is_network_stable() && !is_large && !self.is_slow_reader(host, to, choice.class);
         let Some(mut context) = self.endpoint_context(host, to) else {
             return;
         };
@@ -223,7 +224,7 @@ impl Simulation {
         let checkers = &mut *context.checkers;
         checkers.sends_end.begun(id, me, now, longer.unwrap_or(0));
         checkers.arrives_once.sent(id);
-        if is_judged {
+        if is_timed {
             let is_stream = matches!(choice.kind, Kind::Stream | Kind::Long);
             let flow = (!is_stream).then_some(Flow::Plain(choice.class));
             let checker = &mut checkers.slow_reader_alone;
@@ -238,7 +239,7 @@ impl Simulation {
         });
     }
 
-    /// Without a connection one is dialled.
+    /// Dials the other host if no connection carries their session.
     fn dial_for(&mut self, host: usize, to: usize) {
         if self.carrier(host, to).is_some() {
             return;
@@ -253,8 +254,8 @@ impl Simulation {
         }
     }
 
-    /// Whether nothing has been wrong for a while, nor slow by nature.
-    fn is_smooth(&self) -> bool {
+    /// Whether all faults healed a while ago and the network is fast.
+    fn is_network_stable(&self) -> bool {
         let (plan, network) = (&self.plan, &self.plan.network);
         let is_healed = |heal: crate::span::Span| self.now >= heal.ns() + SETTLED_NS;
         plan.heal.is_some_and(is_healed)
@@ -266,11 +267,11 @@ impl Simulation {
     /// Whether the other host is slow to read what this one sends of a class.
     fn is_slow_reader(&self, host: usize, to: usize, class: Priority) -> bool {
         let process = self.hosts[to].process.as_ref();
-        let endpoint = process.and_then(|process| process.process_workload.desks.get(&host));
+        let endpoint = process.and_then(|process| process.process_workload.endpoints.get(&host));
         endpoint.is_some_and(|endpoint| endpoint.inboxes[class.index()].is_slow(self.now))
     }
 
-    /// What a session brings is taken by the host. One that has no part in this takes it at once.
+    /// Handles a session output. Without a message workload, messages are consumed at once.
     pub(super) fn on_session_output(
         &mut self,
         directions: [Direction; 2],
@@ -285,14 +286,14 @@ impl Simulation {
         } = session_output
         {
             let verdict = (checkers.entry(inward).or_default()).delivered(priority, number);
-            self.demand("link_delivers", verdict);
+            self.verify("link_delivers", verdict);
         } else if let SessionOutput::Acked { priority, number } = session_output {
             let verdict = (checkers.entry(outward).or_default()).acknowledged(priority, number);
-            self.demand("link_delivers", verdict);
+            self.verify("link_delivers", verdict);
         }
         if let Some(mut context) = self.endpoint_context(host, to) {
             context.take(inward, session_output);
-            return self.demand_workload();
+            return self.verify_workload();
         }
         let SessionOutput::Message { priority, cost, .. } = session_output else {
             return;
@@ -306,17 +307,17 @@ impl Simulation {
         }
     }
 
-    /// All that came at once is taken. Not before is more handed over: of two streams of one number
-    /// the end of the first is among it.
+    /// Resumes sending after a whole batch of outputs is handled. Sending earlier could reuse a
+    /// stream number whose end is still in the batch.
     pub(super) fn on_session_outputs_taken(&mut self, host: usize, to: usize) {
         self.at_endpoint(host, to, |context| {
-            if context.endpoint.is_work_due {
-                context.work();
+            if context.endpoint.is_send_due {
+                context.send_pending();
             }
         });
     }
 
-    /// A host learns how something ended that it has sent to another one.
+    /// Handles the outcome of a send to another host.
     pub(super) fn on_send_ended(
         &mut self,
         host: usize,
@@ -327,29 +328,29 @@ impl Simulation {
         self.at_endpoint(host, to, |context| context.ended(waiter, outcome));
     }
 
-    /// The session of a host with another one is lost, and what was under way in it.
+    /// Handles the loss of a session and of everything in flight in it.
     pub(super) fn on_session_lost(&mut self, host: usize, to: usize) {
-        self.at_endpoint(host, to, |context| context.lose());
+        self.at_endpoint(host, to, |context| context.on_session_lost());
     }
 
-    /// What a checker has seen is said.
-    pub(super) fn demand_workload(&mut self) {
-        for (checker, what) in std::mem::take(&mut self.message_workload.wrong) {
-            self.demand(checker, Err(what));
+    /// Reports the violations that endpoints have collected.
+    pub(super) fn verify_workload(&mut self) {
+        for (checker, what) in std::mem::take(&mut self.message_workload.violations) {
+            self.verify(checker, Err(what));
         }
     }
 
-    /// The checkers of mail look at the whole.
-    pub(super) fn check_mail(&mut self) {
+    /// Runs the periodic checks of the message workload.
+    pub(super) fn check_message_workload(&mut self) {
         if self.plan.workload.senders.is_none() {
             return;
         }
         if let Some(heal) = self.plan.heal.filter(|heal| self.now >= heal.ns()) {
-            demand!(self: sends_end.check(self.now, heal.ns()));
+            verify!(self: sends_end.check(self.now, heal.ns()));
         }
-        demand!(self: slow_reader_alone.check(self.now));
+        verify!(self: slow_reader_alone.check(self.now));
         let verdict = self.memory_verdict();
-        self.demand("link_memory_bounded", verdict);
+        self.verify("link_memory_bounded", verdict);
     }
 
     fn memory_verdict(&self) -> Verdict {
@@ -371,7 +372,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Sends what a host has for another one, over the connection that carries their session.
+    /// Flushes the connection that carries a host's session with another host.
     pub(super) fn flush_to(&mut self, host: usize, to: usize) {
         if let Some((conn, end)) = self.carrier(host, to) {
             self.flush(conn, end);

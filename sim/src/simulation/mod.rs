@@ -1,55 +1,54 @@
-//! The simulation of a run: hosts with their disks, the connections between them, the clients, and
-//! the checkers.
+//! One simulated run: the hosts and their disks, the connections between them, the clients, and the
+//! checkers.
 //!
-//! * I1: a node is stepped only here, in `Simulation::step`; what it asks for is done before
-//!   anything else happens to it, except that a crash may come first.
+//! * I1: only `Simulation::step` steps a node. The node's actions are performed before it gets
+//!   another event, unless it crashes first.
 //! * I2: each process has its own clock, which begins at 0 when it starts.
 //!
-//! Split by what happens: `boots` of processes,
-//! `connections`, `traffic`, `process_workload`, `faults`, `clients`;
-//! `watch`, `witness`, `beliefs` and `looks` show it to the checkers, `recording` keeps it.
+//! `processes`, `connections`, `faults`, `clients` and the workload modules handle the events. The
+//! `*_observer` modules and `periodic_checks` feed the checkers, and `recording` fills the record.
 
-/// Asks a checker for its verdict on what it is shown, and keeps the first violation.
-macro_rules! demand {
-    ($self:ident: $checker:ident.$method:ident($($shown:expr),* $(,)?)) => {{
-        let verdict = $self.checkers.$checker.$method($($shown),*);
-        $self.demand(stringify!($checker), verdict);
+/// Calls a checker and keeps the first violation.
+macro_rules! verify {
+    ($self:ident: $checker:ident.$method:ident($($arg:expr),* $(,)?)) => {{
+        let verdict = $self.checkers.$checker.$method($($arg),*);
+        $self.verify(stringify!($checker), verdict);
     }};
-    ($self:ident: $checker:ident::$method:ident($($shown:expr),* $(,)?)) => {{
-        let verdict = $crate::checkers::$checker::$method($($shown),*);
-        $self.demand(stringify!($checker), verdict);
+    ($self:ident: $checker:ident::$method:ident($($arg:expr),* $(,)?)) => {{
+        let verdict = $crate::checkers::$checker::$method($($arg),*);
+        $self.verify(stringify!($checker), verdict);
     }};
 }
 
-mod asking;
-mod beliefs;
-mod breakage;
+mod append_observer;
 mod clients;
 mod clock;
+mod connection_faults;
 mod connections;
-mod entries;
+mod expectations;
 mod faults;
-mod holding;
+mod gossip_state;
 mod host;
+mod host_faults;
 mod host_states;
 mod hostile;
-mod judge;
 mod levels;
 mod link_outputs;
-mod machine;
+mod membership_observer;
+mod memory_usage;
 mod message_workload;
 mod periodic_checks;
+mod plan_commands;
 mod processes;
-mod reading;
+mod raft_observer;
+mod readers;
 mod recording;
 mod restarts;
 mod services;
 mod sessions;
-mod states;
 mod step_input;
 mod step_observer;
 mod traffic;
-mod watch;
 
 use std::hash::Hasher;
 use std::time::{Duration, Instant};
@@ -60,39 +59,39 @@ use quorate_core::node::{Action, Event, ValidConfig};
 use quorate_core::notice::Notice;
 use quorate_core::seed::{Random, Seed, Stream};
 
-use self::asking::Told;
-pub(crate) use self::asking::{RESTART_MS, is_of_plan};
+use self::expectations::{History, Tracker};
 use self::host::{Condition, Host, PendingDial, host, host_at, name};
 use self::hostile::HostilePeer;
 pub use self::hostile::attacks;
-use self::judge::{Sightings, Trial};
 use self::message_workload::MessageWorkload;
 use self::periodic_checks::CHECK_INTERVAL_NS;
+use self::plan_commands::CommandResult;
+pub(crate) use self::plan_commands::{RESTART_MS, is_plan_ticket};
+use self::raft_observer::vote_sent;
 use self::services::Services;
 pub(crate) use self::traffic::Direction;
-use self::watch::vote_sent;
 use crate::checkers::{Checkers, Violation, answered_once, cut_is_seen};
 use crate::engine::Queue;
 use crate::engine::des::{Due, ProcessDue};
 use crate::engine::memory;
-use crate::host_state::Begin;
+use crate::host_state::StateFactory;
 use crate::marks::Marks;
 use crate::network::{Conn, NetworkLinks};
-use crate::plan::{Moment, Plan};
+use crate::plan::{CrashPoint, Plan};
 use crate::readers::Readers;
 use crate::record::{Record, Step};
 use crate::report::{Fingerprint, Report, Totals};
 use crate::steps::{Kind, Stopwatch};
 use crate::timeline;
-use crate::trace::{Fold, Trace};
+use crate::trace::{StableHasher, Trace};
 use crate::workload::Workload;
 
 const NEVER: u64 = u64::MAX;
-/// The part of a run's seed that the writers of state draw from; nodes use the small numbers.
+/// The seed part for gossip state writes. Nodes use their ids as seed parts.
 const WRITERS: u64 = 1 << 32;
-/// And the one the readers draw from.
+/// The seed part for the linearizable readers.
 const READERS: u64 = WRITERS + 1;
-/// The part that the hosts' senders and readers draw from.
+/// The seed part for the message workload.
 const MESSAGE_WORKLOAD: u64 = 1 << 33;
 /// The role the clients write under.
 pub const PRIMARY: &str = "primary";
@@ -103,7 +102,7 @@ pub const EXCLUSIVE: &str = "device";
 pub struct Simulation {
     /// The simulated time, in nanoseconds since the start of the run.
     pub now: u64,
-    /// What is due.
+    /// The scheduled events.
     pub queue: Queue,
     plan: Plan,
     hosts: Vec<Host>,
@@ -113,60 +112,59 @@ pub struct Simulation {
     disks: Random,
     workload: Workload,
     readers: Readers,
-    /// Who writes what state, and when.
+    /// Chooses which node writes which gossip key.
     writers: Random,
-    /// What senders send and how readers read.
     message_workload: MessageWorkload,
-    /// How the host's own state begins.
-    begin: Begin,
+    /// Creates the replicated state machine of each host.
+    begin: StateFactory,
     /// The transactions and sessions of the hosts.
     services: Services,
     checkers: Checkers,
     violation: Option<Violation>,
     trace: Trace,
     record: Option<Box<Record>>,
-    /// Times every step, if it is there.
+    /// Times every step, if set.
     pub stopwatch: Option<Stopwatch>,
-    /// The ways as the record knows them, and how often they had changed by then.
-    cut_seen: Vec<bool>,
-    changes_seen: u64,
+    /// Which links the record shows as cut, and the links' change count at that time.
+    recorded_cuts: Vec<bool>,
+    recorded_changes: u64,
     totals: Totals,
     marks: Marks,
-    /// A fault has struck.
-    is_troubled: bool,
-    /// Starts and ends of processes so far: which boots there are.
-    boots: u64,
-    /// Where the next look begins.
-    next_look: usize,
-    /// Who sends its messages next.
-    next_talker: usize,
+    /// At least one fault has been injected.
+    had_fault: bool,
+    /// Counts process starts and ends, so it changes whenever the set of running boots does.
+    process_changes: u64,
+    /// The host at which the next periodic check starts.
+    next_to_check: usize,
+    /// The host that sends background traffic next.
+    next_sender: usize,
     actions: Vec<Action>,
-    heard: Vec<sessions::LinkOutput>,
-    touched: Vec<(usize, usize)>,
+    link_outputs: Vec<sessions::LinkOutput>,
+    unflushed: Vec<(usize, usize)>,
     scratch: Vec<u8>,
     primary: RoleName,
-    trials: Vec<Trial>,
-    next_judgement: u64,
-    sightings: Sightings,
-    /// When somebody that is gone was last seen among the live members of any node.
+    trackers: Vec<Tracker>,
+    next_evaluation: u64,
+    history: History,
+    /// The last time that a node counted more live members than there were running processes.
     unsettled_at: u64,
-    /// What became of the commands of the plan.
-    answers: Vec<Told>,
+    /// The results of the plan's commands.
+    answers: Vec<CommandResult>,
     hostile_peers: Vec<HostilePeer>,
     /// There is or was a hostile peer.
-    is_lied_to: bool,
+    had_hostile_peer: bool,
 }
 
 impl Simulation {
-    /// The simulation of a plan, at its beginning: all processes have just been started.
+    /// Creates the simulation of a plan at time 0, with the process starts scheduled.
     #[must_use]
     pub fn new(plan: &Plan) -> Simulation {
-        Simulation::with_host_state(plan, Begin::default())
+        Simulation::with_host_state(plan, StateFactory::default())
     }
 
-    /// The same, where the hosts have this state.
+    /// Like [`Simulation::new`], with a custom replicated state machine on the hosts.
     #[must_use]
-    pub(crate) fn with_host_state(plan: &Plan, begin: Begin) -> Simulation {
+    pub(crate) fn with_host_state(plan: &Plan, begin: StateFactory) -> Simulation {
         let seed = Seed::from_number(plan.seed);
         let hosts: Vec<Host> = (1..=plan.nodes)
             .map(|node| host(plan, &seed, node))
@@ -175,14 +173,14 @@ impl Simulation {
             let all = hosts.iter().map(|host| of(&host.config));
             all.max().unwrap_or_default()
         };
-        let patience = longest(|it| {
+        let cut_timeout = longest(|it| {
             it.transport.idle_timeout + it.health.unreachable_after + it.health.settle
         });
         let checkers = Checkers {
             answered_once: answered_once::Checker::with_timeout(longest(|it| {
                 it.control.proposal_timeout
             })),
-            cut_is_seen: cut_is_seen::Checker::with_patience(patience),
+            cut_is_seen: cut_is_seen::Checker::with_report_delay(cut_timeout),
             ..Checkers::default()
         };
         let mut queue = Queue::new(&seed);
@@ -193,7 +191,7 @@ impl Simulation {
         if let Some(heal) = plan.heal {
             queue.push(heal.ns(), Due::HealAll);
         }
-        queue.push(CHECK_INTERVAL_NS, Due::Look);
+        queue.push(CHECK_INTERVAL_NS, Due::PeriodicCheck);
         let workload = Workload::new(plan.workload, seed.stream(Stream::Workload));
         for client in 0..workload.count() {
             let at = plan.workload.begin.ns() + client as u64 * 7_000_000;
@@ -227,53 +225,53 @@ impl Simulation {
             trace: Trace::default(),
             record: None,
             stopwatch: None,
-            cut_seen: Vec::new(),
-            changes_seen: 0,
+            recorded_cuts: Vec::new(),
+            recorded_changes: 0,
             totals: Totals::default(),
             marks: Marks::default(),
-            is_troubled: false,
-            boots: 0,
-            next_look: 0,
-            next_talker: 0,
+            had_fault: false,
+            process_changes: 0,
+            next_to_check: 0,
+            next_sender: 0,
             actions: Vec::new(),
-            heard: Vec::new(),
-            touched: Vec::new(),
+            link_outputs: Vec::new(),
+            unflushed: Vec::new(),
             scratch: Vec::new(),
             primary: name(PRIMARY),
-            trials: Vec::new(),
-            next_judgement: NEVER,
-            sightings: Sightings::default(),
+            trackers: Vec::new(),
+            next_evaluation: NEVER,
+            history: History::default(),
             unsettled_at: 0,
             answers: Vec::new(),
             hostile_peers: Vec::new(),
-            is_lied_to: false,
+            had_hostile_peer: false,
         };
-        simulation.set_out();
+        simulation.initialize();
         simulation
     }
 
-    /// What is so before anything happens.
-    fn set_out(&mut self) {
+    /// Applies the link profiles, and sets up the initial voters and the expectations.
+    fn initialize(&mut self) {
         for (links, change) in self.plan.link_profiles.clone() {
             let pairs = self.pairs(&links);
             self.links.change(None, pairs, change);
         }
         let voters = (1..=self.plan.voters).map(NodeId).collect();
         self.checkers.snapshots_match_the_log.begins(voters);
-        self.open_trials();
+        self.init_expectations();
     }
 
-    /// Whether the run has ended early.
+    /// Whether a violation has ended the run.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.violation.is_some()
     }
 
-    /// Lets happen what is due.
+    /// Handles an event, or defers it if its process is paused or busy.
     pub fn on_due(&mut self, due: Due) {
         match self.host_of(&due) {
             Some(host) if self.hosts[host].paused => self.hosts[host].backlog.push(due),
-            Some(host) if self.must_wait(host, due) => {}
+            Some(host) if self.defer_if_busy(host, due) => {}
             Some(_) | None => self.dispatch(due),
         }
     }
@@ -291,11 +289,11 @@ impl Simulation {
         }
         match due {
             Due::Process { host, boot, what } => {
-                if self.is_life(host, boot) {
+                if self.is_current_boot(host, boot) {
                     self.on_process_due(host, what);
                 }
             }
-            Due::Turn { host } => self.on_turn(host),
+            Due::CpuFree { host } => self.on_cpu_free(host),
             Due::Arrived { conn, end } => while self.take_segment(conn, end).is_some() {},
             Due::LinkTick { conn, end } => {
                 self.on_link_tick(conn, end);
@@ -304,17 +302,17 @@ impl Simulation {
             Due::Session { client, turn } => self.on_session_client(client, turn),
             Due::Opened { from, boot, dial } => self.on_opened(from, boot, dial),
             Due::Fault(index) => self.on_fault(index),
-            Due::Lie { fault } => self.on_lie(fault),
+            Due::Attack { fault } => self.on_attack(fault),
             Due::Restart { host, boot } => {
                 if self.hosts[host].boot == boot {
                     self.on_restart(host);
                 }
             }
-            Due::Over(fault) => self.on_over(fault),
+            Due::FaultEnd(fault) => self.on_fault_end(fault),
             Due::Client { client, turn } => self.on_client(client, turn),
             Due::Reader { reader, turn } => self.on_reader(reader, turn),
             Due::HealAll => self.on_heal_all(),
-            Due::Look => self.on_periodic_check(),
+            Due::PeriodicCheck => self.on_periodic_check(),
         }
     }
 
@@ -336,16 +334,16 @@ impl Simulation {
         }
     }
 
-    /// Something is due for the present process of a host.
+    /// Schedules an event for the current boot of a host.
     fn push_for(&mut self, host: usize, at: u64, what: ProcessDue) {
         let boot = self.hosts[host].boot;
         self.queue.push(at, Due::Process { host, boot, what });
     }
 
-    /// The end: the last checks, and what the run came to.
+    /// Runs the final checks and builds the report.
     #[must_use]
     pub fn finish(mut self) -> Report {
-        self.check_last();
+        self.run_final_checks();
         self.totals.simulated_ns = self.now;
         (self.totals.longest_gap_ns, self.totals.longest_gap_from_ns) = self.longest_gap();
         self.totals.acknowledged = self.checkers.acknowledged_survive.count();
@@ -373,17 +371,17 @@ impl Simulation {
         report
     }
 
-    /// What can be said only at the end.
-    pub fn check_last(&mut self) {
+    /// Runs the end-of-run checks, unless the run has already failed.
+    pub fn run_final_checks(&mut self) {
         if self.violation.is_none() {
             self.check_everything();
         }
     }
 
-    /// The next word of every random stream of the simulation: two runs that drew differently
-    /// differ here even when nothing came of it.
+    /// Hashes the next value of every random stream. Two runs that consumed different amounts of
+    /// randomness differ here even if their traces are equal.
     fn last_draws(&mut self) -> u64 {
-        let mut fold = Fold::default();
+        let mut fold = StableHasher::default();
         fold.write_u64(self.network.word());
         fold.write_u64(self.disks.word());
         fold.write_u64(self.queue.draw());
@@ -395,7 +393,7 @@ impl Simulation {
         fold.finish()
     }
 
-    /// The process a due thing is for; a paused one gets it later.
+    /// The host whose process handles an event, if any.
     fn host_of(&self, due: &Due) -> Option<usize> {
         if let Due::Process { host, .. } = due {
             return Some(*host);
@@ -409,7 +407,7 @@ impl Simulation {
         Some(self.conns[*conn].as_ref()?.ends[*end].host)
     }
 
-    fn is_life(&self, host: usize, boot: u64) -> bool {
+    fn is_current_boot(&self, host: usize, boot: u64) -> bool {
         self.hosts[host].process.is_some() && self.hosts[host].boot == boot
     }
 
@@ -431,7 +429,7 @@ impl Simulation {
         }
     }
 
-    /// One heap entry per node: a new one only if the deadline has come closer.
+    /// Schedules a wake-up for the node's deadline, unless an earlier one is already queued.
     fn arm(&mut self, index: usize) -> Option<()> {
         let process = self.hosts[index].process.as_mut()?;
         let deadline = process.node.deadline()?;
@@ -483,28 +481,28 @@ impl Simulation {
         }
         self.totals.actions += actions.len() as u64;
         let nodes = self.hosts.len();
-        demand!(self: event_rate.stepped(now, index, nodes as u64));
-        demand!(self: actions_per_step::check(&actions, nodes));
+        verify!(self: event_rate.stepped(now, index, nodes as u64));
+        verify!(self: actions_per_step::check(&actions, nodes));
         self.observe_step(index, &before, &actions);
-        self.observe_state(index);
-        self.observe(index, &actions);
-        let mut is_doomed = false;
+        self.observe_gossip_state(index);
+        self.observe_raft(index, &actions);
+        let mut must_crash = false;
         for action in actions.drain(..) {
-            is_doomed |= self.perform(index, action);
+            must_crash |= self.perform(index, action);
         }
         self.actions = actions;
-        self.flush_touched();
+        self.flush_submitted();
         if self.hosts[index].condition == Condition::Gone {
-            return self.end_of_leave(index);
+            return self.stop_departed(index);
         }
-        if is_doomed {
+        if must_crash {
             return self.execute_pending_crash(index);
         }
         self.begin_sync(index);
         self.arm(index);
     }
 
-    /// Does what a node wants done; true if it must crash before anything else.
+    /// Performs an action. Returns true if the process must end after this step.
     fn perform(&mut self, index: usize, action: Action) -> bool {
         match action {
             Action::Send {
@@ -515,7 +513,7 @@ impl Simulation {
             } => {
                 self.submit(index, link, priority, message);
                 return vote_sent(&action).is_some()
-                    && self.count_down(index, |moment| matches!(moment, Moment::VoteSent(_)));
+                    && self.count_down(index, |moment| matches!(moment, CrashPoint::VoteSent(_)));
             }
             Action::Dial { address, expected } => {
                 let relay = None;
@@ -551,16 +549,18 @@ impl Simulation {
                 self.hosts[index].disk.append(lsn, &record);
                 let is_vote = crate::disk::vote_of(&record).is_some();
                 return self.count_down(index, |moment| match moment {
-                    Moment::Persist(_) => true,
-                    Moment::Vote(_) => is_vote,
-                    Moment::Now | Moment::VoteSent(_) | Moment::Synced(_) => false,
+                    CrashPoint::Persist(_) => true,
+                    CrashPoint::Vote(_) => is_vote,
+                    CrashPoint::Now | CrashPoint::VoteSent(_) | CrashPoint::Synced(_) => false,
                 });
             }
             Action::Reply { ticket, answer } => self.on_reply(index, ticket, answer),
             Action::Machines(work) => self.on_machine_work(index, work),
             Action::PublishRoutes(_) => {}
-            Action::Halt(_) => return self.on_unfit(index),
-            Action::Notify(notice) if levels::says_unfit(&notice) => return self.on_unfit(index),
+            Action::Halt(_) => return self.on_incompatible(index),
+            Action::Notify(notice) if levels::is_level_rejection(&notice) => {
+                return self.on_incompatible(index);
+            }
             Action::Notify(notice) => {
                 if self.note_restart(index, &notice) {
                     return true;
@@ -584,11 +584,10 @@ impl Simulation {
     }
 }
 
-/// All processes that are not kept for later start, a few milliseconds apart, as an operator or a
-/// supervisor would do it; all within a second.
+/// Schedules the start of all initial nodes, at most 3 ms apart and all within one second.
 fn start_all(queue: &mut Queue, plan: &Plan, hosts: &[Host]) {
     let apart = 3_000_000.min(1_000_000_000 / plan.nodes);
-    for (host, _) in (hosts.iter().enumerate()).filter(|(_, it)| it.condition == Condition::Fine) {
+    for (host, _) in (hosts.iter().enumerate()).filter(|(_, it)| it.condition == Condition::Ready) {
         queue.push(host as u64 * apart, Due::Restart { host, boot: 0 });
     }
 }

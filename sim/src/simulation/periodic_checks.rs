@@ -1,11 +1,10 @@
 //! The periodic checks: ten times a second the checkers look at the whole cluster, not only at one
 //! step.
 //!
-//! A look must not cost the square of the number of nodes. So a member list is read only when it
-//! says that it has changed; and in a cluster of more than thirty nodes a look goes to a part of
-//! them, the next look to the next part, and whether all agree is asked twice a second only. What
-//! a step shows (`watch`, `witness`) is always seen, and at the end of a run everything is read
-//! once more.
+//! A check must not be quadratic in the number of nodes. So it reads a member list only if the list
+//! has changed. With more than about thirty nodes, each check covers a rotating subset, and
+//! convergence is checked only twice a second. The observers still see every step, and the end of a
+//! run reads everything once more.
 
 use std::collections::BTreeSet;
 
@@ -14,58 +13,59 @@ use quorate_core::membership::{Membership, State};
 use quorate_core::raft::Role;
 
 use super::Simulation;
+use super::gossip_state::GOSSIP_INTERVAL_NS;
 use super::host::{Host, Process};
 use super::hostile;
-use super::states::TURN_NS;
-use crate::checkers::elected_by_majority::sides;
+use crate::checkers::elected_by_majority::voter_sets;
 use crate::checkers::{Verdict, applied_agree, outbox_bounded};
 use crate::engine::des::Due;
 use crate::span::Span;
 
-/// One look reads at most this many lines of member lists, and at least one list.
-const LINES_MAX: usize = 1_000;
-/// So long after the heal every node has what was acknowledged before.
+/// One check reads at most this many member list entries, but at least one whole list.
+const MEMBERS_PER_CHECK: usize = 1_000;
+/// This long after the heal, every node must have all acknowledged writes.
 const SETTLED: Span = Span::from_ms(25_000);
-/// The whole is looked at so often.
+/// The interval between periodic checks.
 pub(super) const CHECK_INTERVAL_NS: u64 = 100_000_000;
 
 impl Simulation {
-    /// The checkers that look at the whole, now and then.
+    /// Runs the periodic checks and the background workloads, and schedules the next round.
     pub(super) fn on_periodic_check(&mut self) {
-        self.queue.push(self.now + CHECK_INTERVAL_NS, Due::Look);
+        self.queue
+            .push(self.now + CHECK_INTERVAL_NS, Due::PeriodicCheck);
         self.check_leaders();
         self.check_hostile();
         let nodes = self.hosts.len();
-        let part = (LINES_MAX / nodes).clamp(1, nodes);
-        self.check_lists(self.next_look, part);
-        self.tick_sessions(self.next_look, part);
-        self.next_look = (self.next_look + part) % nodes;
-        self.check_debts();
-        self.check_mail();
+        let count = (MEMBERS_PER_CHECK / nodes).clamp(1, nodes);
+        self.check_member_lists(self.next_to_check, count);
+        self.tick_sessions(self.next_to_check, count);
+        self.next_to_check = (self.next_to_check + count) % nodes;
+        self.check_pending_requests();
+        self.check_message_workload();
         let messages = self.plan.workload.messages;
         if messages.is_some_and(|every| self.now.is_multiple_of(every.ns())) {
             self.send_traffic();
         }
-        let is_turn = self.now.is_multiple_of(TURN_NS);
-        if is_turn {
+        let is_gossip_due = self.now.is_multiple_of(GOSSIP_INTERVAL_NS);
+        if is_gossip_due {
             self.write_states();
             self.check_states();
         }
-        let heal = self.plan.heal.filter(|_| is_turn || part == nodes);
+        let heal = self.plan.heal.filter(|_| is_gossip_due || count == nodes);
         if let Some(since) = heal.and_then(|heal| self.now.checked_sub(heal.ns())) {
             self.check_after_heal(since);
-            self.check_doubts(self.now - since);
+            self.check_in_doubt(self.now - since);
         }
     }
 
-    /// The end of the run: every member list and every log is read, however many there are.
+    /// The end-of-run check: reads every member list and every log.
     pub(super) fn check_everything(&mut self) {
         for host in &mut self.hosts {
             if let Some(process) = &mut host.process {
                 process.members_seen = None;
             }
         }
-        self.check_lists(0, self.hosts.len());
+        self.check_member_lists(0, self.hosts.len());
         self.check_acknowledged();
         self.check_sum();
     }
@@ -74,12 +74,12 @@ impl Simulation {
         for index in 0..self.hosts.len() {
             let contact = self.majority_contact(index);
             let id = self.hosts[index].id;
-            demand!(self: leader_steps_down.check(self.now, id, contact));
+            verify!(self: leader_steps_down.check(self.now, id, contact));
         }
         let witnesses = self.witnesses();
         for witness in &witnesses {
             let (witness, targets) = (*witness, self.transfer_targets_of(*witness, &witnesses));
-            demand!(self: witnesses_transfer_leadership.check(self.now, witness, &targets));
+            verify!(self: witnesses_transfer_leadership.check(self.now, witness, &targets));
         }
     }
 
@@ -89,7 +89,7 @@ impl Simulation {
         witnesses.map(|host| host.id).collect()
     }
 
-    /// Who follows a witness that leads, and could lead instead of it.
+    /// If the witness leads, the reachable followers that could take over from it.
     fn transfer_targets_of(&self, witness: NodeId, witnesses: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let at = |node: NodeId| usize::try_from(node.0 - 1).unwrap_or(usize::MAX);
         let runs = |index: usize| {
@@ -114,11 +114,11 @@ impl Simulation {
         voters.filter(could).collect()
     }
 
-    /// What this many nodes, from the first on, hold of the others.
-    fn check_lists(&mut self, first: usize, part: usize) {
+    /// Checks the member lists and outboxes of `count` hosts, starting at `first`.
+    fn check_member_lists(&mut self, first: usize, count: usize) {
         let gone = |host: &&Host| host.process.is_none();
         let gone: Vec<NodeId> = self.hosts.iter().filter(gone).map(|host| host.id).collect();
-        for step in 0..part {
+        for step in 0..count {
             let index = (first + step) % self.hosts.len();
             self.observe_beliefs(index);
             self.check_crash_detection(index, &gone);
@@ -137,7 +137,7 @@ impl Simulation {
             checker.check(self.now, (host.id, *it), holds_live, health)
         };
         let verdict = gone.iter().map(check).fold(Ok(()), Verdict::and);
-        self.demand("crash_is_noticed", verdict);
+        self.verify("crash_is_noticed", verdict);
     }
 
     fn check_outboxes(&mut self, index: usize) -> Option<()> {
@@ -145,50 +145,50 @@ impl Simulation {
         let outboxes = host.view().filter(|_| !host.paused)?.outboxes();
         let checked = outboxes.map(|(to, waiting)| outbox_bounded::check(host.id, to, waiting));
         let verdict = checked.fold(Ok(()), Verdict::and);
-        self.demand("outbox_bounded", verdict);
+        self.verify("outbox_bounded", verdict);
         Some(())
     }
 
-    /// What the processes owe each other and their clients.
-    fn check_debts(&mut self) {
-        // Before it may speak, a node keeps what it is asked: `start` has not returned yet.
-        let stands_still = |host: &&Host| host.paused || host.is_behind() || !host.is_up();
-        for host in self.hosts.iter().filter(stands_still) {
+    /// Checks that indirect probes and commands are answered in time, and that writes progress.
+    fn check_pending_requests(&mut self) {
+        // A node holds commands until it has started: `start` has not returned yet.
+        let is_stalled = |host: &&Host| host.paused || host.is_behind() || !host.is_up();
+        for host in self.hosts.iter().filter(is_stalled) {
             self.checkers.relay_answers.excused(host.id, None);
             self.checkers.answered_once.excused(host.id, self.now);
         }
         let (relays, clients) = (&self.checkers.relay_answers, &self.checkers.answered_once);
         let (relays, clients) = (relays.check(self.now), clients.check(self.now));
-        self.demand("relay_answers", relays);
-        self.demand("answered_once", clients);
+        self.verify("relay_answers", relays);
+        self.verify("answered_once", clients);
         if self.workload.asks_for(self.now).is_none() {
             self.checkers.core_goes_on.excused(self.now);
         }
-        demand!(self: core_goes_on.check(self.now));
+        verify!(self: core_goes_on.check(self.now));
     }
 
     fn check_after_heal(&mut self, since: u64) {
         if let Some(asked_for) = self.workload.asks_for(self.now) {
-            demand!(self: progress.check(since.min(asked_for)));
+            verify!(self: progress.check(since.min(asked_for)));
         }
         let views = self.hosts.iter().filter_map(Host::view);
         let truth: Vec<Peer> = views.map(|view| view.me()).collect();
         let outlier = self.outlier(&truth);
         let outlier = outlier.as_ref().map(|(who, view)| (*who, view.as_slice()));
-        // Members that liars invented are found out one probe after the other.
-        let since = match self.is_lied_to {
-            true => since.saturating_sub(hostile::FOUND_OUT_NS),
+        // Members that hostile peers invented are detected one probe at a time.
+        let since = match self.had_hostile_peer {
+            true => since.saturating_sub(hostile::INVENTED_DETECTED_NS),
             false => since,
         };
-        demand!(self: membership_converges.check(since, outlier, &truth));
+        verify!(self: membership_converges.check(since, outlier, &truth));
     }
 
-    /// The first process that does not hold exactly these alive, and whom it does.
+    /// The first process whose alive members differ from `truth`, and those members.
     fn outlier(&mut self, truth: &[Peer]) -> Option<(Peer, Vec<Peer>)> {
-        let boots = self.boots;
+        let process_changes = self.process_changes;
         for process in self.hosts.iter_mut().filter_map(|it| it.process.as_mut()) {
             let members = process.node.view().membership();
-            let state = Some((members.changes(), boots));
+            let state = Some((members.changes(), process_changes));
             if process.agreed == state {
                 continue;
             }
@@ -204,7 +204,7 @@ impl Simulation {
         None
     }
 
-    /// When a node that leads had last heard from a majority of the voters.
+    /// When a leader last heard from a majority of the voters.
     fn majority_contact(&self, index: usize) -> Option<u64> {
         let host = &self.hosts[index];
         let process = host.process.as_ref()?;
@@ -220,14 +220,14 @@ impl Simulation {
             contacts.sort_unstable();
             contacts[(contacts.len() - 1) / 2]
         };
-        sides(&process.voters).map(of_majority).min()
+        voter_sets(&process.voters).map(of_majority).min()
     }
 
-    /// Every node must have what was acknowledged, if there was time to heal and enough are left to
-    /// decide; else none may have applied the log beyond it without it.
+    /// Checks that no node has committed past an acknowledged write without having it. If a quorum
+    /// is left and the cluster had time to heal, every node must have all of them.
     fn check_acknowledged(&mut self) {
         let heal = self.plan.heal;
-        let settled = self.checkers.progress.core.is_able()
+        let settled = self.checkers.progress.core.has_quorum()
             && heal.is_some_and(|heal| heal.plus(SETTLED) <= self.plan.end);
         for index in 0..self.hosts.len() {
             let missing = self.missing(index, |at, commit| settled || at <= commit);
@@ -235,14 +235,14 @@ impl Simulation {
                 None => Ok(()),
                 Some(at) => {
                     let id = self.hosts[index].id;
-                    Err(self.checkers.acknowledged_survive.lost(id, *at))
+                    Err(self.checkers.acknowledged_survive.describe_loss(id, *at))
                 }
             };
-            self.demand("acknowledged_survive", verdict);
+            self.verify("acknowledged_survive", verdict);
         }
     }
 
-    /// How many acknowledged writes a node has applied the log beyond without, or no node has.
+    /// Counts the acknowledged writes that a node has committed past without, or that no node has.
     pub(super) fn lost(&self) -> u64 {
         let hosts = || 0..self.hosts.len();
         let beyond = |at, commit| at <= commit;
@@ -258,7 +258,7 @@ impl Simulation {
         lost.len() as u64
     }
 
-    /// The acknowledged writes that a running node has not committed, of those that it should have.
+    /// The acknowledged writes that a running node lacks, filtered by `should(index, commit)`.
     fn missing(&self, index: usize, should: impl Fn(LogIndex, LogIndex) -> bool) -> Vec<LogIndex> {
         let Some(raft) = self.hosts[index].view().map(|it| it.raft()) else {
             return Vec::new();
@@ -266,7 +266,7 @@ impl Simulation {
         let commit = raft.commit();
         let has = |at: LogIndex| {
             if at <= raft.base() {
-                // A snapshot stands for it, and tells the same as all others of its index.
+                // A snapshot covers it, and another checker verifies the snapshots.
                 return self.checkers.applied_agree.request(at);
             }
             applied_agree::request_of(raft.entry(at).filter(|_| at <= commit)?)

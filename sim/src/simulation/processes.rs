@@ -1,5 +1,5 @@
-//! Processes: one starts from what its disk holds, joins the others, waits for its disk, and
-//! crashes.
+//! The life cycle of a process: it starts from its disk, joins the cluster, syncs writes, and
+//! crashes or stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,16 +17,16 @@ use super::{NEVER, Simulation};
 use crate::engine::des::{Due, ProcessDue};
 use crate::marks::Mark;
 use crate::mutants;
-use crate::plan::{Crash, Moment};
+use crate::plan::{Crash, CrashPoint};
 use crate::record::What;
 use crate::span::Span;
 
-/// Each node is told the addresses of this many others, the first ones.
+/// Each node gets the first this many other hosts as seeds.
 const SEEDS_MAX: usize = 8;
-/// What a node's first start with a new disk counts from: a time, as with real nodes, which is
-/// above the number of any start before.
+/// The base of the boot number on a new disk. Real nodes use the time, so this adds it too; the
+/// result is above every earlier boot number.
 const REBUILT_BOOT: u64 = 1_000_000;
-/// A driver calls a disk stalled when a sync takes longer.
+/// A sync that takes longer is reported as a disk stall.
 pub(super) const STALL_NS: u64 = 500_000_000;
 
 impl Simulation {
@@ -35,7 +35,7 @@ impl Simulation {
         self.choose_build(index);
         let host = &mut self.hosts[index];
         host.boot += 1;
-        self.boots += 1;
+        self.process_changes += 1;
         let boot = REBUILT_BOOT + self.now / 1_000_000;
         host.disk.rebuild(boot, &mut self.disks);
         let is_first = host.boot == 1;
@@ -45,7 +45,7 @@ impl Simulation {
         };
         if host.is_flipped && host.disk.is_damaged() {
             let what = "a flipped bit was not noticed".to_string();
-            return self.demand("disk", Err(what));
+            return self.verify("disk", Err(what));
         }
         host.is_silent = false;
         if found.is_torn {
@@ -81,7 +81,7 @@ impl Simulation {
             clock: Clock::new(self.now, host.ppm),
             started: false,
             is_leaving: false,
-            stops: None,
+            stop_reason: None,
             armed: NEVER,
             links: Vec::new(),
             open_links: BTreeSet::new(),
@@ -109,7 +109,7 @@ impl Simulation {
         }
         if let (term, Some(to)) = vote {
             self.checkers.elected_by_majority.voted(id, term, to);
-            demand!(self: one_vote_per_term.voted(id, term, to));
+            verify!(self: one_vote_per_term.voted(id, term, to));
         }
         self.observe_beliefs(index);
         self.step(index, Event::Tick);
@@ -131,7 +131,7 @@ impl Simulation {
     /// Starts a process unless one runs, if the host can have one.
     pub(super) fn on_restart(&mut self, host: usize) {
         let state = &self.hosts[host];
-        if state.condition == Condition::Fine && state.process.is_none() {
+        if state.condition == Condition::Ready && state.process.is_none() {
             self.start(host);
         }
     }
@@ -149,9 +149,9 @@ impl Simulation {
             self.checkers
                 .elected_by_majority
                 .voted(id, vote.term, vote.to);
-            demand!(self: one_vote_per_term.voted(id, vote.term, vote.to));
+            verify!(self: one_vote_per_term.voted(id, vote.term, vote.to));
         }
-        if self.count_down(index, |moment| matches!(moment, Moment::Synced(_))) {
+        if self.count_down(index, |moment| matches!(moment, CrashPoint::Synced(_))) {
             return self.execute_pending_crash(index);
         }
         self.begin_sync(index);
@@ -172,22 +172,22 @@ impl Simulation {
         self.push_for(index, now + takes, ProcessDue::Synced);
     }
 
-    /// A process that has left ends in good order.
-    pub(super) fn end_of_leave(&mut self, index: usize) {
+    /// Stops the process of a node that is out of the cluster, without a restart.
+    pub(super) fn stop_departed(&mut self, index: usize) {
         self.stop(index, "it is out of the cluster", None);
         self.execute_pending_crash(index);
     }
 
-    /// A process is to end by itself when its step is over, and perhaps to start again later.
+    /// Schedules an orderly exit after the current step, and optionally a restart.
     pub(super) fn stop(&mut self, index: usize, why: &'static str, restart: Option<Span>) {
         let host = &mut self.hosts[index];
         host.pending_crash = Some(Crash::orderly(restart));
         if let Some(process) = &mut host.process {
-            process.stops = Some(why);
+            process.stop_reason = Some(why);
         }
     }
 
-    /// The crash that was announced.
+    /// Ends a process as its pending crash specifies.
     pub(super) fn execute_pending_crash(&mut self, host: usize) {
         let Some(pending_crash) = self.hosts[host].pending_crash.take() else {
             return;
@@ -197,26 +197,28 @@ impl Simulation {
         };
         self.trace.note(self.now, &("crash", host));
         let id = self.hosts[host].id;
-        self.boots += 1;
+        self.process_changes += 1;
         self.checkers.ended(process.node.view().me());
         self.checkers.slow_reader_alone.ended(host);
         match pending_crash.moment {
-            Moment::Persist(_) | Moment::Vote(_) | Moment::Synced(_) => {
+            CrashPoint::Persist(_) | CrashPoint::Vote(_) | CrashPoint::Synced(_) => {
                 self.marks.hit(Mark::CrashBeforePromise);
             }
-            Moment::VoteSent(_) => self.marks.hit(Mark::CrashAfterVote),
-            Moment::Now => {}
+            CrashPoint::VoteSent(_) => self.marks.hit(Mark::CrashAfterVote),
+            CrashPoint::Now => {}
         }
         let moment = pending_crash.moment;
         let what = process
-            .stops
+            .stop_reason
             .map_or(What::Crashed { moment }, What::Stopped);
         self.note(Some(id), what);
         if let Some(record) = &mut self.record {
             record.closed(&process.links);
         }
         let state = &mut self.hosts[host];
-        state.disk.crash(pending_crash.fate, &mut self.disks);
+        state
+            .disk
+            .crash(pending_crash.disk_outcome, &mut self.disks);
         state.paused = false;
         state.backlog.clear();
         state.waiting.clear();
@@ -227,7 +229,7 @@ impl Simulation {
         self.close_ends_of(&process.links, pending_crash.silent);
         match pending_crash.silent {
             true => self.marks.hit(Mark::SilentCrash),
-            false => self.notice_end(process.node.view().me()),
+            false => self.announce_process_end(process.node.view().me()),
         }
         self.break_relayed_by(host);
         if let Some(after) = pending_crash.restart {

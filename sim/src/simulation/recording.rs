@@ -1,4 +1,4 @@
-//! Keeping the record of the simulation.
+//! Writes host conditions, link changes and faults into the record of a run.
 
 use quorate_core::id::NodeId;
 
@@ -6,14 +6,14 @@ use super::Simulation;
 use crate::record::{MachineCondition, NetworkLink, Record, What};
 
 impl Simulation {
-    /// Keeps the record from now on.
+    /// Starts recording.
     pub fn keep_record(&mut self) {
         let record = Record::new(self.plan.mutant.as_deref());
         self.record = Some(Box::new(record));
-        self.cut_seen = vec![false; self.hosts.len() * self.hosts.len()];
+        self.recorded_cuts = vec![false; self.hosts.len() * self.hosts.len()];
     }
 
-    /// Takes the record away.
+    /// Stops recording and returns the record.
     pub fn take_record(&mut self) -> Option<Record> {
         self.record.take().map(|mut record| {
             record.end_ns = self.now;
@@ -21,7 +21,7 @@ impl Simulation {
         })
     }
 
-    /// Notes what lies on the machines and between them, after something was due and has happened.
+    /// Records changes to pauses, slow disks and cut links. Called after each event.
     pub fn note_conditions(&mut self) {
         let Some(record) = self.record.as_deref_mut() else {
             return;
@@ -35,12 +35,12 @@ impl Simulation {
                 host.slow_sync_ns > 0,
             );
         }
-        if self.links.changes() == self.changes_seen {
+        if self.links.changes() == self.recorded_changes {
             return;
         }
-        self.changes_seen = self.links.changes();
+        self.recorded_changes = self.links.changes();
         let nodes = self.hosts.len();
-        for (pair, seen) in self.cut_seen.iter_mut().enumerate() {
+        for (pair, seen) in self.recorded_cuts.iter_mut().enumerate() {
             let (from, to) = (pair / nodes, pair % nodes);
             let is_cut = self.links.is_cut(from, to);
             if std::mem::replace(seen, is_cut) != is_cut {
@@ -73,7 +73,7 @@ impl Simulation {
         let found = scheduled.fault.names().into_iter();
         let found = found.filter_map(|who| self.resolve(who));
         let hits = found.map(|index| self.hosts[index].id).collect();
-        let struck = What::Struck {
+        let struck = What::FaultInjected {
             index,
             scheduled,
             hits,

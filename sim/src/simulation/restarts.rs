@@ -1,6 +1,6 @@
-//! What hosts do in a rolling restart: one whose turn has come stops using the device, and restarts
-//! when it neither leads nor holds a role any more. When a process ends, the other hosts notice
-//! that its machine refuses connections, and say so.
+//! The hosts' side of a rolling restart. When its turn comes, a host stops using the exclusive
+//! device, and restarts once it is drained. When a process ends, the other hosts notice that its
+//! machine refuses connections, and release its exclusive role.
 
 use quorate_core::control;
 use quorate_core::id::{Peer, RoleName, Ticket};
@@ -16,10 +16,10 @@ use crate::span::Span;
 const DOWN: Span = Span::from_ms(200);
 
 /// From the end of a process until others have noticed.
-const NOTICED: Span = Span::from_ms(50);
+const DETECTION_DELAY: Span = Span::from_ms(50);
 
 impl Simulation {
-    /// Returns whether the process ends.
+    /// Reacts to a rolling restart notice. Returns whether the process ends.
     pub(super) fn note_restart(&mut self, index: usize, notice: &Notice) -> bool {
         let Notice::Placement(notice) = notice else {
             return false;
@@ -37,10 +37,10 @@ impl Simulation {
         is_over
     }
 
-    /// A process has ended, and its machine is still there.
-    pub(super) fn notice_end(&mut self, holder: Peer) {
+    /// Tells all hosts, after a delay, that a process has ended while its machine is still up.
+    pub(super) fn announce_process_end(&mut self, holder: Peer) {
         for host in 0..self.hosts.len() {
-            let at = self.now + NOTICED.ns();
+            let at = self.now + DETECTION_DELAY.ns();
             self.push_for(host, at, ProcessDue::Release { holder });
         }
     }

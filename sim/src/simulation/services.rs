@@ -1,10 +1,10 @@
-//! Hosts that hold transactions and sessions: transfers between their accounts, and clients that
-//! count.
+//! The transaction and session workloads: transfers between the hosts' accounts, and session
+//! clients that increment a counter.
 //!
-//! * I1: a host steps the machines of the production code, passes their messages over connections
-//!   that are there, and puts their commands through its node.
-//! * I2: an account is on a disk of its own, which survives every fault: what is checked is the
-//!   protocol, not the host's disk.
+//! * I1: a host steps the production state machines, sends their messages over existing
+//!   connections, and proposes their commands through its node.
+//! * I2: an account lives on a separate disk that survives every fault, because the protocol is
+//!   under test and not the host's storage.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
@@ -34,12 +34,12 @@ use crate::marks::Mark;
 use crate::plan::Plan;
 use crate::workload::pause;
 
-/// The part of a run's seed that transactions and sessions draw from.
+/// The seed part for transactions and sessions.
 const SERVICES: u64 = 1 << 34;
-/// Tickets of the machines' commands: this and a number.
+/// The ticket of a machine's command is this prefix plus a serial number.
 const TICKETS: u64 = 0x4000 << 48;
 /// How long a client of a session waits before it tries elsewhere.
-const PATIENCE_NS: core::ops::RangeInclusive<u64> = 300_000_000..=3_000_000_000;
+const RETRY_TIMEOUT_NS: core::ops::RangeInclusive<u64> = 300_000_000..=3_000_000_000;
 /// Transfers from this number on are those of hostile peers, who may move money that is not there.
 pub(super) const FORGED_TRANSFERS: u64 = 1 << 63;
 
@@ -57,7 +57,7 @@ impl Message {
     }
 }
 
-/// What a machine is told while its node is being stepped: it comes to it after that.
+/// An input that arises during a step of the node, and is queued until after that step.
 #[derive(Debug)]
 enum Input {
     Transactions(transaction::Input),
@@ -93,15 +93,15 @@ pub(super) struct KnownSession {
     pub(super) holder: Holder,
     /// Where it runs, if it does.
     pub(super) host: Option<usize>,
-    /// What its host has asked about it last.
+    /// The ticket of its host's latest request about it.
     pub(super) asked: Ticket,
     /// The epoch of its bucket.
     pub(super) epoch: Epoch,
-    /// Since when the owner holds it.
+    /// The epoch since which the owner has held the bucket.
     pub(super) since: Epoch,
 }
 
-/// What a host keeps on its other disk: its account, and the changes of it that are prepared.
+/// A host's durable account: the balance and the prepared changes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Account {
     balance: i64,
@@ -119,21 +119,21 @@ struct Prepared {
 #[derive(Clone, Debug, Default)]
 struct Client {
     session: Option<SessionId>,
-    /// The request it makes, or makes again.
+    /// The sequence number of its current request.
     request: u64,
-    /// Where its session runs, as which holder, and what that host knows of it.
+    /// The host and boot that run its session, the holder, and that host's copy of the record.
     at: Option<(usize, u64, Holder, Option<Record>)>,
     /// The reply that the host will give once it is saved.
     reply: u64,
     asked: Option<Ticket>,
-    /// That is the wish for a new session.
+    /// The pending request opens a new session.
     opens: bool,
-    /// What the machines of all nodes have answered to it.
+    /// The answers that owners have given to the pending request.
     answers: Vec<sessions::Answer>,
     turn: u64,
 }
 
-/// What the hosts' machines share.
+/// The workload state that all hosts share.
 pub(super) struct Services {
     pub(super) random: Random,
     proposed: BTreeMap<Ticket, (usize, u64, Proposed)>,
@@ -142,7 +142,7 @@ pub(super) struct Services {
 }
 
 impl Services {
-    /// All clients of the plan, whose first turns are due.
+    /// Creates the plan's session clients and schedules their first turns.
     pub(super) fn start(queue: &mut Queue, plan: &Plan, seed: &Seed) -> Services {
         let clients = plan.workload.sessions.map_or(0, |it| it.clients);
         for client in 0..clients as usize {
@@ -164,7 +164,7 @@ impl Services {
 }
 
 impl Simulation {
-    /// A process may speak: its machines begin, and the host says what it had prepared.
+    /// Creates the machines of a started process, and passes in its prepared transactions.
     pub(super) fn start_services(&mut self, index: usize) -> Option<()> {
         let workload = &self.plan.workload;
         if workload.transactions.is_none() && workload.sessions.is_none() {
@@ -182,31 +182,31 @@ impl Simulation {
         }));
         self.push_for(index, self.now, ProcessDue::Transfer);
         let recovered = transaction::Input::Recovered(prepared);
-        self.tell_services(index, Input::Transactions(recovered));
+        self.queue_service_input(index, Input::Transactions(recovered));
         Some(())
     }
 
-    fn tell_services(&mut self, index: usize, input: Input) {
+    fn queue_service_input(&mut self, index: usize, input: Input) {
         if let Some(services) = self.services_of(index) {
             services.inputs.push_back(input);
             self.push_for(index, self.now, ProcessDue::ServiceWake);
         }
     }
 
-    /// What a node says that concerns the machines.
+    /// Forwards the notices of a node that concern the machines.
     pub(super) fn note_services(&mut self, index: usize, notice: &Notice) {
         if let Notice::Member(MemberEvent::Died { peer, .. } | MemberEvent::Left { peer }) = notice
         {
             let gone = transaction::Input::Gone(*peer);
-            self.tell_services(index, Input::Transactions(gone));
+            self.queue_service_input(index, Input::Transactions(gone));
         }
         if let Notice::SessionsPlaced(buckets) = notice {
             let placed = sessions::Input::Placed(buckets.clone());
-            self.tell_services(index, Input::Sessions(placed));
+            self.queue_service_input(index, Input::Sessions(placed));
         }
         if let Notice::Coordinators(opened) = notice {
             let opened = transaction::Input::Coordinators(opened.clone());
-            self.tell_services(index, Input::Transactions(opened));
+            self.queue_service_input(index, Input::Transactions(opened));
         }
     }
 
@@ -226,7 +226,7 @@ impl Simulation {
         self.step_sessions(index, sessions::Input::Tick);
     }
 
-    /// A message of the machines beside another host's node has arrived.
+    /// Handles a message from the machines of another host.
     pub(super) fn on_service_message(&mut self, from: usize, to: usize, message: Message) {
         let from = self.name_of(from);
         match message {
@@ -239,7 +239,7 @@ impl Simulation {
         }
     }
 
-    /// The answer to a command of a machine; true if it was one.
+    /// Handles the reply to a machine's command. Returns false for any other ticket.
     pub(super) fn on_service_reply(
         &mut self,
         ticket: Ticket,
@@ -251,13 +251,15 @@ impl Simulation {
         let Some((index, boot, proposed)) = self.services.proposed.remove(&ticket) else {
             return true;
         };
-        if let (Proposed::Transaction(command), true) = (proposed, self.is_life(index, boot)) {
+        if let (Proposed::Transaction(command), true) =
+            (proposed, self.is_current_boot(index, boot))
+        {
             let outcome = match answer {
                 Ok(Answer::Applied { outcome, .. }) => Some(outcome.clone()),
                 Ok(_) | Err(_) => None,
             };
             let decided = transaction::Input::Decided { command, outcome };
-            self.tell_services(index, Input::Transactions(decided));
+            self.queue_service_input(index, Input::Transactions(decided));
         }
         true
     }
@@ -276,7 +278,7 @@ impl Simulation {
         self.command(index, ticket, Command::Propose { request, command });
     }
 
-    /// Sends a message to the machines beside another host's node, which repeat what is lost.
+    /// Sends a message to the machines of another host. It may be lost; the machines retry.
     pub(super) fn send_service(&mut self, index: usize, other: usize, message: &Message) {
         if self.carrier(index, other).is_none() {
             return;
@@ -363,10 +365,10 @@ impl Simulation {
         let members = self.hosts[index].view();
         let members = members.into_iter().flat_map(|it| it.membership().members());
         let mut live: Vec<Peer> = members
-            .filter(|member| member.state.is_live() && !self.ever_lies(member.node))
+            .filter(|member| member.state.is_live() && !self.is_ever_hostile(member.node))
             .map(|member| member.peer())
             .collect();
-        if self.ever_lies(self.hosts[index].id) {
+        if self.is_ever_hostile(self.hosts[index].id) {
             return;
         }
         let random = &mut self.services.random;
@@ -438,7 +440,7 @@ impl Simulation {
         if commits {
             host.account.balance += prepared.amount;
         }
-        demand!(self: transfers_agree.finished(prepared.transfer, host.id, commits));
+        verify!(self: transfers_agree.finished(prepared.transfer, host.id, commits));
         Some(())
     }
 
@@ -456,12 +458,12 @@ impl Simulation {
         if commits {
             self.marks.hit(Mark::TransactionCommitted);
         }
-        demand!(self: transfers_agree.told(transfer, commits));
+        verify!(self: transfers_agree.replied(transfer, commits));
     }
 
-    /// Nobody is in doubt for long while the cluster can decide.
-    pub(super) fn check_doubts(&mut self, heal: u64) {
-        if !self.checkers.progress.core.is_able() {
+    /// Checks that no transaction stays in doubt for long while the cluster has a quorum.
+    pub(super) fn check_in_doubt(&mut self, heal: u64) {
+        if !self.checkers.progress.core.has_quorum() {
             return;
         }
         for index in 0..self.hosts.len() {
@@ -469,7 +471,7 @@ impl Simulation {
             if host.paused || host.is_behind() || !host.is_up() {
                 continue;
             }
-            // A process that has just started needs as long.
+            // A restarted process gets the full time again.
             let process = host.process.as_ref();
             let started = process.map_or(0, |process| {
                 process.clock.when(quorate_core::time::Time::ZERO)
@@ -481,11 +483,11 @@ impl Simulation {
             let since = oldest.since.max(heal).max(started);
             let in_doubt = self.now.saturating_sub(since);
             let verdict = Transfers::in_doubt(oldest.transfer, host.id, in_doubt);
-            self.demand("transfers_agree", verdict);
+            self.verify("transfers_agree", verdict);
         }
     }
 
-    /// The end: no money is made or lost.
+    /// Checks at the end of a run that no money was created or lost.
     pub(super) fn check_sum(&mut self) {
         let checker = &self.checkers.transfers_agree;
         let is_committed = |it: &&Prepared| checker.is_committed(it.transfer);
@@ -496,10 +498,10 @@ impl Simulation {
                 it.balance + due.map(|it| it.amount).sum::<i64>()
             })
             .sum();
-        self.demand("transfers_agree", Transfers::sum(sum));
+        self.verify("transfers_agree", Transfers::sum(sum));
     }
 
-    /// A transaction of honest hosts that one of them has prepared, that host itself if possible.
+    /// A prepared honest transaction, preferably one at `host`; otherwise an invented id.
     pub(super) fn known_transaction(&self, host: usize, random: &mut Random) -> TransactionId {
         let prepared = |host: &Host| -> Vec<TransactionId> {
             let all = host.account.prepared.iter();
@@ -520,14 +522,14 @@ impl Simulation {
 
     // Sessions.
 
-    /// A session of a client at this host, if honest ones answer for it; else one that nobody has.
+    /// A session with an honest owner and backup, preferably one at `host`; else an invented one.
     pub(super) fn known_session(&self, host: usize, random: &mut Random) -> KnownSession {
         let known = |client: &Client| {
             let (at, _, holder, _) = client.at.as_ref()?;
             let (id, asked) = (client.session?, client.asked?);
             let services = self.hosts[*at].process.as_ref()?.services.as_deref()?;
             let bucket = services.sessions.bucket(id.bucket())?;
-            let is_honest = |peer: Peer| !self.ever_lies(peer.node);
+            let is_honest = |peer: Peer| !self.is_ever_hostile(peer.node);
             let is_honest = is_honest(bucket.owner.peer)
                 && bucket.backup.is_none_or(|backup| is_honest(backup.peer));
             let session = KnownSession {
@@ -562,7 +564,7 @@ impl Simulation {
 
     fn step_sessions(&mut self, index: usize, input: sessions::Input) -> Option<()> {
         let (now, mut out) = (self.now, Vec::new());
-        // Another node has answered, which may have been the owner then.
+        // The answer comes from another node, which may have been the owner at the time.
         let is_answer = matches!(
             &input,
             sessions::Input::Received {
@@ -580,7 +582,7 @@ impl Simulation {
             match output {
                 sessions::Output::Send { to, message } => {
                     if let sessions::Message::Answer { number, answer } = &message {
-                        self.judge_session(index, to, *number, answer);
+                        self.observe_owner_answer(index, to, *number, answer);
                     }
                     let message = Message::Session(message);
                     self.send_service(index, host_of(to), &message);
@@ -596,7 +598,7 @@ impl Simulation {
                     let id = self.hosts[index].id;
                     let bucket = self.bucket_of(index, ticket);
                     if !is_answer && bucket.is_some_and(|it| it.owner.peer.node == id) {
-                        self.judge_session(index, id, ticket, &answer);
+                        self.observe_owner_answer(index, id, ticket, &answer);
                     }
                     self.on_session_answer(ticket, answer);
                 }
@@ -605,13 +607,13 @@ impl Simulation {
         self.arm_services(index)
     }
 
-    /// Which client's open question that is.
+    /// The client whose pending request has this ticket.
     fn client_of(&self, ticket: Ticket) -> Option<usize> {
         let mut clients = self.services.clients.iter();
         clients.position(|it| it.asked == Some(ticket))
     }
 
-    /// The bucket of the session that a question is about, as a host knows it.
+    /// The bucket of the session that a request is about, as a host knows it.
     fn bucket_of(&self, index: usize, ticket: Ticket) -> Option<Bucket> {
         let session = self.services.clients[self.client_of(ticket)?].session?;
         let process = self.hosts[index].process.as_ref()?;
@@ -619,8 +621,8 @@ impl Simulation {
         sessions.bucket(session.bucket()).copied()
     }
 
-    /// The owner of a bucket answers a question.
-    fn judge_session(
+    /// Records the answer of a bucket's owner and shows it to the checker.
+    fn observe_owner_answer(
         &mut self,
         owner: usize,
         by: NodeId,
@@ -638,24 +640,24 @@ impl Simulation {
         if let sessions::Answer::Held(_) | sessions::Answer::Saved = answer {
             self.checkers.sessions_go_on.saved(client, &bucket);
         }
-        // Whether a new one was begun before its bucket moved, the asking node does not know.
+        // For an open, the asking node cannot know if it took effect before the bucket moved.
         if *answer == sessions::Answer::Lost && !self.services.clients[client].opens {
-            demand!(self: sessions_go_on.lost(client, bucket.owner));
+            verify!(self: sessions_go_on.lost(client, bucket.owner));
         }
         Some(())
     }
 
-    /// A host takes an answer of another node: some machine must have given it.
+    /// Checks that an answer from another node is one that an owner really gave.
     fn check_session_answer(&mut self, ticket: Ticket, answer: &sessions::Answer) {
         if let Some(client) = self.client_of(ticket)
             && !self.services.clients[client].answers.contains(answer)
         {
             let what = format!("client {client} gets {answer:?}, which no owner has answered");
-            self.demand("sessions_go_on", Err(what));
+            self.verify("sessions_go_on", Err(what));
         }
     }
 
-    /// A client makes its request, or makes it again: where its session runs, or elsewhere.
+    /// Sends or retries a client's request, on the host of its session or after reconnecting.
     pub(super) fn on_session_client(&mut self, client: usize, turn: u64) {
         let is_closing = self.now + CLOSING_NS > self.plan.end.ns();
         if is_closing || self.services.clients[client].turn != turn {
@@ -664,8 +666,8 @@ impl Simulation {
         let live = self.live();
         let state = &self.services.clients[client];
         let is_there = |it: &&(usize, u64, Holder, Option<Record>)| {
-            // It has waited in vain, unless this is its next request.
-            self.is_life(it.0, it.1) && live.contains(&it.0) && state.asked.is_none()
+            // A request that is still pending has timed out, so the client reconnects.
+            self.is_current_boot(it.0, it.1) && live.contains(&it.0) && state.asked.is_none()
         };
         let at = state.at.as_ref().filter(is_there).cloned();
         match at {
@@ -674,16 +676,16 @@ impl Simulation {
                 self.connect(client, &live);
             }
         }
-        // An answer may have come at once, and with it another turn.
+        // An immediate reply may already have scheduled the next turn.
         if self.services.clients[client].turn == turn {
             self.wait_for_session(client, None);
         }
     }
 
-    /// The client's next turn: after the pause of the plan, or when its patience ends.
+    /// Schedules the client's next turn after `pause`, or else after a random retry timeout.
     fn wait_for_session(&mut self, client: usize, pause: Option<u64>) {
         let services = &mut self.services;
-        let wait = pause.unwrap_or_else(|| services.random.within(PATIENCE_NS));
+        let wait = pause.unwrap_or_else(|| services.random.within(RETRY_TIMEOUT_NS));
         services.clients[client].turn += 1;
         let turn = services.clients[client].turn;
         self.queue
@@ -733,8 +735,8 @@ impl Simulation {
         self.step_sessions(host, ask)
     }
 
-    /// The host does the client's request, unless it is done: it counts, and the reply says who
-    /// did.
+    /// Executes the client's request, or repeats the stored reply. Each execution gets a unique
+    /// reply, which exposes a request that runs twice.
     fn serve(&mut self, client: usize, host: usize, holder: Holder, record: Record) {
         let sequence = self.services.clients[client].request;
         match record.turn(sequence) {
@@ -756,13 +758,13 @@ impl Simulation {
             }
             turn @ (Turn::Forgotten | Turn::Early { .. }) => {
                 let what = format!("client {client} hears {turn:?} for request {sequence}");
-                self.demand("sessions_go_on", Err(what));
+                self.verify("sessions_go_on", Err(what));
             }
         }
     }
 
     fn on_session_reply(&mut self, client: usize, request: u64, reply: u64) {
-        demand!(self: sessions_go_on.replied(client, request, reply));
+        verify!(self: sessions_go_on.replied(client, request, reply));
         // Now and then a reply does not arrive, and the client asks elsewhere.
         let is_lost = self.services.random.chance(100);
         let state = &mut self.services.clients[client];
@@ -779,7 +781,7 @@ impl Simulation {
         let (request, reply) = (state.request, state.reply);
         match answer {
             sessions::Answer::Held(record) => {
-                demand!(self: sessions_go_on.resumed(client, record.sequence));
+                verify!(self: sessions_go_on.resumed(client, record.sequence));
                 let state = &mut self.services.clients[client];
                 if let Some(at) = &mut state.at {
                     at.3 = Some(record);

@@ -1,5 +1,5 @@
-//! The sessions of the hosts over the connections between them: what a connection tells, which
-//! connection carries on, and what happens when there is no progress.
+//! The transport sessions between hosts: the outputs of a connection, moving a session to another
+//! connection, and handling stalls.
 
 use quorate_core::id::Peer;
 use quorate_core::transport::{
@@ -9,38 +9,38 @@ use quorate_core::wire::{Message, codec};
 
 use super::host::PendingDial;
 use super::message_workload::Waiter;
-use super::traffic::Tie;
+use super::traffic::SessionIds;
 use super::{Direction, Simulation, services};
 use crate::checkers::sends_end::Outcome;
 use crate::sends;
 
-/// What a connection told, kept for after the call.
+/// An owned copy of a connection's output, to be handled after the call that produced it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum LinkOutput {
     Resumed,
     Lost,
     Ended(Waiter, Outcome),
-    /// For the machines beside the node.
+    /// A message for the transaction and session machines.
     Service(Box<services::Message>),
     SessionOutput(SessionOutput),
     NodeInput(NodeInput),
 }
 
-/// What a connection tells the node, as long as it is open.
+/// An output for the node. It is dropped if the connection has closed.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum NodeInput {
     Established(Hello),
     Node(Result<Message, String>),
     Closed(CloseReason),
-    /// What no host of the simulation sends.
-    Unasked,
+    /// A frame that no simulated host sends.
+    Unexpected,
 }
 
-/// What a session brings the host, whatever becomes of the connection.
+/// An output for the host. It is delivered even if the connection has closed.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum SessionOutput {
-    /// A message, with its number, or a request. Which send it is, if a sender's, and whether it is
-    /// as it was sent.
+    /// A message (`number` is set) or a request (`request` is set). For a workload send, `send`
+    /// holds its id and whether the body is intact.
     Message {
         priority: Priority,
         number: Option<u64>,
@@ -75,15 +75,15 @@ pub(super) enum SessionOutput {
     Room,
 }
 
-/// Keeps what concerns the simulation.
-pub(super) fn keep(output: TrafficOutput<'_, Waiter>) -> LinkOutput {
+/// Copies the parts of a transport output that the simulation needs.
+pub(super) fn owned_output(output: TrafficOutput<'_, Waiter>) -> LinkOutput {
     let output = match output {
         TrafficOutput::Ended(waiter, outcome) => {
             return LinkOutput::Ended(waiter, Outcome::from(outcome));
         }
         TrafficOutput::Link(output) => output,
     };
-    let told = match output {
+    let session_output = match output {
         Output::Resumed => return LinkOutput::Resumed,
         Output::Lost(_) => return LinkOutput::Lost,
         Output::Established(hello) => return LinkOutput::NodeInput(NodeInput::Established(hello)),
@@ -93,10 +93,10 @@ pub(super) fn keep(output: TrafficOutput<'_, Waiter>) -> LinkOutput {
             return LinkOutput::NodeInput(NodeInput::Node(decoded));
         }
         Output::Closed(reason) => return LinkOutput::NodeInput(NodeInput::Closed(reason)),
-        Output::Datagram { .. } => return LinkOutput::NodeInput(NodeInput::Unasked),
+        Output::Datagram { .. } => return LinkOutput::NodeInput(NodeInput::Unexpected),
         Output::Service { body } => {
             let decoded = codec::decode(body).ok();
-            return decoded.map_or(LinkOutput::NodeInput(NodeInput::Unasked), |message| {
+            return decoded.map_or(LinkOutput::NodeInput(NodeInput::Unexpected), |message| {
                 LinkOutput::Service(Box::new(message))
             });
         }
@@ -149,7 +149,7 @@ pub(super) fn keep(output: TrafficOutput<'_, Waiter>) -> LinkOutput {
         Output::StreamRefused { stream } => SessionOutput::Refused { stream },
         Output::StreamClosed { .. } | Output::Room => SessionOutput::Room,
     };
-    LinkOutput::SessionOutput(told)
+    LinkOutput::SessionOutput(session_output)
 }
 
 /// The sessions of one process, by the host at the other end.
@@ -167,7 +167,7 @@ impl Sessions {
         self.by_host.get_mut(host)?.as_deref_mut()
     }
 
-    /// The session with a host begins, unless it has begun.
+    /// Creates the session with a host, unless it exists.
     pub(super) fn begin(&mut self, host: usize, traffic: impl FnOnce() -> Traffic<Waiter>) {
         if self.by_host.len() <= host {
             self.by_host.resize_with(host + 1, || None);
@@ -186,8 +186,8 @@ impl Sessions {
 }
 
 impl Simulation {
-    /// Two ends agree on their session over a connection, or on a new one.
-    pub(super) fn on_joined(&mut self, directions: Option<[Direction; 2]>, is_lost: bool) {
+    /// Updates the checkers after a connection has resumed a session or replaced a lost one.
+    pub(super) fn on_session_up(&mut self, directions: Option<[Direction; 2]>, is_lost: bool) {
         let Some([outward, _]) = directions else {
             return;
         };
@@ -201,8 +201,8 @@ impl Simulation {
         }
     }
 
-    /// A connection ends: the newest other one between the two carries on, if there is one.
-    pub(super) fn carry_over(&mut self, conn: usize, end: usize) -> Option<()> {
+    /// Moves the session off a closing connection to the newest other one to that peer, if any.
+    pub(super) fn migrate_session(&mut self, conn: usize, end: usize) -> Option<()> {
         let state = self.conns[conn].as_ref()?;
         let (host, peer) = (state.ends[end].host, state.ends[1 - end].host);
         let process = self.hosts[host].process.as_mut()?;
@@ -217,9 +217,9 @@ impl Simulation {
                 continue;
             };
             if state.ends[1 - at].host == peer && state.ends[at].link.carry(session) {
-                let tie = Tie::of(session);
-                let directions = self.directions_of(host, peer, tie);
-                self.on_joined(directions, false);
+                let ids = SessionIds::of(session);
+                let directions = self.directions_of(host, peer, ids);
+                self.on_session_up(directions, false);
                 self.flush(other, at);
                 break;
             }
@@ -227,7 +227,7 @@ impl Simulation {
         Some(())
     }
 
-    /// An end was closed, not by its own process if it `is_lost`.
+    /// Tells the session if its last admitted connection has closed.
     pub(super) fn note_disconnected(
         &mut self,
         conn: usize,
@@ -250,7 +250,7 @@ impl Simulation {
         Some(())
     }
 
-    /// A host's node has declared a peer dead: the requests to that boot end.
+    /// Fails the requests to a boot that the host's node has declared dead.
     pub(super) fn on_peer_dead(&mut self, host: usize, dead: Peer) -> Option<()> {
         let peer = usize::try_from(dead.node.0).ok()?.checked_sub(1)?;
         let traffic = self.hosts[host].process.as_mut()?.sessions.get_mut(peer)?;
@@ -260,7 +260,7 @@ impl Simulation {
             .peer()
             .filter(|(boot, _)| *boot == dead.boot)?;
         let mut outputs = Vec::new();
-        traffic.on_dead(&mut |output| outputs.push(keep(output)));
+        traffic.on_dead(&mut |output| outputs.push(owned_output(output)));
         for output in outputs {
             if let LinkOutput::Ended(waiter, outcome) = output {
                 self.on_send_ended(host, peer, waiter, outcome);
@@ -269,11 +269,11 @@ impl Simulation {
         Some(())
     }
 
-    /// Lets the sessions' time pass: those without progress probe, reconnect, give up.
-    pub(super) fn tick_sessions(&mut self, first: usize, part: usize) {
+    /// Ticks the sessions of `count` hosts. Stalled sessions probe, reconnect or give up.
+    pub(super) fn tick_sessions(&mut self, first: usize, count: usize) {
         let (mut stalls, mut outputs, mut is_idle) = (Vec::new(), Vec::new(), true);
         let hosts = self.hosts.len();
-        for index in (first..first + part).map(|index| index % hosts) {
+        for index in (first..first + count).map(|index| index % hosts) {
             let host = &mut self.hosts[index];
             let Some(process) = host.process.as_mut().filter(|_| !host.paused) else {
                 continue;
@@ -284,13 +284,13 @@ impl Simulation {
                     continue;
                 }
                 let stall = traffic.tick(now, &mut |output| {
-                    outputs.push((index, peer, keep(output)));
+                    outputs.push((index, peer, owned_output(output)));
                 });
                 stalls.extend(stall.map(|stall| (index, peer, stall)));
                 is_idle &= traffic.deadline().is_none_or(|at| at > now);
             }
         }
-        self.demand(
+        self.verify(
             "sends_end",
             match is_idle {
                 true => Ok(()),
@@ -301,8 +301,8 @@ impl Simulation {
             if let LinkOutput::Ended(waiter, outcome) = output {
                 self.on_send_ended(host, peer, waiter, outcome);
             } else if output == LinkOutput::Lost {
-                // What it gave up belongs to a session that is over; the checkers know that by its
-                // number.
+                // The abandoned messages belong to the old session, which the checkers recognize by
+                // its id.
                 self.on_session_lost(host, peer);
             }
         }

@@ -10,7 +10,7 @@ use quorate_core::wire::Message;
 use super::Simulation;
 use crate::checkers::election_restriction::End;
 
-/// What a step was about, as far as a checker wants to know.
+/// The parts of a step's event that the checkers need.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum StepInput {
     Append {
@@ -22,8 +22,8 @@ pub(super) enum StepInput {
     AppendReply(Term),
     PreVote(NodeId, End),
     Vote(NodeId, End),
-    /// The same, from a candidate whom its leader called.
-    CalledVote(NodeId, End),
+    /// A vote request from the target of a leadership transfer.
+    TransferVote(NodeId, End),
     PingReq(NodeId, u64),
     RelayedAck,
     Up {
@@ -40,36 +40,36 @@ pub(super) enum StepInput {
 /// A node before its step.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Before {
-    pub(super) heard: StepInput,
+    pub(super) input: StepInput,
     pub(super) soft_state: SoftState,
     pub(super) commit: LogIndex,
     pub(super) last: LogIndex,
     pub(super) forwarded_count: u64,
     pub(super) incarnation: Incarnation,
-    /// The highest incarnation of its own that it hears accused.
+    /// The highest incarnation of this node that the event declares not alive.
     pub(super) accused: Option<Incarnation>,
-    /// A connection came up beside one to the same node.
+    /// The event brings up a second connection to the same node.
     pub(super) has_another: bool,
     /// A message came over a detour: the other end has lost the direct connection.
     pub(super) is_over_detour: bool,
 }
 
 impl Simulation {
-    /// Looks at a node that is about to hear of an event.
+    /// Captures a node's state before it handles an event.
     pub(super) fn before(&self, index: usize, event: &Event) -> Option<Before> {
         let view = self.hosts[index].view()?;
-        let is_kept = matches!(event, Event::Received { link, .. } if view.is_held(*link))
+        let is_ignored = matches!(event, Event::Received { link, .. } if view.is_held(*link))
             || self.is_from_hostile(index, event);
-        let (heard, accused) = match is_kept {
+        let (input, accused) = match is_ignored {
             true => (StepInput::Other, None),
             false => (
-                self.heard(index, event),
+                self.step_input(index, event),
                 accused(self.hosts[index].id, event),
             ),
         };
         let raft = view.raft();
         let has_another =
-            matches!(heard, StepInput::Up { peer, .. } if view.link(peer.node).is_some());
+            matches!(input, StepInput::Up { peer, .. } if view.link(peer.node).is_some());
         let over_detour = |link: LinkId| {
             let (conn, _) = self.end_of(index, link)?;
             Some(self.conns[conn].as_ref()?.is_detour)
@@ -77,7 +77,7 @@ impl Simulation {
         let is_over_detour =
             matches!(event, Event::Received { link, .. } if over_detour(*link) == Some(true));
         Some(Before {
-            heard,
+            input,
             soft_state: raft.soft_state(),
             commit: raft.commit(),
             last: raft.last_index(),
@@ -89,10 +89,10 @@ impl Simulation {
         })
     }
 
-    fn heard(&self, index: usize, event: &Event) -> StepInput {
+    fn step_input(&self, index: usize, event: &Event) -> StepInput {
         match event {
             Event::Received { link, message } => match self.other_end(index, *link) {
-                Some(from) => self.heard_message(index, self.hosts[from].id, message),
+                Some(from) => self.message_input(index, self.hosts[from].id, message),
                 None => StepInput::Other,
             },
             Event::LinkUp {
@@ -117,17 +117,17 @@ impl Simulation {
         }
     }
 
-    /// What it hears, except what it must not obey: entries and answers of nodes that do not vote.
-    fn heard_message(&self, index: usize, from: NodeId, message: &Message) -> StepInput {
-        let heard = read_message(from, message);
+    /// Classifies a message. Replication from neither a voter nor the leader counts as `Other`.
+    fn message_input(&self, index: usize, from: NodeId, message: &Message) -> StepInput {
+        let input = read_message(from, message);
         let is_obeyed = self.hosts[index].view().is_some_and(|view| {
             let raft = view.raft();
             raft.names_voter(from) || raft.soft_state().leader == Some(from)
         });
-        let is_replication = matches!(heard, StepInput::Append { .. } | StepInput::AppendReply(_));
+        let is_replication = matches!(input, StepInput::Append { .. } | StepInput::AppendReply(_));
         match is_replication && !is_obeyed {
             true => StepInput::Other,
-            false => heard,
+            false => input,
         }
     }
 
@@ -153,7 +153,7 @@ fn read_message(from: NodeId, message: &Message) -> StepInput {
             matched: LogIndex(append.prev_index.0 + append.entries.len() as u64),
             commit: append.commit,
         },
-        // It stands for a log that is equal and committed up to its index.
+        // A snapshot counts as a log that matches and is committed up to its index.
         Message::Raft(raft::Message::InstallSnapshot(install)) => StepInput::Append {
             from,
             term: install.term,
@@ -168,7 +168,7 @@ fn read_message(from: NodeId, message: &Message) -> StepInput {
         Message::Raft(raft::Message::Vote(ask)) => {
             let end = (ask.last_term, ask.last_index);
             match ask.by_transfer {
-                true => StepInput::CalledVote(from, end),
+                true => StepInput::TransferVote(from, end),
                 false => StepInput::Vote(from, end),
             }
         }

@@ -25,11 +25,11 @@ use crate::checkers::{
 use crate::marks::Mark;
 
 impl Simulation {
-    /// Shows a step to the checkers; before anything it asked for is done.
+    /// Shows a step to the checkers, before any of its actions is performed.
     pub(super) fn observe_step(&mut self, index: usize, before: &Before, actions: &[Action]) {
-        let heard = before.heard;
+        let input = before.input;
         self.observe_incarnation(index, before);
-        self.observe_call(index, heard);
+        self.observe_input(index, input);
         let view = self.hosts[index].view();
         if let Some(soft_state) = view.map(|it| it.raft().soft_state())
             && (before.soft_state.role, soft_state.role) == (Role::Leader, Role::Candidate)
@@ -37,7 +37,7 @@ impl Simulation {
             let id = self.hosts[index].id;
             self.checkers
                 .transfer_targets_hold_the_log
-                .renews(id, soft_state.term);
+                .transfers_to_self(id, soft_state.term);
         }
         for action in actions {
             match action {
@@ -49,7 +49,7 @@ impl Simulation {
                 Action::Reply { ticket, answer } => {
                     let id = self.hosts[index].id;
                     if *ticket != Ticket(0) {
-                        demand!(self: answered_once.answered(id, *ticket));
+                        verify!(self: answered_once.answered(id, *ticket));
                     }
                     if *answer == Err(Refusal::Unknown) {
                         self.marks.hit(Mark::ProposalUnknown);
@@ -74,10 +74,10 @@ impl Simulation {
         self.observe_consensus(index, before);
     }
 
-    /// What a call obliges a node to.
-    fn observe_call(&mut self, index: usize, heard: StepInput) {
+    /// Tells the checkers about requests that the node must answer, and about link changes.
+    fn observe_input(&mut self, index: usize, input: StepInput) {
         let id = self.hosts[index].id;
-        match heard {
+        match input {
             StepInput::PingReq(from, probe) => {
                 self.checkers.relay_answers.asked(id, from, probe, self.now);
             }
@@ -116,14 +116,14 @@ impl Simulation {
             .durable_state
             .wrote(id, lsn, soft_state.term, record);
         if let Record::Raft(record) = record {
-            demand!(self: bootstrap_is_agreed.wrote(id, record));
+            verify!(self: bootstrap_is_agreed.wrote(id, record));
             if let raft::Record::Bootstrapped { .. } = record {
                 self.checkers.rebuilding_nodes_are_passive.started(id, None);
-                self.checkers.one_vote_per_term.forgiven(id);
+                self.checkers.one_vote_per_term.forget_votes(id);
             }
         }
         if let Record::Raft(raft::Record::LogTail { entries, .. }) = record {
-            demand!(self: removes_only_conflicts.kept(id, entries));
+            verify!(self: removes_only_conflicts.kept(id, entries));
         }
         let Record::Raft(raft::Record::Append { entries }) = record else {
             return None;
@@ -134,7 +134,7 @@ impl Simulation {
         {
             self.marks.hit(Mark::ConflictCut);
         }
-        demand!(self: removes_only_conflicts.wrote(id, entries));
+        verify!(self: removes_only_conflicts.wrote(id, entries));
         if soft_state.role == Role::Leader {
             for entry in entries.iter().filter(|entry| entry.term == soft_state.term) {
                 self.observe_own_entry(index, entry);
@@ -149,8 +149,8 @@ impl Simulation {
         };
         let (id, boot) = (self.hosts[index].id, view.me().boot);
         let durable_state = &self.checkers.durable_state;
-        let mut verdict = promises_wait::speaks(durable_state, id, boot);
-        let still = match message {
+        let mut verdict = promises_wait::sends(durable_state, id, boot);
+        let passive = match message {
             Message::Raft(message) => {
                 let commit = view.raft().commit();
                 self.checkers
@@ -167,19 +167,17 @@ impl Simulation {
             Message::Raft(raft::Message::Vote(ask)) => {
                 verdict = verdict.and(promises_wait::votes(durable_state, id, ask.term, id));
                 if ask.by_transfer {
-                    demand!(self: transfer_targets_hold_the_log.campaigns(id, ask.term));
+                    verify!(self: transfer_targets_hold_the_log.campaigns(id, ask.term));
                 }
             }
             Message::Raft(raft::Message::TimeoutNow(call)) => {
                 let (last, term) = (view.raft().last_index(), call.term);
-                let by_transfer = self.checkers.transfer_targets_hold_the_log.calls(
-                    durable_state,
-                    to,
-                    term,
-                    last,
-                );
+                let by_transfer = self
+                    .checkers
+                    .transfer_targets_hold_the_log
+                    .sent_timeout_now(durable_state, to, term, last);
                 self.marks.hit(Mark::TimeoutNowSent);
-                self.demand("transfer_targets_hold_the_log", by_transfer);
+                self.verify("transfer_targets_hold_the_log", by_transfer);
             }
             Message::Raft(raft::Message::AppendReply(reply)) => {
                 if let AppendOutcome::Matched { index } = reply.outcome {
@@ -197,26 +195,28 @@ impl Simulation {
             Message::Raft(raft::Message::ReadIndex(_)) => self.observe_forwarded_read(index),
             _ => {}
         }
-        self.demand("promises_wait", verdict);
-        self.demand("rebuilding_nodes_are_passive", still);
+        self.verify("promises_wait", verdict);
+        self.verify("rebuilding_nodes_are_passive", passive);
     }
 
     fn observe_notice(&mut self, index: usize, before: &Before, notice: &Notice) {
         let id = self.hosts[index].id;
         match notice {
-            Notice::Member(fact) => self.observe_fact(index, fact),
+            Notice::Member(event) => self.observe_member_event(index, event),
             Notice::Membership(membership::Notice::Refuting { incarnation, .. }) => {
                 self.marks.hit(Mark::Refutation);
-                demand!(self: incarnation_is_own.refutes(id, before.incarnation, *incarnation));
+                verify!(self: incarnation_is_own.refutes(id, before.incarnation, *incarnation));
                 self.observe_belief(index, id);
             }
             Notice::View(view) => {
                 if let Some(boot) = self.hosts[index].view().map(|it| it.me()) {
-                    demand!(self: views_add_up.tells(boot, view));
+                    verify!(self: views_add_up.reported(boot, view));
                 }
             }
             Notice::LinkDown { peer } => {
-                self.checkers.leader_is_kept.doubts(id, Some(peer.node));
+                self.checkers
+                    .leader_is_kept
+                    .forget_leader(id, Some(peer.node));
                 self.checkers.relay_answers.excused(id, Some(peer.node));
             }
             Notice::Raft(notice) => self.observe_raft_notice(id, notice),
@@ -261,7 +261,7 @@ impl Simulation {
         }
     }
 
-    /// A node looks for a faster way for its host's messages.
+    /// Checks that a node does not switch to detours too often.
     fn observe_detour(&mut self, index: usize, to: NodeId) -> Option<()> {
         self.marks.hit(Mark::Detour);
         let host = &self.hosts[index];
@@ -271,17 +271,17 @@ impl Simulation {
             host.config.health.route_interval,
         );
         let boot = process.node.view().me();
-        demand!(self: routes_are_steady.chosen(boot, to, now, interval));
+        verify!(self: routes_are_steady.chosen(boot, to, now, interval));
         Some(())
     }
 
     fn observe_hangup(&mut self, index: usize, before: &Before, link: LinkId) {
-        let (id, heard) = (self.hosts[index].id, before.heard);
+        let (id, input) = (self.hosts[index].id, before.input);
         if before.is_over_detour {
             return self.checkers.duplicates_settle.down(id, link);
         }
-        demand!(self: duplicates_settle.hangs_up(id, link));
-        if let StepInput::Up { link: new, .. } = heard {
+        verify!(self: duplicates_settle.hangs_up(id, link));
+        if let StepInput::Up { link: new, .. } = input {
             self.marks.hit(match new == link {
                 true => Mark::DuplicateKeptOld,
                 false => Mark::DuplicateKeptNew,
@@ -289,18 +289,18 @@ impl Simulation {
         }
     }
 
-    /// What waited for a connection may be old, so a step that brings one up is not judged.
+    /// Checks that join messages list all members, except at link-up, when they may be stale.
     fn observe_exchange(&mut self, index: usize, actions: &[Action]) -> Option<()> {
         let is_up = |it: &Action| matches!(it, Action::Notify(Notice::LinkUp { .. }));
         if actions.iter().any(is_up) {
             return None;
         }
-        let mut told: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
-        // By messages that waited until the sender of the exchange was a member.
+        let mut sent: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+        // Members learnt after the list was sent, from messages held until their sender joined.
         let mut learnt_later = BTreeSet::new();
         for action in actions {
             if let Action::Notify(Notice::Member(MemberEvent::Joined(member))) = action
-                && !told.is_empty()
+                && !sent.is_empty()
             {
                 learnt_later.insert(member.node);
             }
@@ -309,29 +309,29 @@ impl Simulation {
             };
             let page = match message {
                 Message::Membership(membership::Message::Join(join)) => &join.updates,
-                Message::Membership(membership::Message::JoinReply(welcome)) => &welcome.updates,
+                Message::Membership(membership::Message::JoinReply(reply)) => &reply.updates,
                 _ => continue,
             };
             let names = page.iter().map(|update| update.node);
-            told.entry(*to).or_default().extend(names);
+            sent.entry(*to).or_default().extend(names);
         }
-        if told.is_empty() {
+        if sent.is_empty() {
             return None;
         }
         let members = self.hosts[index].view()?.membership().members();
         let known = members.map(|member| member.node);
         let known = known.filter(|node| !learnt_later.contains(node)).collect();
-        for (to, told) in told {
-            demand!(self: exchange_is_full::check(self.hosts[index].id, to, &told, &known));
+        for (to, sent) in sent {
+            verify!(self: exchange_is_full::check(self.hosts[index].id, to, &sent, &known));
         }
         Some(())
     }
 
-    /// The candidate that a node helped to elect in this step.
+    /// Checks a vote or pre-vote that the node granted in this step.
     fn observe_vote(&mut self, index: usize, before: &Before, actions: &[Action]) -> Option<()> {
-        let (from, end) = match before.heard {
+        let (from, end) = match before.input {
             StepInput::PreVote(from, end) if actions.iter().any(is_pre_vote) => (from, end),
-            StepInput::Vote(from, end) | StepInput::CalledVote(from, end)
+            StepInput::Vote(from, end) | StepInput::TransferVote(from, end)
                 if actions.iter().any(|it| is_vote_for(it, from)) =>
             {
                 (from, end)
@@ -343,14 +343,14 @@ impl Simulation {
         let last = raft.term_at(before.last).unwrap_or_default();
         let verdict = election_restriction::check(id, (last, before.last), from, end);
         let leads = before.soft_state.role == Role::Leader;
-        let shown = process.clock.at(self.now).0;
-        let is_called = matches!(before.heard, StepInput::CalledVote(..));
-        let kept = match is_called {
+        let local_ns = process.clock.at(self.now).0;
+        let by_transfer = matches!(before.input, StepInput::TransferVote(..));
+        let kept = match by_transfer {
             true => Ok(()),
-            false => (self.checkers.leader_is_kept).helped(id, from, shown, leads),
+            false => (self.checkers.leader_is_kept).granted_vote(id, from, local_ns, leads),
         };
-        self.demand("election_restriction", verdict);
-        self.demand("leader_is_kept", kept);
+        self.verify("election_restriction", verdict);
+        self.verify("leader_is_kept", kept);
         Some(())
     }
 
@@ -361,18 +361,18 @@ impl Simulation {
         let commit = raft.commit();
         let mut obeyed: Verdict = Ok(());
         let mut earned: Verdict = Ok(());
-        match before.heard {
+        match before.input {
             StepInput::Append {
                 from,
                 term,
                 matched,
-                commit: told,
+                commit: reported,
             } => {
                 obeyed = terms_are_obeyed::check(id, term, soft_state.term);
-                earned = commit_is_earned::follows(id, (before.commit, commit), matched, told);
+                earned = commit_is_earned::follows(id, (before.commit, commit), matched, reported);
                 if (soft_state.leader, soft_state.term) == (Some(from), term) {
-                    let shown = process.clock.at(self.now).0;
-                    self.checkers.leader_is_kept.heard(id, from, shown);
+                    let local_ns = process.clock.at(self.now).0;
+                    self.checkers.leader_is_kept.heard(id, from, local_ns);
                 }
             }
             StepInput::AppendReply(term) => {
@@ -380,8 +380,8 @@ impl Simulation {
             }
             _ => {}
         }
-        self.demand("terms_are_obeyed", obeyed);
-        self.demand("commit_is_earned", earned);
+        self.verify("terms_are_obeyed", obeyed);
+        self.verify("commit_is_earned", earned);
         self.observe_leader(index, before);
         Some(())
     }
@@ -394,7 +394,7 @@ impl Simulation {
         if soft_state.leader != before.soft_state.leader {
             self.checkers
                 .leader_is_kept
-                .doubts(id, before.soft_state.leader);
+                .forget_leader(id, before.soft_state.leader);
             if is_resent {
                 self.marks.hit(Mark::ProposalResent);
             }
@@ -408,11 +408,11 @@ impl Simulation {
                 .elected_by_majority
                 .leads(id, term, &process.voters);
             let waited = promises_wait::votes(&checkers.durable_state, id, term, id);
-            self.demand("elected_by_majority", elected);
-            self.demand("promises_wait", waited);
+            self.verify("elected_by_majority", elected);
+            self.verify("promises_wait", waited);
         } else if raft.commit() > before.commit {
             let last = raft.term_at(raft.commit());
-            self.demand("commit_is_earned", commit_is_earned::leads(id, term, last));
+            self.verify("commit_is_earned", commit_is_earned::leads(id, term, last));
         }
         Some(())
     }

@@ -1,5 +1,5 @@
-//! The hosts' own messages: now and then each process sends a few of different classes to everyone
-//! it is connected to, the least urgent first. In a large cluster the processes take turns.
+//! Background application traffic: each process periodically sends one message per class to every
+//! connected peer, the least urgent first. In a large cluster the processes take turns.
 
 use quorate_core::time::Time;
 use quorate_core::transport::{Outgoing, Priority, Session};
@@ -9,27 +9,27 @@ use super::{Simulation, slot};
 /// In the order of submission.
 const CLASSES: [Priority; 3] = [Priority::Low, Priority::Normal, Priority::Critical];
 
-/// What they say: nothing.
-const NO_SEND: [u8; 8] = [0; 8];
+/// A message body that belongs to no send of the message workload.
+const FILLER: [u8; 8] = [0; 8];
 
-/// One direction between two boots: the sender and its boot, the receiver, and which session of
-/// the sender's boot with it.
+/// One direction of a session: the sending host, its boot, the receiving host, and the sender's
+/// session id.
 pub(crate) type Direction = (usize, u64, usize, u64);
 
-/// This many connections carry them at a time: all of a cluster of a dozen nodes.
+/// One round uses about this many connections: enough for all those of a dozen nodes.
 const BATCHES_MAX: usize = 200;
 
-/// Which session it is, at both ends.
+/// The ids of a session at both ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tie {
+pub(super) struct SessionIds {
     ours: u64,
     /// The boot of the other end and its session, once they are known.
     theirs: Option<(u64, u64)>,
 }
 
-impl Tie {
-    pub(super) fn of(session: &Session) -> Tie {
-        Tie {
+impl SessionIds {
+    pub(super) fn of(session: &Session) -> SessionIds {
+        SessionIds {
             ours: session.id(),
             theirs: session.peer(),
         }
@@ -41,18 +41,18 @@ impl Simulation {
         let hosts = self.hosts.len();
         let mut batches = 0;
         for _ in 0..hosts {
-            let host = self.next_talker;
-            self.next_talker = (host + 1) % hosts;
-            batches += self.talk(host);
+            let host = self.next_sender;
+            self.next_sender = (host + 1) % hosts;
+            batches += self.send_batches(host);
             if batches >= BATCHES_MAX {
                 break;
             }
         }
-        self.flush_touched();
+        self.flush_submitted();
     }
 
-    /// A process sends over all its connections; how many there are.
-    fn talk(&mut self, host: usize) -> usize {
+    /// Sends a batch over each connection of a process. Returns the number of connections.
+    fn send_batches(&mut self, host: usize) -> usize {
         let Some(process) = self.hosts[host].process.as_ref() else {
             return 0;
         };
@@ -78,29 +78,29 @@ impl Simulation {
         let session = &mut process.sessions.get_mut(to)?.session;
         let direction = (from, boot, to, session.id());
         let checker = self.checkers.link_delivers.entry(direction).or_default();
-        // What senders send may take its turn in between.
+        // The message workload may interleave its sends, so the batch order is not checked then.
         let batch = self.plan.workload.senders.is_none().then_some(self.now);
         for class in CLASSES {
-            let (body, deadline) = (&NO_SEND[..], None);
+            let (body, deadline) = (&FILLER[..], None);
             let message = Outgoing::Message { body, deadline };
             if let Ok(number) = session.submit(now, class, message) {
                 checker.submitted(batch, class, number);
             }
         }
-        self.touched.push((conn, end));
+        self.unflushed.push((conn, end));
         Some(())
     }
 
-    /// The direction in which a host sends, and the one in which it receives, by its session.
+    /// The outgoing and the incoming direction of a host's session.
     pub(super) fn directions_of(
         &self,
         here: usize,
         there: usize,
-        tie: Tie,
+        ids: SessionIds,
     ) -> Option<[Direction; 2]> {
         let boot = self.hosts[here].view()?.me().boot;
-        let (their_boot, theirs) = tie.theirs.unwrap_or_default();
-        let out = (here, boot, there, tie.ours);
+        let (their_boot, theirs) = ids.theirs.unwrap_or_default();
+        let out = (here, boot, there, ids.ours);
         Some([out, (there, their_boot, here, theirs)])
     }
 }

@@ -1,5 +1,5 @@
-//! What a search can be biased towards: the faults, clusters and clients that trouble one part of
-//! the system most.
+//! The areas that a soak can focus on: each selects the faults, cluster sizes and clients that
+//! stress one part of the system.
 
 use clap::ValueEnum;
 use quorate_core::seed::Random;
@@ -9,7 +9,7 @@ use super::{ms, us};
 use crate::plan::Plan;
 use crate::words::words;
 
-/// Lost ways, pauses, machines that vanish, members that come and go.
+/// Cut links, pauses, machines that vanish, members that come and go.
 const MEMBERSHIP: &[Kind] = &[
     Kind::Cut,
     Kind::CutAll,
@@ -28,7 +28,7 @@ const MEMBERSHIP: &[Kind] = &[
     Kind::Join,
     Kind::Leave,
 ];
-/// Leaders that fall, voters that change, disks that stand still.
+/// Leader failures, voter changes, stalled disks.
 const RAFT: &[Kind] = &[
     Kind::PartitionLeader,
     Kind::CutAll,
@@ -59,7 +59,7 @@ const FAILOVER: &[Kind] = &[
     Kind::Leave,
     Kind::Ask,
 ];
-/// Connections at their worst.
+/// Faults that stress connections.
 const TRANSPORT: &[Kind] = &[
     Kind::Cut,
     Kind::CutAll,
@@ -151,7 +151,7 @@ impl Area {
         }
     }
 
-    /// Whether hosts should send each other of everything they can.
+    /// Whether its plans include the transport workload.
     pub(super) const fn has_senders(self) -> bool {
         match self {
             Area::Transport => true,
@@ -159,8 +159,8 @@ impl Area {
         }
     }
 
-    /// The clients, the network and the disks that suit it.
-    pub(super) fn bend(self, plan: &mut Plan, random: &mut Random) {
+    /// Adjusts the clients, the network and the disks to the area.
+    pub(super) fn tune(self, plan: &mut Plan, random: &mut Random) {
         match self {
             Area::Membership => {
                 plan.workload.interval = ms(1_000);

@@ -1,20 +1,20 @@
-//! What goes wrong in a plan, one fault after the other.
+//! Generates the random faults of a plan, one after the other.
 //!
-//! * I1: what is lost for good leaves a majority of the voters the plan begins with.
-//! * I2: a node that joins late is named by nothing before it does.
+//! * I1: permanent losses leave a majority of the plan's initial voters.
+//! * I2: no fault names a late joiner before it joins.
 //!
 //! * I3: a node that is rebuilt, or has lost its disk, counts as lost: others must be able to
 //!   decide without it.
-//! * I4: a disk comes back empty only where the cluster is bootstrapped by agreement. Elsewhere
-//!   nothing can be promised of it (`docs/scenarios.md`).
+//! * I4: a disk is wiped only if the cluster is bootstrapped by agreement. Otherwise a wiped disk
+//!   voids the guarantees (`docs/scenarios.md`).
 
 use quorate_core::seed::Random;
 
 use super::kind::Kind;
-use super::{ms, small};
+use super::{ms, small_count};
 use crate::plan::{
-    Change, Crash, Fate, Fault, Moment, NetworkLinks, Part, PartitionMember, Plan, Question,
-    Return, ScheduledFault, Who,
+    Change, Crash, CrashPoint, DiskOutcome, Fault, NetworkLinks, NodeCommand, PartitionMember,
+    Plan, RaftRole, RestartOptions, ScheduledFault, Who,
 };
 use crate::simulation::RESTART_MS;
 use crate::span::Span;
@@ -23,13 +23,13 @@ use crate::span::Span;
 const LATE_MAX: u64 = 2;
 /// At most this many leave one soon after the other.
 const LEAVERS_MAX: u64 = 7;
-/// No clock runs faster or slower than by this many millionths.
+/// The largest clock drift, in parts per million.
 pub(super) const DRIFT_PPM_MAX: u64 = 50_000;
-const LEADER: Who = Who::Part(Part::Leader);
-/// Roles are granted under such epochs in the first half of a run.
+const LEADER: Who = Who::Role(RaftRole::Leader);
+/// Guessed epochs go up to this; roles get such epochs in the first half of a run.
 const EPOCHS: u64 = 60;
 
-/// A plan in the making.
+/// Adds random faults to a plan.
 pub(super) struct Chaos<'a> {
     plan: &'a mut Plan,
     pub(super) random: &'a mut Random,
@@ -38,22 +38,22 @@ pub(super) struct Chaos<'a> {
     /// The nodes that join later.
     late: Vec<u64>,
     /// This many nodes may still be lost for good.
-    spare: u64,
-    /// Nodes that are.
+    losses_left: u64,
+    /// The nodes that are lost for good.
     lost: Vec<u64>,
     /// When the faults end.
-    calm_ms: u64,
+    faults_end_ms: u64,
     /// The cluster is bootstrapped by agreement.
     is_agreed: bool,
 }
 
 impl<'a> Chaos<'a> {
-    /// Of these kinds, until then.
+    /// Creates a generator for faults of these kinds, up to `faults_end_ms`.
     pub(super) fn new(
         plan: &'a mut Plan,
         random: &'a mut Random,
         kinds: &[Kind],
-        calm_ms: u64,
+        faults_end_ms: u64,
     ) -> Chaos<'a> {
         let mut present: Vec<u64> = (1..=plan.nodes).collect();
         let learners = plan.nodes - plan.voters;
@@ -62,21 +62,21 @@ impl<'a> Chaos<'a> {
             false => 0,
         };
         let late = present.split_off(usize::try_from(plan.nodes - late).unwrap_or(0));
-        let spare = (plan.voters - 1) / 2;
+        let losses_left = (plan.voters - 1) / 2;
         let is_agreed = plan.settings.iter().any(|it| it.key == "bootstrap");
         Chaos {
             plan,
             random,
             present,
             late,
-            spare,
+            losses_left,
             lost: Vec::new(),
-            calm_ms,
+            faults_end_ms,
             is_agreed,
         }
     }
 
-    /// While the initial voters look for each other, ways are cut, and one loses its disk.
+    /// During an agreed bootstrap, cuts links and sometimes wipes one node's disk.
     pub(super) fn disturb_bootstrap(&mut self) {
         if !self.is_agreed {
             return;
@@ -92,7 +92,7 @@ impl<'a> Chaos<'a> {
         for _ in 0..self.random.within(1..=3) {
             let (at, away) = (self.random.below(2_000), self.random.within(1..=300));
             let crash = Crash {
-                fate: Fate::Wiped,
+                disk_outcome: DiskOutcome::Wiped,
                 silent: self.random.chance(300),
                 restart: Some(ms(away)),
                 ..Crash::default()
@@ -101,12 +101,12 @@ impl<'a> Chaos<'a> {
         }
     }
 
-    /// Who is lost for good.
+    /// The nodes that are lost for good.
     pub(super) fn lost(&self) -> &[u64] {
         &self.lost
     }
 
-    /// A fault of this kind strikes, if there can be one.
+    /// Schedules a fault of this kind, if one is possible.
     pub(super) fn schedule(&mut self, kind: Kind, at: u64) {
         match kind {
             Kind::Cut => self.cut(at),
@@ -128,21 +128,21 @@ impl<'a> Chaos<'a> {
                 let (links, lasts) = (self.links(), self.random.within(50..=4_000));
                 self.add_for(at, Fault::Stall(links), lasts);
             }
-            Kind::Crash => self.crash(at, Moment::Now, false),
+            Kind::Crash => self.crash(at, CrashPoint::Now, false),
             Kind::CrashAtPersist => {
-                let moment = Moment::Persist(small(self.random));
+                let moment = CrashPoint::Persist(small_count(self.random));
                 self.crash(at, moment, false);
             }
             Kind::CrashAtVote => {
-                let moment = [Moment::Vote(1), Moment::VoteSent(1)][self.random.index(2)];
+                let moment = [CrashPoint::Vote(1), CrashPoint::VoteSent(1)][self.random.index(2)];
                 self.crash(at, moment, false);
             }
             Kind::CrashAtSync => {
-                let moment = Moment::Synced(small(self.random));
+                let moment = CrashPoint::Synced(small_count(self.random));
                 self.crash(at, moment, false);
             }
-            Kind::CrashSilently => self.crash(at, Moment::Now, true),
-            Kind::Move => self.come_back_elsewhere(at),
+            Kind::CrashSilently => self.crash(at, CrashPoint::Now, true),
+            Kind::Move => self.restart_at_new_address(at),
             Kind::Pause => {
                 let (who, lasts) = (self.who(), self.random.within(20..=4_000));
                 self.add_for(at, Fault::Pause(who), lasts);
@@ -162,20 +162,20 @@ impl<'a> Chaos<'a> {
             Kind::Leave => self.leave(at),
             Kind::Transfer => {
                 let to = self.random.chance(600).then(|| self.number());
-                self.add(at, Fault::Ask(LEADER, Question::Transfer(to)));
+                self.add(at, Fault::Ask(LEADER, NodeCommand::Transfer(to)));
             }
             Kind::Voters => {
-                let changes = [Question::AddVoter, Question::RemoveVoter];
+                let changes = [NodeCommand::AddVoter, NodeCommand::RemoveVoter];
                 let change = changes[self.random.index(2)](self.number());
                 self.add(at, Fault::Ask(LEADER, change));
             }
             Kind::Ask => {
-                let (mut who, mut question) = (self.who(), self.question());
+                let (mut who, mut command) = (self.who(), self.command());
                 let over = at + self.present.len() as u64 * RESTART_MS;
-                if self.random.chance(150) && over < self.calm_ms {
-                    (who, question) = (LEADER, Question::RollingRestart);
+                if self.random.chance(150) && over < self.faults_end_ms {
+                    (who, command) = (LEADER, NodeCommand::RollingRestart);
                 }
-                self.add(at, Fault::Ask(who, question));
+                self.add(at, Fault::Ask(who, command));
             }
         }
     }
@@ -239,7 +239,7 @@ impl<'a> Chaos<'a> {
         }
     }
 
-    /// One or two properties of a way become worse.
+    /// Makes one or two properties of a link worse.
     fn degradation(&mut self) -> Change {
         let random = &mut *self.random;
         let mut change = Change::default();
@@ -260,33 +260,33 @@ impl<'a> Chaos<'a> {
         change
     }
 
-    fn crash(&mut self, at: u64, moment: Moment, silent: bool) {
-        // A process that comes back at once still meets the election it was part of.
+    fn crash(&mut self, at: u64, moment: CrashPoint, silent: bool) {
+        // A process that restarts at once rejoins the election that it was part of.
         let restart = match self.random.below(3) {
             0 => self.random.within(1..=100),
             1 => self.random.within(100..=1_500),
             _ => self.random.within(1_500..=8_000),
         };
         let who = self.who();
-        let fate = match self.random.below(10) {
-            0..=2 => Fate::Torn,
-            3 => Fate::Kept,
-            _ => Fate::Lost,
+        let disk_outcome = match self.random.below(10) {
+            0..=2 => DiskOutcome::Torn,
+            3 => DiskOutcome::Kept,
+            _ => DiskOutcome::Lost,
         };
         let crash = Crash {
             moment,
-            fate,
+            disk_outcome,
             silent,
             restart: Some(ms(restart)),
         };
         self.add(at, Fault::Crash(who, crash));
     }
 
-    fn come_back_elsewhere(&mut self, at: u64) {
+    fn restart_at_new_address(&mut self, at: u64) {
         let (who, away) = (self.node(), self.random.within(1..=8_000));
-        let moved = Return {
+        let moved = RestartOptions {
             moved: true,
-            ..Return::default()
+            ..RestartOptions::default()
         };
         self.add(at, crash_for_good(who));
         self.add(at + away, Fault::Restart(Some(who), moved));
@@ -312,7 +312,7 @@ impl<'a> Chaos<'a> {
         self.add_for(at, Fault::SlowDisk(who, sync), lasts);
     }
 
-    /// A disk stalls; now and then the leader's, and whoever is called to take over does not hear.
+    /// Stalls a disk. Sometimes it is the leader's, and a possible transfer target is paused.
     fn stall_disk(&mut self, at: u64) {
         if self.random.chance(700) {
             let (who, lasts) = (self.who(), self.random.within(100..=6_000));
@@ -336,7 +336,10 @@ impl<'a> Chaos<'a> {
             let away = self.random.within(1..=2_000);
             self.add(at, Fault::FlipBit(who));
             self.add(at, crash_for_good(who));
-            self.add(at + away, Fault::Restart(Some(who), Return::default()));
+            self.add(
+                at + away,
+                Fault::Restart(Some(who), RestartOptions::default()),
+            );
         }
     }
 
@@ -348,17 +351,17 @@ impl<'a> Chaos<'a> {
         self.add(at, crash_for_good(who));
         let mut back = at + self.random.within(1..=2_000);
         if self.random.chance(300) {
-            // It may refuse to start first, or live for a while.
-            self.add(back, Fault::Restart(Some(who), Return::default()));
+            // Restart once before the rebuild: it may refuse to start, or run for a while.
+            self.add(back, Fault::Restart(Some(who), RestartOptions::default()));
             back += self.random.within(1..=2_000);
             self.add(back, crash_for_good(who));
         }
-        let fate = match self.is_agreed && self.random.chance(700) {
-            true => Fate::Wiped,
-            false => Fate::Rebuilt,
+        let disk_outcome = match self.is_agreed && self.random.chance(700) {
+            true => DiskOutcome::Wiped,
+            false => DiskOutcome::Rebuilt,
         };
-        let rebuilt = Return {
-            fate: Some(fate),
+        let rebuilt = RestartOptions {
+            disk_outcome: Some(disk_outcome),
             moved: self.random.chance(100),
             older: false,
         };
@@ -382,14 +385,14 @@ impl<'a> Chaos<'a> {
         for _ in 0..nodes {
             let (node, back) = (self.number(), at + self.random.within(1_500..=8_000));
             let who = Who::Node(node);
-            self.add(at, Fault::Ask(who, Question::Leave));
-            if self.random.chance(600) && back < self.calm_ms {
+            self.add(at, Fault::Ask(who, NodeCommand::Leave));
+            if self.random.chance(600) && back < self.faults_end_ms {
                 self.add(back, Fault::Join(who));
             } else if self.present.len() > 1 {
                 // The others can decide without it, as long as nobody else is lost.
                 self.present.retain(|it| *it != node);
                 self.lost.push(node);
-                self.spare = 0;
+                self.losses_left = 0;
             }
             at += pause;
         }
@@ -402,23 +405,23 @@ impl<'a> Chaos<'a> {
         (role, self.random.chance(500).then_some(guess))
     }
 
-    fn question(&mut self) -> Question {
+    fn command(&mut self) -> NodeCommand {
         let ((role, epoch), to) = (self.placement(), self.number());
         let random = &mut *self.random;
         let key = format!("asked-{}", random.below(4));
         match random.below(13) {
-            12 => Question::RaiseLevel([1, 2, 2, 3][random.index(4)]),
-            9 | 10 => Question::Grant(role, to, epoch),
-            11 => Question::Release(role, epoch),
-            0 => Question::Members,
-            1 => Question::Status,
-            2 => Question::Role(crate::simulation::PRIMARY.to_string()),
-            3 => Question::Read(key),
-            4 => Question::Write(key, random.word().to_string()),
-            5 => Question::Barrier,
-            6 => Question::SetState(key, random.word().to_string()),
-            7 => Question::DeleteState(key),
-            _ => Question::ReadState("asked-".to_string()),
+            12 => NodeCommand::RaiseLevel([1, 2, 2, 3][random.index(4)]),
+            9 | 10 => NodeCommand::Grant(role, to, epoch),
+            11 => NodeCommand::Release(role, epoch),
+            0 => NodeCommand::Members,
+            1 => NodeCommand::Status,
+            2 => NodeCommand::Role(crate::simulation::PRIMARY.to_string()),
+            3 => NodeCommand::Read(key),
+            4 => NodeCommand::Write(key, random.word().to_string()),
+            5 => NodeCommand::Barrier,
+            6 => NodeCommand::SetState(key, random.word().to_string()),
+            7 => NodeCommand::DeleteState(key),
+            _ => NodeCommand::ReadState("asked-".to_string()),
         }
     }
 
@@ -440,7 +443,7 @@ impl<'a> Chaos<'a> {
 
     /// A node that is lost for good, if one more may be.
     fn lose(&mut self) -> Option<Who> {
-        self.spare = self.spare.checked_sub(1)?;
+        self.losses_left = self.losses_left.checked_sub(1)?;
         let node = self.number();
         self.lost.push(node);
         Some(Who::Node(node))
@@ -455,7 +458,7 @@ impl<'a> Chaos<'a> {
     }
 
     fn put(&mut self, at: u64, fault: Fault, lasts: Option<Span>) {
-        let at = ms(at.min(self.calm_ms));
+        let at = ms(at.min(self.faults_end_ms));
         self.plan.faults.push(ScheduledFault { at, fault, lasts });
     }
 }

@@ -5,21 +5,21 @@ use clap::ValueEnum;
 /// A kind of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Kind {
-    /// One way is cut, or a way and the way back.
+    /// One link is cut, in one direction or both.
     Cut,
-    /// All ways to or from a node are cut.
+    /// All links to or from a node are cut.
     CutAll,
     /// Two groups that do not hear each other.
     Partition,
     /// The leader and some others against the rest.
     PartitionLeader,
-    /// All ways open.
+    /// All links open.
     HealAll,
-    /// The whole network is late.
+    /// All links get an extra delay.
     Delay,
-    /// Some ways lose, copy, reorder, hold up or throttle.
+    /// Some links lose, duplicate, reorder, delay or throttle segments.
     Degrade,
-    /// Connections are forgotten on the way.
+    /// Connections become half-open.
     HalfOpen,
     /// Connections break at both ends.
     Reset,
@@ -37,7 +37,7 @@ pub(super) enum Kind {
     CrashSilently,
     /// A process comes back at another address.
     Move,
-    /// A process stands still.
+    /// A process is paused.
     Pause,
     /// A processor is slow.
     SlowCpu,
@@ -63,6 +63,6 @@ pub(super) enum Kind {
     Transfer,
     /// The leader is asked to change the voters.
     Voters,
-    /// Some node is asked something.
+    /// Some node receives a command.
     Ask,
 }

@@ -1,5 +1,5 @@
-//! Senders and the connections they meet: few or many sends, readers that are slow or not, and
-//! bounds so narrow that they are reached.
+//! Draws the transport workload: the rate of sends, the share of slow readers, and limits that are
+//! small enough to be reached.
 
 use quorate_core::seed::Random;
 
@@ -11,10 +11,10 @@ const BYTES: [u64; 4] = [64 << 10, 128 << 10, 512 << 10, 4 << 20];
 /// Streams open at once.
 const STREAMS: [u64; 3] = [1, 8, 100];
 
-/// Where there is always something on its way, more losses hold up every heartbeat.
+/// On a link that is always busy, a higher loss rate would delay every heartbeat.
 const LOSS_PERMILLE_MAX: u16 = 10;
 
-/// Adds them.
+/// Adds senders and random transport limits to a plan.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     let network = &mut plan.network;
     network.loss_permille = network.loss_permille.min(LOSS_PERMILLE_MAX);

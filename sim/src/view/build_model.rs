@@ -1,64 +1,64 @@
 //! Builds the view model of a page from a record.
 //!
-//! The boots of the record are replayed, so that every state can be looked at. A message is
-//! matched to its sending as the record did it: by its cause and its content.
+//! It replays the boots of the record to get each node's state after every event. It matches a
+//! received message to its send as the record does: by cause and content.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorate_core::control::{Command as Controlled, Effect, Refused};
+use quorate_core::control::{Command as ControlCommand, Effect, Refused};
 use quorate_core::id::{NodeId, Ticket};
-use quorate_core::node::{Action, Answer, Command, Event as Given, Refusal};
+use quorate_core::node::{Action, Answer, Command, Event as Input, Refusal};
 use quorate_core::raft::{self, AppendOutcome, Role};
 use quorate_core::recording::Tail;
 use quorate_core::wire::Message;
 use quorate_core::{gossip, membership};
 
-use super::view_model::{Cut, Event, Fate, Lane, Sent, State, Up, ViewModel};
+use super::view_model::{Cut, Delivery, Event, Lane, ProcessState, Sent, State, ViewModel};
 use crate::formatting;
 use crate::record::{
-    MachineCondition, Record, ReplayedNode, ReplayedNodes, TraceEvent, Turn, What,
+    ConditionChange, MachineCondition, Record, ReplayedNode, ReplayedNodes, TraceEvent, What,
 };
 use crate::trace::digest;
 
-/// This many messages are kept at most; the page keeps fewer.
+/// The model holds at most this many messages; the page keeps fewer.
 const MESSAGES_MAX: usize = 400_000;
-/// This many events.
+/// The model holds at most this many events.
 const EVENTS_MAX: usize = 60_000;
 
-/// What a page of a record shows.
+/// Replays a record and collects everything that its page shows.
 #[must_use]
-pub fn stage(record: &Record) -> ViewModel {
-    let mut staging = ModelBuilder::new(record);
+pub fn build_model(record: &Record) -> ViewModel {
+    let mut builder = ModelBuilder::new(record);
     let mut boots = ReplayedNodes::new(record);
-    let mut turns = record.turns.iter().peekable();
+    let mut turns = record.condition_changes.iter().peekable();
     while let Some((number, this)) = boots.advance() {
         while let Some(turn) = turns.next_if(|turn| turn.before <= number) {
-            staging.turn(turn, &boots);
+            builder.on_condition(turn, &boots);
         }
-        staging.happened(number, this, &boots);
+        builder.on_trace_event(number, this, &boots);
     }
-    turns.for_each(|turn| staging.turn(turn, &boots));
-    staging.finish(record)
+    turns.for_each(|turn| builder.on_condition(turn, &boots));
+    builder.finish(record)
 }
 
 #[derive(Default)]
 struct ModelBuilder {
     view_model: ViewModel,
     lane_of: BTreeMap<NodeId, usize>,
-    /// Messages that have not been delivered: by the trace event that sent them, to whom, and their
-    /// content.
-    under_way: BTreeMap<(usize, NodeId, u64), VecDeque<usize>>,
-    /// What lies on the machines.
-    spells: BTreeSet<(NodeId, MachineCondition)>,
-    /// Writes that wait for an answer, in words.
-    asked: BTreeMap<(NodeId, Ticket), String>,
+    /// Indexes of undelivered messages, keyed by the trace event that sent them, the receiver and
+    /// the digest of the content.
+    in_flight: BTreeMap<(usize, NodeId, u64), VecDeque<usize>>,
+    /// The conditions, such as a pause, that are in force on each machine.
+    conditions: BTreeSet<(NodeId, MachineCondition)>,
+    /// The description of each write that awaits its reply.
+    pending_writes: BTreeMap<(NodeId, Ticket), String>,
 }
 
 impl ModelBuilder {
     fn new(record: &Record) -> ModelBuilder {
         let nodes = record.nodes();
         let lane_of: BTreeMap<_, _> = nodes.iter().copied().zip(0..).collect();
-        let lane = |node| lane_of.get(&node).map_or(0, |index| number(*index));
+        let lane = |node| lane_of.get(&node).map_or(0, |index| lane_id(*index));
         let cuts = record.links.iter().map(|network_link| Cut {
             at: network_link.at_ns / 1_000,
             from: lane(network_link.from),
@@ -79,47 +79,49 @@ impl ModelBuilder {
         }
     }
 
-    fn happened(&mut self, at: usize, this: &TraceEvent, boots: &ReplayedNodes<'_>) {
+    fn on_trace_event(&mut self, at: usize, this: &TraceEvent, boots: &ReplayedNodes<'_>) {
         let Some((node, lane)) = this
             .node
             .and_then(|node| Some((node, *self.lane_of.get(&node)?)))
         else {
-            return self.of_the_world(this);
+            return self.on_simulation_event(this);
         };
         match &this.what {
             What::Step { event, actions, .. } => {
-                self.heard(this, event);
+                self.on_receive(this, event);
                 for action in actions {
-                    self.acted(at, this, (node, lane), action);
+                    self.on_action(at, this, (node, lane), action);
                 }
-                self.asks(node, event);
+                self.on_command(node, event);
             }
             What::Started { start, .. } => {
                 self.view_model.voters.extend(start.config.voters.iter());
-                self.event(this, number(lane), "start", formatting::trace_event(this));
+                self.mark(this, lane_id(lane), "start", formatting::trace_event(this));
             }
             What::Crashed { .. } => {
-                self.event(this, number(lane), "crash", formatting::trace_event(this));
+                self.mark(this, lane_id(lane), "crash", formatting::trace_event(this));
             }
             What::Stopped(_) => {
-                self.event(this, number(lane), "stop", formatting::trace_event(this))
+                self.mark(this, lane_id(lane), "stop", formatting::trace_event(this))
             }
             What::Ended(tail) => {
                 let kind = match tail {
                     Tail::Cut { .. } => "crash",
                     Tail::Ended(_) => "stop",
                 };
-                self.event(this, number(lane), kind, formatting::trace_event(this));
+                self.mark(this, lane_id(lane), kind, formatting::trace_event(this));
             }
-            What::WentOn => self.event(this, number(lane), "resume", formatting::trace_event(this)),
-            What::Struck { .. } | What::Healed | What::Violated(_) => {}
+            What::Resumed => {
+                self.mark(this, lane_id(lane), "resume", formatting::trace_event(this))
+            }
+            What::FaultInjected { .. } | What::Healed | What::Violated(_) => {}
         }
-        self.check(this.at_ns, node, boots);
+        self.record_state(this.at_ns, node, boots);
     }
 
-    fn of_the_world(&mut self, this: &TraceEvent) {
-        // A violation stands in the caption.
-        if let What::Struck {
+    fn on_simulation_event(&mut self, this: &TraceEvent) {
+        // The caption shows a violation, so it needs no event.
+        if let What::FaultInjected {
             scheduled, hits, ..
         } = &this.what
         {
@@ -127,75 +129,82 @@ impl ModelBuilder {
                 true => "heal",
                 false => "fault",
             };
-            self.event(this, 0, kind, formatting::fault(scheduled, hits));
+            self.mark(this, 0, kind, formatting::fault(scheduled, hits));
         } else if let What::Healed = this.what {
-            self.event(this, 0, "heal", formatting::trace_event(this));
+            self.mark(this, 0, "heal", formatting::trace_event(this));
         }
     }
 
-    fn acted(&mut self, at: usize, this: &TraceEvent, who: (NodeId, usize), action: &Action) {
+    fn on_action(&mut self, at: usize, this: &TraceEvent, who: (NodeId, usize), action: &Action) {
         let (node, lane) = who;
         if let Action::Send { to, message, .. } = action {
-            self.sent(at, this, lane, *to, message);
+            self.on_send(at, this, lane, *to, message);
         } else if let Action::Notify(notice) = action {
             let text = formatting::notice(notice, None).to_string();
-            self.event(this, number(lane), notice.name(), text);
+            self.mark(this, lane_id(lane), notice.name(), text);
         } else if let Action::Reply { ticket, answer } = action {
-            self.answered(this, node, *ticket, answer);
+            self.on_reply(this, node, *ticket, answer);
         }
     }
 
-    fn sent(&mut self, at: usize, this: &TraceEvent, lane: usize, to: NodeId, message: &Message) {
+    fn on_send(
+        &mut self,
+        at: usize,
+        this: &TraceEvent,
+        lane: usize,
+        to: NodeId,
+        message: &Message,
+    ) {
         let Some(lane_to) = self.lane_of.get(&to) else {
-            self.view_model.messages_uncounted += 1;
+            self.view_model.messages_omitted += 1;
             return;
         };
         if self.view_model.messages.len() >= MESSAGES_MAX {
-            self.view_model.messages_uncounted += 1;
+            self.view_model.messages_omitted += 1;
             return;
         }
-        let open = self.under_way.entry((at, to, digest(message))).or_default();
+        let open = self.in_flight.entry((at, to, digest(message))).or_default();
         open.push_back(self.view_model.messages.len());
         let (name, text) = formatting::name_and_text(message);
         self.view_model.messages.push(Sent {
             at: this.at_ns / 1_000,
-            from: number(lane),
-            to: number(*lane_to),
+            from: lane_id(lane),
+            to: lane_id(*lane_to),
             kind: (name, family(message)),
             is_folded: is_routine(message),
             text,
-            fate: Fate::Lost,
+            delivery: Delivery::Lost,
         });
     }
 
-    fn heard(&mut self, this: &TraceEvent, event: &Given) {
-        let (Given::Received { message, .. }, Some(cause), Some(node)) =
+    fn on_receive(&mut self, this: &TraceEvent, event: &Input) {
+        let (Input::Received { message, .. }, Some(cause), Some(node)) =
             (event, this.cause, this.node)
         else {
             return;
         };
-        let open = self.under_way.get_mut(&(cause, node, digest(message)));
+        let open = self.in_flight.get_mut(&(cause, node, digest(message)));
         let index = open.and_then(VecDeque::pop_front);
         if let Some(sent) = index.and_then(|index| self.view_model.messages.get_mut(index)) {
-            sent.fate = Fate::Took((this.at_ns / 1_000).saturating_sub(sent.at));
+            sent.delivery = Delivery::Delivered((this.at_ns / 1_000).saturating_sub(sent.at));
         }
     }
 
-    fn asks(&mut self, node: NodeId, event: &Given) {
-        let Given::Command { ticket, command } = event else {
+    fn on_command(&mut self, node: NodeId, event: &Input) {
+        let Input::Command { ticket, command } = event else {
             return;
         };
         if let Command::Propose { request, command } = command
-            && matches!(command, Controlled::Write { .. })
+            && matches!(command, ControlCommand::Write { .. })
         {
             let name = request.map_or("a write".to_string(), |(client, request)| {
                 format!("{client} {request}")
             });
-            self.asked.insert((node, *ticket), name);
+            self.pending_writes.insert((node, *ticket), name);
         }
     }
 
-    fn answered(
+    fn on_reply(
         &mut self,
         this: &TraceEvent,
         node: NodeId,
@@ -203,25 +212,25 @@ impl ModelBuilder {
         answer: &Result<Answer, Refusal>,
     ) {
         let (Some(name), Ok(Answer::Applied { index, outcome })) =
-            (self.asked.remove(&(node, ticket)), answer)
+            (self.pending_writes.remove(&(node, ticket)), answer)
         else {
             return;
         };
-        let (kind, became) = match outcome {
+        let (kind, result) = match outcome {
             Ok(Effect::Written { .. }) => ("acked", format!("written at {index}")),
             Err(Refused::StaleEpoch { .. }) => ("stale", "refused: its epoch is stale".into()),
             Ok(_) | Err(_) => return,
         };
-        self.event(this, 0, kind, format!("{name} {became}, says {node}"));
+        self.mark(this, 0, kind, format!("{name} {result}, says {node}"));
     }
 
-    fn turn(&mut self, turn: &Turn, boots: &ReplayedNodes<'_>) {
+    fn on_condition(&mut self, turn: &ConditionChange, boots: &ReplayedNodes<'_>) {
         let Some(lane) = self.lane_of.get(&turn.node).copied() else {
             return;
         };
         match turn.begins {
-            true => self.spells.insert((turn.node, turn.machine_condition)),
-            false => self.spells.remove(&(turn.node, turn.machine_condition)),
+            true => self.conditions.insert((turn.node, turn.machine_condition)),
+            false => self.conditions.remove(&(turn.node, turn.machine_condition)),
         };
         if turn.machine_condition == MachineCondition::Pause
             && turn.begins
@@ -229,24 +238,26 @@ impl ModelBuilder {
         {
             self.view_model.events.push(Event {
                 at: turn.at_ns / 1_000,
-                lane: number(lane),
+                lane: lane_id(lane),
                 kind: "pause",
                 text: "process stands still".to_string(),
             });
         }
-        self.check(turn.at_ns, turn.node, boots);
+        self.record_state(turn.at_ns, turn.node, boots);
     }
 
-    /// Keeps what changed of a node.
-    fn check(&mut self, at_ns: u64, node: NodeId, boots: &ReplayedNodes<'_>) {
+    /// Appends the node's state to its lane if the state changed.
+    fn record_state(&mut self, at_ns: u64, node: NodeId, boots: &ReplayedNodes<'_>) {
         let Some(lane) = self.lane_of.get(&node).copied() else {
             return;
         };
         let lane = &mut self.view_model.lanes[lane];
         let base = State {
             boot: lane.state.boot,
-            paused: self.spells.contains(&(node, MachineCondition::Pause)),
-            is_disk_slow: self.spells.contains(&(node, MachineCondition::SlowDisk)),
+            paused: self.conditions.contains(&(node, MachineCondition::Pause)),
+            is_disk_slow: self
+                .conditions
+                .contains(&(node, MachineCondition::SlowDisk)),
             ..State::default()
         };
         let state = boots
@@ -259,7 +270,7 @@ impl ModelBuilder {
         }
     }
 
-    fn event(&mut self, this: &TraceEvent, lane: u64, kind: &'static str, text: String) {
+    fn mark(&mut self, this: &TraceEvent, lane: u64, kind: &'static str, text: String) {
         if self.view_model.events.len() < EVENTS_MAX {
             let at = this.at_ns / 1_000;
             self.view_model.events.push(Event {
@@ -273,16 +284,16 @@ impl ModelBuilder {
 
     fn finish(mut self, record: &Record) -> ViewModel {
         for key in record.under_way() {
-            let open = self.under_way.get_mut(&key).and_then(VecDeque::pop_front);
+            let open = self.in_flight.get_mut(&key).and_then(VecDeque::pop_front);
             if let Some(sent) = open.and_then(|index| self.view_model.messages.get_mut(index)) {
-                sent.fate = Fate::UnderWay;
+                sent.delivery = Delivery::InFlight;
             }
         }
         self.view_model
     }
 }
 
-fn number(lane: usize) -> u64 {
+fn lane_id(lane: usize) -> u64 {
     lane as u64 + 1
 }
 
@@ -291,9 +302,9 @@ fn state(mut state: State, boot: &ReplayedNode) -> State {
     let (raft, soft_state) = (view.raft(), view.raft().soft_state());
     state.boot = boot.number;
     state.up = if view.is_started() {
-        Up::Running
+        ProcessState::Running
     } else {
-        Up::Starting
+        ProcessState::Starting
     };
     state.term = soft_state.term.0;
     state.role = role(soft_state.role);
@@ -304,7 +315,7 @@ fn state(mut state: State, boot: &ReplayedNode) -> State {
     state.incarnation = view.membership().incarnation().to_string();
     let members = view.membership().members();
     state.members = members
-        .map(|member| (member.node.0, belief(member.state)))
+        .map(|member| (member.node.0, member_state_code(member.state)))
         .collect();
     let roles = view.control().state().roles().iter();
     state.roles = roles
@@ -329,7 +340,7 @@ fn role(role: Role) -> &'static str {
     }
 }
 
-fn belief(state: membership::State) -> char {
+fn member_state_code(state: membership::State) -> char {
     match state {
         membership::State::Alive => 'a',
         membership::State::Suspect => 's',
@@ -352,7 +363,7 @@ fn family(message: &Message) -> &'static str {
     }
 }
 
-/// Whether a message is a heartbeat, a probe or an answer without news, which the page folds away.
+/// Whether a message is routine, like a heartbeat or a probe. The page folds these away.
 fn is_routine(message: &Message) -> bool {
     use membership::Message as M;
     match message {
@@ -406,7 +417,7 @@ mod tests {
                     node: peer,
                     boot: 1,
                 };
-                let up = Given::LinkUp {
+                let up = Input::LinkUp {
                     link,
                     peer,
                     process: 1,
@@ -420,7 +431,7 @@ mod tests {
         record
     }
 
-    fn step(record: &mut Record, at_us: u64, node: u64, event: Given, sends: &[(u64, Message)]) {
+    fn step(record: &mut Record, at_us: u64, node: u64, event: Input, sends: &[(u64, Message)]) {
         let end = usize::from(node == 2);
         let actions: Vec<Action> = sends
             .iter()
@@ -470,9 +481,9 @@ mod tests {
     }
 
     #[test]
-    fn equal_messages_of_a_connection_are_told_apart_by_their_order() {
+    fn equal_messages_on_a_connection_are_matched_in_order() {
         let mut record = pair();
-        let tick = || Given::Tick;
+        let tick = || Input::Tick;
         step(&mut record, 1, 1, tick(), &[(0, nack(7))]);
         step(&mut record, 2, 1, tick(), &[(0, nack(7))]);
         step(&mut record, 3, 1, tick(), &[(0, nack(8))]);
@@ -480,18 +491,22 @@ mod tests {
         step(&mut record, 5, 1, tick(), &[(0, nack(7))]);
         record.refused((0, 0), &nack(7));
         let (link, message) = (LinkId(0), nack(7));
-        step(&mut record, 9, 2, Given::Received { link, message }, &[]);
+        step(&mut record, 9, 2, Input::Received { link, message }, &[]);
         let (link, message) = (LinkId(1), nack(9));
-        step(&mut record, 10, 2, Given::Received { link, message }, &[]);
+        step(&mut record, 10, 2, Input::Received { link, message }, &[]);
         let link = LinkId(1);
-        step(&mut record, 11, 1, Given::LinkDown { link }, &[]);
-        let fates: Vec<Fate> = stage(&record).messages.iter().map(|m| m.fate).collect();
-        let (held, lost) = (Fate::UnderWay, Fate::Lost);
-        assert_eq!(fates, [Fate::Took(8), held, held, lost, lost]);
+        step(&mut record, 11, 1, Input::LinkDown { link }, &[]);
+        let deliveries: Vec<Delivery> = build_model(&record)
+            .messages
+            .iter()
+            .map(|m| m.delivery)
+            .collect();
+        let (held, lost) = (Delivery::InFlight, Delivery::Lost);
+        assert_eq!(deliveries, [Delivery::Delivered(8), held, held, lost, lost]);
     }
 
     #[test]
-    fn spells_and_cuts_are_kept_with_their_lane() {
+    fn pauses_and_cuts_are_recorded_with_their_lane() {
         let mut record = pair();
         let (at_ns, from, to) = (5_000, NodeId(2), NodeId(1));
         record.network_link(NetworkLink {
@@ -502,9 +517,9 @@ mod tests {
         });
         record.machine_condition(6_000, NodeId(2), MachineCondition::Pause, true);
         record.machine_condition(7_000, NodeId(2), MachineCondition::Pause, true);
-        record.noted(8_000, Some(NodeId(2)), What::WentOn);
+        record.noted(8_000, Some(NodeId(2)), What::Resumed);
         record.machine_condition(8_000, NodeId(2), MachineCondition::Pause, false);
-        let view_model = stage(&record);
+        let view_model = build_model(&record);
         assert_eq!((view_model.cuts[0].from, view_model.cuts[0].to), (2, 1));
         let kinds: Vec<_> = view_model.events.iter().map(|e| (e.lane, e.kind)).collect();
         let expected = [(1, "start"), (2, "start"), (2, "pause"), (2, "resume")];

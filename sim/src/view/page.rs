@@ -1,27 +1,27 @@
-//! The page: a scene as compact data, and the program that draws it, in one HTML file.
+//! Renders one HTML file: the view model as compact JSON, and the script that draws it.
 //!
-//! Everything is inline and a content policy forbids the page to fetch anything. The data stand in
-//! a script element of a type that no browser runs; `<` is escaped in it, so no text can end the
-//! element.
+//! Everything is inline, and a content security policy forbids the page to fetch anything. The JSON
+//! is in a script element of a type that browsers do not run. Each `<` in it is escaped, so no text
+//! can close the element.
 
 use std::collections::BTreeSet;
 
 use quorate_core::id::NodeId;
 use serde_json::{Value, json};
 
-use super::view_model::{Fate, Lane, Sent, ViewModel};
+use super::view_model::{Delivery, Lane, Sent, ViewModel};
 use crate::checkers::Violation;
 use crate::plan::Plan;
 use crate::report::Report;
 
-/// This many messages are in a page at most.
+/// A page holds at most this many messages.
 const MESSAGES_MAX: usize = 30_000;
-/// A page of a violation opens so long before it.
+/// The initial window starts this long before a violation.
 const BEFORE_VIOLATION_US: u64 = 2_000_000;
-/// And ends so long after it.
+/// The initial window ends this long after a violation.
 const AFTER_VIOLATION_US: u64 = 150_000;
 
-const FRAME: &str = include_str!("page/page.html");
+const TEMPLATE: &str = include_str!("page/page.html");
 /// Colours and helpers that the page of a running node has as well.
 const PALETTE: &str = include_str!("page/palette.css");
 const DRAWING: &str = include_str!("page/drawing.js");
@@ -36,49 +36,49 @@ const SCRIPT: [&str; 7] = [
     include_str!("page/selftest.js"),
 ];
 
-/// What the page shall open with; in simulated microseconds.
+/// The time range that the page shows when it opens, in simulated microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Window {
-    /// From when.
+    /// The start; by default shortly before the violation, or else 0.
     pub from_us: Option<u64>,
-    /// How long.
+    /// The length; by default up to just after the violation, or else to the end.
     pub for_us: Option<u64>,
 }
 
-/// A page and what is in it.
+/// A rendered page, and figures about its content.
 #[derive(Clone, Debug)]
 pub struct Page {
     /// The file's text.
     pub html: String,
-    /// The moment it opens with, in simulated microseconds.
+    /// The start of the initial window, in simulated microseconds.
     pub from_us: u64,
-    /// The end of the opening window.
+    /// The end of the initial window.
     pub to_us: u64,
     /// How many messages it holds.
     pub messages: usize,
-    /// How many it leaves out for its size.
+    /// How many messages it omits to limit its size.
     pub messages_left_out: u64,
 }
 
-/// What the page says about the whole.
+/// The heading of a page: which run it shows, and the result.
 #[derive(Clone, Debug, Default)]
 pub struct Caption {
-    /// What it shows.
+    /// The name of the plan, or the nodes of the recordings.
     pub name: String,
-    /// Which of its kind.
+    /// The seed and the mutant, or the path of the recordings.
     pub detail: String,
     /// The hash of everything that happened.
     pub trace: String,
-    /// Somebody watched for violations.
+    /// Whether checkers ran. They do not run on recordings.
     pub is_checked: bool,
-    /// What was broken.
+    /// The violation that a checker found.
     pub violation: Option<Violation>,
-    /// What was expected in vain.
+    /// The expectations that were not met.
     pub unmet: Vec<String>,
 }
 
 impl Caption {
-    /// Of a run of a plan.
+    /// The caption for a simulated run.
     #[must_use]
     pub fn of_run(plan: &Plan, report: &Report) -> Caption {
         let mutant = plan.mutant.as_ref();
@@ -97,10 +97,10 @@ impl Caption {
 /// Makes the page of a run.
 #[must_use]
 pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page {
-    let (from_us, to_us) = opening(caption, view_model, window);
-    let kept = keep(&view_model.messages, from_us, to_us, MESSAGES_MAX);
+    let (from_us, to_us) = initial_window(caption, view_model, window);
+    let kept = select_messages(&view_model.messages, from_us, to_us, MESSAGES_MAX);
     let cut = (view_model.messages.len() - kept.len()) as u64;
-    let messages_left_out = cut + view_model.messages_uncounted;
+    let messages_left_out = cut + view_model.messages_omitted;
     let kinds: BTreeSet<_> = kept.iter().map(|sent| sent.kind).collect();
     let kinds: Vec<_> = kinds.into_iter().collect();
     let violation = caption.violation.as_ref().map(|violation| {
@@ -136,7 +136,7 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
         ("/*script*/", SCRIPT.concat()),
     ];
     Page {
-        html: fill(FRAME, &parts),
+        html: fill(TEMPLATE, &parts),
         from_us,
         to_us,
         messages: kept.len(),
@@ -145,15 +145,15 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
 }
 
 /// The window the page opens with: what was asked for, or the time before the violation, or all.
-fn opening(caption: &Caption, view_model: &ViewModel, window: Window) -> (u64, u64) {
+fn initial_window(caption: &Caption, view_model: &ViewModel, window: Window) -> (u64, u64) {
     let end = view_model.end.max(1);
-    let broken = caption.violation.as_ref().map(|v| v.at_ns / 1_000);
-    let from = match (window.from_us, broken) {
+    let violation_at = caption.violation.as_ref().map(|v| v.at_ns / 1_000);
+    let from = match (window.from_us, violation_at) {
         (Some(from), _) => from.min(end - 1),
         (None, Some(at)) => at.saturating_sub(BEFORE_VIOLATION_US),
         (None, None) => 0,
     };
-    let to = match (window.for_us, window.from_us, broken) {
+    let to = match (window.for_us, window.from_us, violation_at) {
         (Some(length), _, _) => from.saturating_add(length.max(1)),
         (None, None, Some(at)) => at + AFTER_VIOLATION_US,
         (None, Some(_), _) | (None, None, None) => end,
@@ -161,8 +161,8 @@ fn opening(caption: &Caption, view_model: &ViewModel, window: Window) -> (u64, u
     (from, to)
 }
 
-/// The messages worth most: those of the window first, then those that are not routine.
-fn keep(messages: &[Sent], from: u64, to: u64, most: usize) -> Vec<&Sent> {
+/// Selects at most `most` messages: first those in the window, then those that are not routine.
+fn select_messages(messages: &[Sent], from: u64, to: u64, most: usize) -> Vec<&Sent> {
     let mut kept: Vec<&Sent> = messages.iter().collect();
     if kept.len() > most {
         kept.sort_by_key(|sent| (!(from..=to).contains(&sent.at), sent.is_folded));
@@ -172,8 +172,8 @@ fn keep(messages: &[Sent], from: u64, to: u64, most: usize) -> Vec<&Sent> {
     kept
 }
 
-/// Moments as distances from the one before.
-fn distances(moments: impl Iterator<Item = u64>) -> Vec<u64> {
+/// Delta-encodes ascending times.
+fn deltas(moments: impl Iterator<Item = u64>) -> Vec<u64> {
     let mut before = 0;
     moments
         .map(|at| at - std::mem::replace(&mut before, at))
@@ -181,7 +181,7 @@ fn distances(moments: impl Iterator<Item = u64>) -> Vec<u64> {
 }
 
 fn lane(lane: &Lane) -> Value {
-    let at = distances(lane.changes.iter().map(|(at, _)| *at));
+    let at = deltas(lane.changes.iter().map(|(at, _)| *at));
     let changes: Vec<_> = lane.changes.iter().map(|(_, changes)| changes).collect();
     json!({ "at": at, "changes": changes })
 }
@@ -189,7 +189,7 @@ fn lane(lane: &Lane) -> Value {
 fn events(view_model: &ViewModel) -> Value {
     let events = &view_model.events;
     json!({
-        "at": distances(events.iter().map(|event| event.at)),
+        "at": deltas(events.iter().map(|event| event.at)),
         "node": events.iter().map(|event| event.lane).collect::<Vec<_>>(),
         "kind": events.iter().map(|event| event.kind).collect::<Vec<_>>(),
         "text": events.iter().map(|event| &event.text).collect::<Vec<_>>(),
@@ -202,32 +202,32 @@ fn cuts(view_model: &ViewModel) -> Vec<Value> {
         .collect()
 }
 
-/// The messages by column. A kind is its place in `kinds`. A fate is a duration, -1 for lost, -2
-/// for under way.
+/// Encodes the messages by column. `kind` is an index into `kinds`. `fate` is the latency, -1 for
+/// lost, or -2 for still in flight.
 fn columns(messages: &[&Sent], kinds: &[(&str, &str)]) -> Value {
-    let fate = |sent: &&Sent| match sent.fate {
-        Fate::Took(us) => json!(us),
-        Fate::Lost => json!(-1),
-        Fate::UnderWay => json!(-2),
+    let delivery = |sent: &&Sent| match sent.delivery {
+        Delivery::Delivered(us) => json!(us),
+        Delivery::Lost => json!(-1),
+        Delivery::InFlight => json!(-2),
     };
     let messages = || messages.iter();
     json!({
-        "at": distances(messages().map(|sent| sent.at)),
+        "at": deltas(messages().map(|sent| sent.at)),
         "from": messages().map(|sent| sent.from).collect::<Vec<_>>(),
         "to": messages().map(|sent| sent.to).collect::<Vec<_>>(),
         "kind": messages().map(|sent| kinds.binary_search(&sent.kind).ok()).collect::<Vec<_>>(),
         "folded": messages().map(|sent| u8::from(sent.is_folded)).collect::<Vec<_>>(),
-        "fate": messages().map(fate).collect::<Vec<_>>(),
+        "fate": messages().map(delivery).collect::<Vec<_>>(),
         "text": messages().map(|sent| &sent.text).collect::<Vec<_>>(),
     })
 }
 
-/// Data for a script element: no `<` in it, so nothing in it can be markup.
+/// Serializes JSON for a script element. Escapes `<`, so that nothing in it can be markup.
 fn data_as_markup(data: &Value) -> String {
     data.to_string().replace('<', "\\u003c")
 }
 
-/// Text for an element.
+/// Escapes text for HTML.
 fn text_as_markup(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
@@ -243,12 +243,12 @@ fn text_as_markup(text: &str) -> String {
     escaped
 }
 
-/// Puts each part where its mark is, in the order of the frame; a mark within a part means nothing.
-fn fill(frame: &str, parts: &[(&str, String)]) -> String {
-    let mut rest = frame;
+/// Replaces each placeholder with its part, in template order. Inserted parts are not searched.
+fn fill(template: &str, parts: &[(&str, String)]) -> String {
+    let mut rest = template;
     let mut page = String::new();
-    for (mark, part) in parts {
-        let (before, after) = rest.split_once(mark).unwrap_or((rest, ""));
+    for (placeholder, part) in parts {
+        let (before, after) = rest.split_once(placeholder).unwrap_or((rest, ""));
         page.push_str(before);
         page.push_str(part);
         rest = after;
@@ -268,16 +268,16 @@ mod tests {
             kind: ("Ping", "membership"),
             is_folded,
             text: String::new(),
-            fate: Fate::Lost,
+            delivery: Delivery::Lost,
         }
     }
 
     #[test]
-    fn what_is_left_out_is_routine_outside_of_the_window_first() {
+    fn routine_messages_outside_the_window_are_dropped_first() {
         let flags = [(1, true), (2, false), (5, true), (6, false), (9, true)];
         let messages: Vec<Sent> = flags.map(|(at, folded)| sent(at, folded)).into();
         let kept = |most| -> Vec<u64> {
-            keep(&messages, 5, 8, most)
+            select_messages(&messages, 5, 8, most)
                 .iter()
                 .map(|sent| sent.at)
                 .collect()
@@ -288,16 +288,16 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_not_searched_for_marks() {
+    fn inserted_part_is_not_searched_for_placeholders() {
         let parts = [("{a}", "{b}".to_string()), ("{b}", "x".to_string())];
         assert_eq!(fill("1{a}2{b}3", &parts), "1{b}2x3");
         let all = ["<!--title-->", "/*style*/", "<!--data-->", "/*script*/"];
-        let places: Vec<_> = all.map(|mark| FRAME.find(mark)).into();
+        let places: Vec<_> = all.map(|placeholder| TEMPLATE.find(placeholder)).into();
         assert!(places.is_sorted() && places[0].is_some(), "{places:?}");
     }
 
     #[test]
-    fn the_window_is_what_was_asked_for_or_the_time_before_the_violation() {
+    fn initial_window_is_the_requested_one_or_precedes_the_violation() {
         let view_model = ViewModel {
             end: 9_000_000,
             ..ViewModel::default()
@@ -305,10 +305,10 @@ mod tests {
         let mut caption = Caption::default();
         let window = |from_us, for_us| Window { from_us, for_us };
         let all = window(None, None);
-        assert_eq!(opening(&caption, &view_model, all), (0, 9_000_000));
+        assert_eq!(initial_window(&caption, &view_model, all), (0, 9_000_000));
         let asked = window(Some(4_000_000), Some(500_000));
         assert_eq!(
-            opening(&caption, &view_model, asked),
+            initial_window(&caption, &view_model, asked),
             (4_000_000, 4_500_000)
         );
         caption.violation = Some(Violation {
@@ -316,9 +316,12 @@ mod tests {
             at_ns: 8_000_000_000,
             what: String::new(),
         });
-        assert_eq!(opening(&caption, &view_model, all), (6_000_000, 8_150_000));
         assert_eq!(
-            opening(&caption, &view_model, asked),
+            initial_window(&caption, &view_model, all),
+            (6_000_000, 8_150_000)
+        );
+        assert_eq!(
+            initial_window(&caption, &view_model, asked),
             (4_000_000, 4_500_000)
         );
     }

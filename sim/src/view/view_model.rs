@@ -11,11 +11,11 @@ use serde_json::{Map, Value};
 
 /// Whether a process runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Up {
+pub enum ProcessState {
     /// There is no process.
     #[default]
     Down,
-    /// It runs and may not speak yet: its start is not durable.
+    /// It runs but may not send yet, because its start is not durable.
     Starting,
     /// It runs.
     Running,
@@ -25,32 +25,32 @@ pub enum Up {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     /// Whether its process runs.
-    pub up: Up,
+    pub up: ProcessState,
     /// Which boot of the process this is, from 1.
     pub boot: u64,
-    /// The process stands still.
+    /// Whether the process is paused.
     pub paused: bool,
     /// Its disk is slowed down.
     pub is_disk_slow: bool,
     /// Its term.
     pub term: u64,
-    /// The part it plays in consensus, in one word.
+    /// Its Raft role.
     pub role: &'static str,
-    /// Whom it takes for the leader.
+    /// The leader that it knows of.
     pub leader: Option<u64>,
-    /// A leader that hears a majority.
+    /// Whether it is the leader and in contact with a majority.
     pub has_quorum: bool,
-    /// How far it knows the log to be committed.
+    /// Its commit index.
     pub commit: u64,
-    /// Its last entry.
+    /// The index of its last log entry.
     pub last: u64,
-    /// The incarnation it speaks under.
+    /// Its SWIM incarnation.
     pub incarnation: String,
-    /// What it believes of each member: `a`live, `s`uspect, `d`ead or `l`eft.
+    /// The state of each member in its view: `a`live, `s`uspect, `d`ead or `l`eft.
     pub members: BTreeMap<u64, char>,
     /// Holder and epoch of each role.
     pub roles: BTreeMap<String, (Option<String>, u64)>,
-    /// The other nodes it has a connection in use to.
+    /// The nodes to which it has an active connection.
     pub links: Vec<u64>,
 }
 
@@ -58,9 +58,9 @@ impl State {
     /// The state as flat fields: one for each member (`m3`) and role (`r:primary`).
     fn fields(&self) -> Map<String, Value> {
         let up = match self.up {
-            Up::Down => 0,
-            Up::Starting => 1,
-            Up::Running => 2,
+            ProcessState::Down => 0,
+            ProcessState::Starting => 1,
+            ProcessState::Running => 2,
         };
         let mut fields = Map::new();
         let mut put = |key: &str, value: Value| fields.insert(key.to_string(), value);
@@ -76,8 +76,8 @@ impl State {
         put("last", self.last.into());
         put("inc", self.incarnation.as_str().into());
         put("links", self.links.clone().into());
-        for (member, belief) in &self.members {
-            put(&format!("m{member}"), belief.to_string().into());
+        for (member, state) in &self.members {
+            put(&format!("m{member}"), state.to_string().into());
         }
         for (role, (holder, epoch)) in &self.roles {
             put(&format!("r:{role}"), serde_json::json!([holder, epoch]));
@@ -99,50 +99,50 @@ impl State {
     }
 }
 
-/// The boot of one node through the run.
+/// The history of one node's state during the run.
 #[derive(Clone, Debug, Default)]
 pub struct Lane {
-    /// The state it is in now.
+    /// The latest state.
     pub state: State,
     /// Each change: when, and the fields that changed. The first is against an empty state.
     pub changes: Vec<(u64, Map<String, Value>)>,
 }
 
-/// Something that happened at a moment.
+/// An event that the page marks on a lane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// When.
+    /// The time of the event.
     pub at: u64,
-    /// To which lane.
+    /// The lane of its node, or 0 for the simulation.
     pub lane: u64,
     /// A short stable name.
     pub kind: &'static str,
-    /// What it was, for people.
+    /// A description for the reader.
     pub text: String,
 }
 
-/// A way from one lane to another was cut or opened.
+/// A link from one node to another was cut or restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// When.
+    /// The time of the change.
     pub at: u64,
     /// The sender.
     pub from: u64,
     /// The receiver.
     pub to: u64,
-    /// Cut, or open again.
+    /// True if the link was cut, false if it was restored.
     pub is_cut: bool,
 }
 
-/// What became of a message.
+/// Whether and when a message arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum Delivery {
     /// It reached the other node after this many microseconds.
-    Took(u64),
+    Delivered(u64),
     /// Its connection ended, or took no more messages, before it was read.
     Lost,
     /// Its connection still held it when the run ended.
-    UnderWay,
+    InFlight,
 }
 
 /// A message between two nodes.
@@ -158,29 +158,29 @@ pub struct Sent {
     pub kind: (&'static str, &'static str),
     /// Routine: a heartbeat, a probe, or an acknowledgement of one.
     pub is_folded: bool,
-    /// What it says.
+    /// A summary of its content.
     pub text: String,
-    /// What became of it.
-    pub fate: Fate,
+    /// Whether and when it arrived.
+    pub delivery: Delivery,
 }
 
-/// All of a run.
+/// Everything that the page shows of a run.
 #[derive(Clone, Debug, Default)]
 pub struct ViewModel {
     /// The nodes, a lane for each.
     pub nodes: Vec<NodeId>,
     /// Those of them that vote.
     pub voters: BTreeSet<NodeId>,
-    /// The lanes.
+    /// One lane for each of `nodes`, in the same order.
     pub lanes: Vec<Lane>,
-    /// The events.
+    /// The events of all lanes, in time order.
     pub events: Vec<Event>,
-    /// The cuts.
+    /// The link changes, in time order.
     pub cuts: Vec<Cut>,
     /// The messages, by the time of sending.
     pub messages: Vec<Sent>,
-    /// Messages beyond the bound, which were only counted.
-    pub messages_uncounted: u64,
+    /// How many messages are not in `messages`: over the limit, or to a node without a lane.
+    pub messages_omitted: u64,
     /// When the run ended.
     pub end: u64,
 }
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_names_what_differs_and_what_is_gone() {
+    fn changes_list_modified_and_removed_fields() {
         let mut earlier = State {
             role: "follower",
             ..State::default()

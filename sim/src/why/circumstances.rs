@@ -1,17 +1,17 @@
-//! What happened around two nodes: their connection, their processes, the faults in force.
+//! Collects the context of a fact: connections, process starts and ends, and active faults.
 
 use quorate_core::id::NodeId;
 use quorate_core::node::Event;
 use quorate_core::notice::Notice;
 
-use super::Case;
+use super::Explanation;
 use super::fault_period::periods;
-use super::signs::address_of;
+use super::predicates::address_of;
 use crate::record::{TraceEvent, What};
 
-impl Case<'_> {
-    /// What happened around two nodes: their connection, the boot of their processes, and the
-    /// faults of the plan in force.
+impl Explanation<'_> {
+    /// Adds the events in `since..=until` that concern two nodes: changes of their connection,
+    /// starts and ends of their processes, and the faults in force.
     pub(super) fn circumstances(&mut self, since: usize, until: usize, nodes: [NodeId; 2]) {
         let mut found = Vec::new();
         let addresses = nodes.map(|node| address_of(&self.record.all, node));
@@ -37,15 +37,18 @@ impl Case<'_> {
                 | What::Crashed { .. }
                 | What::Stopped(_)
                 | What::Ended(_)
-                | What::WentOn => {
+                | What::Resumed => {
                     found.push((number, "process"));
                     found.extend(this.cause.map(|cause| (cause, "fault")));
                 }
-                What::Step { .. } | What::Struck { .. } | What::Healed | What::Violated(_) => {}
+                What::Step { .. }
+                | What::FaultInjected { .. }
+                | What::Healed
+                | What::Violated(_) => {}
             }
         }
-        // A process may have ended before the last that was heard of it: what a dying node had not
-        // written down is not in its recording.
+        // A process may seem to end before its last message, because a crash loses the unwritten
+        // tail of its recording.
         for node in nodes {
             if let Some(ended) = self.end_of(node, until) {
                 found.push((ended, "process"));
@@ -64,7 +67,7 @@ impl Case<'_> {
             .for_each(|(number, part)| self.add(number, part));
     }
 
-    /// The end of a process that does not run any more.
+    /// The event that ended the node's process, if the node is down at `until`.
     fn end_of(&self, node: NodeId, until: usize) -> Option<usize> {
         let ends = |h: &TraceEvent| {
             matches!(
@@ -72,8 +75,8 @@ impl Case<'_> {
                 What::Crashed { .. } | What::Stopped(_) | What::Ended(_)
             )
         };
-        let turns = |h: &TraceEvent| ends(h) || matches!(h.what, What::Started { .. });
-        let last = self.last(until + 1, |h| h.node == Some(node) && turns(h))?;
+        let starts_or_ends = |h: &TraceEvent| ends(h) || matches!(h.what, What::Started { .. });
+        let last = self.last(until + 1, |h| h.node == Some(node) && starts_or_ends(h))?;
         ends(&self.record.all[last]).then_some(last)
     }
 }

@@ -1,17 +1,17 @@
-//! Back from a death, a suspicion or a leave: who told it, who found it out, and the probe that
-//! failed or the command that was given.
+//! Explains a death, a suspicion or a leave: which nodes passed it on, which node detected it, and
+//! the failed probe or the command behind it.
 
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::membership::{self, MemberEvent};
 use quorate_core::node::{Command, Event};
 use quorate_core::notice::Notice;
 
-use super::Case;
-use super::signs::{ask_of, is_ack_of, is_suspicion, ping_of, received};
+use super::Explanation;
+use super::predicates::{is_ack_of, is_suspicion, ping_of, ping_req_of, received};
 use crate::record::{TraceEvent, What};
 
-impl Case<'_> {
-    /// From a fact that was heard back to the node that found it out.
+impl Explanation<'_> {
+    /// Follows the gossip about a fact back to the event in which a node first detected it.
     fn origin(
         &mut self,
         mut number: usize,
@@ -20,12 +20,12 @@ impl Case<'_> {
     ) -> usize {
         loop {
             let this = &self.record.all[number];
-            let heard = matches!(this.event(), Some(Event::Received { .. }));
-            let teller = this.cause.filter(|_| heard);
-            let Some(teller) = teller.map(|cause| (cause, self.record.all[cause].node)) else {
+            let is_received = matches!(this.event(), Some(Event::Received { .. }));
+            let sender = this.cause.filter(|_| is_received);
+            let Some(sender) = sender.map(|cause| (cause, self.record.all[cause].node)) else {
                 return number;
             };
-            let (sent, node) = teller;
+            let (sent, node) = sender;
             let Some(earlier) = self.last(sent + 1, |h| h.node == node && is(h)) else {
                 return number;
             };
@@ -35,7 +35,7 @@ impl Case<'_> {
         }
     }
 
-    pub(super) fn of_death(&mut self, number: usize, peer: Peer) {
+    pub(super) fn explain_death(&mut self, number: usize, peer: Peer) {
         let died = |h: &TraceEvent| {
             h.notices().any(|notice| {
                 matches!(notice, Notice::Member(MemberEvent::Died { peer: p, .. }) if *p == peer)
@@ -46,15 +46,15 @@ impl Case<'_> {
         let is = |h: &TraceEvent| h.node == node && is_suspicion(h, peer);
         if let Some(suspected) = self.last(origin + 1, is) {
             self.add(suspected, "suspicion");
-            self.of_suspicion(suspected, peer, origin);
+            self.explain_suspicion(suspected, peer, origin);
         } else {
-            // Its machine refused connections, so that it was not suspected first.
-            self.of_failed_probe(origin, peer, origin);
+            // Its machine refused connections, so it was declared dead without a suspicion.
+            self.add_failed_probe(origin, peer, origin);
         }
     }
 
-    /// A node was asked to leave, or a later boot of it has replaced it.
-    pub(super) fn of_leave(&mut self, number: usize, peer: Peer) {
+    /// Explains a leave: the node was asked to leave, or a later boot replaced it.
+    pub(super) fn explain_leave(&mut self, number: usize, peer: Peer) {
         let left = Notice::Member(MemberEvent::Left { peer });
         let origin = self.origin(number, "seen to leave", |h| {
             h.notices().any(|it| *it == left)
@@ -75,7 +75,8 @@ impl Case<'_> {
         let is_asked = self.record.all[begun].event().is_some();
         self.add(begun, if is_asked { "command" } else { "process" });
         let node = peer.node;
-        let asks = |h: &TraceEvent| matches!(&h.what, What::Struck { hits, .. } if hits == &[node]);
+        let asks =
+            |h: &TraceEvent| matches!(&h.what, What::FaultInjected { hits, .. } if hits == &[node]);
         if let Some(asked) = self.last(begun, asks) {
             self.add(asked, "fault");
         }
@@ -91,8 +92,8 @@ impl Case<'_> {
         self.circumstances(begun, number, [node; 2]);
     }
 
-    /// A suspicion, heard or found out; others of it may follow until `until`.
-    pub(super) fn of_suspicion(&mut self, number: usize, peer: Peer, until: usize) {
+    /// Explains a suspicion, and adds further suspicions of the same peer up to `until`.
+    pub(super) fn explain_suspicion(&mut self, number: usize, peer: Peer, until: usize) {
         let origin = self.origin(number, "suspicion", |h| is_suspicion(h, peer));
         let others = self
             .between(origin, until + 1)
@@ -102,11 +103,11 @@ impl Case<'_> {
             .into_iter()
             .for_each(|number| self.add(number, "also suspected"));
         self.add(origin, "suspicion");
-        self.of_failed_probe(origin, peer, until);
+        self.add_failed_probe(origin, peer, until);
     }
 
-    /// The probe after which a node accused another one.
-    fn of_failed_probe(&mut self, origin: usize, peer: Peer, until: usize) {
+    /// Adds the failed probe that made a node accuse `peer`.
+    fn add_failed_probe(&mut self, origin: usize, peer: Peer, until: usize) {
         let Some(accuser) = self.record.all[origin].node else {
             return;
         };
@@ -118,7 +119,7 @@ impl Case<'_> {
         }
         let by = |h: &TraceEvent| h.node == Some(accuser);
         let pinged = self.last(origin + 1, |h| by(h) && ping_of(h, peer.node).is_some());
-        let asked = self.last(origin + 1, |h| by(h) && ask_of(h, peer.node).is_some());
+        let asked = self.last(origin + 1, |h| by(h) && ping_req_of(h, peer.node).is_some());
         // The later of the two belongs to the probe that failed; without a connection there may
         // have been no ping at all.
         let probe = pinged.max(asked);
@@ -127,7 +128,7 @@ impl Case<'_> {
                 self.add(pinged, "probe");
             }
             let begun = answered.unwrap_or(0);
-            self.of_relays((begun, origin), number, accuser, peer.node);
+            self.add_relays((begun, origin), number, accuser, peer.node);
         }
         let since = answered.or(probe).unwrap_or(0);
         self.circumstances(since, until, [accuser, peer.node]);
@@ -135,11 +136,11 @@ impl Case<'_> {
 
     fn probe_of(&self, number: usize, target: NodeId) -> Option<u64> {
         let this = &self.record.all[number];
-        ping_of(this, target).or_else(|| ask_of(this, target))
+        ping_of(this, target).or_else(|| ping_req_of(this, target))
     }
 
-    /// Who was asked to probe as well, and what they said.
-    fn of_relays(
+    /// Adds the indirect probes: the requests to relays, their receipt, and the nacks.
+    fn add_relays(
         &mut self,
         (from, until): (usize, usize),
         ping: u64,
@@ -149,7 +150,7 @@ impl Case<'_> {
         let mut found = Vec::new();
         for (number, this) in self.between(from, until + 1) {
             let is_accuser = this.node == Some(accuser);
-            let asks = ask_of(this, target) == Some(ping);
+            let asks = ping_req_of(this, target) == Some(ping);
             if is_accuser && asks {
                 found.push((number, "relay asked"));
             }

@@ -11,7 +11,7 @@ use super::{Evidence, Fact};
 use crate::formatting;
 use crate::record::Record;
 
-pub(super) fn told(
+pub(super) fn to_evidence(
     record: &Record,
     number: usize,
     part: &'static str,
@@ -56,7 +56,7 @@ fn concerns(notice: &Notice, node: NodeId) -> bool {
     matches!(notice, Notice::LinkUp { .. } | Notice::LinkDown { .. })
 }
 
-/// Whether an action is what makes a trace event evidence of this part.
+/// Whether the action is the reason why its trace event is evidence with the label `part`.
 fn is_about(action: &Action, node: NodeId, part: &str) -> bool {
     let Action::Send { to, message, .. } = action else {
         return false;

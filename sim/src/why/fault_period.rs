@@ -8,14 +8,14 @@ use crate::record::{TraceEvent, What};
 /// The period in which a fault of the plan was in force.
 pub(super) struct FaultPeriod<'a> {
     pub(super) number: usize,
-    /// Whom it concerned; all when empty.
+    /// The nodes that it affected; empty means all.
     pub(super) hits: &'a [NodeId],
     pub(super) from_ns: u64,
     pub(super) until_ns: u64,
     is_cut: bool,
 }
 
-/// The reigns of all faults that struck, as far as a record goes.
+/// The periods of all lasting faults that were injected in these events.
 pub(super) fn periods(all: &[TraceEvent]) -> Vec<FaultPeriod<'_>> {
     let mut periods: Vec<FaultPeriod<'_>> = Vec::new();
     let end = |periods: &mut Vec<FaultPeriod<'_>>, at: u64, is: fn(&FaultPeriod<'_>) -> bool| {
@@ -26,7 +26,7 @@ pub(super) fn periods(all: &[TraceEvent]) -> Vec<FaultPeriod<'_>> {
         if let What::Healed = this.what {
             end(&mut periods, this.at_ns, |_| true);
         }
-        let What::Struck {
+        let What::FaultInjected {
             scheduled, hits, ..
         } = &this.what
         else {
@@ -37,7 +37,7 @@ pub(super) fn periods(all: &[TraceEvent]) -> Vec<FaultPeriod<'_>> {
         if is_partition || *fault == Fault::heal_all() {
             end(&mut periods, this.at_ns, |period| period.is_cut);
         }
-        // A crash shows in its process; a way that opens ends no other fault for certain.
+        // Instant faults have no period. Healing single links is not certain to end a period.
         if fault.lasting() == Lasting::Never {
             continue;
         }

@@ -1,4 +1,4 @@
-//! What hostile peers try: one table. A scenario can pick one by its name: `attack forged-states`.
+//! The attacks of hostile peers. A scenario can pick one by name: `attack forged-states`.
 
 use std::time::Duration;
 
@@ -26,65 +26,65 @@ use quorate_core::wire::Message;
 
 use crate::simulation::services::{self, KnownSession};
 
-/// One kind of lies.
+/// A generator of forged input.
 #[derive(Clone, Copy)]
 pub(super) enum Attack {
     /// A message between nodes.
-    Says(fn(&mut Random, &Knowledge) -> Message),
+    NodeMessage(fn(&mut Random, &Knowledge) -> Message),
     /// A command for the log; a client can propose it, too.
-    Proposes(fn(&mut Random, &Knowledge) -> Command),
-    /// A message to the machines beside a node: transactions and sessions.
-    Serves(fn(&mut Random, &Knowledge) -> services::Message),
+    Proposal(fn(&mut Random, &Knowledge) -> Command),
+    /// A message for a host's transaction and session machines.
+    ServiceMessage(fn(&mut Random, &Knowledge) -> services::Message),
 }
 
-use Attack::{Proposes, Says, Serves};
+use Attack::{NodeMessage, Proposal, ServiceMessage};
 
-/// All of them, by name.
+/// All attacks, by name.
 pub(super) const ATTACKS: &[(&str, Attack)] = &[
-    // Raft: a member without a vote speaks as a leader, a candidate or a voter.
-    ("forged-entries", Says(forged_entries)),
-    ("forged-snapshots", Says(forged_snapshots)),
-    ("votes", Says(votes)),
-    ("step-downs", Says(step_downs)),
-    ("acknowledgements", Says(acknowledgements)),
-    ("read-questions", Says(read_questions)),
-    ("voter-answers", Says(voter_answers)),
-    // Membership: who is suspected, dead, gone, restarted, removed or there at all.
-    ("false-beliefs", Says(false_beliefs)),
-    ("false-acks", Says(false_acks)),
-    ("nacks", Says(nacks)),
-    ("joins", Says(joins)),
-    ("rejections", Says(rejections)),
-    ("comparisons", Says(comparisons)),
-    // Gossip: what others wrote about themselves, also under versions near 2^64.
-    ("forged-states", Says(forged_states)),
-    ("false-versions", Says(false_versions)),
-    ("false-digests", Says(false_digests)),
-    // The control log: answers that nobody asked for, and requests of others with other content.
-    ("forged-answers", Says(forged_answers)),
-    ("taken-requests", Says(taken_requests)),
-    ("last-requests", Says(last_requests)),
+    // Raft: a non-voter poses as a leader, a candidate or a voter.
+    ("forged-entries", NodeMessage(forged_entries)),
+    ("forged-snapshots", NodeMessage(forged_snapshots)),
+    ("votes", NodeMessage(votes)),
+    ("step-downs", NodeMessage(step_downs)),
+    ("acknowledgements", NodeMessage(acknowledgements)),
+    ("read-questions", NodeMessage(read_questions)),
+    ("voter-answers", NodeMessage(voter_answers)),
+    // Membership: false claims that members are suspect, dead, left, restarted, removed or new.
+    ("false-beliefs", NodeMessage(false_beliefs)),
+    ("false-acks", NodeMessage(false_acks)),
+    ("nacks", NodeMessage(nacks)),
+    ("joins", NodeMessage(joins)),
+    ("rejections", NodeMessage(rejections)),
+    ("comparisons", NodeMessage(comparisons)),
+    // Gossip: forged state of other nodes, including versions near 2^64.
+    ("forged-states", NodeMessage(forged_states)),
+    ("false-versions", NodeMessage(false_versions)),
+    ("false-digests", NodeMessage(false_digests)),
+    // The control log: unsolicited answers, and other clients' request ids with new content.
+    ("forged-answers", NodeMessage(forged_answers)),
+    ("taken-requests", NodeMessage(taken_requests)),
+    ("last-requests", NodeMessage(last_requests)),
     // Commands.
-    ("roles", Proposes(roles)),
-    ("voters", Proposes(voters)),
-    ("removals", Proposes(removals)),
-    ("cluster-settings", Proposes(cluster_settings)),
-    ("placement", Proposes(placement)),
-    ("writes", Proposes(writes)),
-    ("unreadable-commands", Proposes(unreadable_commands)),
-    ("wrong-sums", Proposes(wrong_sums)),
-    ("unused-states", Proposes(unused_states)),
-    ("coordinators", Proposes(coordinators)),
-    ("resolutions", Proposes(resolutions)),
-    ("decisions", Proposes(decisions)),
-    ("buckets", Proposes(buckets)),
+    ("roles", Proposal(roles)),
+    ("voters", Proposal(voters)),
+    ("removals", Proposal(removals)),
+    ("cluster-settings", Proposal(cluster_settings)),
+    ("placement", Proposal(placement)),
+    ("writes", Proposal(writes)),
+    ("unreadable-commands", Proposal(unreadable_commands)),
+    ("wrong-sums", Proposal(wrong_sums)),
+    ("unused-states", Proposal(unused_states)),
+    ("coordinators", Proposal(coordinators)),
+    ("resolutions", Proposal(resolutions)),
+    ("decisions", Proposal(decisions)),
+    ("buckets", Proposal(buckets)),
     // Transactions and sessions of others.
-    ("prepares", Serves(prepares)),
-    ("finishes", Serves(finishes)),
-    ("transaction-votes", Serves(transaction_votes)),
-    ("session-answers", Serves(session_answers)),
-    ("session-requests", Serves(session_requests)),
-    ("session-copies", Serves(session_copies)),
+    ("prepares", ServiceMessage(prepares)),
+    ("finishes", ServiceMessage(finishes)),
+    ("transaction-votes", ServiceMessage(transaction_votes)),
+    ("session-answers", ServiceMessage(session_answers)),
+    ("session-requests", ServiceMessage(session_requests)),
+    ("session-copies", ServiceMessage(session_copies)),
 ];
 
 /// The attack of that name.
@@ -96,21 +96,21 @@ pub(super) fn find(name: &str) -> Option<Attack> {
 /// What a hostile peer knows when it lies.
 pub(super) struct Knowledge {
     pub(super) me: Peer,
-    /// The nodes of the cluster.
+    /// The number of nodes in the cluster.
     pub(super) nodes: u64,
     pub(super) term: Term,
     pub(super) last: LogIndex,
-    /// Somebody whom it lies about.
+    /// The member that it lies about.
     pub(super) victim: Update,
-    /// The version of what that one wrote about itself.
+    /// The version of the victim's gossip state.
     pub(super) version: u64,
     /// The role that clients write under, and its epoch.
     pub(super) role: (RoleName, Epoch),
-    /// The state that hosts replicate.
+    /// The state machine that hosts replicate.
     pub(super) machine: MachineName,
     /// A client and its request that it has read in the log.
     pub(super) request: (ClientId, RequestId),
-    /// A request of its own that nobody has made before.
+    /// An unused request id of its own.
     pub(super) own_request: (ClientId, RequestId),
     /// A transaction and a session of honest hosts.
     pub(super) transaction: control::TransactionId,
@@ -123,7 +123,7 @@ impl Knowledge {
         Peer { node, boot }
     }
 
-    /// A term that is in force, or ahead of it by anything up to the last one.
+    /// The current term or a higher one, up to `u64::MAX`.
     fn term(&self, random: &mut Random) -> Term {
         let ahead = one_of(random, [0, 1, 2, 50, 1 << 20, 1 << 40, u64::MAX]);
         Term(self.term.0.saturating_add(ahead))
@@ -138,7 +138,7 @@ fn one_of<T: Copy, const N: usize>(random: &mut Random, all: [T; N]) -> T {
     all[random.index(N)]
 }
 
-/// A few bytes, or now and then as many as there may be.
+/// Up to 64 bytes, or occasionally `most` bytes.
 fn bytes(random: &mut Random, most: usize) -> Payload {
     let len = match random.chance(20) {
         true => most,
@@ -259,7 +259,7 @@ fn voter_answers(random: &mut Random, it: &Knowledge) -> Message {
 
 // Membership.
 
-/// It says anything of its victim, and names those who are said to confirm it.
+/// A random claim about the victim, with invented confirmations.
 fn belief(random: &mut Random, it: &Knowledge) -> Update {
     let known = it.victim.incarnation;
     let incarnation = match random.below(10) {
@@ -352,7 +352,7 @@ fn comparisons(random: &mut Random, it: &Knowledge) -> Message {
 
 // Gossip.
 
-/// A version that its owner does not have, perhaps one that nothing comes after.
+/// A version above the victim's, possibly `u64::MAX`.
 fn version(random: &mut Random, it: &Knowledge) -> u64 {
     let ahead = one_of(random, [1, 2, 1 << 40, u64::MAX - 1, u64::MAX]);
     it.version.saturating_add(ahead)
@@ -407,7 +407,7 @@ pub(super) fn forward((client, request): (ClientId, RequestId), command: Command
     }))
 }
 
-/// The answer to a request that is probably open: the one after a request of the log.
+/// Answers a request that is probably pending: one from the log, or one of the next two.
 fn forged_answers(random: &mut Random, it: &Knowledge) -> Message {
     let (client, RequestId(request)) = it.request;
     Message::Control(control::Message::Answer(Answer {
@@ -510,7 +510,7 @@ fn unreadable_commands(random: &mut Random, it: &Knowledge) -> Command {
     to_machine(it.machine.clone(), Order::Apply(data))
 }
 
-/// As if the leader had compared the replies of the last entries, and found others.
+/// A checksum command with a random sum, as if the leader's replies had diverged.
 fn wrong_sums(random: &mut Random, it: &Knowledge) -> Command {
     const INTERVAL: u64 = 4_096;
     let from = (it.last.0 / INTERVAL).saturating_sub(random.below(2)) * INTERVAL;
@@ -578,7 +578,7 @@ fn buckets(random: &mut Random, it: &Knowledge) -> Command {
 
 // Transactions and sessions.
 
-/// It asks for its own operations in the name of somebody else's transaction.
+/// Prepares its own operations under another coordinator's transaction id.
 fn prepares(random: &mut Random, it: &Knowledge) -> services::Message {
     let mut operation = (u64::MAX - random.below(1 << 20)).to_le_bytes().to_vec();
     operation.extend_from_slice(&1_000_i64.to_le_bytes());
@@ -636,7 +636,7 @@ fn record(random: &mut Random, it: &Knowledge) -> sessions::Record {
     }
 }
 
-/// It speaks for the holder of a session, or begins sessions that nobody needs.
+/// Impersonates the holder of a session, or opens useless sessions.
 fn session_requests(random: &mut Random, it: &Knowledge) -> services::Message {
     let (mut session, mut holder) = (it.session.id, it.session.holder);
     let request = match random.below(3) {
@@ -648,7 +648,7 @@ fn session_requests(random: &mut Random, it: &Knowledge) -> services::Message {
             may_lag: true,
         },
         _ => {
-            // Of the same bucket.
+            // A new session id in the same bucket.
             session.0 ^= u128::from(random.word());
             holder = Holder {
                 peer: it.me,

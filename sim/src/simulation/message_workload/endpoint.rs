@@ -7,14 +7,14 @@ use quorate_core::transport::Priority;
 
 use crate::sends::Choice;
 
-/// What all senders and readers share.
+/// State that all senders and readers share.
 pub(in super::super) struct MessageWorkload {
-    /// What senders send and how readers read.
+    /// Chooses what senders send and how readers read.
     pub(in super::super) random: Random,
-    /// Sends so far.
+    /// The number of sends so far.
     pub(super) serial: u64,
-    /// What checkers have seen and not said.
-    pub(super) wrong: Vec<(&'static str, String)>,
+    /// Violations that are not reported yet, each with the name of its checker.
+    pub(super) violations: Vec<(&'static str, String)>,
 }
 
 impl MessageWorkload {
@@ -22,56 +22,56 @@ impl MessageWorkload {
         MessageWorkload {
             random,
             serial: 0,
-            wrong: Vec::new(),
+            violations: Vec::new(),
         }
     }
 }
 
-/// All of one process.
+/// The workload state of one process.
 #[derive(Default)]
 pub(in super::super) struct ProcessWorkload {
     /// By the host at the other end.
-    pub(super) desks: BTreeMap<usize, Endpoint>,
+    pub(super) endpoints: BTreeMap<usize, Endpoint>,
     pub(super) senders: Vec<Sender>,
     /// Large sends that have not ended.
     pub(super) large: BTreeSet<u64>,
 }
 
-/// One sender.
+/// A task that makes one send at a time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sender {
     /// How often it has sent.
     pub(super) sends: u64,
-    /// What of its last send waits for room; it sends nothing new before.
+    /// How many of its sends wait for queue space. It starts a new one only at 0.
     pub(super) waiting: u32,
 }
 
-/// What is under way with one other host.
+/// The traffic in flight with one other host.
 #[derive(Default)]
 pub(super) struct Endpoint {
-    /// What there was no room for yet.
+    /// Sends that wait for queue space.
     pub(super) waiting: VecDeque<QueuedSend>,
-    /// There may be room for more.
-    pub(super) is_work_due: bool,
+    /// Queue space may have freed up, or a new reply waits.
+    pub(super) is_send_due: bool,
     /// Streams that are being written.
     pub(super) outgoing: BTreeMap<u16, Outgoing>,
     /// Messages and requests that the reader has not taken, per class.
     pub(super) inboxes: [Inbox; Priority::ALL.len()],
     /// Streams that arrive.
     pub(super) incoming: BTreeMap<u16, Incoming>,
-    /// Replies that there was no room for yet: their own number, the request's, their length.
+    /// Replies that wait for queue space: send id, request id, length.
     pub(super) replies: VecDeque<(u64, u64, usize)>,
-    /// When it last dialled for want of a connection.
+    /// When it last dialled because it had no connection.
     pub(super) dialed: u64,
 }
 
-/// A send that waits for room.
+/// A send that waits for queue space.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QueuedSend {
     pub(super) id: u64,
     pub(super) choice: Choice,
     pub(super) since: u64,
-    /// Whose it is.
+    /// The index of its sender.
     pub(super) sender: usize,
 }
 
@@ -94,12 +94,12 @@ pub(super) struct Outgoing {
     pub(super) gives_up_at: Option<usize>,
 }
 
-/// What the reader of one class has not taken.
+/// The unread messages of one priority class.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inbox {
-    /// Costs, and the number of a request.
+    /// The flow-control cost of each, and its request id if it is a request.
     pub(super) items: VecDeque<(usize, Option<u64>)>,
-    /// It reads again then.
+    /// The reader pauses until this time.
     pub(super) closed_until: u64,
 }
 
@@ -112,24 +112,24 @@ impl Inbox {
 /// How a stream is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// As it comes.
+    /// As soon as data arrives.
     Prompt,
     /// A little in each turn.
     Slow,
-    /// Not before then.
+    /// Not before this time.
     Late(u64),
-    /// Not beyond this many bytes.
+    /// The reader refuses the stream after this many bytes.
     Refuses(usize),
 }
 
 /// A stream that arrives.
 #[derive(Clone, Debug)]
 pub(super) struct Incoming {
-    /// Which send it is, and its length, if its writer still knows it.
+    /// The send id and length, if the checker still has them.
     pub(super) written: Option<(u64, usize)>,
     pub(super) arrived: usize,
     pub(super) pace: Pace,
-    /// Costs of what was not read.
+    /// The flow-control costs of the unread chunks.
     pub(super) unread: VecDeque<usize>,
     pub(super) is_ended: bool,
 }

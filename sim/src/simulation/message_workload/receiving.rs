@@ -12,17 +12,17 @@ use crate::simulation::sessions::SessionOutput;
 
 /// A reader that stops reading messages reads again after this long.
 const STOPS_NS: std::ops::RangeInclusive<u64> = 100_000_000..=3_000_000_000;
-/// ... or a stream.
+/// A late reader starts to read a stream after this long.
 const LATE_NS: std::ops::RangeInclusive<u64> = 200_000_000..=8_000_000_000;
 /// A slow reader takes this many pieces of a stream in a second.
 const SLOW_PIECES: u64 = 40;
-/// So much is read at most of a stream that is refused then.
+/// A reader that refuses a stream picks its byte limit below this.
 const REFUSED_BYTES: u64 = 200_000;
 /// The longest reply.
 const REPLY_BYTES: u64 = 3_000;
 
 impl EndpointContext<'_> {
-    /// Takes what the session brings.
+    /// Handles one output of the session.
     pub(super) fn take(&mut self, inward: Direction, session_output: SessionOutput) {
         let (from, boot, to, _) = inward;
         let network_link = (from, boot, to);
@@ -55,7 +55,7 @@ impl EndpointContext<'_> {
                 is_complete,
             } => self.on_ended(network_link, stream, is_complete),
             SessionOutput::Refused { stream } => self.on_refused(stream),
-            SessionOutput::Room => self.endpoint.is_work_due = true,
+            SessionOutput::Room => self.endpoint.is_send_due = true,
         }
     }
 
@@ -69,10 +69,10 @@ impl EndpointContext<'_> {
             return;
         };
         let flow = flow(class_of(id));
-        demand!(self: arrives_once.arrived(id, network_link, flow, is_whole));
+        verify!(self: arrives_once.arrived(id, network_link, flow, is_whole));
     }
 
-    /// A message or request: taken at once, unless the reader of its class is slow.
+    /// Consumes a message or request at once, or queues it if the reader of its class is slow.
     fn receive(
         &mut self,
         network_link: NetworkLink,
@@ -105,10 +105,10 @@ impl EndpointContext<'_> {
         self.checkers.sends_end.begun(reply, self.me, self.now, 0);
         self.checkers.arrives_once.sent(reply);
         self.endpoint.replies.push_back((reply, request, len));
-        self.endpoint.is_work_due = true;
+        self.endpoint.is_send_due = true;
     }
 
-    /// The turn of the readers.
+    /// Lets the readers consume queued messages and stream data.
     pub(super) fn read(&mut self) {
         for class in Priority::ALL {
             let inbox = &mut self.endpoint.inboxes[class.index()];
@@ -149,11 +149,11 @@ impl EndpointContext<'_> {
     }
 
     fn on_opened(&mut self, inward: Direction, stream: u16, is_long: bool) {
-        let written = self.checkers.arrives_once.met(inward, stream);
+        let written = self.checkers.arrives_once.take_opened(inward, stream);
         let written = written.map(|written| (written.id, written.len));
         let pace = match self.random.chance(self.spec.slow_permille) {
             false => Pace::Prompt,
-            // A long message is wanted as a whole or not at all.
+            // A long message is accepted whole or refused at once.
             true if is_long => Pace::Refuses(0),
             true => match self.random.below(3) {
                 0 => Pace::Slow,
@@ -175,7 +175,7 @@ impl EndpointContext<'_> {
             && !(replaced.is_ended && replaced.unread.is_empty())
         {
             let what = format!("stream {stream} is opened while the reader still has it");
-            self.demand("arrives_once", Err(what));
+            self.verify("arrives_once", Err(what));
         }
         if is_long && pace == Pace::Refuses(0) {
             self.refuse(stream);
@@ -197,7 +197,7 @@ impl EndpointContext<'_> {
             && (arrived > len || !sends::are_bytes(id, at, bytes))
         {
             let flow = Flow::Stream(stream);
-            demand!(self: arrives_once.arrived(id, network_link, flow, false));
+            verify!(self: arrives_once.arrived(id, network_link, flow, false));
         }
         match pace {
             Pace::Slow | Pace::Late(_) => {}
@@ -206,7 +206,7 @@ impl EndpointContext<'_> {
         }
     }
 
-    /// What was not read is thrown away; its writer is told before that all is taken.
+    /// Refuses a stream, then discards its unread data, so the writer sees the refusal first.
     fn refuse(&mut self, stream: u16) {
         self.marks.hit(Mark::StreamRefused);
         self.traffic.session.refuse_stream(self.local, stream);
@@ -227,7 +227,7 @@ impl EndpointContext<'_> {
         let is_read = incoming.unread.is_empty();
         if let Some((id, len)) = written.filter(|_| is_complete) {
             let (flow, is_whole) = (Flow::Stream(stream), arrived == len);
-            demand!(self: arrives_once.arrived(id, network_link, flow, is_whole));
+            verify!(self: arrives_once.arrived(id, network_link, flow, is_whole));
         }
         if is_read {
             self.endpoint.incoming.remove(&stream);

@@ -11,23 +11,23 @@ use crate::checkers::sends_end::Outcome;
 use crate::sends::{self, Kind};
 use std::time::Duration;
 
-/// A host waits this long for room for a stream.
+/// A new stream waits this long for queue space.
 const ROOM_NS: u64 = 10_000_000_000;
 /// The deadlines of requests.
 const DEADLINE_NS: std::ops::RangeInclusive<u64> = 300_000_000..=6_000_000_000;
-/// So much of a stream is handed over at once.
+/// A stream is written in chunks of this size.
 const PIECE_BYTES: usize = 16 * 1024;
 
 impl EndpointContext<'_> {
-    /// Hands over what waits, as far as there is room.
-    pub(super) fn work(&mut self) {
-        self.endpoint.is_work_due = false;
+    /// Submits waiting sends, replies and stream data while there is queue space.
+    pub(super) fn send_pending(&mut self) {
+        self.endpoint.is_send_due = false;
         self.send_waiting();
         self.send_replies();
         self.write_streams();
     }
 
-    /// Each class in its order, and streams in theirs.
+    /// Submits waiting sends, in order within each class. Streams have an order of their own.
     fn send_waiting(&mut self) {
         let mut is_full = [false; Priority::ALL.len() + 1];
         for queued_send in mem::take(&mut self.endpoint.waiting) {
@@ -63,7 +63,7 @@ impl EndpointContext<'_> {
                 let len = choice.len.min(self.traffic.session.plain_bytes_max());
                 let body = &sends::body(id, len);
                 let deadline = None;
-                let number = self.hand_over(choice.class, Frame::Message { body, deadline })?;
+                let number = self.submit_frame(choice.class, Frame::Message { body, deadline })?;
                 let direction = self.direction();
                 let checkers = &mut self.checkers.link_delivers;
                 let checker = checkers.entry(direction).or_default();
@@ -124,7 +124,7 @@ impl EndpointContext<'_> {
         (from, boot, to, self.traffic.session.id())
     }
 
-    fn hand_over(&mut self, class: Priority, frame: Frame<'_>) -> Result<u64, SubmitError> {
+    fn submit_frame(&mut self, class: Priority, frame: Frame<'_>) -> Result<u64, SubmitError> {
         let before = self.traffic.session.waiting_bytes(class);
         let is_reply = matches!(frame, Frame::Reply { .. });
         let number = self.traffic.submit(self.local, class, frame)?;
@@ -143,7 +143,7 @@ impl EndpointContext<'_> {
 
     fn check_room(&mut self, class: Priority, before: usize, is_reply: bool) {
         let after = self.traffic.session.waiting_bytes(class);
-        demand!(self: link_memory_bounded::accepted(before, after, is_reply, self.config));
+        verify!(self: link_memory_bounded::accepted(before, after, is_reply, self.config));
     }
 
     fn await_delivery(&mut self, number: u64, waiter: Waiter) {
@@ -155,7 +155,7 @@ impl EndpointContext<'_> {
         while let Some((reply, id, len)) = self.endpoint.replies.front().copied() {
             let body = &sends::body(reply, len.min(self.traffic.session.plain_bytes_max()));
             let class = class_of(reply);
-            match self.hand_over(class, Frame::Reply { id, body }) {
+            match self.submit_frame(class, Frame::Reply { id, body }) {
                 Ok(number) => self.await_delivery(number, Waiter::Sender(reply)),
                 Err(SubmitError::Full) => return,
                 Err(error) => self.end(reply, outcome(error)),
@@ -172,7 +172,7 @@ impl EndpointContext<'_> {
         }
     }
 
-    /// Writes what there is room for; whether more is to be written.
+    /// Writes as much of a stream as fits. Returns whether more remains.
     fn write(&mut self, stream: u16, outgoing: &mut Outgoing) -> bool {
         let (id, class) = (outgoing.id, class_of(outgoing.id));
         let last = outgoing.gives_up_at.unwrap_or(outgoing.len);
@@ -206,20 +206,20 @@ impl EndpointContext<'_> {
         false
     }
 
-    /// Something has ended that a sender waits for.
+    /// Reports an outcome to the checkers, and ends the send if its sender waits for this.
     pub(super) fn ended(&mut self, waiter: Waiter, outcome: Outcome) {
         let (Waiter::Sender(id) | Waiter::Checkers(id)) = waiter;
         if outcome == Outcome::Delivered {
-            demand!(self: arrives_once.acknowledged(id));
+            verify!(self: arrives_once.acknowledged(id));
         } else if outcome == Outcome::Undelivered {
-            demand!(self: arrives_once.undelivered(id));
+            verify!(self: arrives_once.undelivered(id));
         }
         if let Waiter::Sender(id) = waiter {
             self.end(id, outcome);
         }
     }
 
-    /// The other end wants no more of a stream.
+    /// Ends a stream that the other end has refused.
     pub(super) fn on_refused(&mut self, stream: u16) {
         if let Some(outgoing) = self.endpoint.outgoing.remove(&stream) {
             let _over_already = self.traffic.session.end_stream(self.local, stream, false);
@@ -227,8 +227,8 @@ impl EndpointContext<'_> {
         }
     }
 
-    /// The session is lost, and with it the streams that are being written.
-    pub(super) fn lose(&mut self) {
+    /// Drops the streams and replies of a lost session. Their outcome is unknown.
+    pub(super) fn on_session_lost(&mut self) {
         let endpoint = &mut *self.endpoint;
         let outgoing = mem::take(&mut endpoint.outgoing).into_values();
         let mut lost: Vec<u64> = outgoing.map(|it| it.id).collect();
@@ -251,7 +251,7 @@ impl EndpointContext<'_> {
     }
 }
 
-/// How a send ends that was refused.
+/// The outcome of a send that could not be submitted.
 fn outcome(error: SubmitError) -> Outcome {
     match error {
         SubmitError::Full | SubmitError::TooLarge { .. } => Outcome::Full,

@@ -1,4 +1,4 @@
-//! Showing the checkers what a step has changed.
+//! Shows the checkers how a step changed a node's Raft state and roles; keeps the first violation.
 
 use quorate_core::control::{Command, Envelope, PlacementCommand};
 use quorate_core::durable::Record;
@@ -12,11 +12,11 @@ use super::{EXCLUSIVE, Simulation};
 use crate::checkers::exclusive_roles_wait::Belief;
 use crate::checkers::{Checkers, Verdict, Violation, committed_is_durable};
 use crate::marks::Mark;
-use crate::plan::{Part, Who};
+use crate::plan::{RaftRole, Who};
 use crate::record::What;
 
-/// Checkers that a liar can mislead.
-const RESTS_ON_HONESTY: [&str; 7] = [
+/// Checkers that a hostile peer can mislead.
+const ASSUME_HONEST_PEERS: [&str; 7] = [
     "accusations_are_confirmed",
     "accused_refute",
     "duplicates_settle",
@@ -27,17 +27,17 @@ const RESTS_ON_HONESTY: [&str; 7] = [
 ];
 
 impl Simulation {
-    pub(super) fn demand(&mut self, checker: &'static str, verdict: Verdict) {
+    pub(super) fn verify(&mut self, checker: &'static str, verdict: Verdict) {
         if let Err(what) = verdict {
-            self.accuse(checker, what);
+            self.record_violation(checker, what);
         }
     }
 
     #[cold]
-    fn accuse(&mut self, checker: &'static str, what: String) {
-        // What these claim of a node rests on what the others say of it.
-        let rests_on_honesty = RESTS_ON_HONESTY.contains(&checker);
-        if self.violation.is_none() && !(self.is_lied_to && rests_on_honesty) {
+    fn record_violation(&mut self, checker: &'static str, what: String) {
+        // These checkers judge a node by what its peers say, so hostile peers invalidate them.
+        let assumes_honesty = ASSUME_HONEST_PEERS.contains(&checker);
+        if self.violation.is_none() && !(self.had_hostile_peer && assumes_honesty) {
             let violation = Violation {
                 checker,
                 at_ns: self.now,
@@ -48,8 +48,8 @@ impl Simulation {
         }
     }
 
-    /// Shows the checkers what a step has changed.
-    pub(super) fn observe(&mut self, index: usize, actions: &[Action]) -> Option<()> {
+    /// Checks a step's changes to leadership, the log, the commit index and the voters.
+    pub(super) fn observe_raft(&mut self, index: usize, actions: &[Action]) -> Option<()> {
         let host = &mut self.hosts[index];
         let (id, process) = (host.id, host.process.as_mut()?);
         let raft = process.node.view().raft();
@@ -58,17 +58,17 @@ impl Simulation {
             process.soft_state = soft_state;
             self.totals.terms = self.totals.terms.max(soft_state.term.0);
             if soft_state.role == Role::Leader {
-                self.sightings.periods.push((self.now, id));
+                self.history.elections.push((self.now, id));
                 led = self.checkers.one_leader_per_term.leads(id, soft_state.term);
                 let (has_left, checker) = (process.has_left(), &self.checkers.leavers_hand_over);
                 after_leave = checker.leads(id, has_left, raft.voters());
             }
         }
         let (written, voted) = check_actions(&mut self.checkers, id, raft, actions);
-        self.demand("one_leader_per_term", led);
-        self.demand("leavers_hand_over", after_leave);
-        self.demand("log_matching", written);
-        self.demand("one_vote_per_term", voted);
+        self.verify("one_leader_per_term", led);
+        self.verify("leavers_hand_over", after_leave);
+        self.verify("log_matching", written);
+        self.verify("one_vote_per_term", voted);
         let granted = self.observe_committed(index);
         self.observe_leave(index);
         self.observe_snapshot(index);
@@ -78,17 +78,20 @@ impl Simulation {
         {
             process.voters = process.node.view().raft().voters().clone();
             let checkers = &mut self.checkers;
-            checkers.core_goes_on.core.goes_by(id, &process.voters);
-            checkers.progress.core.goes_by(id, &process.voters);
+            checkers
+                .core_goes_on
+                .core
+                .observe_voters(id, &process.voters);
+            checkers.progress.core.observe_voters(id, &process.voters);
         }
         for (at, command) in granted {
             self.forget_unknown_holder(&command);
-            self.watch_role(at, &command);
+            self.observe_role(at, &command);
         }
         Some(())
     }
 
-    /// What a process has committed since the last look; the commands that nobody had before.
+    /// Checks newly committed entries. Returns the commands that no node had committed before.
     fn observe_committed(&mut self, index: usize) -> Vec<(LogIndex, Command)> {
         let mut granted = Vec::new();
         let host = &mut self.hosts[index];
@@ -102,15 +105,15 @@ impl Simulation {
             process.seen = process.seen.next();
             let written = || self.checkers.removes_only_conflicts.entry(id, process.seen);
             let Some(entry) = raft.entry(process.seen).or_else(written) else {
-                // A leader's snapshot took the place of it.
+                // A snapshot from the leader has replaced the entry.
                 process.seen = raft.base().max(process.seen);
                 continue;
             };
             match self.checkers.applied_agree.applied(id, entry) {
                 Ok(true) => {
                     let (at, term) = (entry.index, entry.term);
-                    // A step that commits a joint state goes on to the new voters at once, and
-                    // what they hold is committed in the same step.
+                    // A step that commits a joint configuration switches to the new voters at once,
+                    // and may commit further entries with their quorum.
                     let durable_state = &self.checkers.durable_state;
                     let by = |voters| committed_is_durable::check(durable_state, voters, at, term);
                     let one = by(voters).or_else(|_| by(raft.voters()));
@@ -140,20 +143,20 @@ impl Simulation {
         }
         let written = &mut self.checkers.removes_only_conflicts;
         written.forget(id, process.seen);
-        self.demand("applied_agree", agreed);
-        self.demand("no_stale_epoch_write", state);
-        self.demand("committed_is_durable", earned);
+        self.verify("applied_agree", agreed);
+        self.verify("no_stale_epoch_write", state);
+        self.verify("committed_is_durable", earned);
         granted
     }
 
-    /// A process that was asked to leave begins to tell so.
+    /// Checks the voters when a node that was asked to leave announces that it has left.
     fn observe_leave(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         let process = host.process.as_mut().filter(|it| it.is_leaving);
         if let Some(process) = process.filter(|it| it.has_left()) {
             process.is_leaving = false;
             let voters = process.node.view().raft().voters();
-            demand!(self: leavers_hand_over.left(host.id, voters));
+            verify!(self: leavers_hand_over.left(host.id, voters));
         }
     }
 
@@ -164,18 +167,18 @@ impl Simulation {
             && snapshot.meta().index > process.snapshot_seen
         {
             process.snapshot_seen = snapshot.meta().index;
-            demand!(self: snapshots_match_the_log.holds(id, snapshot.meta()));
+            verify!(self: snapshots_match_the_log.holds(id, snapshot.meta()));
         }
         Some(())
     }
 
-    /// A leader that does not know the boot that holds a role cannot leave it there, nor with a
-    /// node that votes no more.
+    /// Allows a role to move if the leader does not know the holder's boot, or if the holder is no
+    /// longer a voter.
     fn forget_unknown_holder(&mut self, command: &Command) -> Option<()> {
         let Command::GrantRole { role, .. } = command else {
             return None;
         };
-        let leader = self.resolve(Who::Part(Part::Leader))?;
+        let leader = self.resolve(Who::Role(RaftRole::Leader))?;
         let view = self.hosts[leader].view()?;
         let holder = self.checkers.roles_stay.holder(role)?;
         let known = view.membership().member(holder.node);
@@ -186,7 +189,7 @@ impl Simulation {
         Some(())
     }
 
-    /// The processes that believe to hold a role.
+    /// The processes that believe they hold a role.
     fn beliefs_of(&self, role: &RoleName) -> Vec<Belief> {
         let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
         let beliefs = processes.filter_map(|process| {
@@ -199,14 +202,14 @@ impl Simulation {
         beliefs.collect()
     }
 
-    /// A command was applied for the first time: whether a role changed hands by it, or whose turn
-    /// it is to restart.
-    fn watch_role(&mut self, index: LogIndex, command: &Command) {
+    /// Checks a newly committed command that grants or releases a role, or that gives a node its
+    /// turn in a rolling restart.
+    fn observe_role(&mut self, index: LogIndex, command: &Command) {
         if let Command::Placement(PlacementCommand::RestartNode { plan, peer }) = command {
-            // It gives its roles away.
+            // A restarting node gives up its roles.
             self.checkers.roles_stay.gone(*peer);
             let verdict = self.checkers.restarts_take_turns.turn(*plan, *peer);
-            return self.demand("restarts_take_turns", verdict);
+            return self.verify("restarts_take_turns", verdict);
         }
         let (Command::GrantRole { role, .. }
         | Command::ReleaseRole { role, .. }
@@ -217,14 +220,14 @@ impl Simulation {
         match self.checkers.no_stale_epoch_write.role(role) {
             (epoch, Some(holder)) if epoch == Epoch(index.0) => {
                 let is_settled = *role != self.primary;
-                demand!(self: roles_stay.granted(role, holder, is_settled));
+                verify!(self: roles_stay.granted(role, holder, is_settled));
                 if role.as_str() == EXCLUSIVE {
                     let (now, beliefs) = (self.now, self.beliefs_of(role));
-                    demand!(self: exclusive_roles_wait.granted(now, role, holder, &beliefs));
+                    verify!(self: exclusive_roles_wait.granted(now, role, holder, &beliefs));
                 }
                 if !self.checkers.roles_stay.is_asked(role) {
                     let is_witness = self.witnesses().contains(&holder.node);
-                    demand!(self: witnesses_transfer_leadership.placed(role, holder, is_witness));
+                    verify!(self: witnesses_transfer_leadership.placed(role, holder, is_witness));
                 }
                 if is_settled && index.0 > 3 {
                     self.marks.hit(Mark::RoleMoved);
@@ -236,7 +239,7 @@ impl Simulation {
     }
 }
 
-/// What the checkers say of the entries that a step has written, and of the votes it has sent.
+/// The verdicts on the entries that a step wrote and on the votes that it sent.
 fn check_actions(
     checkers: &mut Checkers,
     id: NodeId,
@@ -257,7 +260,7 @@ fn check_actions(
     (written, voted)
 }
 
-/// The vote that leaves with an action.
+/// The term and candidate of the vote that an action sends, if any.
 pub(super) fn vote_sent(action: &Action) -> Option<(Term, NodeId)> {
     let Action::Send {
         to,

@@ -1,4 +1,4 @@
-//! Showing the checkers what a leader appends to its log.
+//! Shows the checkers the entries that a leader appends to its log.
 
 use quorate_core::control::{Command, Envelope};
 use quorate_core::id::LogIndex;
@@ -11,7 +11,7 @@ use crate::checkers::backlog_bounded::Backlog;
 use crate::marks::Mark;
 
 impl Simulation {
-    /// A leader appends an entry of its own.
+    /// Checks an entry that a leader appends in its own term.
     pub(super) fn observe_own_entry(&mut self, index: usize, entry: &Entry) {
         if let Ok(envelope) = codec::decode::<Envelope>(&entry.data) {
             self.observe_grant(index, entry, &envelope);
@@ -35,7 +35,7 @@ impl Simulation {
         };
         let first = Voters::of(first);
         let last = last.unwrap_or((raft.base(), &first));
-        demand!(self: changes_wait::check(id, last, raft.commit(), next));
+        verify!(self: changes_wait::check(id, last, raft.commit(), next));
         match next.is_joint() {
             true => self.marks.hit(Mark::ChangeBegun),
             false if entry.index > LogIndex(1) => self.marks.hit(Mark::ChangeEnded),
@@ -44,8 +44,8 @@ impl Simulation {
         Some(())
     }
 
-    /// Whether there was room for a command. What was committed in the same step may have been
-    /// uncommitted when it was appended, which only adds to it.
+    /// Checks that the uncommitted backlog had room for a command. Entries committed in the same
+    /// step are not counted, so the backlog can only be underestimated.
     fn observe_backlog(&mut self, index: usize, entry: &Entry, command: &Command) -> Option<()> {
         let view = self.hosts[index].view()?;
         let (raft, config) = (view.raft(), &view.config().raft);
@@ -64,18 +64,18 @@ impl Simulation {
             Command::Write { .. } | Command::Machine(_) | Command::Barrier
         );
         let times = if is_write { 1 } else { 2 };
-        demand!(self: backlog_bounded::check(self.hosts[index].id, backlog, bounds, times));
+        verify!(self: backlog_bounded::check(self.hosts[index].id, backlog, bounds, times));
         Some(())
     }
 
-    /// Times by the leader's own clock: it may jump.
+    /// Reports a role grant, timed by the leader's own clock because that clock may jump.
     fn observe_grant(&mut self, index: usize, entry: &Entry, envelope: &Envelope) {
         if let Command::GrantRole { role, expected, .. } = &envelope.command {
             let attempt = (entry.term, role.clone(), *expected);
             let request = (envelope.client, envelope.request);
             let process = self.hosts[index].process.as_ref();
             let now = process.map_or(0, |process| process.clock.at(self.now).as_nanos());
-            demand!(self: roles_stay.appended(attempt, request, now));
+            verify!(self: roles_stay.appended(attempt, request, now));
         }
     }
 }

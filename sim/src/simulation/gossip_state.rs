@@ -1,4 +1,4 @@
-//! The state that nodes write about themselves: who writes what, and showing it to the checkers.
+//! The gossip workload: nodes write state about themselves, and checkers verify how it spreads.
 
 use quorate_core::health::PartitionStatus;
 use quorate_core::id::{NodeId, Ticket};
@@ -8,22 +8,22 @@ use quorate_core::payload::Payload;
 
 use super::Simulation;
 use super::host::Host;
-use super::hostile::FOUND_OUT_NS;
+use super::hostile::INVENTED_DETECTED_NS;
 use crate::marks::Mark;
 
-/// Some node writes so often, and so often is looked at what all hold.
-pub(super) const TURN_NS: u64 = 500_000_000;
-/// One look reads what at most this many nodes hold.
-const PART: usize = 100;
-/// Up to this many nodes, every third node is asked about every pair.
-const PART_OF_PAIRS: usize = 9;
-/// Keys that are written again and again.
+/// The interval between gossip writes, and between checks of the gossip state.
+pub(super) const GOSSIP_INTERVAL_NS: u64 = 500_000_000;
+/// One check reads the state of at most this many nodes.
+const NODES_PER_CHECK: usize = 100;
+/// Up to this cluster size, each pair of nodes is checked from every other node's view.
+const CUT_CHECK_NODES_MAX: usize = 9;
+/// The number of keys that are overwritten repeatedly.
 const KEYS: u64 = 5;
-/// Keys that are written and deleted in a burst: more than an owner remembers.
+/// The number of keys written and deleted in a burst: more tombstones than an owner keeps.
 const BURST: u64 = 70;
 
 impl Simulation {
-    /// Some node writes; after the heal nobody does, so that all can come to agree.
+    /// Lets a random node write. Writes stop at the heal, so that the state can converge.
     pub(super) fn write_states(&mut self) {
         let index = self.writers.index(self.hosts.len());
         let (kind, key) = (self.writers.below(100), self.writers.below(KEYS));
@@ -56,8 +56,8 @@ impl Simulation {
         self.step(index, Event::Command { ticket, command });
     }
 
-    /// Shows the checker what a node wrote about itself in a step, for the host or by itself.
-    pub(super) fn observe_state(&mut self, index: usize) -> Option<()> {
+    /// Shows the checker any change that a step made to the node's own gossip state.
+    pub(super) fn observe_gossip_state(&mut self, index: usize) -> Option<()> {
         let process = self.hosts[index].process.as_mut()?;
         let view = process.node.view();
         let (me, gossip) = (view.me(), view.gossip());
@@ -71,60 +71,61 @@ impl Simulation {
             self.marks.hit(Mark::TombstoneDropped);
         }
         let verdict = own.map_or(Ok(()), |own| self.checkers.state_is_owned.wrote(own));
-        self.demand("state_is_owned", verdict);
+        self.verify("state_is_owned", verdict);
         Some(())
     }
 
-    /// What the processes hold of everyone. In a large cluster a look goes to a part of them.
+    /// Checks the gossip state that nodes hold; in a large cluster, that of a rotating subset.
     pub(super) fn check_states(&mut self) {
         let nodes = self.hosts.len();
-        let (part, turn) = (
-            nodes.min(PART),
-            usize::try_from(self.now / TURN_NS).unwrap_or(0),
+        let (count, turn) = (
+            nodes.min(NODES_PER_CHECK),
+            usize::try_from(self.now / GOSSIP_INTERVAL_NS).unwrap_or(0),
         );
-        for step in 0..part {
-            self.check_state((turn * part + step) % nodes);
+        for step in 0..count {
+            self.check_state((turn * count + step) % nodes);
         }
         let up = self.hosts.iter().filter_map(Host::view);
         let digests = up.map(|view| (view.me().node, view.gossip().digest()));
         let heal = self.plan.heal.unwrap_or(self.plan.end).ns();
         let agreed = self.checkers.membership_converges.converged_after();
-        if self.is_anyone_taken_for_live() {
+        if self.has_stale_live_member() {
             self.unsettled_at = self.now;
         }
         let settled = |after| self.unsettled_at.max(heal + after);
         let since = agreed.map_or(0, |after| self.now.saturating_sub(settled(after)));
-        demand!(self: state_converges.check(since, nodes, digests));
-        if nodes <= PART_OF_PAIRS {
+        verify!(self: state_converges.check(since, nodes, digests));
+        if nodes <= CUT_CHECK_NODES_MAX {
             self.check_cuts();
         }
         let all_are_up = self.hosts.iter().all(|host| host.process.is_some());
         if self.now >= heal && agreed.is_some() && all_are_up {
-            // Nobody goes on seeing a partition.
+            // No node may keep reporting a partition.
             let mut up = self.hosts.iter().filter_map(Host::view);
             let first = up.find(|view| *view.health().status() != PartitionStatus::Whole);
             let first = first.map(|view| view.me().node);
-            demand!(self: cut_is_seen.whole(since, nodes, first));
+            verify!(self: cut_is_seen.healed(since, nodes, first));
         }
     }
 
-    /// Whether somebody still waits for a word of one that is gone: a suspect's state is kept, and
-    /// told to those who have given it up.
-    fn is_anyone_taken_for_live(&self) -> bool {
+    /// Whether a node still counts an ended process as live. It keeps a suspect's state and gossips
+    /// it to nodes that have dropped it.
+    fn has_stale_live_member(&self) -> bool {
         let up = || self.hosts.iter().filter_map(Host::view);
         let others = up().count().saturating_sub(1);
         up().any(|view| view.membership().live_others() > others)
     }
 
-    /// Whoever hears both ends of a cut, and holds both alive, has to see it.
+    /// Checks that a node that reaches both ends of a cut, and considers both alive, reports it.
     fn check_cuts(&mut self) {
         let nodes = self.hosts.len();
         for (one, other) in (0..nodes).flat_map(|one| (one + 1..nodes).map(move |it| (one, it))) {
             let is_cut = self.links.is_cut(one, other) && self.links.is_cut(other, one);
             for third in (0..nodes).filter(|third| ![one, other].contains(third)) {
                 let ends = [one, other].map(|end| self.hosts[end].id);
-                let hears = |end| !self.links.is_cut(third, end) && !self.links.is_cut(end, third);
-                let between = is_cut && hears(one) && hears(other);
+                let reaches =
+                    |end| !self.links.is_cut(third, end) && !self.links.is_cut(end, third);
+                let between = is_cut && reaches(one) && reaches(other);
                 let is_up = |host: usize| {
                     let host = &self.hosts[host];
                     host.view().filter(|_| host.is_up() && !host.paused)
@@ -141,15 +142,15 @@ impl Simulation {
                         ends.iter().all(holds).then_some(!is_whole)
                     });
                 let place = (self.hosts[third].id, ends);
-                demand!(self: cut_is_seen.check(self.now, place, seen));
+                verify!(self: cut_is_seen.check(self.now, place, seen));
             }
         }
     }
 
     fn check_state(&mut self, index: usize) -> Option<()> {
-        // What liars make up of others stands until its owner hears of it.
+        // Forged state about a node persists until that node learns of it.
         let heal = self.plan.heal.unwrap_or(self.plan.end).ns();
-        if self.is_lied_to && self.now < heal + FOUND_OUT_NS {
+        if self.had_hostile_peer && self.now < heal + INVENTED_DETECTED_NS {
             return None;
         }
         let host = &mut self.hosts[index];
@@ -163,7 +164,7 @@ impl Simulation {
         if gossip.stats().updates_applied > 0 {
             self.marks.hit(Mark::StateUpdated);
         }
-        demand!(self: state_is_owned.holds(id, gossip.states()));
+        verify!(self: state_is_owned.holds(id, gossip.states()));
         Some(())
     }
 }

@@ -1,4 +1,4 @@
-//! What a single trace event shows.
+//! Predicates and accessors on single trace events.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ pub(super) fn is_suspicion(this: &TraceEvent, of: Peer) -> bool {
     })
 }
 
-pub(super) fn changes(this: &TraceEvent, is: impl Fn(Role, Role) -> bool) -> bool {
+pub(super) fn changes_role(this: &TraceEvent, is: impl Fn(Role, Role) -> bool) -> bool {
     this.notices().any(|notice| {
         matches!(notice, Notice::Raft(raft::Notice::RoleChanged { from, to, .. }) if is(*from, *to))
     })
@@ -49,7 +49,7 @@ pub(super) fn is_append(this: &TraceEvent) -> bool {
     )
 }
 
-/// The number of the probe that a node was sent.
+/// The probe number of the `Ping` that this event sent to `target`.
 pub(super) fn ping_of(this: &TraceEvent, target: NodeId) -> Option<u64> {
     this.actions().iter().find_map(|action| {
         let Action::Send {
@@ -64,8 +64,8 @@ pub(super) fn ping_of(this: &TraceEvent, target: NodeId) -> Option<u64> {
     })
 }
 
-/// The number of the probe for which relays were asked to probe a node.
-pub(super) fn ask_of(this: &TraceEvent, target: NodeId) -> Option<u64> {
+/// The probe number of the `PingReq` for `target` that this event sent.
+pub(super) fn ping_req_of(this: &TraceEvent, target: NodeId) -> Option<u64> {
     this.actions().iter().find_map(|action| {
         let Action::Send {
             message: Message::Membership(membership::Message::PingReq(ask)),
@@ -78,7 +78,7 @@ pub(super) fn ask_of(this: &TraceEvent, target: NodeId) -> Option<u64> {
     })
 }
 
-/// Where a node listens, as somebody once saw.
+/// The address that the first `Joined` notice about a node reports.
 pub(super) fn address_of(all: &[TraceEvent], node: NodeId) -> Option<SocketAddr> {
     let mut notices = all.iter().flat_map(TraceEvent::notices);
     notices.find_map(|notice| {

@@ -1,4 +1,4 @@
-//! The readers reach the nodes, and the answers reach the readers.
+//! Sends the linearizable reads of the readers to nodes and handles the replies.
 
 use quorate_core::control::Register;
 use quorate_core::id::{NodeId, Ticket};
@@ -27,15 +27,15 @@ impl Simulation {
             let key = register_of(register);
             self.command(host, ticket, Command::ReadLatest { key });
         }
-        // An answer may have come at once, and with it another turn.
+        // An immediate reply may already have scheduled the next turn.
         if self.readers.is_turn(reader, turn) {
             let turn = self.readers.next_turn(reader);
-            let at = self.now + self.readers.lose_patience(reader);
+            let at = self.now + self.readers.draw_timeout(reader);
             self.queue.push(at, Due::Reader { reader, turn });
         }
     }
 
-    /// An answer; true if it was to a reader.
+    /// Handles the reply to a read. Returns false for any other ticket.
     pub(super) fn on_read(
         &mut self,
         host: usize,
@@ -73,11 +73,11 @@ impl Simulation {
             Err(Refusal::Stopping | Refusal::Pending) => None,
             Ok(_) | Err(_) => {
                 let what = format!("{} gave a read {answer:?}", self.hosts[host].id);
-                self.demand("reads_are_linearizable", Err(what));
+                self.verify("reads_are_linearizable", Err(what));
                 None
             }
         };
-        // The turn after the one it asked in waits for an answer; a later one does not.
+        // The reader waits for this reply until the turn after its request; later it has moved on.
         if self.readers.is_turn(asked.reader, asked.turn)
             || self.readers.is_turn(asked.reader, asked.turn + 1)
         {
@@ -106,6 +106,6 @@ impl Simulation {
         let verdict = checker.read(of, least, value, written);
         self.totals.reads += 1;
         self.marks.hit(Mark::ReadConfirmed);
-        self.demand("reads_are_linearizable", verdict);
+        self.verify("reads_are_linearizable", verdict);
     }
 }

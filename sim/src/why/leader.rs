@@ -1,5 +1,5 @@
-//! Back from a leader: its votes and who gave them, and the end of the leader before it. Back from
-//! a missing one: that end, the last election, and what happened to the other voters.
+//! Explains a leader by its votes and the end of the previous leader. Explains a missing leader by
+//! that end, the last election, and what happened to the other voters.
 
 use quorate_core::id::{NodeId, Term};
 use quorate_core::node::Event;
@@ -7,8 +7,8 @@ use quorate_core::notice::Notice;
 use quorate_core::raft::{self, Role};
 use quorate_core::wire::Message;
 
-use super::signs::{changes, is_append};
-use super::{Case, Fact, says};
+use super::predicates::{changes_role, is_append};
+use super::{Explanation, Fact, finding};
 use crate::record::{Record, TraceEvent, What};
 
 /// The first event after `from` by which a node knows a leader, or its process has ended.
@@ -30,17 +30,18 @@ fn knows_leader(this: &TraceEvent) -> bool {
     notices.any(|it| matches!(it, Notice::Leadership(state) if state.leader.is_some()))
 }
 
-impl Case<'_> {
-    pub(super) fn of_leader(&mut self, number: usize, node: NodeId, term: Term) {
-        let rises =
-            |h: &TraceEvent| h.node == Some(node) && changes(h, |_, to| to == Role::PreCandidate);
-        let begun = self.last(number, rises).unwrap_or(0);
+impl Explanation<'_> {
+    pub(super) fn explain_leader(&mut self, number: usize, node: NodeId, term: Term) {
+        let campaigns = |h: &TraceEvent| {
+            h.node == Some(node) && changes_role(h, |_, to| to == Role::PreCandidate)
+        };
+        let begun = self.last(number, campaigns).unwrap_or(0);
         let mut found = Vec::new();
         for (number, this) in self
             .between(begun, number)
             .filter(|(_, h)| h.node == Some(node))
         {
-            if changes(this, |_, _| true) {
+            if changes_role(this, |_, _| true) {
                 found.push((number, "role"));
             }
             let Some(Event::Received { message, .. }) = this.event() else {
@@ -60,7 +61,7 @@ impl Case<'_> {
                 | Message::Gossip(_) => {}
             }
         }
-        // The reply that decided it is the fact's own event; what made the voter give it counts.
+        // The deciding vote reply is the fact's own event; add the step that sent it.
         found.extend(
             self.record.all[number]
                 .cause
@@ -69,18 +70,18 @@ impl Case<'_> {
         found
             .into_iter()
             .for_each(|(number, part)| self.add(number, part));
-        self.of_former_leader(begun, number, node);
+        self.add_former_leader(begun, number, node);
     }
 
-    /// A node knew no leader at `number`. Returns its last word on that before it knew one again.
-    pub(super) fn of_missing_leader(&mut self, number: usize, node: NodeId) -> usize {
+    /// Explains why a node had no leader at `number`. Returns its last Raft event without a leader.
+    pub(super) fn explain_no_leader(&mut self, number: usize, node: NodeId) -> usize {
         let is_own = |h: &TraceEvent| h.node == Some(node);
         let is_start = |h: &TraceEvent| matches!(h.what, What::Started { .. });
         let led = self.last(number + 1, |h| {
             is_own(h) && (knows_leader(h) || is_start(h))
         });
         let mut since = self.between(led.unwrap_or(number), number + 1);
-        let lost = since.find(|(_, h)| says(h, node, Fact::NoLeader).is_some());
+        let lost = since.find(|(_, h)| finding(h, node, Fact::NoLeader).is_some());
         let lost = lost.map_or(number, |(lost, _)| lost);
         self.add(lost, "leader lost");
         let until = next_leader(self.record, number, node).unwrap_or(self.record.all.len());
@@ -98,12 +99,12 @@ impl Case<'_> {
         if let Some(failed) = failed.filter(|failed| *failed > lost) {
             self.add(failed, "election");
         }
-        self.of_former_leader(lost, lost, node);
+        self.add_former_leader(lost, lost, node);
         for voter in self.voters_known_to(node, last) {
             self.circumstances(lost, lost, [node, voter]);
             self.circumstances(lost, last, [node, voter]);
         }
-        // Hundreds of dials may fail, too. The end of a process, or a fault, says more.
+        // Drop failed dials: there may be hundreds, and a crash or a fault explains more.
         self.found.retain(|_, part| *part != "dial failed");
         last
     }
@@ -126,21 +127,22 @@ impl Case<'_> {
         voters.last().unwrap_or_default()
     }
 
-    /// The last that a node heard of a leader before `begun`, and what became of that one.
-    fn of_former_leader(&mut self, begun: usize, number: usize, node: NodeId) {
-        let heard = self.last(begun + 1, |h| h.node == Some(node) && is_append(h));
-        if let Some(heard) = heard {
-            self.add(heard, "last heartbeat");
-            let former = self.record.all[heard].peer.unwrap_or(node);
+    /// Adds the node's last heartbeat up to `begun`, and what happened to the leader that sent it.
+    fn add_former_leader(&mut self, begun: usize, number: usize, node: NodeId) {
+        let heartbeat = self.last(begun + 1, |h| h.node == Some(node) && is_append(h));
+        if let Some(heartbeat) = heartbeat {
+            self.add(heartbeat, "last heartbeat");
+            let former = self.record.all[heartbeat].peer.unwrap_or(node);
             // It may have ended while that heartbeat was on its way.
-            let since = self.record.all[heard].cause.unwrap_or(heard);
-            let falls = |h: &TraceEvent| changes(h, |from, _| from == Role::Leader);
+            let since = self.record.all[heartbeat].cause.unwrap_or(heartbeat);
+            let steps_down = |h: &TraceEvent| changes_role(h, |from, _| from == Role::Leader);
             let steps = self.between(since, number);
-            let fell = steps
-                .filter(|(_, h)| h.node == Some(former) && falls(h))
+            let step_downs = steps
+                .filter(|(_, h)| h.node == Some(former) && steps_down(h))
                 .map(|(n, _)| n);
-            let fell: Vec<usize> = fell.collect();
-            fell.into_iter()
+            let step_downs: Vec<usize> = step_downs.collect();
+            step_downs
+                .into_iter()
                 .for_each(|number| self.add(number, "former leader"));
             self.circumstances(since, number, [node, former]);
         }

@@ -1,4 +1,4 @@
-//! What goes wrong with one machine: its processor, its clock, its disk.
+//! Faults of a single host: its CPU, its clock, its disk.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,8 @@ use crate::marks::Mark;
 use crate::plan::Crash;
 
 impl Simulation {
-    /// Whether a slow process must first do something else; it comes to this later then.
-    pub(super) fn must_wait(&mut self, index: usize, due: Due) -> bool {
+    /// Defers an event and returns true if the host's slow CPU is still busy.
+    pub(super) fn defer_if_busy(&mut self, index: usize, due: Due) -> bool {
         let (now, host) = (self.now, &mut self.hosts[index]);
         if host.step_ns == 0 {
             return false;
@@ -23,14 +23,15 @@ impl Simulation {
             return false;
         }
         if host.waiting.is_empty() {
-            self.queue.push(host.busy_until, Due::Turn { host: index });
+            self.queue
+                .push(host.busy_until, Due::CpuFree { host: index });
         }
         host.waiting.push_back(due);
         true
     }
 
-    /// A slow process comes to what waited longest.
-    pub(super) fn on_turn(&mut self, index: usize) {
+    /// Handles the oldest event that waits for a slow CPU.
+    pub(super) fn on_cpu_free(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         if host.paused {
             host.backlog.extend(host.waiting.drain(..));
@@ -41,7 +42,8 @@ impl Simulation {
         };
         host.busy_until = self.now + host.step_ns;
         if !host.waiting.is_empty() {
-            self.queue.push(host.busy_until, Due::Turn { host: index });
+            self.queue
+                .push(host.busy_until, Due::CpuFree { host: index });
         }
         self.marks.hit(Mark::SlowTurn);
         self.dispatch(due);
@@ -77,7 +79,7 @@ impl Simulation {
         self.rearm(index);
     }
 
-    /// The deadlines of a process have moved with its clock.
+    /// Reschedules the timers of a process after its clock has changed.
     fn rearm(&mut self, index: usize) {
         self.arm(index);
         let process = self.hosts[index].process.as_ref();
@@ -96,7 +98,7 @@ impl Simulation {
         }
     }
 
-    /// The disk works again: the sync that was held is complete.
+    /// Ends a disk stall and completes the sync that it held back.
     pub(super) fn unstall_disk(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         host.stalled_until = 0;
@@ -105,7 +107,7 @@ impl Simulation {
         }
     }
 
-    /// A sync is complete, unless the disk stalls or fails; then there is nothing to be told.
+    /// Whether a due sync completes. A stalled disk holds it back; a failing disk halts the host.
     pub(super) fn is_sync_done(&mut self, index: usize) -> bool {
         let now = self.now;
         let host = &mut self.hosts[index];
@@ -131,17 +133,17 @@ impl Simulation {
         }
     }
 
-    /// A log that cannot be read: right if a bit was flipped in it, and only then.
+    /// Handles an unreadable log. That is a violation unless a fault has flipped a bit in it.
     pub(super) fn on_corrupt(&mut self, index: usize, what: String) {
         if self.hosts[index].is_flipped {
             self.marks.hit(Mark::BitFlipCaught);
             self.hosts[index].condition = Condition::Corrupt;
             return;
         }
-        self.demand("disk", Err(what));
+        self.verify("disk", Err(what));
     }
 
-    /// The driver of a process says that its disk stalls, unless it has caught up since.
+    /// Tells the node that its disk is stalled, if a sync is still in progress.
     pub(super) fn on_stalled(&mut self, index: usize) {
         if self.hosts[index].disk.is_syncing() {
             self.step(index, Event::DiskStalled);

@@ -1,10 +1,10 @@
-//! How much the nodes hold.
+//! Measures the memory use of the nodes.
 
 use std::hash::{Hash, Hasher};
 
 use super::Simulation;
 
-/// Counts the bytes that a hash would be made of.
+/// A hasher that only counts the bytes it is fed.
 #[derive(Default)]
 struct Count {
     bytes: u64,
@@ -21,8 +21,8 @@ impl Hasher for Count {
 }
 
 impl Simulation {
-    /// The bytes of all that the running nodes, their sessions and their open connections hold, as
-    /// their equality reads it; what two of them share counts twice.
+    /// The bytes held by all running nodes, their sessions and their open connections, measured
+    /// through their `Hash` impls. Shared data counts once per owner.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
         let bytes = (0..self.hosts.len()).map(|host| self.held_by(host)).sum();
@@ -34,7 +34,7 @@ impl Simulation {
         count.finish()
     }
 
-    /// The same of one process, without its connections.
+    /// The bytes held by one process, without its connections.
     pub(super) fn held_by(&self, host: usize) -> u64 {
         let mut count = Count::default();
         if let Some(process) = &self.hosts[host].process {

@@ -1,5 +1,5 @@
-//! What goes wrong with connections beside cuts: they are forgotten on the way, broken at both
-//! ends, held and let go at once, or left by a machine that is gone.
+//! Connection faults other than cuts: half-open connections, resets, stalls, and connections that a
+//! vanished machine left behind.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,9 @@ use crate::marks::Mark;
 use crate::network::{Conn, Segment};
 
 impl Simulation {
-    /// A segment for a process that vanished with its machine: once the machine is back, it answers
-    /// that it knows no such connection.
-    pub(super) fn refuse_stray(&mut self, conn: usize, end: usize) {
+    /// Handles a segment for a process that vanished with its machine. Once the host runs again, it
+    /// answers with a close, like a TCP reset.
+    pub(super) fn reset_abandoned(&mut self, conn: usize, end: usize) {
         let Some(state) = self.conns[conn]
             .as_mut()
             .filter(|it| it.ends[end].is_abandoned)
@@ -24,19 +24,19 @@ impl Simulation {
         }
     }
 
-    /// The connections along these ways, each with the end that sends along one of them.
+    /// The connection ends that send over one of these links.
     fn along(&self, pairs: &BTreeSet<(usize, usize)>) -> Vec<(usize, usize)> {
         let mut along = Vec::new();
         for (conn, state) in self.conns.iter().enumerate() {
             let Some(state) = state else { continue };
-            let is_along = |end: &usize| state.ways(*end).any(|way| pairs.contains(&way));
+            let is_along = |end: &usize| state.hops(*end).any(|way| pairs.contains(&way));
             let ends = [0, 1].into_iter().filter(is_along);
             along.extend(ends.map(|end| (conn, end)));
         }
         along
     }
 
-    /// What is sent along these ways over the connections there are vanishes from now on.
+    /// Makes existing connections silently drop all they send over these links.
     pub(super) fn half_open(&mut self, pairs: &BTreeSet<(usize, usize)>) {
         for (conn, end) in self.along(pairs) {
             if let Some(state) = self.conns[conn].as_mut() {
@@ -46,7 +46,7 @@ impl Simulation {
         }
     }
 
-    /// The connections along these ways break: both ends find them closed.
+    /// Resets the connections over these links: both ends see a close.
     pub(super) fn reset(&mut self, pairs: &BTreeSet<(usize, usize)>) {
         let conns: BTreeSet<usize> = self
             .along(pairs)
@@ -56,7 +56,7 @@ impl Simulation {
         self.break_all(conns);
     }
 
-    /// The connections that a host forwards break with its process.
+    /// Resets the connections that a host relays, because its process has ended.
     pub(super) fn break_relayed_by(&mut self, relay: usize) {
         let is_relayed =
             |conn: &Option<Box<Conn>>| conn.as_ref().is_some_and(|conn| conn.relay == Some(relay));
@@ -81,7 +81,7 @@ impl Simulation {
         }
     }
 
-    /// A stall is over: what it held arrives at once.
+    /// Delivers at once the segments that a stall held back.
     pub(super) fn release_stalled(&mut self) {
         for conn in 0..self.conns.len() {
             for end in 0..2 {
@@ -95,14 +95,14 @@ impl Simulation {
         }
     }
 
-    /// A way has opened: what it held back comes after a retransmission.
+    /// Delivers the segments that a healed cut held back, after a retransmission delay.
     pub(super) fn release_held(&mut self) {
         for conn in 0..self.conns.len() {
             for end in 0..2 {
                 let Some(state) = self.conns[conn].as_ref() else {
                     break;
                 };
-                let mut ways = state.ways(1 - end);
+                let mut ways = state.hops(1 - end);
                 let is_cut = ways.any(|(from, to)| self.links.is_cut(from, to));
                 if state.pipes[1 - end].segments.is_empty() || is_cut {
                     continue;

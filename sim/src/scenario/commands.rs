@@ -1,0 +1,104 @@
+//! Parses and prints the commands of `ask`.
+
+use std::fmt;
+
+use quorate_core::id::RoleName;
+
+use super::clause::{Clause, Parsed};
+use super::draft::Draft;
+use super::values;
+use crate::plan::NodeCommand;
+
+/// The commands that `ask` can give a node.
+const COMMANDS: &str = "\
+    leave add-voter remove-voter transfer raise-level members status role grant release read \
+    write rolling-restart barrier set-state delete-state read-state";
+
+impl Draft {
+    /// Parses the command that follows `ask NODE`.
+    pub(super) fn command(&mut self, clause: &mut Clause<'_>) -> Parsed<NodeCommand> {
+        let key = |clause: &mut Clause<'_>| values::name(clause, "a key", 128);
+        Ok(match clause.one_of("a command", COMMANDS)? {
+            "leave" => NodeCommand::Leave,
+            "transfer" => NodeCommand::Transfer(self.target(clause)?),
+            "add-voter" => NodeCommand::AddVoter(self.numbered(clause)?),
+            "remove-voter" => NodeCommand::RemoveVoter(self.numbered(clause)?),
+            "raise-level" => {
+                let to = values::number(clause, "a level", 1, u64::from(u8::MAX))?;
+                NodeCommand::RaiseLevel(u8::try_from(to).unwrap_or(u8::MAX))
+            }
+            "members" => NodeCommand::Members,
+            "status" => NodeCommand::Status,
+            "role" => NodeCommand::Role(role(clause)?),
+            "grant" => {
+                let role = role(clause)?;
+                clause.require("to")?;
+                let to = self.numbered(clause)?;
+                NodeCommand::Grant(role, to, under(clause)?)
+            }
+            "release" => NodeCommand::Release(role(clause)?, under(clause)?),
+            "read" => NodeCommand::Read(key(clause)?),
+            "write" => NodeCommand::Write(key(clause)?, values::name(clause, "a value", 200)?),
+            "rolling-restart" => NodeCommand::RollingRestart,
+            "barrier" => NodeCommand::Barrier,
+            "set-state" => {
+                NodeCommand::SetState(key(clause)?, values::name(clause, "a value", 200)?)
+            }
+            "delete-state" => NodeCommand::DeleteState(key(clause)?),
+            _ => NodeCommand::ReadState(key(clause)?),
+        })
+    }
+}
+
+fn role(clause: &mut Clause<'_>) -> Parsed<String> {
+    let role = values::name(clause, "a role", 63)?;
+    match RoleName::new(&role) {
+        Ok(_) => Ok(role),
+        Err(error) => Err(clause.last_place().problem(error.to_string())),
+    }
+}
+
+/// Parses an optional `under e7`: the epoch at which the caller expects the role to be.
+fn under(clause: &mut Clause<'_>) -> Parsed<Option<u64>> {
+    if !clause.eat("under") {
+        return Ok(None);
+    }
+    let epoch = values::name(clause, "an epoch such as e7", 21)?;
+    match epoch.strip_prefix('e').map(str::parse) {
+        Some(Ok(epoch)) => Ok(Some(epoch)),
+        Some(Err(_)) | None => {
+            let place = clause.last_place();
+            let what = format!("expected an epoch such as e7, found `{epoch}`");
+            Err(place.problem(what))
+        }
+    }
+}
+
+impl fmt::Display for NodeCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let under =
+            |epoch: &Option<u64>| epoch.map_or(String::new(), |epoch| format!(" under e{epoch}"));
+        match self {
+            NodeCommand::Leave => f.write_str("leave"),
+            NodeCommand::Transfer(None) => f.write_str("transfer"),
+            NodeCommand::Transfer(Some(to)) => write!(f, "transfer to n{to}"),
+            NodeCommand::AddVoter(node) => write!(f, "add-voter n{node}"),
+            NodeCommand::RemoveVoter(node) => write!(f, "remove-voter n{node}"),
+            NodeCommand::RaiseLevel(to) => write!(f, "raise-level {to}"),
+            NodeCommand::Members => f.write_str("members"),
+            NodeCommand::Status => f.write_str("status"),
+            NodeCommand::Role(role) => write!(f, "role \"{role}\""),
+            NodeCommand::Grant(role, to, epoch) => {
+                write!(f, "grant \"{role}\" to n{to}{}", under(epoch))
+            }
+            NodeCommand::Release(role, epoch) => write!(f, "release \"{role}\"{}", under(epoch)),
+            NodeCommand::Read(key) => write!(f, "read \"{key}\""),
+            NodeCommand::Write(key, value) => write!(f, "write \"{key}\" \"{value}\""),
+            NodeCommand::RollingRestart => f.write_str("rolling-restart"),
+            NodeCommand::Barrier => f.write_str("barrier"),
+            NodeCommand::SetState(key, value) => write!(f, "set-state \"{key}\" \"{value}\""),
+            NodeCommand::DeleteState(key) => write!(f, "delete-state \"{key}\""),
+            NodeCommand::ReadState(prefix) => write!(f, "read-state \"{prefix}\""),
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! Evaluates the expectations of a plan.
+//!
+//! * I1: evaluation changes nothing: it runs between two events and schedules none. A plan has the
+//!   same trace with and without expectations.
+//! * I2: a claim is evaluated at its deadline; `Within` and `Until` also every [`STEP_NS`] before.
+
+use std::collections::BTreeSet;
+
+use quorate_core::id::{NodeId, Peer, Term};
+use quorate_core::membership::{Member, State};
+use quorate_core::raft::Role;
+
+use super::Simulation;
+use super::host::{Condition, Host};
+use super::plan_commands::CommandResult;
+use crate::checkers::elected_by_majority::voter_sets;
+use crate::expect::{self, Claim, Count, Expectation, Observers, Process, RouteKind, When};
+use crate::plan::{Fault, RaftRole, Who};
+use crate::report::ExpectationResult;
+use crate::span::Span;
+
+const NEVER: u64 = u64::MAX;
+/// The interval between two evaluations of a claim.
+const STEP_NS: u64 = 10_000_000;
+
+/// An expectation and the state of its evaluation.
+#[derive(Clone, Debug)]
+pub(super) struct Tracker {
+    expectation: Expectation,
+    /// Its start time has been reached.
+    begun: bool,
+    /// The leader just before its start time.
+    leader: Option<NodeId>,
+    /// The host that the claim is about, resolved just before its start time.
+    subject: Option<usize>,
+    verdict: Option<ExpectationResult>,
+}
+
+/// The past events that expectations can refer to.
+#[derive(Clone, Debug, Default)]
+pub(super) struct History {
+    /// Each suspicion and death: time, observer, subject, new state.
+    pub(super) beliefs: Vec<(u64, NodeId, NodeId, State)>,
+    /// Each election won: time and leader.
+    pub(super) elections: Vec<(u64, NodeId)>,
+}
+
+/// `Ok` if a claim holds. Both variants describe what was found.
+type Evaluation = Result<String, String>;
+
+impl Simulation {
+    /// Creates a tracker for each expectation of the plan.
+    pub(super) fn init_expectations(&mut self) {
+        let tracker = |expectation: &Expectation| Tracker {
+            expectation: expectation.clone(),
+            begun: false,
+            leader: None,
+            subject: None,
+            verdict: None,
+        };
+        self.trackers = self.plan.expect.iter().map(tracker).collect();
+        let since = self.trackers.iter().map(|it| it.expectation.since.ns());
+        self.next_evaluation = since.min().unwrap_or(NEVER);
+    }
+
+    /// Runs all evaluations that are due up to `until`, before the events at that time.
+    pub fn evaluate_until(&mut self, until: u64) {
+        while self.next_evaluation <= until {
+            let now = self.next_evaluation;
+            self.evaluate(now);
+        }
+    }
+
+    /// The verdicts. An expectation that is undecided because the run ended early is not met.
+    pub(super) fn verdicts(&mut self) -> Vec<ExpectationResult> {
+        let trackers = std::mem::take(&mut self.trackers);
+        let judged = |tracker: Tracker| {
+            let expected = tracker.expectation.to_string();
+            tracker.verdict.unwrap_or_else(|| ExpectationResult {
+                expected,
+                found: "the run ended before".to_string(),
+                met: false,
+                at_ns: self.now,
+            })
+        };
+        trackers.into_iter().map(judged).collect()
+    }
+
+    fn evaluate(&mut self, now: u64) {
+        let mut trackers = std::mem::take(&mut self.trackers);
+        let mut next = NEVER;
+        for tracker in &mut trackers {
+            let since = tracker.expectation.since.ns();
+            if !tracker.begun && since <= now {
+                tracker.begun = true;
+                tracker.leader = self.quorum_leader().map(|(leader, _)| leader);
+                tracker.subject = self.subject_of(&tracker.expectation.claim);
+            }
+            if tracker.verdict.is_none() {
+                tracker.verdict = self.decide(tracker, now);
+            }
+            if tracker.verdict.is_none() {
+                next = next.min(next_evaluation_of(tracker, now));
+            }
+        }
+        self.trackers = trackers;
+        self.next_evaluation = next;
+    }
+
+    fn decide(&self, tracker: &Tracker, now: u64) -> Option<ExpectationResult> {
+        let expectation = &tracker.expectation;
+        let (since, deadline) = (expectation.since.ns(), expectation.deadline().ns());
+        let is_last = now >= deadline;
+        if !tracker.begun || now <= since && !is_last {
+            return None;
+        }
+        let found = match expectation.when {
+            When::By(_) if !is_last => return None,
+            When::By(_) => self.check_claim(tracker, now),
+            When::Within(_) => match self.check_claim(tracker, now) {
+                Err(_) if !is_last => return None,
+                found => found,
+            },
+            When::Until(_) => match self.check_claim(tracker, now) {
+                Ok(_) if !is_last => return None,
+                found => found,
+            },
+        };
+        let met = found.is_ok();
+        Some(ExpectationResult {
+            expected: expectation.to_string(),
+            found: found.unwrap_or_else(|found| found),
+            met,
+            at_ns: now,
+        })
+    }
+
+    /// Evaluates a claim against the current state.
+    fn check_claim(&self, tracker: &Tracker, now: u64) -> Evaluation {
+        let since = tracker.expectation.since.ns();
+        match &tracker.expectation.claim {
+            Claim::Count(what, compare, number) => {
+                let found = self.count(*what);
+                evaluation(compare.holds(found, *number), found.to_string())
+            }
+            Claim::Gap(compare, span) => {
+                let (gap, from) = self.longest_gap();
+                let found = format!("{}, from {} on", format_ms(gap), format_ms(from));
+                evaluation(compare.holds(Span::from_ns(gap), *span), found)
+            }
+            Claim::Leader(wanted) => {
+                let leading = self.quorum_leader();
+                let of = wanted.and_then(|who| self.id_of(tracker, who));
+                let holds = leading.is_some_and(|(it, _)| wanted.is_none() || of == Some(it));
+                evaluation(holds, describe_leader(leading))
+            }
+            Claim::NoLeader => evaluation(
+                self.quorum_leader().is_none(),
+                describe_leader(self.quorum_leader()),
+            ),
+            Claim::NewLeader => {
+                let leading = self.quorum_leader();
+                let is_new = leading.is_some_and(|(it, _)| Some(it) != tracker.leader);
+                evaluation(is_new, describe_leader(leading))
+            }
+            Claim::SameLeader => {
+                let Some(leader) = tracker.leader else {
+                    return Err("nobody led before".to_string());
+                };
+                let elections = self.history.elections.iter();
+                let mut others = elections.filter(|(at, who)| *at > since && *who != leader);
+                if let Some((at, other)) = others.next() {
+                    return Err(format!("{other} came to lead at {}", format_ms(*at)));
+                }
+                let is_last = now >= tracker.expectation.deadline().ns();
+                let leads = self.quorum_leader().is_some_and(|(it, _)| it == leader);
+                evaluation(leads || !is_last, describe_leader(self.quorum_leader()))
+            }
+            Claim::Belief(belief, _, by) => self.check_belief(tracker, *belief, *by),
+            Claim::Never(belief, of) => {
+                let of_id = of.and_then(|who| self.id_of(tracker, who));
+                if of.is_some() && of_id.is_none() {
+                    return Err("no node has that Raft role".to_string());
+                }
+                let all = self.history.beliefs.iter();
+                let mut seen = all.filter(|(at, _, it, what)| {
+                    *at > since && what == belief && (of.is_none() || Some(*it) == of_id)
+                });
+                match seen.next() {
+                    None => Ok("never".to_string()),
+                    Some((at, by, it, _)) => Err(format!("{by} did of {it} at {}", format_ms(*at))),
+                }
+            }
+            Claim::Converged => self.check_converged(),
+            Claim::Route(from, to, way) => self.check_route(*from, *to, *way),
+            Claim::Answered => self.check_answers(since, None),
+            Claim::Refused(why) => self.check_answers(since, Some(why)),
+            Claim::Process(state, who) => {
+                let Some(host) = tracker.subject.or_else(|| self.resolve(*who)) else {
+                    return Err("no node has that Raft role".to_string());
+                };
+                let runs = self.hosts[host].process.is_some();
+                let is = match self.hosts[host].condition {
+                    _ if runs => Process::Running,
+                    Condition::Halted => Process::Halted,
+                    Condition::Corrupt => Process::Corrupt,
+                    Condition::Gone => Process::Gone,
+                    Condition::Ready | Condition::Absent => Process::Down,
+                };
+                let holds = is == *state || *state == Process::Down && !runs;
+                evaluation(holds, is.name().to_string())
+            }
+        }
+    }
+
+    /// Checks the results of all commands that the plan issued at `asked_at`.
+    fn check_answers(&self, asked_at: u64, wanted: Option<&Option<String>>) -> Evaluation {
+        let results = self.answers.iter().filter(|it| it.asked_at == asked_at);
+        let results: Vec<&CommandResult> = results.collect();
+        let asked = self.plan.faults.iter().filter(|scheduled| {
+            scheduled.at.ns() == asked_at && matches!(scheduled.fault, Fault::Ask(..))
+        });
+        if asked.count() > results.len() {
+            return Err("not answered yet".to_string());
+        }
+        let fits = |it: &&&CommandResult| match (&it.answer, wanted) {
+            (Ok(()), None) => true,
+            (Err(why), Some(words)) => words
+                .as_ref()
+                .is_none_or(|words| why.to_lowercase().contains(&words.to_lowercase())),
+            (Ok(()), Some(_)) | (Err(_), None) => false,
+        };
+        let describe = |it: &CommandResult| match &it.answer {
+            Ok(()) => "done".to_string(),
+            Err(why) => format!("refused: {why}"),
+        };
+        let holds = !results.is_empty() && results.iter().filter(fits).count() == results.len();
+        let words: Vec<String> = results.into_iter().map(describe).collect();
+        match words.is_empty() {
+            true => Err("nothing was asked".to_string()),
+            false => evaluation(holds, words.join(", ")),
+        }
+    }
+
+    fn count(&self, what: Count) -> u64 {
+        let seen = |belief: State| {
+            let all = self.history.beliefs.iter();
+            all.filter(|(.., it)| *it == belief).count() as u64
+        };
+        match what {
+            Count::Terms => self.totals.terms,
+            Count::Leaders => self.checkers.one_leader_per_term.terms(),
+            Count::Acknowledged => self.checkers.acknowledged_survive.count(),
+            Count::Lost => self.lost(),
+            Count::Stale => self.totals.stale_refused,
+            Count::Suspicions => seen(State::Suspect),
+            Count::Deaths => seen(State::Dead),
+        }
+    }
+
+    /// The leader that a majority of the voters follows, and its term.
+    fn quorum_leader(&self) -> Option<(NodeId, Term)> {
+        let runs = |host: &Host| {
+            host.process
+                .as_ref()
+                .filter(|_| !host.paused)
+                .map(|p| p.soft_state)
+        };
+        let hosts = || self.hosts.iter().enumerate();
+        hosts().find_map(|(index, host)| {
+            let own = runs(host).filter(|soft_state| soft_state.role == Role::Leader)?;
+            let follows = |node: &&NodeId| {
+                let other = usize::try_from(node.0).unwrap_or(0).wrapping_sub(1);
+                let Some(it) = self.hosts.get(other) else {
+                    return false;
+                };
+                let is_cut = self.links.is_cut(index, other) || self.links.is_cut(other, index);
+                let its = runs(it).filter(|_| !is_cut);
+                its.is_some_and(|its| its.term == own.term && its.leader == Some(host.id))
+            };
+            let voters = &host.process.as_ref()?.voters;
+            let leads =
+                voter_sets(voters).all(|side| 2 * side.iter().filter(follows).count() > side.len());
+            leads.then_some((host.id, own.term))
+        })
+    }
+
+    fn check_belief(&self, tracker: &Tracker, belief: State, by: Observers) -> Evaluation {
+        let Some(of) = tracker.subject else {
+            return Err("no node has that Raft role".to_string());
+        };
+        let id = self.hosts[of].id;
+        let present = self.hosts[of].view().map(|it| it.me());
+        if belief == State::Alive && present.is_none() {
+            return Err(format!("{id} does not run"));
+        }
+        let only = match by {
+            Observers::Everywhere | Observers::Somewhere => None,
+            Observers::On(who) => match self.resolve(who) {
+                None => return Err("no node has that Raft role".to_string()),
+                found => found,
+            },
+        };
+        let (mut agree, mut differ) = (Vec::new(), Vec::new());
+        for (index, host) in self.hosts.iter().enumerate() {
+            let Some(view) = host.view().filter(|_| host.is_up() && !host.paused) else {
+                continue;
+            };
+            if index == of || only.is_some_and(|only| only != index) {
+                continue;
+            }
+            let held = view.membership().member(id);
+            let held = held.as_ref();
+            match held.is_some_and(|held| matches_belief(held, belief, present)) {
+                true => agree.push(host.id),
+                false => {
+                    let held_as = held.map_or("unknown", |held| expect::belief(held.state));
+                    differ.push(format!("{} {held_as}", host.id));
+                }
+            }
+        }
+        let holds = match by {
+            Observers::Somewhere => !agree.is_empty(),
+            Observers::Everywhere | Observers::On(_) => differ.is_empty() && !agree.is_empty(),
+        };
+        match (holds, differ.is_empty()) {
+            (true, _) => Ok(format!("on {} nodes", agree.len())),
+            (false, true) => Err("no other node runs".to_string()),
+            (false, false) => Err(format!("{id} is held {}", differ.join(", "))),
+        }
+    }
+
+    fn check_converged(&self) -> Evaluation {
+        let views = || self.hosts.iter().filter_map(Host::view);
+        let truth: BTreeSet<Peer> = views().map(|view| view.me()).collect();
+        for view in views() {
+            let members = view.membership().members();
+            let alive = members.filter(|member| member.state == State::Alive);
+            let alive: BTreeSet<Peer> = alive.map(|member| member.peer()).collect();
+            if let Some(differs) = alive.symmetric_difference(&truth).next() {
+                let holds = if alive.contains(differs) {
+                    "holds"
+                } else {
+                    "does not hold"
+                };
+                return Err(format!("{} {holds} {differs} alive", view.me()));
+            }
+        }
+        Ok(format!("{} nodes", truth.len()))
+    }
+
+    fn check_route(&self, from: Who, to: Who, wanted: RouteKind) -> Evaluation {
+        let id = |who| self.resolve(who).map(|host| self.hosts[host].id);
+        let view = self.resolve(from).and_then(|from| self.hosts[from].view());
+        let (Some(view), Some(to)) = (view, id(to)) else {
+            return Err("no node has that Raft role".to_string());
+        };
+        let mut links = view.health().links();
+        let relay = links
+            .find(|link| link.node == to)
+            .and_then(|link| link.relay);
+        let holds = match wanted {
+            RouteKind::Direct => relay.is_none() && view.link(to).is_some(),
+            RouteKind::Relayed => relay.is_some(),
+            RouteKind::Through(who) => relay.is_some() && relay == id(who),
+        };
+        evaluation(
+            holds,
+            relay.map_or("direct".to_string(), |relay| format!("through {relay}")),
+        )
+    }
+
+    /// The node a claim is about.
+    fn subject_of(&self, claim: &Claim) -> Option<usize> {
+        let (Claim::Belief(_, who, _)
+        | Claim::Process(_, who)
+        | Claim::Leader(Some(who))
+        | Claim::Never(_, Some(who))) = *claim
+        else {
+            return None;
+        };
+        // Prefer the leader that a majority follows to one that is cut off.
+        match (who, self.quorum_leader()) {
+            (Who::Role(RaftRole::Leader), Some((leader, _))) => self.resolve(Who::Node(leader.0)),
+            (who, _) => self.resolve(who),
+        }
+    }
+
+    fn id_of(&self, tracker: &Tracker, who: Who) -> Option<NodeId> {
+        let host = tracker.subject.or_else(|| self.resolve(who))?;
+        Some(self.hosts[host].id)
+    }
+}
+
+/// When an undecided expectation is evaluated next.
+fn next_evaluation_of(tracker: &Tracker, now: u64) -> u64 {
+    let deadline = tracker.expectation.deadline().ns();
+    if !tracker.begun {
+        return tracker.expectation.since.ns();
+    }
+    match tracker.expectation.when {
+        When::By(_) => deadline,
+        When::Within(_) | When::Until(_) => (now + STEP_NS).min(deadline),
+    }
+}
+
+fn evaluation(holds: bool, found: String) -> Evaluation {
+    if holds { Ok(found) } else { Err(found) }
+}
+
+fn describe_leader(leading: Option<(NodeId, Term)>) -> String {
+    match leading {
+        Some((leader, term)) => format!("{leader} leads term {term}"),
+        None => "nobody leads with a majority behind it".to_string(),
+    }
+}
+
+/// Formats a time, truncated to milliseconds.
+fn format_ms(ns: u64) -> String {
+    Span::from_ms(ns / 1_000_000).to_string()
+}
+
+/// Whether a member has this state. `Alive` counts only for its current boot.
+fn matches_belief(held: &Member, belief: State, present: Option<Peer>) -> bool {
+    held.state == belief && (belief != State::Alive || Some(held.peer()) == present)
+}
