@@ -149,7 +149,7 @@ impl Notice {
             },
             Notice::View(_) => "view_changed",
             Notice::Membership(membership::Notice::Refuting { .. }) => "refuting",
-            Notice::Membership(membership::Notice::FlapDamped { .. }) => "on_probation",
+            Notice::Membership(membership::Notice::FlapDamped { .. }) => "flap_damped",
             Notice::Membership(membership::Notice::PeerFault { .. }) => "membership_peer_fault",
             Notice::Membership(membership::Notice::JoinRejected { .. }) => "join_rejected",
             Notice::Leadership(_) => "leadership",

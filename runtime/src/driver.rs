@@ -421,10 +421,10 @@ impl<S: Runtime> Driver<S> {
                 last: self.last,
                 writes,
             };
-            // A closed queue means that the disk failed, and the mail that says so is on its way.
+            // A closed queue means that the disk failed, and the event that says so is on its way.
             let _disk_failed = self.parts.wal_writer.try_send(batch);
         }
-        // If it ends without such mail, it has panicked.
+        // If it ends without that event, it has panicked.
         let parts = &self.parts;
         if parts.wal_writer_over.is_closed() && parts.mailbox.is_empty() && self.halted.is_none() {
             self.halted = Some("the task that writes the log has ended".into());

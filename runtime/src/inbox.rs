@@ -40,7 +40,7 @@ const STREAMS_MAX: usize = 1024;
 /// goes to one of them.
 #[derive(Debug)]
 pub struct Messages {
-    all: Arc<Arrivals>,
+    all: Arc<Receivers>,
     /// What it waits for when it is polled as a stream.
     arrived: Option<EventListener>,
 }
@@ -53,13 +53,13 @@ impl Clone for Messages {
 }
 
 #[derive(Debug)]
-struct Arrivals {
+struct Receivers {
     queue: Arc<Queue>,
     streams: Receiver<IncomingStream>,
 }
 
 /// Nobody can take what is left, and it holds its senders.
-impl Drop for Arrivals {
+impl Drop for Receivers {
     fn drop(&mut self) {
         self.streams.close();
         while self.streams.try_recv().is_ok() {}
@@ -289,7 +289,7 @@ pub(crate) fn inbox(config: &Config) -> (Inbox, Messages) {
         opened,
         serving: Arc::default(),
     };
-    let all = Arc::new(Arrivals { queue, streams });
+    let all = Arc::new(Receivers { queue, streams });
     (inbox, Messages { all, arrived: None })
 }
 

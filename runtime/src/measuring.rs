@@ -19,7 +19,7 @@ use crate::runtime::Runtime;
 
 /// From one round trip of a connection that is taken to the next.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// So many are passed on together; the bandwidth is the highest of that time.
+/// Samples that are reported together; the highest one counts as the bandwidth.
 const SAMPLES: usize = 5;
 
 /// Passes measurements on until the node stops.

@@ -1,8 +1,8 @@
 //! What a node knew after its last round of steps. Any thread reads it, and the driver is not
 //! woken.
 //!
-//! The driver publishes a view before it performs what a round of steps asks for. So whoever has
-//! had an answer or an event finds its effect in the view: after `remove_node` has returned, the
+//! The driver publishes a view before it performs what a round of steps asks for. So a caller
+//! with an answer or an event finds its effect in the view: after `remove_node` has returned, the
 //! node is no member here. What rarely changes is shared with the view before.
 
 use std::collections::{BTreeMap, BTreeSet};

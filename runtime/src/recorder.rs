@@ -110,7 +110,7 @@ impl Gathered {
 
 /// The driver's end of the recorder.
 pub(crate) struct Recorder {
-    lane: Option<ActiveRecording>,
+    active: Option<ActiveRecording>,
 }
 
 struct ActiveRecording {
@@ -131,12 +131,12 @@ pub(crate) fn launch<S: Runtime>(
 ) -> (Recorder, Receiver<Infallible>) {
     let (token, over) = async_channel::bounded(1);
     let Some(recording) = recording else {
-        return (Recorder { lane: None }, over);
+        return (Recorder { active: None }, over);
     };
     // Bounded by `waiting`.
     let (queue, batches) = async_channel::unbounded();
     let waiting = Arc::new(AtomicUsize::new(0));
-    let lane = ActiveRecording {
+    let active = ActiveRecording {
         node: start.config.node,
         writer: Writer::new(),
         queue,
@@ -153,7 +153,12 @@ pub(crate) fn launch<S: Runtime>(
         writing.await;
         drop(token);
     });
-    (Recorder { lane: Some(lane) }, over)
+    (
+        Recorder {
+            active: Some(active),
+        },
+        over,
+    )
 }
 
 /// What the wall clock showed when the node's own clock, which shows `now`, showed zero.
@@ -166,35 +171,35 @@ fn unix_ns_at_zero(now: Time) -> Option<u64> {
 impl Recorder {
     /// Writes down what the node is about to be stepped with.
     pub(crate) fn before(&mut self, now: Time, event: &Event) {
-        let Some(lane) = &mut self.lane else {
+        let Some(active) = &mut self.active else {
             return;
         };
-        if let Err(error) = lane.writer.before(now, event) {
-            tracing::warn!(node = %lane.node, %error, "the recording ends: an event is too long");
+        if let Err(error) = active.writer.before(now, event) {
+            tracing::warn!(node = %active.node, %error, "the recording ends: an event is too long");
             self.end(End::TooLong);
         }
     }
 
     /// Writes down what the node made of it.
     pub(crate) fn after(&mut self, actions: &[Action]) {
-        if let Some(lane) = &mut self.lane {
-            lane.writer.after(actions);
+        if let Some(active) = &mut self.active {
+            active.writer.after(actions);
         }
     }
 
     /// Gives what is written down to the file.
     pub(crate) fn flush(&mut self) {
-        let goes_on = self.lane.as_mut().is_none_or(ActiveRecording::flush);
+        let goes_on = self.active.as_mut().is_none_or(ActiveRecording::flush);
         if !goes_on {
-            self.lane = None;
+            self.active = None;
         }
     }
 
     /// Ends the recording here.
     pub(crate) fn end(&mut self, end: End) {
         self.flush();
-        if let Some(lane) = self.lane.take() {
-            lane.send(Vec::new(), lane.next, Some(end));
+        if let Some(active) = self.active.take() {
+            active.send(Vec::new(), active.next, Some(end));
         }
     }
 }

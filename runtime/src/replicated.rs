@@ -42,7 +42,7 @@ use crate::handle::ClusterNetworkManager;
 use crate::mailbox::DriverEvent;
 use crate::runtime::Runtime;
 
-/// With so many bytes of answers a reply goes out; the client asks the rest again.
+/// A reply is sent once it holds this many bytes of answers; the client asks again for the rest.
 const ANSWERS_FULL: usize = 1 << 20;
 
 /// A state that every node of the cluster holds, as this node's host uses it. Clones use the same

@@ -2,7 +2,7 @@
 //!
 //! Each thread keeps the table that it used last, and takes another one only when the number of
 //! published tables has moved: a choice takes no lock and allocates nothing. Each thread also has a
-//! lane with a counter of its own, so that threads do not wait for each other's caches.
+//! stripe with a counter of its own, so that threads do not wait for each other's caches.
 //!
 //! Requests of different kinds take turns of their own. Otherwise a thread that alternates between
 //! writes and reads of a table would have every second turn for its reads, and ask the same one of
@@ -27,13 +27,13 @@ use quorate_core::time::Time;
 use crate::runtime::Clock;
 
 /// Counters that threads share out among themselves.
-const LANES: usize = 16;
+const STRIPES: usize = 16;
 /// Kinds of requests that a thread tells apart: two, and a prime number of them by the table that
 /// they read first.
 const KINDS: usize = 63;
 /// Of ten requests, two may be sent again.
 const RETRY_SHARE: i64 = 2;
-/// So many may be sent again at once.
+/// The most retries that may be sent in one burst.
 const RETRIES_MAX: i64 = 10;
 /// How often the nodes' turns are weighed by their speed.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -132,8 +132,8 @@ pub(crate) struct Router {
     /// How many tables were published.
     published: AtomicU64,
     table: Mutex<Table>,
-    lanes: [Lane; LANES],
-    lanes_taken: AtomicUsize,
+    stripes: [Stripe; STRIPES],
+    stripes_taken: AtomicUsize,
     affinity: Mutex<Affinity>,
     hot_spots: Mutex<HotSpots>,
     /// When the nodes' turns were last weighed.
@@ -153,7 +153,7 @@ struct Table {
 /// On a cache line of its own.
 #[repr(align(64))]
 #[derive(Default)]
-struct Lane {
+struct Stripe {
     /// Counts the choices of its threads.
     turn: AtomicU64,
     began: AtomicU64,
@@ -200,7 +200,7 @@ pub struct RoutingMetrics {
 struct Cached {
     router: u64,
     published: u64,
-    lane: usize,
+    stripe: usize,
     /// Of each kind of request, the word that named the last candidates.
     turns: [u64; KINDS],
     routes: Arc<Routes<Clock>>,
@@ -230,10 +230,10 @@ impl Router {
     /// A router that knows nobody yet. Its candidates follow from `seed`.
     pub(crate) fn new(clock: Clock, viewpoint: Viewpoint, seed: u64) -> Router {
         let routes = Arc::new(Routes::new(viewpoint, clock()));
-        let lanes: [Lane; LANES] = std::array::from_fn(|lane| {
-            // Lanes begin at different places, so that threads do not ask the same nodes at once.
-            let began = seed.rotate_left(u32::try_from(lane * 4).unwrap_or(0)) >> 32;
-            Lane {
+        let stripes: [Stripe; STRIPES] = std::array::from_fn(|stripe| {
+            // Stripes begin at different places, so that threads do not ask the same nodes at once.
+            let began = seed.rotate_left(u32::try_from(stripe * 4).unwrap_or(0)) >> 32;
+            Stripe {
                 turn: AtomicU64::new(began),
                 began: AtomicU64::new(began),
             }
@@ -246,8 +246,8 @@ impl Router {
                 routes,
                 strategy: None,
             }),
-            lanes,
-            lanes_taken: AtomicUsize::new(0),
+            stripes,
+            stripes_taken: AtomicUsize::new(0),
             affinity: Mutex::default(),
             hot_spots: Mutex::default(),
             refreshed: AtomicU64::new(0),
@@ -331,7 +331,7 @@ impl Router {
     /// it. The request is counted nowhere.
     pub(crate) fn preview(&self, request: &Request) -> Result<(Choice, Option<Epoch>), NoTarget> {
         let routes = Arc::clone(&lock(&self.table).routes);
-        let word = self.lanes[0].turn.load(Ordering::Relaxed);
+        let word = self.stripes[0].turn.load(Ordering::Relaxed);
         let pick = routes.pick(request, (self.clock)(), word)?;
         Ok((pick.explain(), pick.epoch))
     }
@@ -380,7 +380,9 @@ impl Router {
             let is_old = |it: &mut Cached| (it.router, it.published) != (self.id, published);
             let old = cached.take_if(is_old);
             let cached = cached.get_or_insert_with(|| self.cache(published, old));
-            self.lanes[cached.lane].turn.fetch_add(1, Ordering::Relaxed);
+            self.stripes[cached.stripe]
+                .turn
+                .fetch_add(1, Ordering::Relaxed);
             let turn = &mut cached.turns[kind];
             *turn = turn.wrapping_add(1);
             question(&cached.routes, *turn)
@@ -389,18 +391,18 @@ impl Router {
 
     fn cache(&self, published: u64, old: Option<Cached>) -> Cached {
         let old = old.filter(|it| it.router == self.id);
-        let (lane, turns) = old.map_or_else(
+        let (stripe, turns) = old.map_or_else(
             || {
-                let lane = self.lanes_taken.fetch_add(1, Ordering::Relaxed) % LANES;
-                let turn = self.lanes[lane].turn.load(Ordering::Relaxed);
-                (lane, [turn; KINDS])
+                let stripe = self.stripes_taken.fetch_add(1, Ordering::Relaxed) % STRIPES;
+                let turn = self.stripes[stripe].turn.load(Ordering::Relaxed);
+                (stripe, [turn; KINDS])
             },
-            |old| (old.lane, old.turns),
+            |old| (old.stripe, old.turns),
         );
         Cached {
             router: self.id,
             published,
-            lane,
+            stripe,
             turns,
             routes: Arc::clone(&lock(&self.table).routes),
         }
@@ -424,7 +426,7 @@ impl Router {
     pub(crate) fn metrics(&self) -> RoutingMetrics {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let turns = self
-            .lanes
+            .stripes
             .iter()
             .map(|it| count(&it.turn) - count(&it.began));
         let failures = count(&self.counts.failures);

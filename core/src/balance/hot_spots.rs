@@ -32,7 +32,7 @@ pub struct HotSpot {
     pub table: String,
     /// The key.
     pub key: Option<u64>,
-    /// Requests a second over the last minute: at least so many.
+    /// A lower bound of the requests a second over the last minute.
     pub per_second: u64,
     /// Whether it is hot now.
     pub is_hot: bool,

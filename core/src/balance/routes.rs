@@ -39,7 +39,7 @@ use crate::transport::Priority;
 const SLOW_START: Duration = Duration::from_secs(30);
 /// How often candidates are drawn in one data centre before the next one is tried.
 const DRAWS: u64 = 8;
-/// Up to so many nodes, the one with the fewest connections is found by looking at all.
+/// Up to this many nodes, a linear scan finds the one with the fewest connections.
 const SCAN_MAX: usize = 32;
 /// A rival is clearly cheaper if its cost is lower by this factor, as 256 times its logarithm.
 const MARGIN: i32 = 64;

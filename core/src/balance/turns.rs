@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-/// So many turns are laid out at most, or so many for each node: then shares are rounded to them.
+/// The limit on the turns in a schedule, overall or per node. Shares are rounded to fit it.
 const TURNS_MAX: u64 = 2048;
 const TURNS_PER_NODE: u64 = 16;
 
@@ -24,7 +24,7 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// Nodes by place and weight. Whoever weighs nothing has no turn.
+    /// Nodes by place and weight. A node of weight 0 gets no turn.
     pub(super) fn new(weighted: impl IntoIterator<Item = (usize, u32)>) -> Turns {
         let weighted = weighted.into_iter().filter(|(_, weight)| *weight > 0);
         let (places, weights): (Vec<u32>, Vec<u64>) = weighted

@@ -9,8 +9,8 @@
 //! entry 16, finds the epoch closed, and changes nothing.
 //!
 //! * I1: the first decision in the log about a transaction is the only one.
-//! * I2: a decision is dropped once all participants have acknowledged it, or to make room. Whoever
-//!   asks for a commit then learns that it is forgotten, never that it is aborted. The last aborted
+//! * I2: a decision is dropped once all participants have acknowledged it, or to make room. A later
+//!   request to commit is told that it is forgotten, never that it is aborted. The last aborted
 //!   ones are remembered: a participant that has refused can be asked again, prepare, and die.
 //! * I3: no member stops the others by filling the state. The epochs of one node hold a share of
 //!   all decisions. To make room the epoch with the most aborted transactions ends, which implies
@@ -33,7 +33,7 @@ use crate::id::{Epoch, NodeId, Peer};
 pub const COORDINATORS_MAX: usize = 1024;
 /// Decisions the state holds, over all coordinators.
 pub const DECISIONS_MAX: usize = 64 * 1024;
-/// Those of one node. Its coordinator waits when it holds so many: participants are to confirm.
+/// The decisions of one node. At this limit its coordinator waits for participants to acknowledge.
 const SHARE_MAX: usize = DECISIONS_MAX / 4;
 /// Acknowledged aborts that the state holds of one coordinator.
 const ABORTED_MAX: usize = 4096;
@@ -312,8 +312,8 @@ impl Transactions {
             .for_each(|it| it.is_open = false);
     }
 
-    /// The decision about a transaction: this one, if it is the first. There is room for so many
-    /// without looking again.
+    /// Records the decision, unless the transaction already has one, and returns the one in force.
+    /// `room` is how many more decisions fit before the limits need another check.
     fn decide(
         &mut self,
         id: TransactionId,

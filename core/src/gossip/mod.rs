@@ -742,8 +742,8 @@ impl Gossip {
 /// Whom to ask for newer states, and which versions are held of them.
 type Behind = BTreeMap<NodeId, BTreeMap<Peer, u64>>;
 
-/// Whose word counts for a state that `from` says is so many versions ahead: that of its owner, if
-/// it can be asked easily or `from` cannot be right.
+/// Which node to ask for a state that `from` reports `ahead` versions newer: its owner, if that is
+/// connected or the leap is implausible, otherwise `from`.
 fn source(from: NodeId, owner: Peer, ahead: u64, members: &impl LiveMembers) -> NodeId {
     if members.is_connected(owner.node) || ahead > VERSION_LEAP_MAX {
         return owner.node;

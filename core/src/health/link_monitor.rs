@@ -41,8 +41,8 @@ const REFERENCE_BYTES: u64 = 16 * 1024;
 const SLACK_US: u64 = 10_000;
 /// A lost packet is sent again after a round trip and this time (RFC 6298, as Linux has it).
 const REPETITION_US: u64 = 200_000;
-/// A loss counts as if there had been so many round trips at least: one of the first ten is no 10
-/// %.
+/// Loss is computed over at least this many round trips, so that one loss among the first ten does
+/// not read as 10 %.
 const LOSS_SAMPLES_MIN: u64 = 50;
 /// This times its own lateness is what a node adds to the time of a message.
 const LATENESS: u64 = 16;

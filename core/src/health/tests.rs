@@ -426,8 +426,8 @@ fn lost_member_is_reached_through_one_that_reaches_it_and_the_next_when_that_die
     assert_eq!(scenario.relays.len(), 2);
 }
 
-/// Node 1 reaches node 3 in 10 ms and node 2 in so many. Node 3 publishes that it reaches node 2 in
-/// 12 ms.
+/// Node 1 reaches node 3 in 10 ms and node 2 in the given time. Node 3 publishes that it reaches
+/// node 2 in 12 ms.
 fn with_slow_link(millis: u64) -> Scenario {
     let mut scenario = Scenario::of(3);
     measure(&mut scenario, millis);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub const WINDOW: usize = 100;
 /// What takes so much longer than usual was sent twice.
 const RETRANSMISSION_US: u32 = 200_000;
-/// So many late round trips in a row are no repetitions.
+/// This many late round trips in a row mean a longer path, not retransmissions.
 const LATE_RUN: u32 = 8;
 /// z² of a 95 % confidence interval, in ten thousandths; and z.
 const Z_SQUARED: u64 = 38_416;

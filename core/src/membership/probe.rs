@@ -9,7 +9,7 @@
 //! own slowness. A node that receives nothing at all probes at the usual pace: no member is left to
 //! hear its accusations, and the node must find out soon whom it has lost.
 //!
-//! A process that has ended needs no such patience, since its machine refuses connections. An
+//! A process that has ended needs no such timeouts, since its machine refuses connections. An
 //! example: node 3 of five is killed. Its connections close, node 1 dials it again and is refused,
 //! and so are nodes 2, 4 and 5, which node 1 asks as relays. Node 3 is dead after some 2 ms,
 //! without a suspicion. A relay that gets an answer is right: then only node 1 cannot reach it.
@@ -32,7 +32,7 @@ use crate::time::{Deadline, Time, Timer, Wake};
 const SENT_MAX: usize = 64;
 /// Members whose connection broke, waiting to be probed out of turn.
 const URGENT_MAX: usize = 16;
-/// A node that has received nothing for so many probe periods is alone, or cut off.
+/// A node that has received nothing for this many probe periods is alone, or cut off.
 const ALONE_AFTER: u32 = 5;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -43,8 +43,8 @@ pub enum Strategy {
     /// Those with a quorum in the control log.
     #[default]
     LogBacked,
-    /// Those who are at least so many. With twice as many members two sides could be, and everybody
-    /// stops.
+    /// The side with at least this many nodes. With twice as many members two sides could qualify,
+    /// so all nodes stop.
     StaticQuorum(usize),
     /// The larger side; of two halves the one with the lowest id.
     KeepMajority,

@@ -1,4 +1,4 @@
-//! Placement as a leader sees it: facts change at their owners, and the machine proposes.
+//! Tests of placement on the leader: each changes the cluster state and checks the proposals.
 
 use super::*;
 use crate::control::{Envelope, RoleState};
@@ -12,9 +12,9 @@ use core::net::{Ipv4Addr, SocketAddr};
 
 const LEASE: Duration = Duration::from_secs(3);
 
-/// The owners of the facts, and the machine that reads them. This node is n1.
+/// A `Placer` and the cluster state that it reads. This node is n1.
 #[derive(Clone)]
-struct Scene {
+struct Fixture {
     placer: Placer,
     is_leading: bool,
     membership: Membership,
@@ -26,8 +26,8 @@ struct Scene {
     state: State,
 }
 
-impl Scene {
-    fn new(voters: &[u64], target: usize, roles: Vec<RoleSpec>) -> Scene {
+impl Fixture {
+    fn new(voters: &[u64], target: usize, roles: Vec<RoleSpec>) -> Fixture {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let me = membership::Me {
             node: NodeId(1),
@@ -42,7 +42,7 @@ impl Scene {
             target,
             ..Config::LAN
         };
-        Scene {
+        Fixture {
             placer: Placer::new(
                 roles,
                 LEASE,
@@ -121,9 +121,13 @@ fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
     nodes.iter().copied().map(NodeId).collect()
 }
 
-/// Changes a fact, and notifies the machine; what it proposes.
-fn step(scene: &mut Scene, millis: u64, change: impl FnOnce(&mut Scene) -> Input) -> Vec<Command> {
-    let proposed = outputs(scene, millis, change).into_iter();
+/// Applies `change`, steps the placer at `millis`, and returns the commands that it proposes.
+fn step(
+    fixture: &mut Fixture,
+    millis: u64,
+    change: impl FnOnce(&mut Fixture) -> Input,
+) -> Vec<Command> {
+    let proposed = outputs(fixture, millis, change).into_iter();
     let proposed = proposed.filter_map(|output| match output {
         Output::Propose(command) => Some(command),
         Output::ConfirmRoles | Output::Drain(_) | Output::Avoid { .. } | Output::Notify(_) => None,
@@ -131,64 +135,69 @@ fn step(scene: &mut Scene, millis: u64, change: impl FnOnce(&mut Scene) -> Input
     proposed.collect()
 }
 
-/// The same, with all that it wants done.
+/// Like `step`, but returns all outputs.
 fn outputs(
-    scene: &mut Scene,
+    fixture: &mut Fixture,
     millis: u64,
-    change: impl FnOnce(&mut Scene) -> Input,
+    change: impl FnOnce(&mut Fixture) -> Input,
 ) -> Vec<Output> {
-    let input = change(scene);
-    let mut placer = scene.placer.clone();
+    let input = change(fixture);
+    let mut placer = fixture.placer.clone();
     let mut out = Vec::new();
-    placer.step(Time::from_millis(millis), input, &scene.cluster(), &mut out);
-    scene.placer = placer;
+    placer.step(
+        Time::from_millis(millis),
+        input,
+        &fixture.cluster(),
+        &mut out,
+    );
+    fixture.placer = placer;
     out
 }
 
-fn tick(_: &mut Scene) -> Input {
+fn tick(_: &mut Fixture) -> Input {
     Input::Tick
 }
 
-fn leading(scene: &mut Scene) -> Input {
-    scene.is_leading = true;
+fn leading(fixture: &mut Fixture) -> Input {
+    fixture.is_leading = true;
     Input::Changed
 }
 
-fn following(scene: &mut Scene) -> Input {
-    scene.is_leading = false;
+fn following(fixture: &mut Fixture) -> Input {
+    fixture.is_leading = false;
     Input::Changed
 }
 
-fn voters(voters: Voters) -> impl FnOnce(&mut Scene) -> Input {
-    move |scene| {
-        scene.voters = voters;
+fn voters(voters: Voters) -> impl FnOnce(&mut Fixture) -> Input {
+    move |fixture| {
+        fixture.voters = voters;
         Input::Changed
     }
 }
 
-fn alive(peer: Peer) -> impl FnOnce(&mut Scene) -> Input {
+fn alive(peer: Peer) -> impl FnOnce(&mut Fixture) -> Input {
     member(peer, |_| {})
 }
 
-fn witness(peer: Peer) -> impl FnOnce(&mut Scene) -> Input {
+fn witness(peer: Peer) -> impl FnOnce(&mut Fixture) -> Input {
     member(peer, |member| member.is_witness = true)
 }
 
-fn member(peer: Peer, change: impl Fn(&mut Member)) -> impl FnOnce(&mut Scene) -> Input {
-    move |scene| {
-        scene.set_member(peer, MemberState::Alive, change);
+fn member(peer: Peer, change: impl Fn(&mut Member)) -> impl FnOnce(&mut Fixture) -> Input {
+    move |fixture| {
+        fixture.set_member(peer, MemberState::Alive, change);
         Input::Changed
     }
 }
 
-fn gone(peer: Peer) -> impl FnOnce(&mut Scene) -> Input {
+fn gone(peer: Peer) -> impl FnOnce(&mut Fixture) -> Input {
     ended(peer, MemberState::Dead)
 }
 
-fn ended(peer: Peer, state: MemberState) -> impl FnOnce(&mut Scene) -> Input {
-    move |scene| {
-        scene.set_member(peer, state, |_| {});
-        scene.leaving.remove(&peer.node);
+fn ended(peer: Peer, state: MemberState) -> impl FnOnce(&mut Fixture) -> Input {
+    move |fixture| {
+        fixture.set_member(peer, state, |_| {});
+        fixture.leaving.remove(&peer.node);
         Input::Changed
     }
 }
@@ -196,8 +205,8 @@ fn ended(peer: Peer, state: MemberState) -> impl FnOnce(&mut Scene) -> Input {
 mod roles {
     use super::*;
 
-    fn failover(placement: Placement) -> Scene {
-        Scene::new(&[1, 2, 3], 0, [spec("primary", placement)].into())
+    fn failover(placement: Placement) -> Fixture {
+        Fixture::new(&[1, 2, 3], 0, [spec("primary", placement)].into())
     }
 
     fn spec(name: &str, placement: Placement) -> RoleSpec {
@@ -221,110 +230,110 @@ mod roles {
         }
     }
 
-    fn granted(to: Peer, epoch: u64) -> impl FnOnce(&mut Scene) -> Input {
-        move |scene| {
+    fn granted(to: Peer, epoch: u64) -> impl FnOnce(&mut Fixture) -> Input {
+        move |fixture| {
             let RoleState { epoch: old, .. } =
-                scene.state.role(&role("primary")).unwrap_or_default();
-            scene.apply(epoch, grant_of("primary", to, old.0));
+                fixture.state.role(&role("primary")).unwrap_or_default();
+            fixture.apply(epoch, grant_of("primary", to, old.0));
             Input::Changed
         }
     }
 
     #[test]
     fn role_moves_when_its_holder_is_dead() {
-        let mut machine = failover(Placement::Voter);
+        let mut fixture = failover(Placement::Voter);
         for node in 2..=3 {
-            assert_eq!(step(&mut machine, 0, alive(peer(node, 1))), []);
+            assert_eq!(step(&mut fixture, 0, alive(peer(node, 1))), []);
         }
-        assert_eq!(step(&mut machine, 0, granted(peer(2, 1), 5)), []);
-        assert_eq!(step(&mut machine, 1, leading), []);
+        assert_eq!(step(&mut fixture, 0, granted(peer(2, 1), 5)), []);
+        assert_eq!(step(&mut fixture, 1, leading), []);
         assert_eq!(
-            step(&mut machine, 2, gone(peer(2, 1))),
+            step(&mut fixture, 2, gone(peer(2, 1))),
             grant(peer(1, 1), 5)
         );
         assert_eq!(
-            step(&mut machine, 3, gone(peer(3, 1))),
+            step(&mut fixture, 3, gone(peer(3, 1))),
             [],
             "one proposal at a time"
         );
         assert_eq!(
-            step(&mut machine, 2002, tick),
+            step(&mut fixture, 2002, tick),
             grant(peer(1, 1), 5),
             "repeated"
         );
-        assert_eq!(step(&mut machine, 1003, granted(peer(1, 1), 9)), []);
-        assert_eq!(machine.deadline(), None);
+        assert_eq!(step(&mut fixture, 1003, granted(peer(1, 1), 9)), []);
+        assert_eq!(fixture.deadline(), None);
     }
 
     #[test]
-    fn unknown_holder_keeps_its_role_for_a_while() {
-        let mut machine = failover(Placement::Voter);
-        step(&mut machine, 0, granted(peer(2, 3), 5));
-        assert_eq!(step(&mut machine, 1, leading), []);
-        assert_eq!(step(&mut machine, 2, gone(peer(2, 2))), []);
-        let deadline = machine.deadline().map(|deadline| deadline.at);
+    fn unknown_holder_keeps_its_role_until_a_timeout() {
+        let mut fixture = failover(Placement::Voter);
+        step(&mut fixture, 0, granted(peer(2, 3), 5));
+        assert_eq!(step(&mut fixture, 1, leading), []);
+        assert_eq!(step(&mut fixture, 2, gone(peer(2, 2))), []);
+        let deadline = fixture.deadline().map(|deadline| deadline.at);
         assert_eq!(deadline, Some(Time::from_millis(5001)));
-        let mut met = machine.clone();
-        assert_eq!(step(&mut met, 3, alive(peer(2, 3))), []);
-        assert_eq!(met.deadline(), None);
+        let mut known = fixture.clone();
+        assert_eq!(step(&mut known, 3, alive(peer(2, 3))), []);
+        assert_eq!(known.deadline(), None);
         let gone = gone(peer(2, 3));
-        assert_eq!(step(&mut met, 4, gone), grant(peer(1, 1), 5));
-        let out = step(&mut machine, 5001, tick);
+        assert_eq!(step(&mut known, 4, gone), grant(peer(1, 1), 5));
+        let out = step(&mut fixture, 5001, tick);
         assert_eq!(out, grant(peer(1, 1), 5), "it never came");
     }
 
     #[test]
     fn restarted_holder_loses_its_role() {
-        let mut machine = failover(Placement::Voter);
-        step(&mut machine, 0, alive(peer(2, 1)));
-        step(&mut machine, 0, granted(peer(2, 1), 5));
-        step(&mut machine, 0, leading);
+        let mut fixture = failover(Placement::Voter);
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, granted(peer(2, 1), 5));
+        step(&mut fixture, 0, leading);
         assert_eq!(
-            step(&mut machine, 1, alive(peer(2, 2))),
+            step(&mut fixture, 1, alive(peer(2, 2))),
             grant(peer(1, 1), 5)
         );
     }
 
     #[test]
     fn leader_role_follows_leadership() {
-        let mut machine = failover(Placement::Leader);
-        step(&mut machine, 0, granted(peer(2, 1), 5));
-        assert_eq!(step(&mut machine, 1, leading), grant(peer(1, 1), 5));
-        assert_eq!(step(&mut machine, 2, following), []);
-        assert_eq!(machine.deadline(), None, "a follower places nothing");
+        let mut fixture = failover(Placement::Leader);
+        step(&mut fixture, 0, granted(peer(2, 1), 5));
+        assert_eq!(step(&mut fixture, 1, leading), grant(peer(1, 1), 5));
+        assert_eq!(step(&mut fixture, 2, following), []);
+        assert_eq!(fixture.deadline(), None, "a follower places nothing");
     }
 
     #[test]
     fn no_role_is_placed_on_a_witness() {
-        let mut machine = failover(Placement::Voter);
-        step(&mut machine, 0, witness(peer(2, 1)));
-        step(&mut machine, 0, alive(peer(3, 1)));
-        step(&mut machine, 0, granted(peer(1, 1), 4));
-        step(&mut machine, 0, granted(peer(3, 1), 5));
-        assert_eq!(step(&mut machine, 1, leading), []);
-        step(&mut machine, 2, voters(Voters::of(set(&[2, 3]))));
-        assert_eq!(step(&mut machine, 3, gone(peer(3, 1))), []);
-        let out = step(&mut machine, 4, alive(peer(3, 2)));
+        let mut fixture = failover(Placement::Voter);
+        step(&mut fixture, 0, witness(peer(2, 1)));
+        step(&mut fixture, 0, alive(peer(3, 1)));
+        step(&mut fixture, 0, granted(peer(1, 1), 4));
+        step(&mut fixture, 0, granted(peer(3, 1), 5));
+        assert_eq!(step(&mut fixture, 1, leading), []);
+        step(&mut fixture, 2, voters(Voters::of(set(&[2, 3]))));
+        assert_eq!(step(&mut fixture, 3, gone(peer(3, 1))), []);
+        let out = step(&mut fixture, 4, alive(peer(3, 2)));
         assert_eq!(out, grant(peer(3, 2), 5), "it waited for one that may");
     }
 
     #[test]
     fn leader_role_does_not_move_while_a_witness_leads() {
-        let mut machine = failover(Placement::Leader);
-        step(&mut machine, 0, witness(peer(1, 1)));
-        step(&mut machine, 0, granted(peer(2, 1), 5));
-        assert_eq!(step(&mut machine, 1, leading), []);
-        assert_eq!(step(&mut machine, 2, gone(peer(2, 1))), []);
+        let mut fixture = failover(Placement::Leader);
+        step(&mut fixture, 0, witness(peer(1, 1)));
+        step(&mut fixture, 0, granted(peer(2, 1), 5));
+        assert_eq!(step(&mut fixture, 1, leading), []);
+        assert_eq!(step(&mut fixture, 2, gone(peer(2, 1))), []);
     }
 
     #[test]
     fn roles_spread_over_the_live_voters() {
         let specs = ["primary", "archive"].map(|name| spec(name, Placement::Voter));
-        let mut machine = Scene::new(&[1, 2, 3], 0, specs.into());
-        step(&mut machine, 0, alive(peer(2, 1)));
-        step(&mut machine, 0, alive(peer(9, 1)));
-        step(&mut machine, 0, granted(peer(1, 1), 5));
-        let out = step(&mut machine, 1, leading);
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, specs.into());
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, alive(peer(9, 1)));
+        step(&mut fixture, 0, granted(peer(1, 1), 5));
+        let out = step(&mut fixture, 1, leading);
         assert_eq!(out, [grant_of("archive", peer(2, 1), 0)]);
     }
 }
@@ -332,16 +341,16 @@ mod roles {
 mod voters {
     use super::*;
 
-    fn voter_management(voters: &[u64], target: usize) -> Scene {
-        Scene::new(voters, target, Vec::new())
+    fn voter_management(voters: &[u64], target: usize) -> Fixture {
+        Fixture::new(voters, target, Vec::new())
     }
 
     fn step(
-        scene: &mut Scene,
+        fixture: &mut Fixture,
         secs: u64,
-        change: impl FnOnce(&mut Scene) -> Input,
+        change: impl FnOnce(&mut Fixture) -> Input,
     ) -> Option<VoterChange> {
-        let out = super::step(scene, secs * 1000, change);
+        let out = super::step(fixture, secs * 1000, change);
         match &out[..] {
             [] => None,
             [Command::ChangeVoters(change)] => Some(change.clone()),
@@ -349,16 +358,16 @@ mod voters {
         }
     }
 
-    fn alive(node: u64, zone: Option<&str>) -> impl FnOnce(&mut Scene) -> Input {
+    fn alive(node: u64, zone: Option<&str>) -> impl FnOnce(&mut Fixture) -> Input {
         let zone = zone.map(|zone| Zone::new(zone).unwrap());
         member(peer(node, 1), move |member| member.zone = zone.clone())
     }
 
-    fn witness(node: u64) -> impl FnOnce(&mut Scene) -> Input {
+    fn witness(node: u64) -> impl FnOnce(&mut Fixture) -> Input {
         super::witness(peer(node, 1))
     }
 
-    fn gone(node: u64, left: bool) -> impl FnOnce(&mut Scene) -> Input {
+    fn gone(node: u64, left: bool) -> impl FnOnce(&mut Fixture) -> Input {
         let state = if left {
             MemberState::Left
         } else {
@@ -367,27 +376,27 @@ mod voters {
         ended(peer(node, 1), state)
     }
 
-    fn leaving(node: u64, is_leaving: bool) -> impl FnOnce(&mut Scene) -> Input {
-        move |scene| {
+    fn leaving(node: u64, is_leaving: bool) -> impl FnOnce(&mut Fixture) -> Input {
+        move |fixture| {
             match is_leaving {
-                true => scene.leaving.insert(NodeId(node)),
-                false => scene.leaving.remove(&NodeId(node)),
+                true => fixture.leaving.insert(NodeId(node)),
+                false => fixture.leaving.remove(&NodeId(node)),
             };
             Input::Changed
         }
     }
 
-    fn removed(nodes: &'static [u64]) -> impl FnOnce(&mut Scene) -> Input {
-        move |scene| {
+    fn removed(nodes: &'static [u64]) -> impl FnOnce(&mut Fixture) -> Input {
+        move |fixture| {
             for node in nodes.iter().copied() {
                 let command = Command::RemoveNode { node: NodeId(node) };
-                scene.apply(node, command);
+                fixture.apply(node, command);
             }
             Input::Changed
         }
     }
 
-    fn refused(why: ChangeRefused) -> impl FnOnce(&mut Scene) -> Input {
+    fn refused(why: ChangeRefused) -> impl FnOnce(&mut Fixture) -> Input {
         move |_| Input::Refused(why)
     }
 
@@ -398,103 +407,103 @@ mod voters {
 
     #[test]
     fn dead_voter_is_replaced_after_the_timeout_and_a_leaving_one_soon() {
-        let mut machine = voter_management(&[1, 2, 3], 3);
-        (2..=4).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        assert_eq!(step(&mut machine, 1, leading), None);
-        assert_eq!(step(&mut machine, 2, gone(3, false)), None);
-        let due = machine.deadline().map(|due| due.at);
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        (2..=4).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        assert_eq!(step(&mut fixture, 1, leading), None);
+        assert_eq!(step(&mut fixture, 2, gone(3, false)), None);
+        let due = fixture.deadline().map(|due| due.at);
         assert_eq!(due, Some(Time::from_millis(32_000)));
-        assert_eq!(step(&mut machine, 32, tick), change(&[3], &[4]));
+        assert_eq!(step(&mut fixture, 32, tick), change(&[3], &[4]));
         assert_eq!(
-            step(&mut machine, 33, alive(5, None)),
+            step(&mut fixture, 33, alive(5, None)),
             None,
             "one at a time"
         );
-        assert_eq!(step(&mut machine, 34, tick), change(&[3], &[4]), "again");
+        assert_eq!(step(&mut fixture, 34, tick), change(&[3], &[4]), "again");
         let joint = Voters::of(set(&[1, 2, 3])).changing_to(set(&[1, 2, 4]));
-        assert_eq!(step(&mut machine, 35, voters(joint.clone())), None);
-        assert_eq!(step(&mut machine, 36, voters(joint.settled())), None);
-        assert_eq!(step(&mut machine, 37, gone(2, true)), None);
-        assert_eq!(step(&mut machine, 38, tick), change(&[2], &[5]));
+        assert_eq!(step(&mut fixture, 35, voters(joint.clone())), None);
+        assert_eq!(step(&mut fixture, 36, voters(joint.settled())), None);
+        assert_eq!(step(&mut fixture, 37, gone(2, true)), None);
+        assert_eq!(step(&mut fixture, 38, tick), change(&[2], &[5]));
     }
 
     #[test]
-    fn learner_that_is_not_ready_to_vote_is_passed_over_and_tried_again_soon() {
+    fn lagging_learner_is_skipped_for_promotion_and_retried() {
         let behind = |node| refused(ChangeRefused::Behind(NodeId(node)));
-        let mut machine = voter_management(&[1, 2], 3);
-        (2..=4).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        assert_eq!(step(&mut machine, 1, leading), change(&[], &[3]));
-        assert_eq!(step(&mut machine, 1, behind(3)), change(&[], &[4]));
-        assert_eq!(step(&mut machine, 1, behind(4)), None);
-        let due = machine.deadline().map(|due| due.at);
+        let mut fixture = voter_management(&[1, 2], 3);
+        (2..=4).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        assert_eq!(step(&mut fixture, 1, leading), change(&[], &[3]));
+        assert_eq!(step(&mut fixture, 1, behind(3)), change(&[], &[4]));
+        assert_eq!(step(&mut fixture, 1, behind(4)), None);
+        let due = fixture.deadline().map(|due| due.at);
         assert_eq!(
             due,
             Some(Time::from_millis(1000) + super::super::voters::NOT_READY)
         );
-        assert_eq!(step(&mut machine, 2, tick), change(&[], &[3]));
+        assert_eq!(step(&mut fixture, 2, tick), change(&[], &[3]));
 
         let pending = refused(ChangeRefused::Pending);
-        assert_eq!(step(&mut machine, 2, pending), None);
-        let committed = step(&mut machine, 2, leading);
+        assert_eq!(step(&mut fixture, 2, pending), None);
+        let committed = step(&mut fixture, 2, leading);
         assert_eq!(committed, change(&[], &[3]), "not before the next commit");
     }
 
     #[test]
     fn restarted_voter_keeps_its_vote() {
-        let mut machine = voter_management(&[1, 2, 3], 3);
-        (2..=4).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        step(&mut machine, 1, leading);
-        assert_eq!(step(&mut machine, 2, gone(3, true)), None);
-        assert_eq!(step(&mut machine, 2, alive(3, None)), None);
-        assert_eq!(machine.deadline(), None);
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        (2..=4).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, leading);
+        assert_eq!(step(&mut fixture, 2, gone(3, true)), None);
+        assert_eq!(step(&mut fixture, 2, alive(3, None)), None);
+        assert_eq!(fixture.deadline(), None);
     }
 
     #[test]
     fn voter_that_returns_in_time_keeps_its_vote() {
-        let mut machine = voter_management(&[1, 2, 3], 3);
-        (2..=4).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        step(&mut machine, 1, leading);
-        step(&mut machine, 2, gone(3, false));
-        assert_eq!(step(&mut machine, 31, alive(3, None)), None);
-        assert_eq!(machine.deadline(), None);
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        (2..=4).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, leading);
+        step(&mut fixture, 2, gone(3, false));
+        assert_eq!(step(&mut fixture, 31, alive(3, None)), None);
+        assert_eq!(fixture.deadline(), None);
     }
 
     #[test]
-    fn vote_waits_for_a_voter_that_is_rebuilt() {
-        let mut machine = voter_management(&[1, 2, 5], 3);
+    fn demoted_voter_is_preferred_for_promotion_while_it_rebuilds() {
+        let mut fixture = voter_management(&[1, 2, 5], 3);
         [2, 4, 5]
             .into_iter()
-            .for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        step(&mut machine, 1, leading);
+            .for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, leading);
         let demoted = voters(Voters::of(set(&[1, 2])));
-        assert_eq!(step(&mut machine, 2, demoted), change(&[], &[5]));
+        assert_eq!(step(&mut fixture, 2, demoted), change(&[], &[5]));
         let behind = || refused(ChangeRefused::Behind(NodeId(5)));
-        assert_eq!(step(&mut machine, 2, behind()), None);
-        assert_eq!(step(&mut machine, 3, gone(5, false)), None);
-        assert_eq!(step(&mut machine, 4, alive(5, None)), change(&[], &[5]));
-        assert_eq!(step(&mut machine, 4, behind()), None);
-        // Another one gets it when that node leaves, or takes too long.
+        assert_eq!(step(&mut fixture, 2, behind()), None);
+        assert_eq!(step(&mut fixture, 3, gone(5, false)), None);
+        assert_eq!(step(&mut fixture, 4, alive(5, None)), change(&[], &[5]));
+        assert_eq!(step(&mut fixture, 4, behind()), None);
+        // Another node is promoted when n5 leaves, or takes too long to catch up.
         let to_another = change(&[], &[4]);
-        assert_eq!(step(&mut machine.clone(), 5, gone(5, true)), to_another);
-        assert_eq!(step(&mut machine, 31, behind()), None);
-        assert_eq!(step(&mut machine, 32, behind()), to_another);
+        assert_eq!(step(&mut fixture.clone(), 5, gone(5, true)), to_another);
+        assert_eq!(step(&mut fixture, 31, behind()), None);
+        assert_eq!(step(&mut fixture, 32, behind()), to_another);
     }
 
     #[test]
     fn learners_become_voters_in_pairs() {
-        let mut machine = voter_management(&[1, 2, 3], 5);
-        (2..=3).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        step(&mut machine, 1, leading);
+        let mut fixture = voter_management(&[1, 2, 3], 5);
+        (2..=3).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, leading);
         assert_eq!(
-            step(&mut machine, 2, alive(4, None)),
+            step(&mut fixture, 2, alive(4, None)),
             None,
             "four is no better"
         );
-        assert_eq!(step(&mut machine, 3, alive(5, None)), change(&[], &[4, 5]));
-        let mut machine = voter_management(&[1, 2], 5);
-        step(&mut machine, 0, alive(2, None));
-        step(&mut machine, 1, leading);
-        assert_eq!(step(&mut machine, 2, alive(3, None)), change(&[], &[3]));
+        assert_eq!(step(&mut fixture, 3, alive(5, None)), change(&[], &[4, 5]));
+        let mut fixture = voter_management(&[1, 2], 5);
+        step(&mut fixture, 0, alive(2, None));
+        step(&mut fixture, 1, leading);
+        assert_eq!(step(&mut fixture, 2, alive(3, None)), change(&[], &[3]));
         let mut manual = voter_management(&[1], 0);
         step(&mut manual, 1, leading);
         (2..=3).for_each(|node| assert_eq!(step(&mut manual, 2, alive(node, None)), None));
@@ -521,16 +530,16 @@ mod voters {
 
     #[test]
     fn witnesses_never_become_the_majority() {
-        let mut machine = voter_management(&[1, 2, 3], 3);
-        step(&mut machine, 0, alive(2, None));
-        step(&mut machine, 0, witness(3));
-        step(&mut machine, 0, witness(4));
-        step(&mut machine, 1, leading);
-        step(&mut machine, 2, gone(2, false));
-        assert_eq!(step(&mut machine, 32, tick), None);
-        step(&mut machine, 33, alive(2, None));
-        step(&mut machine, 34, gone(3, false));
-        let chosen = step(&mut machine, 64, tick);
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        step(&mut fixture, 0, alive(2, None));
+        step(&mut fixture, 0, witness(3));
+        step(&mut fixture, 0, witness(4));
+        step(&mut fixture, 1, leading);
+        step(&mut fixture, 2, gone(2, false));
+        assert_eq!(step(&mut fixture, 32, tick), None);
+        step(&mut fixture, 33, alive(2, None));
+        step(&mut fixture, 34, gone(3, false));
+        let chosen = step(&mut fixture, 64, tick);
         assert_eq!(chosen, change(&[3], &[4]), "a witness for a witness");
         let mut five = voter_management(&[1, 2, 3, 4, 5], 5);
         (2..=3).for_each(|node| drop(step(&mut five, 0, alive(node, None))));
@@ -542,29 +551,29 @@ mod voters {
 
     #[test]
     fn dead_voters_are_removed_without_replacement_if_that_helps() {
-        let mut machine = voter_management(&[1, 2, 3, 4, 5], 5);
-        (2..=5).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        step(&mut machine, 1, leading);
-        step(&mut machine, 2, gone(5, false));
-        assert_eq!(step(&mut machine, 32, tick), None, "four stand no more");
-        step(&mut machine, 33, gone(4, false));
-        assert_eq!(step(&mut machine, 63, tick), change(&[4, 5], &[]));
-        let mut machine = voter_management(&[1, 2, 3], 3);
-        step(&mut machine, 0, alive(2, None));
-        step(&mut machine, 1, leading);
-        assert_eq!(step(&mut machine, 99, tick), None, "two stand none");
+        let mut fixture = voter_management(&[1, 2, 3, 4, 5], 5);
+        (2..=5).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, leading);
+        step(&mut fixture, 2, gone(5, false));
+        assert_eq!(step(&mut fixture, 32, tick), None, "four stand no more");
+        step(&mut fixture, 33, gone(4, false));
+        assert_eq!(step(&mut fixture, 63, tick), change(&[4, 5], &[]));
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        step(&mut fixture, 0, alive(2, None));
+        step(&mut fixture, 1, leading);
+        assert_eq!(step(&mut fixture, 99, tick), None, "two stand none");
     }
 
     #[test]
     fn removed_node_loses_its_vote_at_once_and_gets_none() {
-        let mut machine = voter_management(&[1, 2, 3], 3);
-        (2..=4).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        step(&mut machine, 1, leading);
-        assert_eq!(step(&mut machine, 2, removed(&[3])), change(&[3], &[4]));
-        let mut machine = voter_management(&[1, 2, 3], 5);
-        (2..=5).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        step(&mut machine, 1, removed(&[3, 4, 5]));
-        assert_eq!(step(&mut machine, 2, leading), change(&[3], &[]));
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        (2..=4).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, leading);
+        assert_eq!(step(&mut fixture, 2, removed(&[3])), change(&[3], &[4]));
+        let mut fixture = voter_management(&[1, 2, 3], 5);
+        (2..=5).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, removed(&[3, 4, 5]));
+        assert_eq!(step(&mut fixture, 2, leading), change(&[3], &[]));
         let mut alone = voter_management(&[1], 3);
         step(&mut alone, 1, leading);
         assert_eq!(
@@ -575,77 +584,77 @@ mod voters {
     }
 
     #[test]
-    fn voters_that_leave_are_replaced_at_once_or_let_go() {
-        let mut machine = voter_management(&[1, 2, 3], 3);
-        (2..=4).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        step(&mut machine, 1, leading);
-        let mut learner = machine.clone();
+    fn leaving_voters_are_replaced_or_removed_at_once() {
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        (2..=4).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, leading);
+        let mut learner = fixture.clone();
         assert_eq!(step(&mut learner, 2, leaving(4, true)), None);
         assert_eq!(step(&mut learner, 2, leaving(3, true)), change(&[3], &[]));
 
-        assert_eq!(step(&mut machine, 2, leaving(2, true)), change(&[2], &[4]));
-        step(&mut machine, 2, voters(Voters::of(set(&[1, 3, 4]))));
-        assert_eq!(step(&mut machine, 3, leaving(3, true)), change(&[3], &[]));
-        step(&mut machine, 3, voters(Voters::of(set(&[1, 4]))));
-        assert_eq!(step(&mut machine, 4, leaving(3, false)), change(&[], &[3]));
+        assert_eq!(step(&mut fixture, 2, leaving(2, true)), change(&[2], &[4]));
+        step(&mut fixture, 2, voters(Voters::of(set(&[1, 3, 4]))));
+        assert_eq!(step(&mut fixture, 3, leaving(3, true)), change(&[3], &[]));
+        step(&mut fixture, 3, voters(Voters::of(set(&[1, 4]))));
+        assert_eq!(step(&mut fixture, 4, leaving(3, false)), change(&[], &[3]));
     }
 
     #[test]
     fn leader_is_the_last_voter_to_leave() {
-        let mut machine = voter_management(&[1, 2, 3], 3);
-        (2..=3).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        (1..=3).for_each(|node| drop(step(&mut machine, 0, leaving(node, true))));
-        assert!(!machine.cluster().has_others());
-        let chosen = step(&mut machine, 1, leading);
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        (2..=3).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        (1..=3).for_each(|node| drop(step(&mut fixture, 0, leaving(node, true))));
+        assert!(!fixture.cluster().has_others());
+        let chosen = step(&mut fixture, 1, leading);
         assert_eq!(chosen, change(&[2, 3], &[]));
-        step(&mut machine, 1, voters(Voters::of(set(&[1]))));
-        assert_eq!(step(&mut machine, 2, leading), None);
+        step(&mut fixture, 1, voters(Voters::of(set(&[1]))));
+        assert_eq!(step(&mut fixture, 2, leading), None);
     }
 
     #[test]
-    fn voter_that_has_left_and_stays_away_is_let_go() {
-        let mut machine = voter_management(&[1, 2, 3], 3);
-        (2..=3).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        step(&mut machine, 1, leading);
-        assert_eq!(step(&mut machine, 2, gone(3, true)), None);
-        assert_eq!(step(&mut machine, 3, tick), change(&[3], &[]));
+    fn voter_that_has_left_and_stays_away_is_removed() {
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        (2..=3).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, leading);
+        assert_eq!(step(&mut fixture, 2, gone(3, true)), None);
+        assert_eq!(step(&mut fixture, 3, tick), change(&[3], &[]));
     }
 
     #[test]
-    fn by_hand_a_voter_that_leaves_is_not_replaced() {
-        let mut machine = voter_management(&[1, 2], 0);
-        (2..=3).for_each(|node| drop(step(&mut machine, 0, alive(node, None))));
-        step(&mut machine, 1, leading);
-        assert_eq!(step(&mut machine, 2, gone(2, false)), None);
-        assert_eq!(step(&mut machine, 99, tick), None);
-        step(&mut machine, 99, alive(2, None));
-        assert_eq!(step(&mut machine, 99, leaving(2, true)), change(&[2], &[]));
-        step(&mut machine, 99, voters(Voters::of(set(&[1]))));
-        assert_eq!(step(&mut machine, 99, leaving(1, true)), None);
+    fn manual_voter_management_does_not_replace_a_leaving_voter() {
+        let mut fixture = voter_management(&[1, 2], 0);
+        (2..=3).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, leading);
+        assert_eq!(step(&mut fixture, 2, gone(2, false)), None);
+        assert_eq!(step(&mut fixture, 99, tick), None);
+        step(&mut fixture, 99, alive(2, None));
+        assert_eq!(step(&mut fixture, 99, leaving(2, true)), change(&[2], &[]));
+        step(&mut fixture, 99, voters(Voters::of(set(&[1]))));
+        assert_eq!(step(&mut fixture, 99, leaving(1, true)), None);
     }
 
     #[test]
     fn votes_spread_over_zones() {
-        let mut machine = voter_management(&[1, 2, 3], 3);
+        let mut fixture = voter_management(&[1, 2, 3], 3);
         let zones = [(2, "a"), (3, "b"), (4, "a"), (5, "c"), (6, "b")];
         for (node, zone) in zones {
-            step(&mut machine, 0, alive(node, Some(zone)));
+            step(&mut fixture, 0, alive(node, Some(zone)));
         }
-        step(&mut machine, 1, leading);
-        step(&mut machine, 2, gone(3, true));
-        assert_eq!(step(&mut machine, 3, tick), change(&[3], &[5]));
+        step(&mut fixture, 1, leading);
+        step(&mut fixture, 2, gone(3, true));
+        assert_eq!(step(&mut fixture, 3, tick), change(&[3], &[5]));
     }
 
     #[test]
     fn new_leader_waits_before_it_replaces_unknown_voters() {
-        let mut machine = voter_management(&[1, 2, 3], 3);
-        step(&mut machine, 0, alive(2, None));
-        step(&mut machine, 0, alive(4, None));
-        assert_eq!(step(&mut machine, 10, leading), None);
-        assert_eq!(step(&mut machine, 39, tick), None);
-        assert_eq!(step(&mut machine, 40, tick), change(&[3], &[4]));
-        step(&mut machine, 41, following);
-        assert_eq!(machine.deadline(), None);
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        step(&mut fixture, 0, alive(2, None));
+        step(&mut fixture, 0, alive(4, None));
+        assert_eq!(step(&mut fixture, 10, leading), None);
+        assert_eq!(step(&mut fixture, 39, tick), None);
+        assert_eq!(step(&mut fixture, 40, tick), change(&[3], &[4]));
+        step(&mut fixture, 41, following);
+        assert_eq!(fixture.deadline(), None);
     }
 }
 
@@ -657,23 +666,23 @@ mod exclusive {
         Command::Placement(PlacementCommand::ExpireRole { role, expected })
     }
 
-    fn granted(role: &RoleName, to: Peer, epoch: u64) -> impl FnOnce(&mut Scene) -> Input {
+    fn granted(role: &RoleName, to: Peer, epoch: u64) -> impl FnOnce(&mut Fixture) -> Input {
         let role = role.clone();
-        move |scene| {
-            let expected = scene.state.role(&role).unwrap_or_default().epoch;
+        move |fixture| {
+            let expected = fixture.state.role(&role).unwrap_or_default().epoch;
             let grant = Command::GrantRole {
                 role,
                 holder: to,
                 expected,
             };
-            scene.apply(epoch, grant);
+            fixture.apply(epoch, grant);
             Input::Changed
         }
     }
 
-    fn applied(index: u64, command: Command) -> impl FnOnce(&mut Scene) -> Input {
-        move |scene| {
-            scene.apply(index, command);
+    fn applied(index: u64, command: Command) -> impl FnOnce(&mut Fixture) -> Input {
+        move |fixture| {
+            fixture.apply(index, command);
             Input::Changed
         }
     }
@@ -683,24 +692,24 @@ mod exclusive {
         let role = RoleName::new("device").unwrap();
         let mut spec = RoleSpec::new(role.clone(), Placement::Voter);
         spec.exclusive = true;
-        let mut scene = Scene::new(&[1, 2, 3], 0, [spec].into());
-        step(&mut scene, 0, alive(peer(2, 1)));
-        step(&mut scene, 0, granted(&role, peer(2, 1), 5));
-        assert_eq!(step(&mut scene, 1, leading), []);
-        scene.asked.insert(NodeId(2), Time::from_millis(10));
-        let mut silent = scene.clone();
-        assert_eq!(step(&mut scene, 12, gone(peer(2, 1))), [expire(&role, 5)]);
-        let mut released = scene.clone();
-        assert_eq!(step(&mut scene, 20, applied(6, expire(&role, 5))), []);
-        let mut expired = scene.clone();
-        scene.asked.insert(NodeId(2), Time::from_millis(30));
-        assert_eq!(step(&mut scene, 3_309, tick), [], "it may still act");
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
+        assert_eq!(step(&mut fixture, 1, leading), []);
+        fixture.asked.insert(NodeId(2), Time::from_millis(10));
+        let mut silent = fixture.clone();
+        assert_eq!(step(&mut fixture, 12, gone(peer(2, 1))), [expire(&role, 5)]);
+        let mut released = fixture.clone();
+        assert_eq!(step(&mut fixture, 20, applied(6, expire(&role, 5))), []);
+        let mut expired = fixture.clone();
+        fixture.asked.insert(NodeId(2), Time::from_millis(30));
+        assert_eq!(step(&mut fixture, 3_309, tick), [], "it may still act");
         let grant = [Command::GrantRole {
             role: role.clone(),
             holder: peer(1, 1),
             expected: Epoch(6),
         }];
-        assert_eq!(step(&mut scene, 3_310, tick), grant);
+        assert_eq!(step(&mut fixture, 3_310, tick), grant);
 
         let release = Command::ReleaseRole {
             role: role.clone(),
@@ -733,11 +742,11 @@ mod exclusive {
 mod candidates {
     use super::*;
 
-    fn reports(node: u64, position: u64, priority: u8) -> impl FnOnce(&mut Scene) -> Input {
-        move |scene| {
+    fn reports(node: u64, position: u64, priority: u8) -> impl FnOnce(&mut Fixture) -> Input {
+        move |fixture| {
             let report = Candidate { position, priority }.to_text();
             let key = "role/primary".into();
-            scene
+            fixture
                 .gossip
                 .set_entry(peer(node, 1), key, report.into_bytes().into());
             Input::Changed
@@ -748,34 +757,34 @@ mod candidates {
     fn most_advanced_node_of_the_highest_priority_gets_the_role() {
         let role = RoleName::new("primary").unwrap();
         let spec = RoleSpec::new(role, Placement::Voter);
-        let mut scene = Scene::new(&[1, 2, 3, 4], 0, [spec].into());
+        let mut fixture = Fixture::new(&[1, 2, 3, 4], 0, [spec].into());
         for node in 2..=4 {
-            step(&mut scene, 0, alive(peer(node, 1)));
+            step(&mut fixture, 0, alive(peer(node, 1)));
         }
-        let chosen = |scene: &Scene| match &step(&mut scene.clone(), 1, leading)[..] {
+        let chosen = |fixture: &Fixture| match &step(&mut fixture.clone(), 1, leading)[..] {
             [Command::GrantRole { holder, .. }] => holder.node.0,
             other => panic!("{other:?}"),
         };
-        assert_eq!(chosen(&scene), 1);
-        step(&mut scene, 0, reports(2, 90, 1));
-        step(&mut scene, 0, reports(3, 90, 5));
-        step(&mut scene, 0, reports(4, 70, 9));
-        assert_eq!(chosen(&scene), 3);
-        step(&mut scene, 0, reports(3, 90, 0));
-        assert_eq!(chosen(&scene), 2, "n3 never gets it");
+        assert_eq!(chosen(&fixture), 1);
+        step(&mut fixture, 0, reports(2, 90, 1));
+        step(&mut fixture, 0, reports(3, 90, 5));
+        step(&mut fixture, 0, reports(4, 70, 9));
+        assert_eq!(chosen(&fixture), 3);
+        step(&mut fixture, 0, reports(3, 90, 0));
+        assert_eq!(chosen(&fixture), 2, "n3 never gets it");
     }
 
     #[test]
-    fn role_that_no_node_is_fit_for_is_granted_after_a_better_report() {
+    fn role_without_a_candidate_is_granted_after_a_better_report() {
         let role = RoleName::new("primary").unwrap();
         let spec = RoleSpec::new(role.clone(), Placement::Voter);
-        let mut scene = Scene::new(&[1], 0, [spec].into());
-        step(&mut scene, 0, reports(1, 90, 0));
-        assert_eq!(step(&mut scene, 1, leading), []);
-        let deadline = scene.deadline().map(|deadline| deadline.at);
+        let mut fixture = Fixture::new(&[1], 0, [spec].into());
+        step(&mut fixture, 0, reports(1, 90, 0));
+        assert_eq!(step(&mut fixture, 1, leading), []);
+        let deadline = fixture.deadline().map(|deadline| deadline.at);
         assert_eq!(deadline, Some(Time::from_millis(2001)));
-        let report = |scene: &mut Scene| {
-            reports(1, 90, 1)(scene);
+        let report = |fixture: &mut Fixture| {
+            reports(1, 90, 1)(fixture);
             Input::Tick
         };
         let granted = Command::GrantRole {
@@ -783,44 +792,44 @@ mod candidates {
             holder: peer(1, 1),
             expected: Epoch(0),
         };
-        assert_eq!(step(&mut scene, 2001, report), [granted]);
+        assert_eq!(step(&mut fixture, 2001, report), [granted]);
     }
 
     #[test]
     fn node_with_the_data_gets_the_role_though_it_was_gone_a_moment_ago() {
         let role = RoleName::new("primary").unwrap();
         let spec = RoleSpec::new(role.clone(), Placement::Voter);
-        let mut scene = Scene::new(&[1, 2, 3], 0, [spec].into());
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
         let grant = |node, expected| Command::GrantRole {
             role: role.clone(),
             holder: peer(node, 1),
             expected: Epoch(expected),
         };
         let apply = |index, command| {
-            move |scene: &mut Scene| {
-                scene.apply(index, command);
+            move |fixture: &mut Fixture| {
+                fixture.apply(index, command);
                 Input::Changed
             }
         };
-        step(&mut scene, 0, alive(peer(2, 1)));
-        step(&mut scene, 0, alive(peer(3, 1)));
-        step(&mut scene, 0, apply(5, grant(2, 0)));
-        step(&mut scene, 1, leading);
-        assert_eq!(step(&mut scene, 2, gone(peer(2, 1))), [grant(1, 5)]);
-        step(&mut scene, 3, apply(9, grant(3, 5)));
-        step(&mut scene, 4, alive(peer(2, 1)));
-        step(&mut scene, 5, reports(2, 90, 1));
-        assert_eq!(step(&mut scene, 6, gone(peer(3, 1))), [grant(2, 9)]);
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, alive(peer(3, 1)));
+        step(&mut fixture, 0, apply(5, grant(2, 0)));
+        step(&mut fixture, 1, leading);
+        assert_eq!(step(&mut fixture, 2, gone(peer(2, 1))), [grant(1, 5)]);
+        step(&mut fixture, 3, apply(9, grant(3, 5)));
+        step(&mut fixture, 4, alive(peer(2, 1)));
+        step(&mut fixture, 5, reports(2, 90, 1));
+        assert_eq!(step(&mut fixture, 6, gone(peer(3, 1))), [grant(2, 9)]);
     }
 }
 
 mod leases_and_drains {
     use super::*;
 
-    fn granted(scene: &mut Scene) -> Input {
+    fn granted(fixture: &mut Fixture) -> Input {
         let role = RoleName::new("primary").unwrap();
         let (holder, expected) = (peer(1, 1), Epoch(0));
-        scene.apply(
+        fixture.apply(
             5,
             Command::GrantRole {
                 role,
@@ -832,43 +841,50 @@ mod leases_and_drains {
     }
 
     #[test]
-    fn lease_counts_from_when_it_was_asked_for() {
-        let mut scene = Scene::new(&[1, 2, 3], 0, Vec::new());
-        assert_eq!(outputs(&mut scene, 100, granted), [Output::ConfirmRoles]);
-        assert_eq!(scene.placer.lease_end(), None);
-        assert_eq!(outputs(&mut scene, 150, tick), [], "one question at a time");
-        let answered = |_: &mut Scene| Input::RolesConfirmed(true);
-        assert_eq!(outputs(&mut scene, 400, answered), []);
+    fn lease_starts_when_its_renewal_is_requested() {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+        assert_eq!(outputs(&mut fixture, 100, granted), [Output::ConfirmRoles]);
+        assert_eq!(fixture.placer.lease_end(), None);
+        assert_eq!(
+            outputs(&mut fixture, 150, tick),
+            [],
+            "one question at a time"
+        );
+        let answered = |_: &mut Fixture| Input::RolesConfirmed(true);
+        assert_eq!(outputs(&mut fixture, 400, answered), []);
         let end = Some(Time::from_millis(100 + 2_700));
-        assert_eq!(scene.placer.lease_end(), end);
-        assert_eq!(outputs(&mut scene, 474, tick), []);
-        assert_eq!(outputs(&mut scene, 475, tick), [Output::ConfirmRoles]);
-        let unanswered = |_: &mut Scene| Input::RolesConfirmed(false);
-        assert_eq!(outputs(&mut scene, 1_200, unanswered), []);
-        assert_eq!(scene.placer.lease_end(), end, "no answer renews nothing");
-        assert_eq!(outputs(&mut scene, 1_300, tick), [Output::ConfirmRoles]);
-        let late = outputs(&mut scene, 1_900, answered);
+        assert_eq!(fixture.placer.lease_end(), end);
+        assert_eq!(outputs(&mut fixture, 474, tick), []);
+        assert_eq!(outputs(&mut fixture, 475, tick), [Output::ConfirmRoles]);
+        let unanswered = |_: &mut Fixture| Input::RolesConfirmed(false);
+        assert_eq!(outputs(&mut fixture, 1_200, unanswered), []);
+        assert_eq!(fixture.placer.lease_end(), end, "no answer renews nothing");
+        assert_eq!(outputs(&mut fixture, 1_300, tick), [Output::ConfirmRoles]);
+        let late = outputs(&mut fixture, 1_900, answered);
         assert_eq!(late, [Output::ConfirmRoles], "little of the lease is left");
     }
 
     #[test]
     fn draining_node_is_drained_when_it_neither_leads_nor_holds_a_role() {
-        let mut scene = Scene::new(&[1, 2, 3], 0, Vec::new());
-        outputs(&mut scene, 0, granted);
-        let drain = |scene: &mut Scene| {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+        outputs(&mut fixture, 0, granted);
+        let drain = |fixture: &mut Fixture| {
             let peer = peer(1, 1);
-            scene.apply(6, Command::Placement(PlacementCommand::Drain { peer }));
+            fixture.apply(6, Command::Placement(PlacementCommand::Drain { peer }));
             Input::Changed
         };
         let avoid = Output::Avoid {
             peer: peer(1, 1),
             is_draining: true,
         };
-        assert_eq!(outputs(&mut scene, 1, drain), [Output::Drain(true), avoid]);
-        let moved = |scene: &mut Scene| {
+        assert_eq!(
+            outputs(&mut fixture, 1, drain),
+            [Output::Drain(true), avoid]
+        );
+        let moved = |fixture: &mut Fixture| {
             let role = RoleName::new("primary").unwrap();
             let (holder, expected) = (peer(2, 1), Epoch(5));
-            scene.apply(
+            fixture.apply(
                 7,
                 Command::GrantRole {
                     role,
@@ -879,32 +895,32 @@ mod leases_and_drains {
             Input::Changed
         };
         let drained = Notice::Drained { restart: None };
-        assert_eq!(outputs(&mut scene, 2, moved), [Output::Notify(drained)]);
+        assert_eq!(outputs(&mut fixture, 2, moved), [Output::Notify(drained)]);
     }
 
     #[test]
     fn nothing_moves_in_a_pause_and_the_leader_ends_it() {
         let role = RoleName::new("primary").unwrap();
         let spec = RoleSpec::new(role, Placement::Voter);
-        let mut scene = Scene::new(&[1, 2, 3], 0, [spec].into());
-        let pause = |scene: &mut Scene| {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
+        let pause = |fixture: &mut Fixture| {
             let lasts = Duration::from_secs(10);
-            scene.apply(5, Command::Placement(PlacementCommand::Pause { lasts }));
+            fixture.apply(5, Command::Placement(PlacementCommand::Pause { lasts }));
             Input::Changed
         };
-        assert_eq!(step(&mut scene, 0, pause), []);
-        assert_eq!(step(&mut scene, 1_000, leading), [], "it grants no role");
-        assert_eq!(step(&mut scene, 10_999, tick), []);
+        assert_eq!(step(&mut fixture, 0, pause), []);
+        assert_eq!(step(&mut fixture, 1_000, leading), [], "it grants no role");
+        assert_eq!(step(&mut fixture, 10_999, tick), []);
         let pause = LogIndex(5);
         let resume = Command::Placement(PlacementCommand::Resume { pause });
-        let out = step(&mut scene, 11_000, tick);
+        let out = step(&mut fixture, 11_000, tick);
         assert_eq!(out, core::slice::from_ref(&resume));
-        let resumed = |scene: &mut Scene| {
-            scene.apply(6, resume);
+        let resumed = |fixture: &mut Fixture| {
+            fixture.apply(6, resume);
             Input::Changed
         };
         assert_eq!(
-            step(&mut scene, 11_001, resumed).len(),
+            step(&mut fixture, 11_001, resumed).len(),
             1,
             "the role is granted"
         );
@@ -912,8 +928,8 @@ mod leases_and_drains {
 }
 
 #[test]
-fn plan_that_ended_before_this_start_is_no_news() {
-    let mut scene = Scene::new(&[1], 1, Vec::new());
+fn rolling_restart_that_ended_before_this_boot_is_not_reported() {
+    let mut fixture = Fixture::new(&[1], 1, Vec::new());
     for (index, restarts) in [(5, 0), (12, 1)] {
         let order = crate::control::RestartOrder {
             nodes: Vec::new(),
@@ -922,24 +938,24 @@ fn plan_that_ended_before_this_start_is_no_news() {
         };
         let (plan, end) = (LogIndex(index), RestartEnd::Finished);
         let begin = PlacementCommand::BeginRestart(order);
-        scene.apply(index, Command::Placement(begin));
+        fixture.apply(index, Command::Placement(begin));
         let end = PlacementCommand::EndRestart { plan, end };
-        scene.apply(index + 1, Command::Placement(end));
-        let out = outputs(&mut scene, index, |_| Input::Changed);
+        fixture.apply(index + 1, Command::Placement(end));
+        let out = outputs(&mut fixture, index, |_| Input::Changed);
         let is_new = |it: &Output| matches!(it, Output::Notify(Notice::Restart(_)));
         assert_eq!(out.iter().filter(|it| is_new(it)).count(), restarts);
-        assert_eq!(scene.placer.stats().rolling_restarts, restarts as u64);
+        assert_eq!(fixture.placer.stats().rolling_restarts, restarts as u64);
     }
 }
 
 #[test]
-fn each_loss_is_given_time_before_a_side_is_advised_to_stop() {
-    let mut scene = Scene::new(&[1, 2, 3], 3, Vec::new());
-    let advice = |scene: &mut Scene, secs: u64, state| {
+fn split_brain_advice_waits_anew_after_each_loss_of_the_majority() {
+    let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
+    let advice = |fixture: &mut Fixture, secs: u64, state| {
         for node in [2, 3] {
-            scene.set_member(peer(node, 1), state, |_| {});
+            fixture.set_member(peer(node, 1), state, |_| {});
         }
-        let out = outputs(scene, secs * 1000, |_| Input::Changed);
+        let out = outputs(fixture, secs * 1000, |_| Input::Changed);
         let verdict = |it| {
             let Output::Notify(Notice::Advice { verdict, .. }) = it else {
                 return None;
@@ -961,7 +977,7 @@ fn each_loss_is_given_time_before_a_side_is_advised_to_stop() {
         (69, dead, None),
         (70, dead, Some(Verdict::Stop)),
     ] {
-        assert_eq!(advice(&mut scene, secs, state), expected, "{secs} s");
+        assert_eq!(advice(&mut fixture, secs, state), expected, "{secs} s");
     }
 }
 
@@ -969,35 +985,35 @@ mod restarts {
     use super::*;
     use crate::control::{RestartEnd, RestartOrder};
 
-    /// Of these voters each is to restart; n1 leads. What it proposes is applied at once.
+    /// A rolling restart of all voters. n1 leads, and its proposals are applied at once.
     struct Cluster {
-        scene: Scene,
+        fixture: Fixture,
         index: u64,
     }
 
     impl Cluster {
         fn new(voters: &[u64]) -> Cluster {
-            let mut scene = Scene::new(voters, 0, Vec::new());
+            let mut fixture = Fixture::new(voters, 0, Vec::new());
             for node in &voters[1..] {
-                step(&mut scene, 0, alive(peer(*node, 1)));
+                step(&mut fixture, 0, alive(peer(*node, 1)));
             }
-            step(&mut scene, 0, leading);
+            step(&mut fixture, 0, leading);
             let order = RestartOrder {
                 nodes: voters.iter().map(|node| peer(*node, 1)).collect(),
                 verify: Duration::from_secs(2),
                 timeout: Duration::from_secs(20),
             };
-            scene.apply(1, Command::Placement(PlacementCommand::BeginRestart(order)));
-            Cluster { scene, index: 1 }
+            fixture.apply(1, Command::Placement(PlacementCommand::BeginRestart(order)));
+            Cluster { fixture, index: 1 }
         }
 
-        /// Steps at `secs`, and says whose turn it is then, or how the plan ended.
+        /// Steps at `secs`. Returns the node whose turn it is to restart, or how the plan ended.
         fn at(&mut self, secs: u64) -> Result<Option<u64>, RestartEnd> {
-            for command in step(&mut self.scene, secs * 1000, |_| Input::Changed) {
+            for command in step(&mut self.fixture, secs * 1000, |_| Input::Changed) {
                 self.index += 1;
-                self.scene.apply(self.index, command);
+                self.fixture.apply(self.index, command);
             }
-            let plan = self.scene.state.placement().restart.clone().unwrap();
+            let plan = self.fixture.state.placement().restart.clone().unwrap();
             match plan.end {
                 Some(end) => Err(end),
                 None => Ok(plan.current.map(|peer| peer.node.0)),
@@ -1005,7 +1021,7 @@ mod restarts {
         }
 
         fn restarted(&mut self, node: u64) {
-            self.scene
+            self.fixture
                 .set_member(peer(node, 2), MemberState::Alive, |_| {});
         }
     }
@@ -1025,9 +1041,9 @@ mod restarts {
     }
 
     #[test]
-    fn restart_waits_for_unwell_voters_and_then_stops() {
+    fn restart_waits_for_lagging_voters_and_then_stops() {
         let mut cluster = Cluster::new(&[1, 2, 3, 4, 5]);
-        cluster.scene.behind.insert(NodeId(4));
+        cluster.fixture.behind.insert(NodeId(4));
         assert_eq!(
             cluster.at(1),
             Ok(None),

@@ -13,8 +13,8 @@ use crate::time::{Deadline, Time, Timer, Timers, Wake};
 
 /// A participant that has not voted by then makes the transaction fail.
 pub(super) const VOTE_MAX: Duration = Duration::from_secs(8);
-/// Acknowledged decisions are forgotten once there are so many. A thousand coordinators may have as
-/// many each, and share the room in the log's state.
+/// Acknowledged decisions are forgotten in batches of this size. It is small, because a thousand
+/// coordinators may share the room in the log's state.
 const SETTLE_AFTER: u64 = 32;
 
 /// A participant is told the end of a transaction less and less often, but at least this often.

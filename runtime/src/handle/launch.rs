@@ -171,7 +171,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         } = prepared;
         let (mailbox, driver_events) = async_channel::bounded(MAILBOX);
         let (handles_token, handles) = async_channel::bounded(1);
-        let (journal_token, wal_writer_over) = async_channel::bounded::<Infallible>(1);
+        let (wal_writer_token, wal_writer_over) = async_channel::bounded::<Infallible>(1);
         let (over_token, over) = async_channel::bounded::<Infallible>(1);
         let (started, has_started) = async_channel::bounded(1);
         let known = setup.known_members;
@@ -208,7 +208,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let node = start.node();
         let (recorder, recorder_over) = recorder::launch(runtime, setup.recording, start);
         let writing = wal_writer::write(runtime.clone(), setup.disk, records, mailbox);
-        spawn(runtime, writing, journal_token);
+        spawn(runtime, writing, wal_writer_token);
         let (found, resolver, port) = (setup.discovery, setup.resolver, address.port());
         discovery::launch(&context, found, &resolver, &seed, port, known);
         let http_addresses = http.addresses;

@@ -210,7 +210,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Tells all nodes which tables this one has, in place of those it had under the same role.
-    /// Whoever holds the role owns them: writes go there, under the epoch of the role, and reads to
+    /// The role's holder owns them: writes go there, under the epoch of the role, and reads to
     /// the others. Without a role nobody may write them. Names are as statements write them, and
     /// one that ends in `*` stands for all that begin so.
     ///

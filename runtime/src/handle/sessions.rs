@@ -128,8 +128,8 @@ impl<S: Runtime> Sessions<S> {
         }
     }
 
-    /// Goes on with a session, here, with its last saved state. Whoever held it before can save
-    /// nothing any more.
+    /// Resumes a session on this node, with its last saved state. Its previous holder can no
+    /// longer save.
     ///
     /// Waits while the session's node is being replaced, for ever without a quorum. If the future
     /// is dropped, the session may have moved here all the same: resume it again.

@@ -263,8 +263,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             let since = self.now();
             while let Err(refused) = self.inner.inbox.offer(own) {
                 let context = &self.running()?.context;
-                let patience = context.transport.retry_interval * context.transport.attempts;
-                if context.mailbox.is_closed() || self.now().since(since) >= patience {
+                let timeout = context.transport.retry_interval * context.transport.attempts;
+                if context.mailbox.is_closed() || self.now().since(since) >= timeout {
                     return Err(match before {
                         0 => Error::Backlog { target },
                         _ => Error::Disconnected { target },

@@ -61,14 +61,14 @@ fn admit<S: Runtime>(context: &Arc<NodeContext<S>>, stream: S::Stream, address: 
     match context.limiter.admit(context.runtime.now(), address.ip()) {
         Ok(permit) => {
             let socket = Socket::new(context, stream);
-            context.spawn(greet(context.clone(), socket, address, permit));
+            context.spawn(serve_accepted(context.clone(), socket, address, permit));
         }
         Err(reason) => context.refuse(address, reason),
     }
 }
 
 /// Serves a connection, or forwards it to another node if its caller wants that.
-async fn greet<S: Runtime>(
+async fn serve_accepted<S: Runtime>(
     context: Arc<NodeContext<S>>,
     mut socket: Socket<S>,
     address: SocketAddr,

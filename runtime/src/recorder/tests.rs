@@ -40,14 +40,19 @@ fn in_directory(directory: &Path, recordings_max: u32) -> Recording {
 /// A recorder whose queue nobody takes from.
 fn stuck(start: &Start) -> (Recorder, Receiver<Batch>) {
     let (queue, batches) = async_channel::unbounded();
-    let lane = ActiveRecording {
+    let active = ActiveRecording {
         node: start.config.node,
         writer: Writer::new(),
         queue,
         waiting: Arc::default(),
         next: 1,
     };
-    (Recorder { lane: Some(lane) }, batches)
+    (
+        Recorder {
+            active: Some(active),
+        },
+        batches,
+    )
 }
 
 fn step(recorder: &mut Recorder, node: &mut Node, number: u64, event: Event) {
@@ -104,7 +109,7 @@ fn the_oldest_lives_give_way_and_nothing_else_does() {
         .chain(recorded_boots(10, 1..=1))
         .collect();
     assert_eq!(names(&directory), expected);
-    // An old life of a greater length than allowed now counts as what it is.
+    // An earlier boot that exceeds the present limit counts with its full length.
     let path = directory.join("n1-000004.recording");
     let file = std::fs::OpenOptions::new().write(true).open(path);
     file.and_then(|file| file.set_len(2 * BYTES_MAX))
@@ -168,7 +173,7 @@ fn a_full_recording_says_so_and_keeps_its_bound() {
     drop(batches);
     step(&mut recorder, &mut node, taken + 1, Event::Tick);
     recorder.flush();
-    assert!(recorder.lane.is_none());
+    assert!(recorder.active.is_none());
 }
 
 #[test]
@@ -218,7 +223,7 @@ fn a_recorder_that_falls_behind_ends_without_a_gap() {
     let (mut recorder, batches) = stuck(&start);
     let mut node = start.node();
     let mut taken = 0;
-    while recorder.lane.is_some() {
+    while recorder.active.is_some() {
         taken += 1;
         step(&mut recorder, &mut node, taken, big(1 << 20));
         recorder.flush();

@@ -32,7 +32,7 @@ const REQUESTS_IN_FLIGHT: usize = 2;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A request fails after this long.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// So many nodes are asked for a reply that others have forgotten.
+/// At most this many nodes are asked for a reply that others have forgotten.
 const FORGOTTEN_MAX: u32 = 5;
 /// Pause before a node that could not help is asked again.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -259,11 +259,11 @@ impl<S: Runtime> Requests<S> {
         codec::encode(&request, &mut body);
         let end = self.access.lock().0.runtime().now() + TIMEOUT;
         let (mut is_sent, mut forgotten) = (false, 0);
-        let mut patience = ATTEMPT_TIMEOUT;
+        let mut attempt_timeout = ATTEMPT_TIMEOUT;
         loop {
             let client = self.access.client().await;
             let runtime = client.runtime();
-            let limit = end.since(runtime.now()).min(patience);
+            let limit = end.since(runtime.now()).min(attempt_timeout);
             let reply = client.ask_state(&body, limit).await;
             let is_repeated = is_sent;
             is_sent |= reply.as_ref().err().is_none_or(Error::may_have_happened);
@@ -279,7 +279,7 @@ impl<S: Runtime> Requests<S> {
             };
             if let Error::Timeout { .. } = error {
                 // The answer may take longer.
-                patience = patience.saturating_mul(2);
+                attempt_timeout = attempt_timeout.saturating_mul(2);
             }
             let is_forgotten = matches!(error, Error::ReplyForgotten { .. });
             forgotten += u32::from(is_forgotten);

@@ -152,7 +152,7 @@ fn indirect_probe_returns_an_ack_or_a_nack_in_time() {
     assert_eq!(
         nacks,
         [(3, Message::Nack(Nack { probe: 43 }))],
-        "one errand per requester"
+        "one indirect probe per requester"
     );
     assert_eq!(machine.relays.deadline(), None);
 }

@@ -44,7 +44,7 @@ pub(crate) struct Restart {
     cancel: bool,
 }
 
-/// The time of day of what happened so many milliseconds ago.
+/// The time of day of what happened `ago_ms` milliseconds ago.
 fn clock(ago_ms: u64) -> String {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
