@@ -28,8 +28,8 @@ fn decide(cluster: &mut Cluster, process: u64, command: control::Command) -> Ans
     ask(cluster, process, Command::Propose { request, command })
 }
 
-/// What `process` believes of a node.
-fn belief(cluster: &Cluster, process: u64, node: u64) -> Option<State> {
+/// The state of `node` in the member list of `process`.
+fn state_of(cluster: &Cluster, process: u64, node: u64) -> Option<State> {
     let member = cluster
         .node(process)
         .view()
@@ -38,8 +38,8 @@ fn belief(cluster: &Cluster, process: u64, node: u64) -> Option<State> {
     member.map(|member| member.state)
 }
 
-/// Voters 1 to `voters` and as many learners, of one mind.
-fn gathered(voters: u64, learners: u64) -> Cluster {
+/// A cluster of `voters` voters and `learners` learners that agree on a leader.
+fn formed_cluster(voters: u64, learners: u64) -> Cluster {
     let mut cluster = Cluster::new(voters, 7);
     for node in voters + 1..=voters + learners {
         cluster.start(node);
@@ -55,12 +55,13 @@ fn is_removed(cluster: &Cluster, node: u64) -> bool {
     let others = cluster.nodes.keys().filter(|other| **other != node);
     others.clone().all(|other| {
         let is_cut = cluster.node(*other).view().link(NodeId(node)).is_none();
-        is_cut && belief(cluster, *other, node) == Some(State::Left)
+        is_cut && state_of(cluster, *other, node) == Some(State::Left)
     })
 }
 
-fn is_whole(cluster: &Cluster) -> bool {
-    let alive = |process: &u64, node: &u64| belief(cluster, *process, *node) == Some(State::Alive);
+fn all_alive(cluster: &Cluster) -> bool {
+    let alive =
+        |process: &u64, node: &u64| state_of(cluster, *process, *node) == Some(State::Alive);
     let all = || cluster.nodes.keys();
     all().all(|process| all().all(|node| alive(process, node)))
 }
@@ -76,8 +77,8 @@ fn rejections(cluster: &Cluster, process: u64) -> Vec<Reason> {
 }
 
 #[test]
-fn a_removed_learner_stays_out_until_it_is_admitted() {
-    let mut cluster = gathered(3, 1);
+fn removed_learner_is_rejected_until_it_is_admitted() {
+    let mut cluster = formed_cluster(3, 1);
     let node = NodeId(4);
     let removed = decide(&mut cluster, 2, control::Command::RemoveNode { node });
     let Ok(Answer::Applied { index, outcome }) = removed else {
@@ -87,11 +88,11 @@ fn a_removed_learner_stays_out_until_it_is_admitted() {
     cluster.run_until(1_000, "everyone has let it go", |c| is_removed(c, 4));
     assert!(cluster.admitted.contains(&(1, 4)));
     cluster.admitted.clear();
-    // It lives on and tries its seed again and again.
+    // The removed node keeps running and retries its seed.
     cluster.run_for(30_000);
     assert!(is_removed(&cluster, 4));
-    let heard = |(_, peer): &(u64, u64)| *peer == 4;
-    assert!(!cluster.admitted.iter().any(heard));
+    let is_from_removed = |(_, peer): &(u64, u64)| *peer == 4;
+    assert!(!cluster.admitted.iter().any(is_from_removed));
     let reason = Reason::Removed { at: index };
     assert!(rejections(&cluster, 4).contains(&reason));
     assert_eq!(join(&mut cluster, 4, 1), Err(Refusal::JoinRejected(reason)));
@@ -114,15 +115,15 @@ fn a_removed_learner_stays_out_until_it_is_admitted() {
         matches!(&added, Ok(Answer::Added(member)) if member.node == node),
         "{added:?}"
     );
-    cluster.run_until(10_000, "it is a member of all again", is_whole);
+    cluster.run_until(10_000, "it is a member of all again", all_alive);
 }
 
 #[test]
 fn removed_voter_is_demoted_first_also_if_it_leads() {
-    for seat in [0, 1] {
-        let mut cluster = gathered(3, 1);
+    for offset in [0, 1] {
+        let mut cluster = formed_cluster(3, 1);
         let leader = cluster.leader().expect("gathered");
-        let removed = (leader - 1 + seat) % 3 + 1;
+        let removed = (leader - 1 + offset) % 3 + 1;
         let node = NodeId(removed);
         let voter = removed % 3 + 1;
         let answer = decide(&mut cluster, voter, control::Command::RemoveNode { node });
@@ -139,8 +140,8 @@ fn removed_voter_is_demoted_first_also_if_it_leads() {
 }
 
 #[test]
-fn learner_changes_no_votes_roles_or_members_but_its_own() {
-    let mut cluster = gathered(3, 2);
+fn learner_cannot_change_voters_or_roles_and_removes_only_itself() {
+    let mut cluster = formed_cluster(3, 2);
     let leader = NodeId(cluster.leader().expect("gathered"));
     let grant = control::Command::GrantRole {
         role: RoleName::new("primary").expect("a name"),
@@ -170,8 +171,8 @@ fn learner_changes_no_votes_roles_or_members_but_its_own() {
 }
 
 #[test]
-fn a_node_is_added_where_it_listens_and_by_its_own_name() {
-    let mut cluster = gathered(3, 0);
+fn add_node_needs_the_right_address_and_node_id() {
+    let mut cluster = formed_cluster(3, 0);
     cluster.start(5);
     cluster.run_for(10);
     let add = |node, at| Command::AddNode {
@@ -180,7 +181,7 @@ fn a_node_is_added_where_it_listens_and_by_its_own_name() {
     };
     let added = ask(&mut cluster, 2, add(5, 5));
     assert!(matches!(&added, Ok(Answer::Added(member)) if member.node == NodeId(5)));
-    cluster.run_until(5_000, "it is introduced to all", is_whole);
+    cluster.run_until(5_000, "it is introduced to all", all_alive);
     let nobody = Refusal::NobodyAnswered {
         seeds: vec![address(9)],
     };
@@ -197,13 +198,13 @@ fn a_node_is_added_where_it_listens_and_by_its_own_name() {
 
 #[test]
 fn second_process_with_the_same_id_is_rejected_and_the_first_stays() {
-    let mut cluster = gathered(3, 1);
+    let mut cluster = formed_cluster(3, 1);
     // Node 4 is in its first boot; the second process is in its first, too.
     cluster.start_as(14, 4);
     let by = address(4);
     let taken = Err(Refusal::JoinRejected(Reason::NameTaken { by }));
     assert_eq!(join(&mut cluster, 14, 1), taken);
-    // The same from a process whose disk remembers more boots than the one that is there.
+    // A duplicate with a higher boot number than the running node is rejected too.
     for _ in 0..3 {
         cluster.kill(14);
         cluster.start_as(14, 4);
@@ -233,8 +234,8 @@ fn second_process_with_the_same_id_is_rejected_and_the_first_stays() {
 }
 
 #[test]
-fn second_process_with_the_id_of_a_voter_backs_off_and_is_told_once() {
-    let mut cluster = gathered(3, 0);
+fn second_process_with_the_id_of_a_voter_backs_off_and_reports_one_rejection() {
+    let mut cluster = formed_cluster(3, 0);
     cluster.start_as(13, 3);
     let reason = Reason::NameTaken { by: address(3) };
     assert_eq!(
@@ -251,11 +252,11 @@ fn second_process_with_the_id_of_a_voter_backs_off_and_is_told_once() {
 }
 
 #[test]
-fn a_restart_at_another_address_is_let_in_at_once() {
-    let mut cluster = gathered(3, 1);
+fn node_restarted_at_another_address_joins_at_once() {
+    let mut cluster = formed_cluster(3, 1);
     cluster.kill(4);
     // The old boot is still believed to be alive.
-    assert_eq!(belief(&cluster, 1, 4), Some(State::Alive));
+    assert_eq!(state_of(&cluster, 1, 4), Some(State::Alive));
     cluster.start_as(14, 4);
     let began = cluster.now;
     assert_eq!(join(&mut cluster, 14, 1), Ok(Answer::Joined));

@@ -1,5 +1,5 @@
-//! The composition: nodes that gather, elect, place a role, accept fenced writes, fail over, and
-//! can be replayed from their journals.
+//! Whole nodes together: they join, elect a leader, place a role, accept fenced writes, fail over,
+//! and can be replayed from their recordings.
 
 mod harness;
 
@@ -27,7 +27,7 @@ fn write(epoch: Epoch, key: &str) -> Command {
 }
 
 /// A cluster whose nodes all know each other, with a leader that holds the role.
-fn gathered(voters: u64, seed: u64) -> Cluster {
+fn formed_cluster(voters: u64, seed: u64) -> Cluster {
     let mut cluster = Cluster::new(voters, seed);
     for node in 2..=voters {
         cluster.command(
@@ -92,7 +92,7 @@ fn outcome(cluster: &mut Cluster, node: u64, command: Command) -> control::Outco
 
 #[test]
 fn a_killed_leader_is_replaced_and_its_epoch_refused() {
-    let mut cluster = gathered(5, 1);
+    let mut cluster = formed_cluster(5, 1);
     let (leader, old) = (cluster.leader().expect("gathered"), epoch(&cluster));
     let follower = leader % 5 + 1;
     let written = Ok(Effect::Written { version: 1 });
@@ -118,21 +118,21 @@ fn a_killed_leader_is_replaced_and_its_epoch_refused() {
     );
 }
 
-/// The first leads, or not; the last never voted.
+/// Nodes 1 to 3 are voters, one of them the leader. Node 4 is a learner.
 #[test]
-fn voters_and_learners_with_an_empty_disk_come_back_by_themselves() {
-    let mut cluster = gathered(3, 6);
+fn voters_and_learners_with_an_empty_disk_are_rebuilt_automatically() {
+    let mut cluster = formed_cluster(3, 6);
     cluster.start(4);
     let seeds = vec![address(1)];
     cluster.command(4, Command::Join { seeds });
-    cluster.run_until(5_000, "the learner has the log", |c| has_all(c, 4));
+    cluster.run_until(5_000, "the learner has the log", |c| is_caught_up(c, 4));
     for node in 1..=4 {
-        cluster.lose(node);
+        cluster.lose_disk(node);
         cluster.run_for(100);
         cluster.start(node);
         let seeds = vec![address(node % 4 + 1)];
         cluster.command(node, Command::Join { seeds });
-        cluster.run_until(5_000, "it has the log again", |c| has_all(c, node));
+        cluster.run_until(5_000, "it has the log again", |c| is_caught_up(c, node));
         let votes = |c: &Cluster| {
             let status = c.node(node).view().status();
             status.role != Role::Learner && !status.voters.is_joint()
@@ -141,8 +141,8 @@ fn voters_and_learners_with_an_empty_disk_come_back_by_themselves() {
     }
 }
 
-/// It takes part, and holds what the leader has committed.
-fn has_all(cluster: &Cluster, node: u64) -> bool {
+/// Whether the node waits for nothing and has the leader's commit index.
+fn is_caught_up(cluster: &Cluster, node: u64) -> bool {
     let status = |node| cluster.node(node).view().status();
     let (leader, own) = (cluster.leader().map(status), status(node));
     own.waiting.is_none() && leader.is_some_and(|leader| own.commit == leader.commit)
@@ -150,12 +150,12 @@ fn has_all(cluster: &Cluster, node: u64) -> bool {
 
 #[test]
 fn a_quiet_cluster_keeps_its_leader_and_suspects_nobody() {
-    let mut cluster = gathered(3, 2);
+    let mut cluster = formed_cluster(3, 2);
     let leader = cluster.leader();
     cluster.notices.clear();
     cluster.run_for(60_000);
     assert_eq!(cluster.leader(), leader);
-    let unrest = |notice: &Notice| {
+    let is_disruption = |notice: &Notice| {
         matches!(
             notice,
             Notice::Member(MemberEvent::Suspected { .. }) | Notice::Leadership(_)
@@ -164,15 +164,15 @@ fn a_quiet_cluster_keeps_its_leader_and_suspects_nobody() {
     let found: Vec<_> = cluster
         .notices
         .iter()
-        .filter(|(_, _, notice)| unrest(notice))
+        .filter(|(_, _, notice)| is_disruption(notice))
         .collect();
     assert!(found.is_empty(), "{found:?}");
 }
 
 /// Five voters and three learners. The leader, another voter and two learners are cut off.
 #[test]
-fn learners_report_the_quorum_at_every_look_and_deny_it_soon_after_a_partition() {
-    let mut cluster = gathered(5, 7);
+fn learners_report_a_stable_quorum_and_its_loss_after_a_partition() {
+    let mut cluster = formed_cluster(5, 7);
     for learner in 6..=8 {
         cluster.start(learner);
         let seeds = vec![address(1)];
@@ -180,7 +180,7 @@ fn learners_report_the_quorum_at_every_look_and_deny_it_soon_after_a_partition()
     }
     cluster.run_until(10_000, "all know the learners", |c| everyone_alive(c, 8));
     cluster.run_for(2_000);
-    let says_yes = |cluster: &mut Cluster, node| {
+    let has_quorum = |cluster: &mut Cluster, node| {
         let ticket = cluster.command(node, Command::Quorum);
         let Some(Ok(Answer::Quorum(quorum))) = cluster.answers.get(&ticket) else {
             panic!("{:?}", cluster.answers.get(&ticket));
@@ -188,10 +188,10 @@ fn learners_report_the_quorum_at_every_look_and_deny_it_soon_after_a_partition()
         assert_eq!(quorum.has_quorum, quorum.has_leader, "{quorum:?}");
         quorum.has_quorum
     };
-    for look in 0..120 {
+    for poll in 0..120 {
         cluster.run_for(97);
         for node in 1..=8 {
-            assert!(says_yes(&mut cluster, node), "look {look}: n{node}");
+            assert!(has_quorum(&mut cluster, node), "look {poll}: n{node}");
         }
     }
 
@@ -218,10 +218,10 @@ fn a_single_voter_serves_alone() {
     assert!(outcome(&mut cluster, 1, write(Epoch(0), "k")).is_err());
 }
 
-/// Those of the leader's own host and those that arrive from another node.
+/// The batch holds both the leader's own proposals and those forwarded by a follower.
 #[test]
-fn proposals_of_one_moment_share_a_record_everywhere() {
-    let mut cluster = gathered(3, 6);
+fn simultaneous_proposals_are_batched_into_one_record_on_every_node() {
+    let mut cluster = formed_cluster(3, 6);
     let leader = cluster.leader().expect("gathered");
     let (epoch, other) = (epoch(&cluster), leader % 3 + 1);
     let before: Vec<usize> = (1..=3).map(|it| cluster.appended(it).len()).collect();
@@ -242,7 +242,7 @@ fn proposals_of_one_moment_share_a_record_everywhere() {
 
 #[test]
 fn replayed_recording_gives_the_same_actions() {
-    let mut cluster = gathered(3, 4);
+    let mut cluster = formed_cluster(3, 4);
     let leader = cluster.leader().expect("gathered");
     cluster.kill(leader);
     cluster.run_for(10_000);
@@ -255,10 +255,10 @@ fn replayed_recording_gives_the_same_actions() {
     }
 }
 
-/// A leader that repeats itself for a minute to a follower whose disk hangs fills no memory.
+/// The leader retransmits for ten minutes to a follower whose disk hangs. Memory stays bounded.
 #[test]
 fn promises_of_a_hanging_disk_are_bounded() {
-    let mut cluster = gathered(3, 5);
+    let mut cluster = formed_cluster(3, 5);
     let leader = cluster.leader().expect("gathered");
     let follower = leader % 3 + 1;
     cluster.hang_disk(follower);

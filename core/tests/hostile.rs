@@ -1,5 +1,5 @@
-//! A learner that sends forged messages of consensus and control to everybody moves no vote and no
-//! role, stops no write, and makes requests in nobody else's name.
+//! A hostile learner sends forged Raft and control messages to all nodes. It cannot change the
+//! voters or the roles, block writes, or make requests in the name of another node.
 
 mod harness;
 
@@ -15,14 +15,14 @@ use quorate_core::seed::{Random, Seed, Stream};
 use quorate_core::voters::{VoterChange, Voters};
 use quorate_core::wire::{Message, codec};
 
-/// As many as voter management wants: nobody else becomes a voter.
+/// The target of voter management, so no learner is promoted.
 const VOTERS: u64 = 5;
 const LEARNER: u64 = 6;
-const LIAR: u64 = 7;
+const HOSTILE: u64 = 7;
 
-fn gathered(seed: u64) -> Cluster {
+fn formed_cluster(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(VOTERS, seed);
-    for node in 2..=LIAR {
+    for node in 2..=HOSTILE {
         if node > VOTERS {
             cluster.start(node);
         }
@@ -37,7 +37,7 @@ fn gathered(seed: u64) -> Cluster {
     cluster
 }
 
-fn lie_of_raft(random: &mut Random, term: u64, last: u64) -> raft::Message {
+fn forged_raft(random: &mut Random, term: u64, last: u64) -> raft::Message {
     let ahead = [0, 1, 2, 50, 1 << 20, 1 << 40, u64::MAX - term];
     let term = Term(term.saturating_add(ahead[random.index(ahead.len())]));
     let (prev_index, prev_term) = (LogIndex(last), Term(term.0.min(1)));
@@ -46,7 +46,7 @@ fn lie_of_raft(random: &mut Random, term: u64, last: u64) -> raft::Message {
         term,
         index: LogIndex(last + 1),
         data: Payload::default(),
-        voters: Some(Box::new(Voters::of([NodeId(LIAR)].into()))),
+        voters: Some(Box::new(Voters::of([NodeId(HOSTILE)].into()))),
     };
     match random.below(8) {
         0 | 1 => raft::Message::Append(raft::Append {
@@ -83,15 +83,16 @@ fn lie_of_raft(random: &mut Random, term: u64, last: u64) -> raft::Message {
     }
 }
 
-fn lie_of_control(random: &mut Random, serial: u64) -> control::Message {
-    let node = NodeId(random.within(1..=LIAR));
+/// A grant names the role's true epoch, so that only the sender's lack of permission refuses it.
+fn forged_control(random: &mut Random, serial: u64, expected: Epoch) -> control::Message {
+    let node = NodeId(random.within(1..=HOSTILE));
     let command = match random.below(4) {
         0 => control::Command::GrantRole {
             role: primary(),
             holder: Peer { node, boot: 0 },
-            expected: Epoch(1),
+            expected,
         },
-        1 => control::Command::ChangeVoters(VoterChange::add(NodeId(LIAR))),
+        1 => control::Command::ChangeVoters(VoterChange::add(NodeId(HOSTILE))),
         2 => control::Command::ForceVoters(VoterChange::remove(NodeId(1))),
         _ => control::Command::RemoveNode {
             node: NodeId(random.within(1..=LEARNER)),
@@ -110,8 +111,8 @@ fn lie_of_control(random: &mut Random, serial: u64) -> control::Message {
 #[test]
 fn learner_with_forged_raft_and_control_messages_moves_no_vote_or_role() {
     for seed in 1..=3 {
-        for lies_of_raft in [true, false] {
-            let mut cluster = gathered(seed);
+        for forges_raft in [true, false] {
+            let mut cluster = formed_cluster(seed);
             let mut random = Seed::from_number(seed).stream(Stream::Plan);
             let state = |cluster: &Cluster| {
                 let view = cluster.node(1).view();
@@ -119,7 +120,8 @@ fn learner_with_forged_raft_and_control_messages_moves_no_vote_or_role() {
                 (view.raft().voters().clone(), role)
             };
             let before = state(&cluster);
-            assert!(!before.0.contains(NodeId(LIAR)));
+            assert!(!before.0.contains(NodeId(HOSTILE)));
+            let epoch = before.1.expect("the role is granted").epoch;
             for second in 0..30 {
                 let (request, command) = (None, control::Command::Barrier);
                 let ticket = cluster.command(LEARNER, Command::Propose { request, command });
@@ -127,21 +129,21 @@ fn learner_with_forged_raft_and_control_messages_moves_no_vote_or_role() {
                     let status = cluster.node(1).view().raft().soft_state();
                     let last = cluster.node(1).view().raft().last_index().0;
                     let serial = second * 100 + serial;
-                    let message = match lies_of_raft {
-                        true => Message::Raft(lie_of_raft(&mut random, status.term.0, last)),
-                        false => Message::Control(lie_of_control(&mut random, serial)),
+                    let message = match forges_raft {
+                        true => Message::Raft(forged_raft(&mut random, status.term.0, last)),
+                        false => Message::Control(forged_control(&mut random, serial, epoch)),
                     };
-                    cluster.forge(LIAR, random.within(1..=LEARNER), message);
+                    cluster.forge(HOSTILE, random.within(1..=LEARNER), message);
                     cluster.run_for(10);
                 }
                 let answer = cluster.answers.get(&ticket);
                 let is_done = matches!(answer, Some(Ok(Answer::Applied { .. })));
                 assert!(
                     is_done,
-                    "seed {seed}, raft {lies_of_raft}, {second} s: {answer:?}"
+                    "seed {seed}, raft {forges_raft}, {second} s: {answer:?}"
                 );
                 let now = state(&cluster);
-                assert_eq!(now, before, "seed {seed}, raft {lies_of_raft}, {second} s");
+                assert_eq!(now, before, "seed {seed}, raft {forges_raft}, {second} s");
             }
         }
     }
@@ -158,7 +160,7 @@ fn forward(cluster: &mut Cluster, client: ClientId, request: u64, command: contr
     };
     let envelope = envelope.into();
     let message = control::Message::Forward(Forward { envelope });
-    cluster.forge(LIAR, leader, Message::Control(message));
+    cluster.forge(HOSTILE, leader, Message::Control(message));
 }
 
 fn outcome(cluster: &mut Cluster, ticket: Ticket) -> control::Outcome {
@@ -174,8 +176,8 @@ fn admit() -> control::Command {
     control::Command::AdmitNode { node }
 }
 
-/// The client and request of the next command that a node numbers itself, as the log tells them.
-fn read_in_log(cluster: &mut Cluster, node: u64) -> (ClientId, RequestId) {
+/// Lets `node` propose, and returns the client and request ids that the hostile learner sees.
+fn observe_request_id(cluster: &mut Cluster, node: u64) -> (ClientId, RequestId) {
     let (request, command) = (None, admit());
     let ticket = cluster.command(node, Command::Propose { request, command });
     let own = |message: &mut Message| {
@@ -189,7 +191,7 @@ fn read_in_log(cluster: &mut Cluster, node: u64) -> (ClientId, RequestId) {
         own.next().map(|it| (it.client, it.request))
     };
     let found = (0..1_000).find_map(|_| {
-        let found = cluster.messages_to(LIAR).find_map(own);
+        let found = cluster.messages_to(HOSTILE).find_map(own);
         cluster.run_for(1);
         found
     });
@@ -198,11 +200,11 @@ fn read_in_log(cluster: &mut Cluster, node: u64) -> (ClientId, RequestId) {
 }
 
 #[test]
-fn learner_stops_and_replaces_no_command_of_a_node_by_using_its_client_ids() {
-    let mut cluster = gathered(1);
+fn stolen_client_id_neither_blocks_nor_replaces_commands_of_its_node() {
+    let mut cluster = formed_cluster(1);
     let leader = cluster.leader().expect("a leader");
     for poisons in [true, false] {
-        let (client, RequestId(last)) = read_in_log(&mut cluster, leader);
+        let (client, RequestId(last)) = observe_request_id(&mut cluster, leader);
         let request = if poisons { u64::MAX } else { last + 1 };
         forward(&mut cluster, client, request, control::Command::Barrier);
         cluster.run_for(100);
@@ -214,8 +216,8 @@ fn learner_stops_and_replaces_no_command_of_a_node_by_using_its_client_ids() {
 }
 
 #[test]
-fn command_under_a_number_that_a_learner_has_used_is_not_acknowledged() {
-    let mut cluster = gathered(2);
+fn command_is_refused_if_a_hostile_learner_has_used_its_request_id() {
+    let mut cluster = formed_cluster(2);
     let leader = cluster.leader().expect("a leader");
     let follower = (1..=VOTERS).find(|it| *it != leader).expect("one");
     for (client, is_in_flight) in [(7, false), (8, true)] {
@@ -232,8 +234,8 @@ fn command_under_a_number_that_a_learner_has_used_is_not_acknowledged() {
 }
 
 #[test]
-fn command_that_no_append_can_carry_stops_no_write() {
-    let mut cluster = gathered(3);
+fn command_too_large_for_an_append_does_not_block_writes() {
+    let mut cluster = formed_cluster(3);
     let command = control::Command::Machine(MachineCommand {
         machine: MachineName::new("catalog").expect("a name"),
         guard: None,

@@ -11,8 +11,8 @@ use quorate_core::membership::State;
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::raft::Role;
 
-/// This many nodes that know each other and a leader; the first `voters` vote.
-fn gathered(voters: u64, nodes: u64, seed: u64) -> Cluster {
+/// A cluster of `nodes` members with a leader. The first `voters` of them vote.
+fn formed_cluster(voters: u64, nodes: u64, seed: u64) -> Cluster {
     let mut cluster = Cluster::new(voters, seed);
     (voters + 1..=nodes).for_each(|node| cluster.start(node));
     for node in 2..=nodes {
@@ -30,7 +30,7 @@ fn live(cluster: &Cluster, node: u64) -> u64 {
     members.filter(|it| it.state == State::Alive).count() as u64
 }
 
-/// Who votes, as the leader has it; `None` without a leader, and while that changes.
+/// The leader's voter set; `None` without a leader, or during joint consensus.
 fn voters(cluster: &Cluster) -> Option<BTreeSet<u64>> {
     let voters = cluster.node(cluster.leader()?).view().raft().voters();
     let all = voters.iter().map(|node| node.0).collect();
@@ -41,18 +41,18 @@ fn set(nodes: impl IntoIterator<Item = u64>) -> Option<BTreeSet<u64>> {
     Some(nodes.into_iter().collect())
 }
 
-/// Nodes leave, one every this many milliseconds, and each process ends as soon as it is answered.
-fn leave_and_end(cluster: &mut Cluster, nodes: impl IntoIterator<Item = u64>, every: u64) {
+/// The nodes leave `interval_ms` apart. Each process stops as soon as its leave is answered.
+fn leave_and_stop(cluster: &mut Cluster, nodes: impl IntoIterator<Item = u64>, interval_ms: u64) {
     let mut leaving: Vec<(u64, Ticket)> = Vec::new();
     for node in nodes {
         leaving.push((node, cluster.command(node, Command::Leave)));
-        end_of_leavers(cluster, &mut leaving, every);
+        stop_answered(cluster, &mut leaving, interval_ms);
     }
-    end_of_leavers(cluster, &mut leaving, 5_000);
+    stop_answered(cluster, &mut leaving, 5_000);
     assert_eq!(leaving, [], "nobody waits in vain");
 }
 
-fn end_of_leavers(cluster: &mut Cluster, leaving: &mut Vec<(u64, Ticket)>, millis: u64) {
+fn stop_answered(cluster: &mut Cluster, leaving: &mut Vec<(u64, Ticket)>, millis: u64) {
     for _ in 0..millis {
         cluster.run_for(1);
         let answers = &cluster.answers;
@@ -67,7 +67,7 @@ fn end_of_leavers(cluster: &mut Cluster, leaving: &mut Vec<(u64, Ticket)>, milli
     }
 }
 
-fn decides(cluster: &mut Cluster, node: u64) {
+fn assert_commits(cluster: &mut Cluster, node: u64) {
     let (request, command) = (None, control::Command::Barrier);
     let ticket = cluster.command(node, Command::Propose { request, command });
     cluster.run_until(1_000, "a command is applied", |c| {
@@ -77,32 +77,32 @@ fn decides(cluster: &mut Cluster, node: u64) {
 
 #[test]
 fn learners_vote_in_place_of_all_voters_that_leave() {
-    for (every, seed) in [(200, 1), (200, 2), (200, 3), (0, 4), (0, 5), (30, 6)] {
-        let mut cluster = gathered(5, 8, seed);
-        leave_and_end(&mut cluster, 1..=5, every);
+    for (interval_ms, seed) in [(200, 1), (200, 2), (200, 3), (0, 4), (0, 5), (30, 6)] {
+        let mut cluster = formed_cluster(5, 8, seed);
+        leave_and_stop(&mut cluster, 1..=5, interval_ms);
         cluster.run_until(1_000, "the learners vote", |c| voters(c) == set(6..=8));
-        decides(&mut cluster, 6);
+        assert_commits(&mut cluster, 6);
     }
 }
 
 #[test]
 fn voters_without_learners_leave_one_by_one_until_the_last_has_gone() {
-    let mut cluster = gathered(3, 3, 1);
+    let mut cluster = formed_cluster(3, 3, 1);
     let leader = cluster.leader().expect("gathered");
-    leave_and_end(&mut cluster, [leader], 0);
+    leave_and_stop(&mut cluster, [leader], 0);
     let others = (1..=3).filter(|node| *node != leader);
     cluster.run_until(1_000, "two vote", |c| voters(c) == set(others.clone()));
-    decides(&mut cluster, leader % 3 + 1);
-    leave_and_end(&mut cluster, others, 200);
+    assert_commits(&mut cluster, leader % 3 + 1);
+    leave_and_stop(&mut cluster, others, 200);
 
-    let mut cluster = gathered(3, 3, 2);
-    leave_and_end(&mut cluster, 1..=3, 0);
+    let mut cluster = formed_cluster(3, 3, 2);
+    leave_and_stop(&mut cluster, 1..=3, 0);
     assert!(cluster.nodes.is_empty());
 }
 
 #[test]
-fn voter_that_the_others_need_stays_and_says_so() {
-    let mut cluster = gathered(3, 3, 1);
+fn leave_is_refused_for_a_voter_that_the_quorum_needs() {
+    let mut cluster = formed_cluster(3, 3, 1);
     let leader = cluster.leader().expect("gathered");
     let (down, leaver) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.kill(down);
@@ -121,19 +121,19 @@ fn voter_that_the_others_need_stays_and_says_so() {
     };
     assert_eq!(*refusal, needed);
     assert!(refusal.to_string().contains("start more of them"));
-    decides(&mut cluster, leaver);
+    assert_commits(&mut cluster, leaver);
 
     cluster.start(down);
     let seeds = vec![address(leader)];
     cluster.command(down, Command::Join { seeds });
     cluster.run_until(10_000, "it is back", |c| live(c, leaver) == 3);
-    leave_and_end(&mut cluster, [leaver], 0);
-    decides(&mut cluster, down);
+    leave_and_stop(&mut cluster, [leaver], 0);
+    assert_commits(&mut cluster, down);
 }
 
 #[test]
 fn node_that_comes_back_after_a_leave_votes_again() {
-    let mut cluster = gathered(3, 3, 1);
+    let mut cluster = formed_cluster(3, 3, 1);
     let leader = cluster.leader().expect("gathered");
     let seeds = vec![address(leader % 3 + 1)];
     let ticket = cluster.command(leader, Command::Leave);
@@ -150,7 +150,7 @@ fn node_that_comes_back_after_a_leave_votes_again() {
         voters(c) == set(1..=3)
     });
 
-    leave_and_end(&mut cluster, [leader], 0);
+    leave_and_stop(&mut cluster, [leader], 0);
     cluster.start(leader);
     cluster.command(leader, Command::Join { seeds });
     cluster.run_until(3_000, "another process of it votes again", |c| {
@@ -160,8 +160,8 @@ fn node_that_comes_back_after_a_leave_votes_again() {
 
 #[test]
 fn voter_with_an_empty_disk_does_not_leave_while_its_old_vote_counts() {
-    let mut cluster = gathered(3, 3, 9);
-    cluster.lose(3);
+    let mut cluster = formed_cluster(3, 3, 9);
+    cluster.lose_disk(3);
     cluster.kill(2);
     cluster.start(3);
     let seeds = vec![address(1)];

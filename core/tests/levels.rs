@@ -1,4 +1,4 @@
-//! Builds of two versions in one cluster: an upgrade node by node, and who is left behind.
+//! Mixed-version clusters: rolling upgrades, and nodes whose build is too old.
 
 mod harness;
 
@@ -43,7 +43,7 @@ fn level_of(cluster: &Cluster, node: u64) -> Level {
     cluster.node(node).view().status().level
 }
 
-fn of_three(build: LevelRange) -> Cluster {
+fn three_nodes(build: LevelRange) -> Cluster {
     let mut cluster = Cluster::of_build(3, 5, build);
     for node in 1..=3 {
         assert_eq!(join(&mut cluster, node), Ok(Answer::Joined));
@@ -52,7 +52,7 @@ fn of_three(build: LevelRange) -> Cluster {
     cluster
 }
 
-/// One leader, and everyone has applied its first entry.
+/// Runs until there is one leader and every node has applied all committed entries.
 fn settle(cluster: &mut Cluster) {
     cluster.run_until(20_000, "a leader whom all follow", |c| {
         let leader = c.leader().map(|leader| c.node(leader).view().status());
@@ -67,8 +67,8 @@ fn settle(cluster: &mut Cluster) {
 }
 
 #[test]
-fn an_upgrade_node_by_node_ends_when_the_level_is_raised_by_hand() {
-    let mut cluster = of_three(OLD);
+fn level_can_be_raised_only_after_all_nodes_are_upgraded() {
+    let mut cluster = three_nodes(OLD);
     cluster.build = NEW;
     for node in 1..=3 {
         assert_eq!(level_of(&cluster, node), Level(1));
@@ -113,16 +113,16 @@ fn an_upgrade_node_by_node_ends_when_the_level_is_raised_by_hand() {
     for node in 1..=3 {
         assert_eq!(level_of(&cluster, node), Level(2));
         let level = Level(2);
-        let told = Notice::LevelRaised { level };
+        let notice = Notice::LevelRaised { level };
         let all = cluster.notices.iter();
-        assert_eq!(all.filter(|it| it.1 == node && it.2 == told).count(), 1);
+        assert_eq!(all.filter(|it| it.1 == node && it.2 == notice).count(), 1);
     }
     assert!(read(&mut cluster, follower).is_ok());
 }
 
 #[test]
 fn joining_node_of_an_older_build_is_rejected_until_it_is_upgraded() {
-    let mut cluster = of_three(NEW);
+    let mut cluster = three_nodes(NEW);
     assert_eq!(level_of(&cluster, 1), Level(2), "its founder's newest");
     cluster.build = OLD;
     cluster.start(4);
@@ -134,8 +134,8 @@ fn joining_node_of_an_older_build_is_rejected_until_it_is_upgraded() {
     assert_eq!(join(&mut cluster, 4), Err(rejected));
     cluster.run_for(20_000);
     let node = NodeId(4);
-    let told = Notice::Incompatible { node, incompatible };
-    assert!(cluster.notices.iter().any(|it| it.1 != 4 && it.2 == told));
+    let notice = Notice::Incompatible { node, incompatible };
+    assert!(cluster.notices.iter().any(|it| it.1 != 4 && it.2 == notice));
     for other in 1..=3 {
         let view = cluster.node(other).view();
         assert_eq!(view.membership().member(node), None);
@@ -152,7 +152,7 @@ fn joining_node_of_an_older_build_is_rejected_until_it_is_upgraded() {
 }
 
 #[test]
-fn a_node_that_finds_a_level_in_its_own_log_that_it_does_not_know_halts() {
+fn node_halts_on_an_unsupported_level_in_its_own_log() {
     let mut cluster = Cluster::new(1, 5);
     cluster.run_until(5_000, "it leads", |c| level_of(c, 1) == Level(2));
     cluster.kill(1);

@@ -39,7 +39,7 @@ fn propose(
 }
 
 /// The first byte of each command that a node has handed to its host.
-fn handed_over(cluster: &Cluster, node: u64) -> Vec<u8> {
+fn applied_by(cluster: &Cluster, node: u64) -> Vec<u8> {
     let work = cluster.machine_work.iter().filter(|(at, _)| *at == node);
     let first_byte = |(_, work): &(u64, MachineWork)| match work {
         MachineWork::Apply { command, .. } => match &command.order {
@@ -51,7 +51,7 @@ fn handed_over(cluster: &Cluster, node: u64) -> Vec<u8> {
     work.filter_map(first_byte).collect()
 }
 
-fn led() -> Cluster {
+fn formed_cluster() -> Cluster {
     let mut cluster = Cluster::new(3, 5);
     (2..=3).for_each(|node| join(&mut cluster, node));
     cluster.run_until(10_000, "a leader", |it| it.leader().is_some());
@@ -65,7 +65,7 @@ fn join(cluster: &mut Cluster, node: u64) {
 
 #[test]
 fn repeated_request_reaches_the_machines_once() {
-    let mut cluster = led();
+    let mut cluster = formed_cluster();
     let first = propose(&mut cluster, 1, 1, command(vec![1], None));
     assert_eq!(first.1, Ok(Effect::Ordered));
     let second = propose(&mut cluster, 2, 2, command(vec![2], None));
@@ -73,13 +73,13 @@ fn repeated_request_reaches_the_machines_once() {
     assert_eq!(repeated, second, "the entry of the first try");
     cluster.run_for(200);
     for node in 1..=3 {
-        assert_eq!(handed_over(&cluster, node), [1, 2], "n{node}");
+        assert_eq!(applied_by(&cluster, node), [1, 2], "n{node}");
     }
 }
 
 #[test]
 fn command_under_an_old_epoch_reaches_no_machine() {
-    let mut cluster = led();
+    let mut cluster = formed_cluster();
     let role = harness::primary();
     cluster.run_until(10_000, "a holder", |it| {
         let role = it.node(1).view().control().state().role(&role);
@@ -101,12 +101,12 @@ fn command_under_an_old_epoch_reaches_no_machine() {
     assert!(matches!(refused, Err(Refused::StaleEpoch { current, .. }) if current == held));
     let (_, done) = propose(&mut cluster, 1, 2, command(vec![2], guard(held)));
     assert_eq!(done, Ok(Effect::Ordered));
-    assert_eq!(handed_over(&cluster, 1), [2]);
+    assert_eq!(applied_by(&cluster, 1), [2]);
 }
 
 #[test]
-fn log_is_kept_until_the_machines_are_saved_and_a_new_start_begins_with_their_state() {
-    let mut cluster = led();
+fn log_is_kept_until_the_machines_are_saved_and_a_restart_restores_them() {
+    let mut cluster = formed_cluster();
     for request in 1..=7 {
         let data = vec![u8::try_from(request).expect("small"); 900_000];
         let (_, done) = propose(&mut cluster, 1, request, command(data, None));
@@ -153,16 +153,16 @@ fn log_is_kept_until_the_machines_are_saved_and_a_new_start_begins_with_their_st
         panic!("{restored:?}");
     };
     assert_eq!((*at, &*states[&catalog()]), (index, &b"state!"[..]));
-    let handed_over = handed_over(&cluster, 2);
+    let applied = applied_by(&cluster, 2);
     assert!(
-        handed_over.len() < 7 && handed_over.ends_with(&[7]),
+        applied.len() < 7 && applied.ends_with(&[7]),
         "only the rest"
     );
 }
 
 #[test]
-fn refused_state_ends_its_snapshot_and_backups_and_the_next_one_is_taken() {
-    let mut cluster = led();
+fn oversized_state_fails_its_snapshot_and_backup_but_not_the_next_snapshot() {
+    let mut cluster = formed_cluster();
     let saves = |cluster: &Cluster| -> Vec<LogIndex> {
         let work = cluster.machine_work.iter().filter(|(at, _)| *at == 1);
         let index = |(_, work): &(u64, MachineWork)| match work {

@@ -38,7 +38,7 @@ fn start_among(voters: u64, seed: u64) -> Start {
     }
 }
 
-/// The in_memory of a single voter that elects itself.
+/// The recording of a single voter that elects itself.
 fn in_memory_recording(steps: u64) -> Recording {
     let mut events = vec![
         (Time::from_millis(5), Event::Tick),
@@ -60,8 +60,8 @@ fn in_memory_recording(steps: u64) -> Recording {
     Recording { start, events }
 }
 
-/// A recording with a frame for each step, the length of its start, and where each of its frames
-/// behind that ends.
+/// Encodes a recording with one frame per step. Returns its bytes, the length of its start section,
+/// and the end offset of each later frame.
 fn recording(steps: u64) -> (Vec<u8>, usize, Vec<usize>) {
     let in_memory = in_memory_recording(steps);
     let mut head = Vec::new();
@@ -87,7 +87,7 @@ fn recording(steps: u64) -> (Vec<u8>, usize, Vec<usize>) {
 }
 
 #[test]
-fn a_cluster_is_lived_again_from_its_bytes() {
+fn cluster_is_replayed_from_encoded_recordings() {
     let mut cluster = Cluster::new(3, 9);
     for node in 2..=3 {
         let seeds = vec![address(1)];
@@ -103,7 +103,7 @@ fn a_cluster_is_lived_again_from_its_bytes() {
     let leader = led(&cluster).unwrap();
     cluster.kill(leader);
     cluster.run_until(10_000, "another leads", |c| led(c).is_some());
-    // This in_memory starts from a log that is not empty.
+    // The recording of this boot starts from a log that is not empty.
     cluster.start(leader);
     let seeds = vec![address(leader % 3 + 1)];
     cluster.command(leader, Command::Join { seeds });
@@ -111,14 +111,14 @@ fn a_cluster_is_lived_again_from_its_bytes() {
     for recorder in cluster.nodes.values() {
         let recording = recorder.recording();
         let bytes = recording.to_bytes().unwrap();
-        let mut lived = Vec::new();
+        let mut events = Vec::new();
         let replayed = replay_recording(&bytes, |now, event, _, _| {
-            lived.push((now, event.clone()));
+            events.push((now, event.clone()));
         })
         .unwrap();
-        assert!(lived.len() > 100);
-        assert_eq!(lived, recording.events);
-        assert_eq!(replayed.steps, lived.len() as u64);
+        assert!(events.len() > 100);
+        assert_eq!(events, recording.events);
+        assert_eq!(replayed.steps, events.len() as u64);
         assert_eq!(replayed.fingerprint, recorder.fingerprint());
         assert_eq!(replayed.tail, Tail::Ended(End::Stopped));
         let mut replay = Replay::open(&bytes).unwrap();
@@ -131,7 +131,7 @@ fn a_cluster_is_lived_again_from_its_bytes() {
 }
 
 #[test]
-fn every_cut_is_replayed_up_to_its_last_whole_step() {
+fn truncated_recording_is_replayed_up_to_its_last_whole_step() {
     let (bytes, head, ends) = recording(40);
     for cut in 0..bytes.len() {
         let replayed = replay_recording(&bytes[..cut], |_, _, _, _| {});
@@ -153,7 +153,7 @@ fn every_cut_is_replayed_up_to_its_last_whole_step() {
 }
 
 #[test]
-fn a_flipped_bit_is_never_lived() {
+fn flipped_bit_is_always_detected() {
     let (bytes, head, ends) = recording(20);
     for bit in 0..bytes.len() * 8 {
         let (mut flipped, at) = (bytes.clone(), bit / 8);
@@ -185,7 +185,7 @@ fn a_flipped_bit_is_never_lived() {
 }
 
 #[test]
-fn frames_in_another_order_are_damage() {
+fn reordered_frames_are_reported_as_damage() {
     let (bytes, head, ends) = recording(6);
     let frame = |number: usize| bytes[ends[number - 2]..ends[number - 1]].to_vec();
     let first = &bytes[head..ends[0]];
@@ -194,16 +194,16 @@ fn frames_in_another_order_are_damage() {
         Err(ReplayError::Damaged { expected, .. }) => expected,
         other => panic!("{other:?}"),
     };
-    let lived = |bytes: &[u8]| replay_recording(bytes, |_, _, _, _| {});
+    let replay = |bytes: &[u8]| replay_recording(bytes, |_, _, _, _| {});
     let repeated = with(&[first, first]);
-    assert_eq!(expected(lived(&repeated)), 2);
+    assert_eq!(expected(replay(&repeated)), 2);
     let skipped = with(&[first, &frame(3)]);
-    assert_eq!(expected(lived(&skipped)), 2);
+    assert_eq!(expected(replay(&skipped)), 2);
     let headless = with(&[&frame(2)]);
-    assert_eq!(expected(lived(&headless)), 1);
+    assert_eq!(expected(replay(&headless)), 1);
     let mut behind_the_end = bytes.clone();
     behind_the_end.extend(frame(6));
-    assert_eq!(expected(lived(&behind_the_end)), 7);
+    assert_eq!(expected(replay(&behind_the_end)), 7);
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn replay_of_another_boot_diverges_at_the_first_difference() {
 }
 
 #[test]
-fn a_step_the_node_did_not_survive_is_kept() {
+fn step_that_crashed_the_node_is_recorded() {
     let in_memory = in_memory_recording(10);
     let (mut bytes, mut writer) = (Vec::new(), Writer::new());
     encode_start(&in_memory.start, None, &mut bytes).unwrap();
@@ -292,20 +292,20 @@ fn a_step_the_node_did_not_survive_is_kept() {
 }
 
 #[test]
-fn a_frame_of_many_steps_is_lived_as_one_step_after_the_other() {
+fn frame_of_many_steps_replays_like_single_steps() {
     let in_memory = in_memory_recording(5_000);
     let bytes = in_memory.to_bytes().unwrap();
     let single = recording(5_000).0;
     assert!(bytes.len() * 3 < single.len() * 2, "{} bytes", bytes.len());
-    let lived = |bytes: &[u8]| replay_recording(bytes, |_, _, _, _| {}).unwrap();
-    assert_eq!(lived(&bytes), lived(&single));
-    // A cut within a frame gives up the whole frame, and nothing before it.
-    let cut = lived(&bytes[..bytes.len() - 40]);
+    let replay = |bytes: &[u8]| replay_recording(bytes, |_, _, _, _| {}).unwrap();
+    assert_eq!(replay(&bytes), replay(&single));
+    // Truncation within a frame loses that whole frame, and nothing before it.
+    let cut = replay(&bytes[..bytes.len() - 40]);
     assert!((1_000..5_000).contains(&cut.steps), "{}", cut.steps);
 }
 
 #[test]
-fn every_end_is_read() {
+fn every_end_reason_round_trips() {
     for end in [
         End::Stopped,
         End::Halted,
@@ -351,7 +351,7 @@ fn an_event_too_long_for_a_frame_is_refused_and_leaves_no_trace() {
 }
 
 #[test]
-fn a_start_with_a_long_log_and_a_scoped_address_comes_back_whole() {
+fn start_with_a_long_log_and_a_scoped_address_round_trips() {
     let mut start = start(3);
     let mut config = Config::clone(&start.config);
     config.address = "[fe80::1%4]:7000".parse::<SocketAddr>().unwrap();
@@ -377,7 +377,7 @@ fn a_start_with_a_long_log_and_a_scoped_address_comes_back_whole() {
 }
 
 #[test]
-fn what_is_no_recording_is_said_to_be_none() {
+fn input_in_another_format_is_rejected() {
     let noise = replay_recording(b"QUORLIFE\x01\0\0\0", |_, _, _, _| {});
     assert_eq!(noise, Err(ReplayError::OtherFormat { format: 1 }));
     for noise in [&b""[..], b"QUORLIFE", b"\0\0\0\0\0\0\0\0\0\0\0\0\0"] {
@@ -387,7 +387,7 @@ fn what_is_no_recording_is_said_to_be_none() {
 }
 
 #[test]
-fn a_bookmark_leads_back_to_its_moment() {
+fn cloned_replay_continues_from_the_same_step() {
     let (bytes, _, _) = recording(30);
     let mut replay = Replay::open(&bytes).unwrap();
     for _ in 0..10 {

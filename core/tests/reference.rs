@@ -1,11 +1,11 @@
-//! The reference pages say what the code does. `QUORATE_BLESS=1` writes them anew.
+//! Checks that the reference pages match the code. `QUORATE_BLESS=1` regenerates them.
 
 use std::fmt::Write;
 use std::path::Path;
 
 use quorate_core::node::{Config, Key};
 
-/// The part of `docs/configuration.md` that follows from the declarations.
+/// The part of `docs/configuration.md` that is generated from the declarations of the keys.
 fn configuration() -> String {
     let mut page = String::new();
     let mut section = "";

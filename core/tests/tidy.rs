@@ -1,14 +1,14 @@
 //! The rules of the code base as a test: layers, import cycles, line length, banned words.
 //!
-//! Each rule is a function over a source text, and each is seen to fail on a text that breaks it.
+//! The rules on imports and words are functions of a text, tested by `every_rule_can_fail`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
-/// The layers, lowest first. A module imports from lower layers and from its own directory; leaf
-/// modules and unions (layers 0 and 3) also from each other, and bytes are made by `wire::codec`
-/// alone.
+/// The layers, lowest first. A module imports from lower layers and from its own directory. Modules
+/// of layers 0 and 3 may also import from their own layer, and every module may import
+/// `wire::codec`.
 const LAYERS: [&[&str]; 6] = [
     &[
         "time",
@@ -49,7 +49,7 @@ const LAYERS: [&[&str]; 6] = [
 
 const LINE_CHARS_MAX: usize = 100;
 
-/// Words that must not stand in the code of `core`, and why.
+/// Words that must not appear in the code of `core`, and why.
 const BANNED: [(&str, &str); 9] = [
     ("HashMap", "its order is not deterministic"),
     ("HashSet", "its order is not deterministic"),
@@ -257,7 +257,7 @@ fn every_listed_test_exists() {
     let rows = page.lines().filter(|line| line.starts_with("| "));
     let quoted = rows.flat_map(|row| row.split('`').skip(1).step_by(2));
     // Names of tests are sentences; checkers, files and commands are not.
-    let told: Vec<&str> = quoted.filter(|it| it.matches('_').count() >= 3).collect();
+    let listed: Vec<&str> = quoted.filter(|it| it.matches('_').count() >= 3).collect();
     let places = [
         "core/src/balance",
         "core/src/raft/tests",
@@ -270,8 +270,8 @@ fn every_listed_test_exists() {
     let sources: Vec<String> = files
         .map(|path| fs::read_to_string(&path).expect("text"))
         .collect();
-    assert!(told.len() > 30, "only {} scenarios", told.len());
-    for name in told {
+    assert!(listed.len() > 30, "only {} scenarios", listed.len());
+    for name in listed {
         let test = format!("fn {name}(");
         let exists = sources.iter().any(|source| source.contains(&test));
         assert!(exists, "{name} is told nowhere");
@@ -309,10 +309,10 @@ fn banned(code: &str) -> Vec<&'static str> {
         code.lines()
             .filter(|line| !line.trim_start().starts_with("//"))
     };
-    let stands = |word: &str| lines().any(|line| line.contains(word));
+    let occurs = |word: &str| lines().any(|line| line.contains(word));
     BANNED
         .iter()
-        .filter(|(word, _)| stands(word))
+        .filter(|(word, _)| occurs(word))
         .map(|(word, _)| *word)
         .collect()
 }

@@ -1,7 +1,7 @@
 //! The bytes of version 1, frozen: one file of hex digits per message type and per kind of frame.
 //!
 //! A mismatch means that nodes of two builds would not understand each other. If that is intended,
-//! it needs a new protocol version; only a new sample is written with `QUORATE_BLESS=1`.
+//! it needs a new protocol version. `QUORATE_BLESS=1` writes the files that are missing.
 
 #![allow(clippy::unwrap_used, reason = "all of it is test code")]
 
@@ -30,7 +30,7 @@ fn check_golden(name: &str, bytes: &[u8]) {
         hex.push('\n');
     }
     let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/wire/v1/{name}.hex"));
-    if std::env::var_os("QUORATE_BLESS").is_some() {
+    if std::env::var_os("QUORATE_BLESS").is_some() && !file.exists() {
         std::fs::write(&file, &hex).unwrap();
     }
     let frozen = std::fs::read_to_string(&file)
@@ -48,7 +48,7 @@ fn messages_keep_their_bytes() {
 }
 
 #[test]
-fn messages_survive_the_wire() {
+fn messages_round_trip_and_wrong_lengths_are_rejected() {
     for (name, code, message) in messages() {
         let mut body = Vec::new();
         message.encode(&mut body);
@@ -111,7 +111,7 @@ impl End {
         wire
     }
 
-    /// How many outputs the bytes made.
+    /// Feeds received bytes to the link, and returns the number of outputs.
     fn delivered(&mut self, bytes: &[u8]) -> usize {
         let (mut count, now) = (0, Time::ZERO);
         let (link, session) = (&mut self.link, &mut self.session);
@@ -239,7 +239,7 @@ fn frames_of_streams_keep_their_bytes() {
     check_golden("frame-probe", &probe[..16]);
 }
 
-/// One record each way; false when neither had anything to say.
+/// Exchanges one record in each direction. Returns false if neither end had data to send.
 fn exchange(a: &mut End, b: &mut End) -> bool {
     let (from_a, from_b) = (a.transmitted(), b.transmitted());
     a.delivered(&from_b);

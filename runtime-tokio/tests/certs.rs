@@ -18,14 +18,14 @@ fn certs(arguments: &str, out: &Path) -> Output {
         .expect("it runs")
 }
 
-fn done(arguments: &str, out: &Path) -> String {
+fn succeeds(arguments: &str, out: &Path) -> String {
     let output = certs(arguments, out);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{arguments}: {said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{arguments}: {printed}");
     String::from_utf8(output.stdout).expect("text")
 }
 
-fn refused(arguments: &str, out: &Path) -> String {
+fn fails(arguments: &str, out: &Path) -> String {
     let output = certs(arguments, out);
     assert!(!output.status.success(), "{arguments}: not refused");
     String::from_utf8(output.stderr).expect("text")
@@ -42,13 +42,13 @@ async fn start(home: &Path) -> ClusterNetworkManager {
 async fn nodes_form_a_cluster_from_the_directories_of_certs_new() {
     let directory = tempfile::tempdir().expect("a directory");
     let out = directory.path().join("certs");
-    done("new --cluster demo --nodes 3", &out);
+    succeeds("new --cluster demo --nodes 3", &out);
     let mut nodes = Vec::new();
     for node in 1..=3 {
         nodes.push(start(&out.join(format!("n{node}"))).await);
     }
-    // One more joins, which founds nothing.
-    done("add n4", &out);
+    // A fourth node joins. It is not one of the initial voters.
+    succeeds("add n4", &out);
     nodes.push(start(&out.join("n4")).await);
     let seed = nodes[0].local_addr().expect("it listens");
     for node in &nodes[1..] {
@@ -70,11 +70,11 @@ async fn nodes_form_a_cluster_from_the_directories_of_certs_new() {
 fn certs_renew_keeps_names_and_keys() {
     let directory = tempfile::tempdir().expect("a directory");
     let home = directory.path().join("n2");
-    done("new --cluster demo --nodes 2 --days 10", directory.path());
+    succeeds("new --cluster demo --nodes 2 --days 10", directory.path());
     let certificate = || Certificate::read(&home.join(CERTIFICATE_FILE)).expect("a certificate");
     let key = || fs::read(home.join(KEY_FILE)).expect("a key");
     let (old, old_key) = (certificate().remove(0), key());
-    done("renew n2 --days 20", directory.path());
+    succeeds("renew n2 --days 20", directory.path());
     let new = certificate().remove(0);
     assert_eq!((&new.names, key()), (&old.names, old_key));
     assert_ne!(new.serial, old.serial);
@@ -86,12 +86,12 @@ fn certs_renew_keeps_names_and_keys() {
 fn certs_overwrites_no_ca_and_no_key() {
     let directory = tempfile::tempdir().expect("a directory");
     let out = directory.path();
-    done("new --cluster demo --nodes 1", out);
+    succeeds("new --cluster demo --nodes 1", out);
     let files = ["ca.key", CA_FILE, "n1/node.key", "n1/node.pem"];
     let contents = || files.map(|file| fs::read(out.join(file)).expect("it is there"));
     let before = contents();
-    assert!(refused("new --cluster demo --nodes 1", out).contains("has a CA already"));
-    assert!(refused("add n2 n1", out).contains("n1 exists already"));
+    assert!(fails("new --cluster demo --nodes 1", out).contains("has a CA already"));
+    assert!(fails("add n2 n1", out).contains("n1 exists already"));
     assert_eq!(contents(), before);
     assert!(!out.join("n2").exists(), "refused as a whole");
 }
@@ -101,7 +101,7 @@ fn certs_overwrites_no_ca_and_no_key() {
 fn keys_are_readable_by_their_owner_alone() {
     use std::os::unix::fs::PermissionsExt;
     let directory = tempfile::tempdir().expect("a directory");
-    done("new --cluster demo --nodes 1", directory.path());
+    succeeds("new --cluster demo --nodes 1", directory.path());
     for key in ["ca.key", "n1/node.key"] {
         let permissions = fs::metadata(directory.path().join(key)).expect("it is there");
         assert_eq!(permissions.permissions().mode() & 0o777, 0o600, "{key}");
@@ -109,11 +109,11 @@ fn keys_are_readable_by_their_owner_alone() {
 }
 
 #[test]
-fn certs_show_says_who_until_when_and_which() {
+fn certs_show_prints_holder_expiry_and_fingerprint() {
     let directory = tempfile::tempdir().expect("a directory");
-    assert!(refused("show", &directory.path().join("none")).contains("certs new --cluster"));
-    done("new --cluster demo --nodes 1 --days 90", directory.path());
-    let text = done("show", directory.path());
+    assert!(fails("show", &directory.path().join("none")).contains("certs new --cluster"));
+    succeeds("new --cluster demo --nodes 1 --days 90", directory.path());
+    let text = succeeds("show", directory.path());
     for part in [
         "n1/node.pem",
         "n1.demo.quorate",
@@ -127,12 +127,12 @@ fn certs_show_says_who_until_when_and_which() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operator_looks_after_a_cluster_with_the_command() {
+async fn operator_administers_a_cluster_from_the_command_line() {
     let directory = tempfile::tempdir().expect("a directory");
     let out = directory.path();
-    done("new --cluster demo --nodes 1", out);
-    assert!(done("add n2 operator-anna client-billing", out).contains("--home"));
-    assert!(done("show", out).contains("operator anna of the cluster demo"));
+    succeeds("new --cluster demo --nodes 1", out);
+    assert!(succeeds("add n2 operator-anna client-billing", out).contains("--home"));
+    assert!(succeeds("show", out).contains("operator anna of the cluster demo"));
     let (first, second) = (start(&out.join("n1")).await, start(&out.join("n2")).await);
     leader(&first).await;
     let [address, other] = [&first, &second].map(|node| node.local_addr().expect("it listens"));
@@ -144,10 +144,10 @@ async fn operator_looks_after_a_cluster_with_the_command() {
             command.output().expect("it runs")
         });
         let output = asking.await.expect("no panic");
-        let said = [output.stdout, output.stderr].concat();
+        let printed = [output.stdout, output.stderr].concat();
         (
             output.status.success(),
-            String::from_utf8(said).expect("text"),
+            String::from_utf8(printed).expect("text"),
         )
     };
     let (is_done, text) = quorate("operator-anna", format!("status {address}")).await;

@@ -18,57 +18,58 @@ pub struct Bank {
 
 struct Inner {
     file: PathBuf,
-    books: Mutex<Books>,
-    /// Takes a token for each `prepare`, if it is there: so a test stops the world at that moment.
+    ledger: Mutex<Ledger>,
+    /// If set, each `prepare` waits for a token from it, so a test can pause a participant there.
     gate: Option<async_channel::Receiver<()>>,
-    happened: async_channel::Sender<()>,
-    events: async_channel::Receiver<()>,
+    changed: async_channel::Sender<()>,
+    on_change: async_channel::Receiver<()>,
 }
 
 #[derive(Clone, Default)]
-struct Books {
+struct Ledger {
     accounts: BTreeMap<String, i64>,
     prepared: BTreeMap<TransactionId, Changes>,
 }
 
 impl Bank {
-    /// The accounts of a file, which is made if it is missing.
+    /// Opens the accounts stored in `directory`, which is created if it is missing.
     ///
     /// # Panics
-    /// When the file cannot be read.
+    /// When the directory cannot be created.
     #[must_use]
     pub fn open(directory: &Path) -> Bank {
         Bank::gated(directory, None)
     }
 
-    /// The same; each `prepare` first takes a token from `gate`.
+    /// Like [`open`](Self::open), but each `prepare` first waits for a token from `gate`.
     ///
     /// # Panics
-    /// When the file cannot be read.
+    /// When the directory cannot be created.
     #[must_use]
     pub fn gated(directory: &Path, gate: Option<async_channel::Receiver<()>>) -> Bank {
         fs::create_dir_all(directory).expect("a directory");
         let file = directory.join("bank.txt");
-        let books = fs::read_to_string(&file).map_or_else(|_| Books::default(), |text| read(&text));
-        let (happened, events) = async_channel::unbounded();
-        let books = Mutex::new(books);
+        let ledger =
+            fs::read_to_string(&file).map_or_else(|_| Ledger::default(), |text| read(&text));
+        let (changed, on_change) = async_channel::unbounded();
+        let ledger = Mutex::new(ledger);
         let inner = Inner {
             file,
-            books,
+            ledger,
             gate,
-            happened,
-            events,
+            changed,
+            on_change,
         };
         Bank {
             inner: Arc::new(inner),
         }
     }
 
-    /// What is on an account.
+    /// The balance of an account; 0 if it does not exist.
     #[must_use]
     pub fn balance(&self, account: &str) -> i64 {
-        let books = self.lock();
-        books.accounts.get(account).copied().unwrap_or_default()
+        let ledger = self.lock();
+        ledger.accounts.get(account).copied().unwrap_or_default()
     }
 
     /// Puts money on an account, outside of any transaction.
@@ -76,9 +77,9 @@ impl Bank {
     /// # Panics
     /// When the disk fails.
     pub fn deposit(&self, account: &str, amount: i64) {
-        let mut books = self.lock();
-        *books.accounts.entry(account.to_owned()).or_default() += amount;
-        self.keep(&books).expect("the disk works");
+        let mut ledger = self.lock();
+        *ledger.accounts.entry(account.to_owned()).or_default() += amount;
+        self.persist(&ledger).expect("the disk works");
     }
 
     /// How many transactions are prepared and not finished.
@@ -87,67 +88,67 @@ impl Bank {
         self.lock().prepared.len()
     }
 
-    /// Waits until so many transactions are prepared and not finished.
+    /// Waits until exactly `count` transactions are prepared and not finished.
     ///
     /// # Panics
     /// Never: the sender lives as long as the bank.
     pub async fn prepared(&self, count: usize) {
         while self.open_transactions() != count {
-            self.inner.events.recv().await.expect("the bank lives");
+            self.inner.on_change.recv().await.expect("the bank lives");
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Books> {
-        let books = self.inner.books.lock();
-        books.unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Ledger> {
+        let ledger = self.inner.ledger.lock();
+        ledger.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes everything down, in place of what was there.
-    fn keep(&self, books: &Books) -> io::Result<()> {
+    /// Replaces the file with `ledger`, atomically and durably.
+    fn persist(&self, ledger: &Ledger) -> io::Result<()> {
         let new = self.inner.file.with_extension("new");
         let mut file = File::create(&new)?;
-        for (account, balance) in &books.accounts {
+        for (account, balance) in &ledger.accounts {
             writeln!(file, "account {account} {balance}")?;
         }
-        for (id, changes) in &books.prepared {
+        for (id, changes) in &ledger.prepared {
             for (account, amount) in changes {
                 writeln!(file, "{id} {account} {amount}")?;
             }
         }
         file.sync_all()?;
         fs::rename(new, &self.inner.file)?;
-        // Now the new file is the one that a power failure leaves.
+        // Syncing the directory makes the rename survive a power failure.
         File::open(self.inner.file.parent().unwrap_or(&self.inner.file))?.sync_all()?;
-        let _nobody_waits = self.inner.happened.try_send(());
+        let _nobody_waits = self.inner.changed.try_send(());
         Ok(())
     }
 
     fn finish(&self, id: TransactionId, commits: bool) -> Result<(), String> {
-        let mut books = self.lock();
-        let mut after = books.clone();
+        let mut ledger = self.lock();
+        let mut after = ledger.clone();
         for (account, amount) in after.prepared.remove(&id).unwrap_or_default() {
             if commits {
                 *after.accounts.entry(account).or_default() += amount;
             }
         }
-        self.keep(&after).map_err(|error| error.to_string())?;
-        *books = after;
+        self.persist(&after).map_err(|error| error.to_string())?;
+        *ledger = after;
         Ok(())
     }
 
     fn try_prepare(&self, id: TransactionId, operations: &[Payload]) -> Result<Vote, String> {
-        let mut books = self.lock();
-        if books.prepared.contains_key(&id) {
+        let mut ledger = self.lock();
+        if ledger.prepared.contains_key(&id) {
             return Ok(Vote::Yes);
         }
         let changes: Option<Changes> = operations.iter().map(|it| change(it)).collect();
         let changes = changes.ok_or("an operation is like `alice -5`")?;
         for (account, amount) in &changes {
-            let mut locked = books.prepared.values().flatten();
+            let mut locked = ledger.prepared.values().flatten();
             if locked.any(|(other, _)| other == account) {
                 return Err(format!("{account} is locked"));
             }
-            let balance = books.accounts.get(account).copied().unwrap_or_default();
+            let balance = ledger.accounts.get(account).copied().unwrap_or_default();
             if balance + amount < 0 {
                 return Err(format!("{account} has only {balance}"));
             }
@@ -155,10 +156,10 @@ impl Bank {
         if changes.iter().all(|(_, amount)| *amount == 0) {
             return Ok(Vote::ReadOnly);
         }
-        let mut after = books.clone();
+        let mut after = ledger.clone();
         after.prepared.insert(id, changes);
-        self.keep(&after).map_err(|error| error.to_string())?;
-        *books = after;
+        self.persist(&after).map_err(|error| error.to_string())?;
+        *ledger = after;
         Ok(Vote::Yes)
     }
 }
@@ -166,7 +167,7 @@ impl Bank {
 impl Participant for Bank {
     async fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) -> Vote {
         if let Some(gate) = &self.inner.gate {
-            let _closed_is_open = gate.recv().await;
+            let _closed_gate_passes = gate.recv().await;
         }
         let vote = self.try_prepare(transaction, &operations);
         let is_defect = operations.iter().any(|it| it.starts_with(b"mallory"));
@@ -196,8 +197,8 @@ fn change(operation: &[u8]) -> Option<(String, i64)> {
     Some((account.to_owned(), amount.parse().ok()?))
 }
 
-fn read(text: &str) -> Books {
-    let mut books = Books::default();
+fn read(text: &str) -> Ledger {
+    let mut ledger = Ledger::default();
     for line in text.lines() {
         let Some((of, rest)) = line.split_once(' ') else {
             continue;
@@ -206,13 +207,13 @@ fn read(text: &str) -> Books {
             continue;
         };
         match of.parse() {
-            Ok(id) => books
+            Ok(id) => ledger
                 .prepared
                 .entry(id)
                 .or_default()
                 .push((account, amount)),
-            Err(_) => drop(books.accounts.insert(account, amount)),
+            Err(_) => drop(ledger.accounts.insert(account, amount)),
         }
     }
-    books
+    ledger
 }

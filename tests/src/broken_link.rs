@@ -1,5 +1,5 @@
-//! A runtime that cannot connect to chosen addresses, or hears from them late. Two nodes that each
-//! run on one of their own have a broken or a slow link between them, and no other.
+//! A runtime whose connections to chosen addresses fail or are slow. Two nodes that each run on
+//! their own instance have a broken or slow link between them, while their other links work.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -11,8 +11,8 @@ use std::time::Duration;
 use quorate_runtime::core::time::Time;
 use quorate_runtime::runtime::{Reader, Runtime};
 
-/// How late nodes on `BrokenLink<S, N>` hear from an address, by `N`; `None` if they cannot connect
-/// to it. Tests of one process share them, and the addresses differ.
+/// For each `N`, the read delay of `BrokenLink<S, N>` by address; `None` if connecting fails. All
+/// tests of a process share the maps, but use different addresses.
 static LINKS: [Mutex<BTreeMap<SocketAddr, Option<Duration>>>; 2] =
     [const { Mutex::new(BTreeMap::new()) }; 2];
 
@@ -21,12 +21,12 @@ static LINKS: [Mutex<BTreeMap<SocketAddr, Option<Duration>>>; 2] =
 pub struct BrokenLink<S, const N: usize>(S);
 
 impl<S, const N: usize> BrokenLink<S, N> {
-    /// From now on nobody on this runtime connects to `address`.
+    /// Makes new connections from this runtime to `address` fail.
     pub fn cut(address: SocketAddr) {
         Self::set(address, None);
     }
 
-    /// From now on bytes come so late over connections to `address`.
+    /// Delays by `delay` all reads on new connections to `address`.
     pub fn slow(address: SocketAddr, delay: Duration) {
         Self::set(address, Some(delay));
     }
@@ -42,9 +42,9 @@ impl<S, const N: usize> BrokenLink<S, N> {
     }
 }
 
-/// A socket from which bytes come late.
+/// The read half of a socket, which delays what it receives.
 #[derive(Debug)]
-pub struct Late<S: Runtime> {
+pub struct DelayedReader<S: Runtime> {
     runtime: S,
     reader: S::Reader,
     delay: Duration,
@@ -52,7 +52,7 @@ pub struct Late<S: Runtime> {
     held: (Vec<u8>, Time),
 }
 
-impl<S: Runtime> Reader for Late<S> {
+impl<S: Runtime> Reader for DelayedReader<S> {
     async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.held.0.is_empty() {
             let received = self.reader.read(buffer).await?;
@@ -74,7 +74,7 @@ impl<S: Runtime> Reader for Late<S> {
 impl<S: Runtime, const N: usize> Runtime for BrokenLink<S, N> {
     type Listener = S::Listener;
     type Stream = (S::Stream, Duration);
-    type Reader = Late<S>;
+    type Reader = DelayedReader<S>;
     type Writer = S::Writer;
     type Datagrams = S::Datagrams;
 
@@ -102,7 +102,7 @@ impl<S: Runtime, const N: usize> Runtime for BrokenLink<S, N> {
 
     fn split(&self, (stream, delay): Self::Stream) -> (Self::Reader, S::Writer) {
         let (reader, writer) = self.0.split(stream);
-        let late = Late {
+        let late = DelayedReader {
             runtime: self.0.clone(),
             reader,
             delay,

@@ -1,5 +1,5 @@
-//! Nodes for tests: quick timeouts where they only wait, certificates, a directory each, and events
-//! to await.
+//! Builds test nodes, each with a certificate and a directory, and waits for their events and their
+//! status.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -15,10 +15,10 @@ use crate::pki::Authority;
 
 /// The cluster of most tests.
 pub const CLUSTER: &str = "test";
-/// From one look at a node to the next.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// The longest time between two polls of a node's status.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of every step of a test.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The directory and the certificate authority of a test's nodes.
 pub struct TestCluster {
@@ -37,7 +37,7 @@ impl TestCluster {
         }
     }
 
-    /// The home of a node.
+    /// The home directory of a node.
     #[must_use]
     pub fn home(&self, node: u64) -> PathBuf {
         self.directory.join(format!("n{node}"))
@@ -49,7 +49,7 @@ impl TestCluster {
         self.node_at(([127, 0, 0, 1], 0).into(), node, voters)
     }
 
-    /// The same at an address.
+    /// Like [`node`](Self::node), but listens on `listen`.
     #[must_use]
     pub fn node_at<S: Runtime>(&self, listen: SocketAddr, node: u64, voters: u64) -> Builder<S> {
         ClusterNetworkManager::<S>::builder(listen)
@@ -58,7 +58,7 @@ impl TestCluster {
             .voters((1..=voters).map(NodeId))
     }
 
-    /// The same, started.
+    /// Builds and starts a [`node`](Self::node).
     ///
     /// # Panics
     /// When it does not start.
@@ -69,25 +69,25 @@ impl TestCluster {
     }
 }
 
-/// The result of `work`, with a timeout.
+/// Awaits `work` for at most `TIMEOUT`.
 ///
 /// # Panics
-/// When it does not.
+/// When it times out.
 pub async fn with_timeout<S: Runtime, T: Send>(
     runtime: &S,
     what: &str,
     work: impl Future<Output = T> + Send,
 ) -> T {
-    let Some(result) = runtime.within(PATIENCE, work).await else {
-        panic!("{what}: not within {PATIENCE:?}");
+    let Some(result) = runtime.within(TIMEOUT, work).await else {
+        panic!("{what}: not within {TIMEOUT:?}");
     };
     result
 }
 
-/// The first event that `wanted` accepts. Lagged events do not matter to it.
+/// Returns the first event that `wanted` accepts. Ignores reports of lagging.
 ///
 /// # Panics
-/// When the node stops or `PATIENCE` ends before.
+/// When the node stops or `TIMEOUT` elapses first.
 pub async fn event<S: Runtime, T: Send>(
     events: &mut Events,
     what: &str,
@@ -96,8 +96,8 @@ pub async fn event<S: Runtime, T: Send>(
     let found = async {
         loop {
             match events.next().await {
-                Some(Ok(happened)) => {
-                    if let Some(found) = wanted(happened.event) {
+                Some(Ok(timestamped)) => {
+                    if let Some(found) = wanted(timestamped.event) {
                         return found;
                     }
                 }
@@ -109,10 +109,10 @@ pub async fn event<S: Runtime, T: Send>(
     with_timeout(&S::default(), what, found).await
 }
 
-/// Waits until `node` sees `count` live members: looks, and looks again at each event.
+/// Waits until the node sees `count` live members. Checks again after each event.
 ///
 /// # Panics
-/// When it does not come to that in time.
+/// When it times out.
 pub async fn members<S: Runtime>(manager: &ClusterNetworkManager<S>, count: usize) {
     let mut events = manager.subscribe_to_events();
     let counted = async {
@@ -132,7 +132,7 @@ pub async fn members<S: Runtime>(manager: &ClusterNetworkManager<S>, count: usiz
     with_timeout(&S::default(), "members", counted).await;
 }
 
-/// Waits until `node` knows a leader, and says which.
+/// Waits until the node knows a leader, and returns it.
 ///
 /// # Panics
 /// When there is none in time.
@@ -140,27 +140,27 @@ pub async fn leader<S: Runtime>(manager: &ClusterNetworkManager<S>) -> NodeId {
     wait_for_status(manager, |status| status.leader).await
 }
 
-/// Waits until the node's standing is as `wanted`: looks again at each event, and
-/// now and then, since not all of the standing has events.
+/// Waits until `wanted` accepts the node's status. Checks again after each event and every
+/// `POLL_INTERVAL`, because some changes of the status have no event.
 ///
 /// # Panics
-/// When it does not come to that in time.
+/// When it times out.
 pub async fn wait_for_status<S: Runtime, T: Send>(
     manager: &ClusterNetworkManager<S>,
     mut wanted: impl FnMut(&Status) -> Option<T> + Send,
 ) -> T {
     let (runtime, mut events) = (S::default(), manager.subscribe_to_events());
-    let stood = async {
+    let reached = async {
         loop {
             let status = manager.status().await.expect("it runs");
             if let Some(found) = wanted(&status) {
                 return found;
             }
-            let _anything = runtime.within(LOOK_AGAIN, events.next()).await;
+            let _anything = runtime.within(POLL_INTERVAL, events.next()).await;
         }
     };
-    match runtime.within(PATIENCE, stood).await {
+    match runtime.within(TIMEOUT, reached).await {
         Some(found) => found,
-        None => panic!("not within {PATIENCE:?}: {:?}", manager.status().await),
+        None => panic!("not within {TIMEOUT:?}: {:?}", manager.status().await),
     }
 }

@@ -5,29 +5,29 @@ use std::net::{SocketAddr, TcpStream};
 
 use quorate_runtime::runtime::Runtime;
 
-use crate::cluster::PATIENCE;
+use crate::cluster::TIMEOUT;
 
 /// Sends bytes and reads all that comes back.
 ///
 /// # Panics
 /// When nobody answers in time.
 pub async fn exchange<S: Runtime>(at: SocketAddr, bytes: Vec<u8>) -> String {
-    let talk = move || {
+    let round_trip = move || {
         let mut stream = TcpStream::connect(at).expect("it listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         stream.write_all(&bytes).expect("it reads");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("it answers");
         answer
     };
-    let talked = S::default().blocking(talk).await;
-    talked.expect("the client does not panic")
+    let answer = S::default().blocking(round_trip).await;
+    answer.expect("the client does not panic")
 }
 
-/// The status and the body that a path answers.
+/// Sends a request, and returns the status and the body of the response.
 ///
 /// # Panics
-/// When the answer is no HTTP.
+/// When the response is not HTTP.
 pub async fn request<S: Runtime>(at: SocketAddr, method: &str, path: &str) -> (u16, String) {
     let head = format!("{method} {path} HTTP/1.1\r\nHost: {at}\r\n\r\n");
     let answer = exchange::<S>(at, head.into_bytes()).await;
@@ -36,7 +36,7 @@ pub async fn request<S: Runtime>(at: SocketAddr, method: &str, path: &str) -> (u
     (status.parse().expect("a number"), body.to_owned())
 }
 
-/// What a path answers to GET.
+/// Like [`request`], with the method GET.
 pub async fn get<S: Runtime>(at: SocketAddr, path: &str) -> (u16, String) {
     request::<S>(at, "GET", path).await
 }

@@ -1,4 +1,4 @@
-//! Two nodes whose hosts talk, each a cluster of its own and on the runtime that a test names.
+//! Two single-node clusters that exchange application messages, each on a runtime of choice.
 
 use std::net::SocketAddr;
 
@@ -12,14 +12,14 @@ use crate::cluster::{TestCluster, with_timeout};
 
 /// The node that dials.
 pub const A: NodeId = NodeId(1);
-/// The other one.
+/// The node that accepts the connection.
 pub const B: NodeId = NodeId(2);
 
-/// Both of them.
+/// Two running nodes: `a` on the runtime `S`, and `b` on `T`.
 pub struct Pair<S: Runtime, T: Runtime> {
-    /// Dials.
+    /// The node [`A`], which dials.
     pub a: ClusterNetworkManager<S>,
-    /// Is dialled.
+    /// The node [`B`], which accepts.
     pub b: ClusterNetworkManager<T>,
     /// Where `b` is reached.
     pub address: SocketAddr,
@@ -29,7 +29,7 @@ pub struct Pair<S: Runtime, T: Runtime> {
 }
 
 impl<S: Runtime, T: Runtime> Pair<S, T> {
-    /// Both, started.
+    /// Starts both nodes with the default configuration.
     ///
     /// # Panics
     /// When one of them does not start.
@@ -37,7 +37,7 @@ impl<S: Runtime, T: Runtime> Pair<S, T> {
         Pair::adjusted(|_| {}).await
     }
 
-    /// Both, started, with another configuration.
+    /// Starts both nodes, with their configuration changed by `adjust`.
     ///
     /// # Panics
     /// When one of them does not start.
@@ -56,7 +56,7 @@ impl<S: Runtime, T: Runtime> Pair<S, T> {
         }
     }
 
-    /// `a` ends, and starts again from its disk.
+    /// Stops `a` and restarts it from its disk.
     ///
     /// # Panics
     /// When it does not start.
@@ -65,7 +65,7 @@ impl<S: Runtime, T: Runtime> Pair<S, T> {
         self.a = dialer(&self.test_cluster, self.adjust).await;
     }
 
-    /// The same of `b`, at another address.
+    /// Stops `b` and restarts it from its disk, on a new port.
     ///
     /// # Panics
     /// When it does not start.
@@ -75,20 +75,20 @@ impl<S: Runtime, T: Runtime> Pair<S, T> {
         self.address = self.b.local_addr().expect("it listens");
     }
 
-    /// A message from `a` to `b`.
+    /// Sends a message from `a` to `b`.
     ///
     /// # Errors
-    /// What `a` says.
+    /// The error that `a` returns.
     pub async fn send(&self, priority: MessagePriority, body: Vec<u8>) -> Result<(), Error> {
         let body = [body];
         let sent = self.a.send_messages(B, self.address, &body, priority);
         with_timeout(&S::default(), "send", sent).await
     }
 
-    /// A stream from `a` to `b`.
+    /// Opens a stream from `a` to `b`.
     ///
     /// # Errors
-    /// What `a` says.
+    /// The error that `a` returns.
     pub async fn open(&self) -> Result<OutgoingStream, Error> {
         let opened = self.a.open_stream(B, self.address, MessagePriority::Low);
         with_timeout(&S::default(), "open", opened).await
@@ -111,7 +111,7 @@ impl<S: Runtime, T: Runtime> Pair<S, T> {
     }
 }
 
-/// Its own address leads nowhere: only it dials.
+/// Starts `a`. It advertises an unreachable address, so `b` cannot dial it.
 async fn dialer<S: Runtime>(
     test_cluster: &TestCluster,
     adjust: fn(&mut Config),
@@ -133,7 +133,7 @@ async fn started<S: Runtime>(
 
 /// Runs tests of a [`Pair`] on tokio, on smol, and from each to the other.
 #[macro_export]
-macro_rules! conforms {
+macro_rules! on_all_runtime_pairs {
     ($($test:ident,)+) => {
         $(
             mod $test {

@@ -1,4 +1,4 @@
-//! Certificates made on the fly: an authority, and nodes it vouches for.
+//! Certificates generated for tests: a certificate authority, and the nodes that it signs.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -48,7 +48,7 @@ impl Authority {
         self.certificates_for(&[format!("n{node}.{cluster}.quorate")])
     }
 
-    /// A certificate for whatever names.
+    /// A certificate for arbitrary DNS names.
     ///
     /// # Panics
     /// When a name is no DNS name.
@@ -90,10 +90,10 @@ impl Certificates {
         key.write_all(self.key.as_bytes())
     }
 
-    /// The identity they make.
+    /// Parses the three files into an identity.
     ///
     /// # Panics
-    /// When they are not in order.
+    /// When they are invalid or do not match.
     #[must_use]
     pub fn identity(&self) -> Identity {
         let parts = (

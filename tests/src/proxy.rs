@@ -1,18 +1,18 @@
-//! A way between two nodes that can be cut: it passes bytes on, and drops what is under way.
+//! A TCP proxy between two nodes. A test can cut its connections, which drops the bytes in flight.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
-/// Passes connections on to one address. Its threads end with the sockets.
+/// Forwards connections to one address. The threads of a connection end with its sockets.
 pub struct Proxy {
     address: SocketAddr,
     sockets: Arc<Mutex<Vec<TcpStream>>>,
 }
 
 impl Proxy {
-    /// A way to `target`.
+    /// A proxy to `target`, on a free port.
     ///
     /// # Panics
     /// When no port is free.
@@ -24,7 +24,7 @@ impl Proxy {
         )
     }
 
-    /// The same, where somebody listens already.
+    /// A proxy to `target`, on an existing listener.
     ///
     /// # Panics
     /// When it does not listen.
@@ -35,18 +35,18 @@ impl Proxy {
         let kept = sockets.clone();
         thread::spawn(move || {
             for stream in listener.incoming() {
-                let (Ok(here), Ok(there)) = (stream, TcpStream::connect(target)) else {
+                let (Ok(client), Ok(server)) = (stream, TcpStream::connect(target)) else {
                     return;
                 };
-                let halves = [(&here, &there), (&there, &here)];
+                let halves = [(&client, &server), (&server, &client)];
                 for (from, to) in halves {
                     let (Ok(from), Ok(to)) = (from.try_clone(), to.try_clone()) else {
                         return;
                     };
-                    thread::spawn(move || pass_on(from, to));
+                    thread::spawn(move || forward(from, to));
                 }
                 let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
-                kept.extend([here, there]);
+                kept.extend([client, server]);
             }
         });
         Proxy { address, sockets }
@@ -58,25 +58,25 @@ impl Proxy {
         self.address
     }
 
-    /// Ends all connections that pass through it; how many there were.
+    /// Closes all proxied connections, and returns their number.
     #[must_use]
     pub fn cut(&self) -> usize {
         let mut sockets = self.sockets.lock().unwrap_or_else(PoisonError::into_inner);
         let count = sockets.len() / 2;
         for socket in sockets.drain(..) {
-            let _over_already = socket.shutdown(Shutdown::Both);
+            let _already_closed = socket.shutdown(Shutdown::Both);
         }
         count
     }
 }
 
-/// In small pieces, so that a cut finds some of them on either side.
-fn pass_on(mut from: TcpStream, mut to: TcpStream) {
+/// Copies in small chunks, so that a cut is likely to fall within a message.
+fn forward(mut from: TcpStream, mut to: TcpStream) {
     let mut buffer = [0; 1000];
     while let Ok(count) = from.read(&mut buffer) {
         if count == 0 || to.write_all(&buffer[..count]).is_err() {
             break;
         }
     }
-    let _over_already = to.shutdown(Shutdown::Both);
+    let _already_closed = to.shutdown(Shutdown::Both);
 }

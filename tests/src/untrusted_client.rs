@@ -15,7 +15,7 @@ use rustls::{
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
-use crate::cluster::PATIENCE;
+use crate::cluster::TIMEOUT;
 use crate::pki::Certificates;
 
 /// A TLS connection to a node.
@@ -24,8 +24,8 @@ pub struct UntrustedClient {
 }
 
 impl UntrustedClient {
-    /// Connects, showing `certificates` if there are any. In TLS 1.3 a refusal of ours shows only
-    /// when reading.
+    /// Connects, presenting `certificates` if given. In TLS 1.3 the client learns that its
+    /// certificate was refused only when it reads.
     ///
     /// # Errors
     /// When the connection or the handshake fails.
@@ -36,8 +36,8 @@ impl UntrustedClient {
         UntrustedClient::connect_while(address, certificates, || {})
     }
 
-    /// The same; `meanwhile` is called when the node has begun the handshake and does not know yet
-    /// who this is.
+    /// Like [`connect`](Self::connect), but calls `meanwhile` after the node has begun the
+    /// handshake and before it has seen the client's certificate.
     ///
     /// # Errors
     /// As [`connect`](Self::connect).
@@ -70,7 +70,7 @@ impl UntrustedClient {
         let mut connection =
             ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
         let mut socket = TcpStream::connect(address)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         connection.write_tls(&mut socket)?;
         connection.read_tls(&mut socket)?;
         meanwhile();
@@ -83,16 +83,16 @@ impl UntrustedClient {
         Ok(UntrustedClient { stream })
     }
 
-    /// Says something.
+    /// Writes and flushes `bytes`.
     ///
     /// # Errors
     /// When the node disconnected.
-    pub fn say(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes)?;
         self.stream.flush()
     }
 
-    /// Exchanges hellos and resumes, as a node does, until the session's frames may leave.
+    /// Exchanges hello and resume frames, as a node does, until the link carries the session.
     ///
     /// # Errors
     /// When the node closes the connection.
@@ -101,7 +101,7 @@ impl UntrustedClient {
         loop {
             let (mut bytes, mut memory) = (Vec::new(), Vec::new());
             while link.transmit(Time::ZERO, session, &mut memory, |it| bytes.extend(it)) > 0 {}
-            self.say(&bytes)?;
+            self.send(&bytes)?;
             if link.carries(session) {
                 return Ok(());
             }
@@ -114,7 +114,7 @@ impl UntrustedClient {
         }
     }
 
-    /// The number that the node's process tells this client.
+    /// Reads the node's hello, and returns the process number in it.
     ///
     /// # Errors
     /// When the node closes the connection before it says hello.
@@ -135,9 +135,9 @@ impl UntrustedClient {
     /// Reads until the node disconnects; true if it does within the tests' timeout.
     #[must_use]
     pub fn is_disconnected(&mut self) -> bool {
-        let mut heard = [0; 4096];
+        let mut received = [0; 4096];
         loop {
-            match self.stream.read(&mut heard) {
+            match self.stream.read(&mut received) {
                 Ok(0) => return true,
                 Ok(_) => {}
                 Err(error) => {
@@ -149,7 +149,7 @@ impl UntrustedClient {
     }
 }
 
-/// Believes whatever a server says it is.
+/// Accepts any server certificate.
 #[derive(Debug)]
 struct AcceptAnyServer {
     provider: Arc<CryptoProvider>,

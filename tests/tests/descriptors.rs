@@ -17,8 +17,8 @@ use quorate_tokio::runtime::TokioRuntime;
 
 const LIMITED: &str = "QUORATE_TEST_LIMITED";
 
-/// Runs one test of this file again, in a process that may have few files open; false in that
-/// process.
+/// Reruns `test` in a child process with a low limit of open files, and returns true. In the child
+/// process it does nothing and returns false.
 fn run_limited(test: &str) -> bool {
     if env::var_os(LIMITED).is_some() {
         return false;
@@ -34,7 +34,7 @@ fn run_limited(test: &str) -> bool {
     true
 }
 
-/// All file descriptors that are left.
+/// Opens files until the process has no descriptor left.
 fn take_all() -> Vec<File> {
     std::iter::from_fn(|| File::open("/dev/null").ok()).collect()
 }

@@ -9,29 +9,29 @@ use quorate_core::voters::VoterChange;
 /// Within these bounds everything is explored.
 #[derive(Clone, Debug)]
 pub(crate) struct Bounds {
-    /// Nobody campaigns for a term above it.
+    /// The highest term that a node campaigns for.
     pub(crate) term_max: u64,
-    /// Timeouts of elections and leaders; `None` for any number.
+    /// The number of election and quorum-check timeouts; `None` for no limit.
     pub(crate) timeouts: Option<u8>,
-    /// Whether a follower may lose faith in its leader before its own election timeout. It grants
-    /// what it also grants when it times out itself, so this adds little that is new.
-    pub(crate) doubts: bool,
-    /// Crashes, of any nodes.
+    /// Whether a follower may suspect its leader before its election timeout. It then grants the
+    /// same votes as after a timeout, so this adds few new behaviours.
+    pub(crate) suspicions: bool,
+    /// The number of crashes, over all nodes.
     pub(crate) crashes: u8,
     /// Commands proposed, besides the empty entry each leader begins with.
     pub(crate) proposals: u8,
-    /// Changes of the voters, from the first `voters` nodes to the last as many.
+    /// The number of voter changes, from the first `voters` nodes to the last `voters` nodes.
     pub(crate) changes: u8,
-    /// The first this many nodes vote; the others are learners.
+    /// The number of initial voters, counted from node 1. The other nodes are learners.
     pub(crate) voters: usize,
-    /// Heartbeats.
+    /// The number of heartbeat ticks, over all leaders.
     pub(crate) heartbeats: u8,
-    /// Connections that break and come up again under a leader.
-    pub(crate) relinks: u8,
+    /// How often a connection of a leader breaks and comes up again.
+    pub(crate) reconnects: u8,
     /// Entries in one message.
     pub(crate) entries_per_append_max: usize,
-    /// What each node starts from.
-    pub(crate) pasts: Vec<Recovered>,
+    /// The durable state that each node starts from.
+    pub(crate) initial_states: Vec<Recovered>,
     #[cfg(feature = "mutants")]
     pub(crate) mutant: Option<quorate_core::mutant::Mutant>,
 }
@@ -42,23 +42,23 @@ impl Bounds {
         Bounds {
             term_max,
             timeouts: None,
-            doubts: false,
+            suspicions: false,
             crashes: 0,
             proposals: 0,
             changes: 0,
             voters: nodes,
             heartbeats: 0,
-            relinks: 0,
+            reconnects: 0,
             entries_per_append_max: 8,
-            pasts: vec![Recovered::default(); nodes],
+            initial_states: vec![Recovered::default(); nodes],
             #[cfg(feature = "mutants")]
             mutant: None,
         }
     }
 
-    /// The change of the voters: from the first nodes to the last as many.
+    /// The change from the first `voters` nodes to the last `voters` nodes.
     pub(crate) fn change(&self) -> VoterChange {
-        let nodes = self.pasts.len() as u64;
+        let nodes = self.initial_states.len() as u64;
         let set = |nodes: core::ops::RangeInclusive<u64>| nodes.map(NodeId).collect();
         let voters = self.voters as u64;
         let (add, remove): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
@@ -67,8 +67,12 @@ impl Bounds {
     }
 
     /// Whether the nodes differ in nothing but their numbers.
-    pub(crate) fn are_alike(&self) -> bool {
-        let all_vote = self.voters == self.pasts.len() && self.changes == 0;
-        all_vote && self.pasts.windows(2).all(|pair| pair[0] == pair[1])
+    pub(crate) fn is_symmetric(&self) -> bool {
+        let all_vote = self.voters == self.initial_states.len() && self.changes == 0;
+        all_vote
+            && self
+                .initial_states
+                .windows(2)
+                .all(|pair| pair[0] == pair[1])
     }
 }

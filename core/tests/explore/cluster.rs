@@ -1,9 +1,8 @@
 //! The model: every state a cluster can get into within the bounds, and every step between them.
 //!
-//! Three things make the space small without leaving anything out; each says why where it is done:
-//! nodes are alike until they move ([`Cluster::moved`]), what a machine says without changing is
-//! said at once ([`Explorer::settle`]), and without a crash to come writes need not wait
-//! ([`syncs_at_once`]).
+//! Three reductions shrink the state space without losing a behaviour: symmetry between nodes that
+//! have taken no step ([`Cluster::moved`]), replies that change no state are sent at once
+//! ([`Explorer::settle`]), and writes complete at once when no crash is left ([`syncs_at_once`]).
 
 use std::sync::Arc;
 
@@ -12,9 +11,9 @@ use quorate_core::raft::{Entry, Message, Recovered, Role};
 use stateright::{Model, Property};
 
 use crate::bounds::Bounds;
-use crate::machine::{Effects, Happening, Machine};
+use crate::machine::{Effects, Event, Machine};
 use crate::memo::Memo;
-use crate::network::{Envelope, Inbox, Letter};
+use crate::network::{Envelope, Inbox, Packet};
 use crate::properties;
 use crate::shared::Shared;
 
@@ -29,9 +28,9 @@ pub(crate) struct CommittedEntry {
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Shared<Machine>>,
     pub(crate) inboxes: Vec<Inbox>,
-    /// What was ever committed by anyone.
+    /// Every entry that any node has committed.
     pub(crate) committed_log: Vec<CommittedEntry>,
-    /// Two nodes committed different entries at one index, or one left out an index.
+    /// Two nodes committed different entries at one index, or one skipped an index.
     pub(crate) disagreed: bool,
     /// A crash lost a vote that was written.
     pub(crate) lost_a_vote: bool,
@@ -40,25 +39,25 @@ pub(crate) struct Cluster {
     proposals: u8,
     changes: u8,
     heartbeats: u8,
-    relinks: u8,
-    /// Nodes are alike until they move: the next one to move for the first time is, without loss of
-    /// generality, the one with the next number.
+    reconnects: u8,
+    /// The number of nodes that have taken a step. The others are symmetric, so only the one with
+    /// the lowest number needs to be explored next.
     moved: usize,
 }
 
 #[derive(Clone, PartialEq)]
 pub(crate) struct Action {
     node: usize,
-    happening: Happening,
+    event: Event,
 }
 
 impl std::fmt::Debug for Action {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "n{} {:?}", self.node + 1, self.happening)
+        write!(f, "n{} {:?}", self.node + 1, self.event)
     }
 }
 
-/// The model: bounds, and what was found out about single machines.
+/// The model: its bounds, and caches of the steps of single machines.
 #[derive(Debug)]
 pub(crate) struct Explorer {
     pub(crate) bounds: Bounds,
@@ -66,35 +65,35 @@ pub(crate) struct Explorer {
     reactions: Memo<Reactions>,
 }
 
-/// What a happening does to a machine.
+/// The result of one event on one machine.
 #[derive(Debug)]
 struct Step {
-    /// `None` if nothing.
+    /// The new state, or `None` if it is unchanged.
     machine: Option<Shared<Machine>>,
-    sent: Vec<Letter>,
+    sent: Vec<Packet>,
     committed: Vec<Entry>,
     by: Term,
 }
 
-/// What the letters to a machine would do to it.
+/// The effect that each packet in an inbox would have on its machine.
 #[derive(Debug)]
 struct Reactions {
-    /// Those that would change it.
-    moves: Vec<Letter>,
-    /// What it would answer to the others.
-    answers: Vec<Letter>,
+    /// The packets that would change its state.
+    changing: Vec<Packet>,
+    /// Its replies to the packets that would not.
+    replies: Vec<Packet>,
 }
 
 impl Cluster {
-    fn spend(&mut self, happening: &Happening) {
-        match happening {
-            Happening::Crash => self.crashes -= 1,
-            Happening::Propose(_) => self.proposals -= 1,
-            Happening::Change => self.changes -= 1,
-            Happening::Heartbeat => self.heartbeats -= 1,
-            Happening::Relink(_) => self.relinks -= 1,
-            Happening::Timeout => self.timeouts = self.timeouts.map(|left| left - 1),
-            Happening::Doubt | Happening::Deliver(_) | Happening::Sync => {}
+    fn spend(&mut self, event: &Event) {
+        match event {
+            Event::Crash => self.crashes -= 1,
+            Event::Propose(_) => self.proposals -= 1,
+            Event::Change => self.changes -= 1,
+            Event::Heartbeat => self.heartbeats -= 1,
+            Event::Reconnect(_) => self.reconnects -= 1,
+            Event::Timeout => self.timeouts = self.timeouts.map(|left| left - 1),
+            Event::SuspectLeader | Event::Deliver(_) | Event::Sync => {}
         }
     }
 
@@ -109,32 +108,32 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn letters(&self) -> impl Iterator<Item = &Envelope> {
+    pub(crate) fn packets(&self) -> impl Iterator<Item = &Envelope> {
         self.inboxes
             .iter()
-            .flat_map(Inbox::letters)
-            .map(|letter: &Letter| &**letter)
+            .flat_map(Inbox::packets)
+            .map(|packet: &Packet| &**packet)
     }
 }
 
-/// Whether the writes of a node complete at once: no crash can come any more, so only what waits
-/// for a write matters, and to everyone but a leader, who counts its own acknowledgement, nothing
-/// is lost by having it early.
+/// Whether a node's writes complete at once. With no crash left, a write only delays messages, and
+/// the network can delay them as well. A leader is the exception, because it counts its own
+/// acknowledgement.
 fn syncs_at_once(state: &Cluster, node: usize) -> bool {
     state.crashes == 0 && state.nodes[node].role() != Role::Leader
 }
 
-fn stir(node: usize, stirred: &mut Vec<usize>) {
-    if !stirred.contains(&node) {
-        stirred.push(node);
+fn mark_dirty(node: usize, dirty: &mut Vec<usize>) {
+    if !dirty.contains(&node) {
+        dirty.push(node);
     }
 }
 
-fn post(state: &mut Cluster, letters: &[Letter], stirred: &mut Vec<usize>) {
-    for letter in letters {
-        let to = position(letter.to);
-        if state.inboxes[to].put(letter.clone()) {
-            stir(to, stirred);
+fn send(state: &mut Cluster, packets: &[Packet], dirty: &mut Vec<usize>) {
+    for packet in packets {
+        let to = position(packet.to);
+        if state.inboxes[to].put(packet.clone()) {
+            mark_dirty(to, dirty);
         }
     }
 }
@@ -157,24 +156,24 @@ impl Explorer {
         }
     }
 
-    fn step(&self, node: usize, machine: &Shared<Machine>, happening: &Happening) -> Arc<Step> {
-        let key = match happening {
-            Happening::Deliver(letter) => letter.digest(),
-            Happening::Timeout
-            | Happening::Heartbeat
-            | Happening::Doubt
-            | Happening::Relink(_)
-            | Happening::Propose(_)
-            | Happening::Change
-            | Happening::Sync
-            | Happening::Crash => Shared::new(happening.clone()).digest(),
+    fn step(&self, node: usize, machine: &Shared<Machine>, event: &Event) -> Arc<Step> {
+        let key = match event {
+            Event::Deliver(packet) => packet.digest(),
+            Event::Timeout
+            | Event::Heartbeat
+            | Event::SuspectLeader
+            | Event::Reconnect(_)
+            | Event::Propose(_)
+            | Event::Change
+            | Event::Sync
+            | Event::Crash => Shared::new(event.clone()).digest(),
         };
         self.steps.get((machine.digest(), key), || {
             let (me, mut effects) = (name(node), Effects::default());
-            let after = if *happening == Happening::Crash {
+            let after = if *event == Event::Crash {
                 Machine::start(me, &self.bounds, machine.durable.raft.clone())
             } else {
-                Machine::clone(machine).live(me, &self.bounds, happening, &mut effects)
+                Machine::clone(machine).step(me, &self.bounds, event, &mut effects)
             };
             let by = after.term();
             Step {
@@ -188,39 +187,39 @@ impl Explorer {
 
     fn reactions(&self, node: usize, machine: &Shared<Machine>, inbox: &Inbox) -> Arc<Reactions> {
         self.reactions.get((machine.digest(), inbox.digest()), || {
-            let (mut moves, mut answers) = (Vec::new(), Vec::new());
-            for letter in inbox.letters() {
-                let step = self.step(node, machine, &Happening::Deliver(letter.clone()));
+            let (mut changing, mut replies) = (Vec::new(), Vec::new());
+            for packet in inbox.packets() {
+                let step = self.step(node, machine, &Event::Deliver(packet.clone()));
                 match step.machine {
-                    Some(_) => moves.push(letter.clone()),
-                    None => answers.extend(step.sent.iter().cloned()),
+                    Some(_) => changing.push(packet.clone()),
+                    None => replies.extend(step.sent.iter().cloned()),
                 }
             }
-            Reactions { moves, answers }
+            Reactions { changing, replies }
         })
     }
 
-    /// Sends at once whatever a machine would say without changing.
+    /// Sends at once every reply that does not change the state of its sender.
     ///
-    /// A state with more letters can do all that the one with fewer can, and nothing else was
-    /// changed; so nothing is lost by going there directly.
-    fn settle(&self, state: &mut Cluster, mut stirred: Vec<usize>) {
-        while let Some(node) = stirred.pop() {
+    /// A state with more packets allows every step that the same state with fewer allows, so the
+    /// reduction loses no behaviour.
+    fn settle(&self, state: &mut Cluster, mut dirty: Vec<usize>) {
+        while let Some(node) = dirty.pop() {
             while !state.nodes[node].pending.is_empty() && syncs_at_once(state, node) {
-                let step = self.step(node, &state.nodes[node], &Happening::Sync);
-                self.take(state, node, &step, &mut stirred);
+                let step = self.step(node, &state.nodes[node], &Event::Sync);
+                self.apply_step(state, node, &step, &mut dirty);
             }
             let reactions = self.reactions(node, &state.nodes[node], &state.inboxes[node]);
-            post(state, &reactions.answers, &mut stirred);
+            send(state, &reactions.replies, &mut dirty);
         }
     }
 
-    fn take(&self, state: &mut Cluster, node: usize, step: &Step, stirred: &mut Vec<usize>) {
+    fn apply_step(&self, state: &mut Cluster, node: usize, step: &Step, dirty: &mut Vec<usize>) {
         if let Some(machine) = &step.machine {
             state.nodes[node] = machine.clone();
-            stir(node, stirred);
+            mark_dirty(node, dirty);
         }
-        post(state, &step.sent, stirred);
+        send(state, &step.sent, dirty);
         for entry in &step.committed {
             state.commit(entry.clone(), step.by);
         }
@@ -228,42 +227,42 @@ impl Explorer {
 
     fn actions_of(&self, state: &Cluster, node: usize, actions: &mut Vec<Action>) {
         let machine = &state.nodes[node];
-        let mut offer = |happening| actions.push(Action { node, happening });
+        let mut offer = |event| actions.push(Action { node, event });
         let is_leader = machine.role() == Role::Leader;
         let may_campaign = machine.term().0 < self.bounds.term_max;
         if (is_leader || may_campaign) && state.timeouts != Some(0) {
-            offer(Happening::Timeout);
+            offer(Event::Timeout);
         }
-        // Whether a leader is heard decides only about terms above this node's.
-        if self.bounds.doubts
+        // Suspecting the leader only affects votes for terms above this node's.
+        if self.bounds.suspicions
             && !is_leader
             && may_campaign
             && machine.raft.soft_state().leader.is_some()
         {
-            offer(Happening::Doubt);
+            offer(Event::SuspectLeader);
         }
         if !machine.pending.is_empty() && !syncs_at_once(state, node) {
-            offer(Happening::Sync);
+            offer(Event::Sync);
         }
         if state.crashes > 0 {
-            offer(Happening::Crash);
+            offer(Event::Crash);
         }
         if is_leader && state.heartbeats > 0 {
-            offer(Happening::Heartbeat);
+            offer(Event::Heartbeat);
         }
         if is_leader && state.proposals > 0 {
-            offer(Happening::Propose(state.proposals));
+            offer(Event::Propose(state.proposals));
         }
         if is_leader && state.changes > 0 {
-            offer(Happening::Change);
+            offer(Event::Change);
         }
-        if is_leader && state.relinks > 0 {
+        if is_leader && state.reconnects > 0 {
             let others = (0..state.nodes.len()).filter(|other| *other != node);
-            others.for_each(|other| offer(Happening::Relink(name(other))));
+            others.for_each(|other| offer(Event::Reconnect(name(other))));
         }
         let reactions = self.reactions(node, machine, &state.inboxes[node]);
-        let moves = reactions.moves.iter().cloned();
-        moves.for_each(|letter| offer(Happening::Deliver(letter)));
+        let changing = reactions.changing.iter().cloned();
+        changing.for_each(|packet| offer(Event::Deliver(packet)));
     }
 }
 
@@ -273,12 +272,17 @@ impl Model for Explorer {
 
     fn init_states(&self) -> Vec<Cluster> {
         let bounds = &self.bounds;
-        let count = bounds.pasts.len();
-        let start = |(node, past): (usize, &Recovered)| {
-            Shared::new(Machine::start(name(node), bounds, past.clone()))
+        let count = bounds.initial_states.len();
+        let start = |(node, recovered): (usize, &Recovered)| {
+            Shared::new(Machine::start(name(node), bounds, recovered.clone()))
         };
         Vec::from([Cluster {
-            nodes: bounds.pasts.iter().enumerate().map(start).collect(),
+            nodes: bounds
+                .initial_states
+                .iter()
+                .enumerate()
+                .map(start)
+                .collect(),
             inboxes: vec![Inbox::default(); count],
             committed_log: Vec::new(),
             disagreed: false,
@@ -288,8 +292,8 @@ impl Model for Explorer {
             proposals: bounds.proposals,
             changes: bounds.changes,
             heartbeats: bounds.heartbeats,
-            relinks: bounds.relinks,
-            moved: if bounds.are_alike() { 0 } else { count },
+            reconnects: bounds.reconnects,
+            moved: if bounds.is_symmetric() { 0 } else { count },
         }])
     }
 
@@ -300,21 +304,21 @@ impl Model for Explorer {
     }
 
     fn next_state(&self, last: &Cluster, action: Action) -> Option<Cluster> {
-        let Action { node, happening } = action;
+        let Action { node, event } = action;
         let machine = &last.nodes[node];
-        let step = self.step(node, machine, &happening);
+        let step = self.step(node, machine, &event);
         let mut next = last.clone();
-        let mut stirred = Vec::new();
-        self.take(&mut next, node, &step, &mut stirred);
-        if stirred.is_empty() {
+        let mut dirty = Vec::new();
+        self.apply_step(&mut next, node, &step, &mut dirty);
+        if dirty.is_empty() {
             return None;
         }
-        next.lost_a_vote |= happening == Happening::Crash && machine.has_unsynced_vote();
-        next.spend(&happening);
-        if happening == Happening::Crash {
-            stirred = (0..next.nodes.len()).collect();
+        next.lost_a_vote |= event == Event::Crash && machine.has_unsynced_vote();
+        next.spend(&event);
+        if event == Event::Crash {
+            dirty = (0..next.nodes.len()).collect();
         }
-        self.settle(&mut next, stirred);
+        self.settle(&mut next, dirty);
         next.moved = last.moved.max(node + 1);
         Some(next)
     }
@@ -324,7 +328,7 @@ impl Model for Explorer {
     }
 }
 
-/// The leadership that a message proves.
+/// The term and the leader that a message proves, if any.
 pub(crate) fn leader_in(envelope: &Envelope) -> Option<(Term, NodeId)> {
     match &envelope.message {
         Message::Append(append) => Some((append.term, envelope.from)),
@@ -346,7 +350,7 @@ pub(crate) fn leader_in(envelope: &Envelope) -> Option<(Term, NodeId)> {
     }
 }
 
-/// The vote that a message proves: who, in which term, for whom. A candidate has voted for itself.
+/// The vote that a message proves, as (voter, term, candidate). A candidate votes for itself.
 pub(crate) fn vote_in(envelope: &Envelope) -> Option<(NodeId, Term, NodeId)> {
     let Envelope { from, to, message } = envelope;
     match message {

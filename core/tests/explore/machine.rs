@@ -1,5 +1,5 @@
-//! One node: the shipping consensus machine behind the shipping gate, composed as the node composes
-//! them, over a disk whose writes wait until they are completed.
+//! One node: the production Raft state machine and gate, composed as in `Node`, over a disk whose
+//! writes stay pending until a `Sync` event.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,29 +12,29 @@ use quorate_core::seed::{Random, Seed, Stream};
 use quorate_core::time::Time;
 
 use crate::bounds::Bounds;
-use crate::network::{Envelope, Letter};
+use crate::network::{Envelope, Packet};
 
-/// The moment of everything but a timeout. Heartbeats, which wait for nothing, are due at it.
+/// The time of every event except a timeout. Heartbeats have a zero interval, so they are due.
 const NOW: Time = Time::ZERO;
 
-/// The moment of a timeout: every armed timer is due, and every other node has been silent for too
-/// long. A timer armed at it is due at it again, so no moment but these two, and the next
-/// nanosecond for what was armed now, ever gets into a state.
+/// The time of a timeout: every timer is due, and every peer has been silent for too long. A timer
+/// set at this time is due again at this time. So states hold only `NOW`, `LATE` and the nanosecond
+/// after `NOW`.
 const LATE: Time = Time(u64::MAX);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Machine {
     pub(crate) raft: Raft,
     gate: Gate<(NodeId, Message)>,
-    /// The promises to others behind the gate, each once: in a network that repeats everything, to
-    /// hold one twice is to hold it once.
+    /// The messages to other nodes that the gate holds, without duplicates: the network duplicates
+    /// messages anyway.
     promised: Vec<(NodeId, Message)>,
     /// Written, not yet durable.
     pub(crate) pending: VecDeque<(Lsn, Record)>,
     pub(crate) durable: Durable,
 }
 
-/// What a step of a machine shows to the world.
+/// The externally visible results of a step.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) sent: Vec<Envelope>,
@@ -43,21 +43,21 @@ pub(crate) struct Effects {
 
 /// What can happen to a machine.
 #[derive(Clone, Debug, PartialEq, Hash)]
-pub(crate) enum Happening {
-    /// The timeout of its role: an election begins, a leader finds that nobody answered.
+pub(crate) enum Event {
+    /// The timer of its role fires: an election begins, or a leader fails its quorum check.
     Timeout,
     /// A leader's heartbeat is due.
     Heartbeat,
-    /// The leader is doubted, which is also what a leader unheard for too long amounts to.
-    Doubt,
+    /// The node suspects its leader. A long silence of the leader has the same effect.
+    SuspectLeader,
     /// The connection to a node breaks and comes up again.
-    Relink(NodeId),
+    Reconnect(NodeId),
     /// A client proposes.
     Propose(u8),
-    /// The host asks for other voters.
+    /// The host requests a change of the voters.
     Change,
     /// A message arrives.
-    Deliver(Letter),
+    Deliver(Packet),
     /// The oldest write becomes durable.
     Sync,
     /// The process dies with what is not durable, and starts again.
@@ -75,7 +75,7 @@ fn random() -> Random {
 }
 
 impl Machine {
-    pub(crate) fn start(me: NodeId, bounds: &Bounds, past: Recovered) -> Machine {
+    pub(crate) fn start(me: NodeId, bounds: &Bounds, recovered: Recovered) -> Machine {
         let config = Config {
             heartbeat_interval: Duration::ZERO,
             learner_heartbeat_divisor: 5,
@@ -91,7 +91,7 @@ impl Machine {
             snapshot_bytes: 1 << 20,
         };
         let voters: BTreeSet<NodeId> = (1..).map(NodeId).take(bounds.voters).collect();
-        let mut raft = Raft::recover(config, me, voters, past.clone(), random(), NOW);
+        let mut raft = Raft::recover(config, me, voters, recovered.clone(), random(), NOW);
         raft.forget_past(random());
         Machine {
             raft,
@@ -100,17 +100,17 @@ impl Machine {
             pending: VecDeque::new(),
             durable: Durable {
                 boot: 1,
-                raft: past,
+                raft: recovered,
             },
         }
     }
 
-    /// What becomes of the machine. Of a crash only the durable is left, for another to start from.
-    pub(crate) fn live(
+    /// Applies an event and returns the new state. For a crash the caller uses `start` instead.
+    pub(crate) fn step(
         mut self,
         me: NodeId,
         bounds: &Bounds,
-        happening: &Happening,
+        event: &Event,
         effects: &mut Effects,
     ) -> Machine {
         // The states are explored by several threads.
@@ -118,44 +118,44 @@ impl Machine {
         quorate_core::mutant::activate(bounds.mutant);
         let leader = self.raft.soft_state().leader;
         let before = self.raft.commit();
-        let work: Vec<Work> = match happening {
-            Happening::Timeout => vec![Work::Raft(LATE, Input::Tick)],
-            Happening::Heartbeat => vec![Work::Raft(NOW, Input::Tick)],
-            Happening::Doubt => {
+        let work: Vec<Work> = match event {
+            Event::Timeout => vec![Work::Raft(LATE, Input::Tick)],
+            Event::Heartbeat => vec![Work::Raft(NOW, Input::Tick)],
+            Event::SuspectLeader => {
                 let down = |node| Input::PeerDown { node, dead: false };
                 leader
                     .map(|node| Work::Raft(NOW, down(node)))
                     .into_iter()
                     .collect()
             }
-            Happening::Relink(node) => {
+            Event::Reconnect(node) => {
                 let (node, dead) = (*node, false);
                 vec![
                     Work::Raft(NOW, Input::PeerDown { node, dead }),
                     Work::Raft(NOW, Input::PeerUp { node }),
                 ]
             }
-            Happening::Change => {
+            Event::Change => {
                 let data = vec![99].into();
                 let change = bounds.change();
                 vec![Work::Raft(NOW, Input::Change { change, data })]
             }
-            Happening::Propose(number) => {
+            Event::Propose(number) => {
                 let data = vec![*number].into();
                 vec![Work::Raft(NOW, Input::Propose { data: vec![data] })]
             }
-            Happening::Deliver(letter) => {
-                let (from, message) = (letter.from, letter.message.clone());
+            Event::Deliver(packet) => {
+                let (from, message) = (packet.from, packet.message.clone());
                 vec![Work::Raft(NOW, Input::Received { from, message })]
             }
-            Happening::Sync => {
+            Event::Sync => {
                 if let Some((lsn, record)) = self.pending.pop_front() {
                     self.durable.apply(record);
                     self.gate.persisted(lsn);
                 }
                 vec![Work::Release]
             }
-            Happening::Crash => Vec::new(),
+            Event::Crash => Vec::new(),
         };
         self.dispatch(me, work, effects);
         let committed = (before.next().0..=self.raft.commit().0).map(LogIndex);
@@ -163,7 +163,7 @@ impl Machine {
         effects.committed.extend(entries);
         self.raft.forget_past(random());
         if self.pending.is_empty() && self.gate.is_empty() {
-            // Only differences of record numbers matter, and none is left.
+            // Only differences between LSNs matter. Resetting them merges equivalent states.
             self.gate = Gate::new(Lsn(0));
         }
         self
@@ -201,7 +201,7 @@ impl Machine {
         self.pending.iter().any(is_vote)
     }
 
-    /// Depth first, in order, as the node's own cascade.
+    /// Runs the work depth first and in order, as the dispatch of `Node` does.
     fn dispatch(&mut self, me: NodeId, mut stack: Vec<Work>, effects: &mut Effects) {
         stack.reverse();
         while let Some(work) = stack.pop() {

@@ -1,4 +1,4 @@
-//! A table of what was computed before: the states of one machine are few, those of a cluster many.
+//! Memoisation of steps: one machine has few states, and they recur in many cluster states.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ const SHARDS: usize = 64;
 
 type Shard<V> = Mutex<BTreeMap<(u64, u64), Arc<V>>>;
 
-/// From two hashes to a value, for several threads.
+/// A thread-safe cache, keyed by two hashes.
 #[derive(Debug)]
 pub(crate) struct Memo<V> {
     shards: Vec<Shard<V>>,
@@ -27,7 +27,7 @@ impl<V> Memo<V> {
         if let Some(known) = shard.lock().expect("no thread panicked").get(&key) {
             return Arc::clone(known);
         }
-        // Without the lock: two threads may compute the same, and that is all.
+        // The lock is not held here. At worst two threads compute the same value.
         let computed = Arc::new(compute());
         shard
             .lock()

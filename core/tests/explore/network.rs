@@ -1,8 +1,8 @@
 //! The network: everything that was ever sent may arrive, at any time, in any order, any number of
 //! times, or never.
 //!
-//! So a letter is never taken out. That is more than a network does, it needs no actions for loss
-//! and duplication, and it keeps the history: who ever granted a vote or led is in the letters.
+//! A packet is therefore never removed. This needs no actions for loss and duplication, and it
+//! keeps the history: the packets show every vote and every leader.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use quorate_core::raft::Message;
 
 use crate::shared::Shared;
 
-/// A message on its way.
+/// A message with its sender and its receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Envelope {
     pub(crate) from: NodeId,
@@ -20,27 +20,27 @@ pub(crate) struct Envelope {
     pub(crate) message: Message,
 }
 
-pub(crate) type Letter = Shared<Envelope>;
+pub(crate) type Packet = Shared<Envelope>;
 
 /// What was ever sent to one node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Inbox {
-    /// Of the letters' hashes: equal sets have equal sums, in whatever order they were filled.
+    /// The sum of the packets' hashes, which does not depend on the order of insertion.
     sum: u64,
-    letters: Arc<Vec<Letter>>,
+    packets: Arc<Vec<Packet>>,
 }
 
 impl Inbox {
-    /// True if the letter was not yet there.
-    pub(crate) fn put(&mut self, letter: Letter) -> bool {
+    /// Inserts a packet. Returns true if it is new.
+    pub(crate) fn put(&mut self, packet: Packet) -> bool {
         let at = self
-            .letters
-            .binary_search_by_key(&letter.digest(), Shared::digest);
+            .packets
+            .binary_search_by_key(&packet.digest(), Shared::digest);
         let Err(at) = at else {
             return false;
         };
-        self.sum = self.sum.wrapping_add(letter.digest());
-        Arc::make_mut(&mut self.letters).insert(at, letter);
+        self.sum = self.sum.wrapping_add(packet.digest());
+        Arc::make_mut(&mut self.packets).insert(at, packet);
         true
     }
 
@@ -48,8 +48,8 @@ impl Inbox {
         self.sum
     }
 
-    pub(crate) fn letters(&self) -> &[Letter] {
-        &self.letters
+    pub(crate) fn packets(&self) -> &[Packet] {
+        &self.packets
     }
 }
 

@@ -1,5 +1,5 @@
-//! What must hold in every state (Raft thesis Fig. 3.2), and what must happen in some, lest the
-//! rest holds of nothing.
+//! Safety properties that hold in every state (Raft thesis Fig. 3.2), and reachability properties
+//! that show that they do not hold vacuously.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,10 @@ pub(crate) fn of(bounds: &Bounds) -> Vec<Property<Explorer>> {
         ),
         Property::always("a leader holds what was committed", leaders_are_complete),
         Property::sometimes("a leader is elected in the last term", leads_in_last_term),
-        Property::sometimes("everyone knows what was committed", everyone_knows),
+        Property::sometimes(
+            "everyone knows what was committed",
+            all_know_the_commit_index,
+        ),
     ]);
     if bounds.crashes > 0 {
         let name = "a crash comes between a vote's write and its durability";
@@ -60,14 +63,14 @@ fn one_leader_per_term(_: &Explorer, cluster: &Cluster) -> bool {
         .filter(|(node, _)| leads(node));
     let leading = leading.map(|(node, number)| (node.term(), NodeId(number)));
     let mut leaders = BTreeMap::new();
-    let mut proofs = cluster.letters().filter_map(leader_in).chain(leading);
+    let mut proofs = cluster.packets().filter_map(leader_in).chain(leading);
     proofs.all(|(term, leader)| *leaders.entry(term).or_insert(leader) == leader)
 }
 
-/// Over all boots of a node: what it told others, and they cannot forget.
+/// A node votes once per term, across restarts. The messages that it sent are the evidence.
 fn one_vote_per_term(_: &Explorer, cluster: &Cluster) -> bool {
     let mut votes = BTreeMap::new();
-    let mut proofs = cluster.letters().filter_map(vote_in);
+    let mut proofs = cluster.packets().filter_map(vote_in);
     proofs.all(|(voter, term, whom)| *votes.entry((voter, term)).or_insert(whom) == whom)
 }
 
@@ -79,8 +82,7 @@ fn own_vote_is_durable(_: &Explorer, cluster: &Cluster) -> bool {
     cluster.nodes.iter().all(|node| is_durable(node))
 }
 
-/// Two logs with the same term at an index are the same up to it: below the last such index they
-/// do not differ.
+/// Log matching: two logs that have the same term at an index are identical up to that index.
 fn logs_match(_: &Explorer, cluster: &Cluster) -> bool {
     let matches = |a: &Machine, b: &Machine| {
         let both = a.log().zip(b.log());
@@ -103,7 +105,7 @@ fn committed_is_durable(_: &Explorer, cluster: &Cluster) -> bool {
         })
 }
 
-/// Leader completeness: from the term of the commitment on.
+/// Leader completeness: a leader holds every entry committed in its term or an earlier one.
 fn leaders_are_complete(_: &Explorer, cluster: &Cluster) -> bool {
     let has = |node: &Machine, chosen: &CommittedEntry| {
         node.term() < chosen.by || node.raft.entry(chosen.entry.index) == Some(&chosen.entry)
@@ -126,7 +128,7 @@ fn leads_in_last_term(explorer: &Explorer, cluster: &Cluster) -> bool {
     cluster.nodes.iter().any(|node| leads(node))
 }
 
-fn everyone_knows(_: &Explorer, cluster: &Cluster) -> bool {
+fn all_know_the_commit_index(_: &Explorer, cluster: &Cluster) -> bool {
     let all = LogIndex(cluster.committed_log.len() as u64);
     all > LogIndex(0) && cluster.nodes.iter().all(|node| node.raft.commit() == all)
 }

@@ -1,5 +1,5 @@
-//! A few nodes in one process, a message-level network between them: enough to test the composition
-//! without a simulator. Messages take a millisecond, and so does the disk.
+//! A few nodes in one process, connected by a message-level network, to test whole nodes without
+//! the simulator. A message takes one millisecond, and so does a disk write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,8 +17,8 @@ use quorate_core::time::Time;
 use quorate_core::transport;
 use quorate_core::wire::Message;
 
-/// One way of a message, and of a record to the disk, in milliseconds.
-const HOP: u64 = 1;
+/// The one-way latency of a message, and the latency of a disk write.
+const LATENCY_MS: u64 = 1;
 
 /// A cluster of recorded nodes.
 #[derive(Clone)]
@@ -27,19 +27,19 @@ pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<u64, Recorder>,
     disks: BTreeMap<u64, Vec<(Lsn, Record)>>,
     links: BTreeMap<LinkId, (LinkId, u64)>,
-    /// The number of each process.
+    /// The unique number that each process sends in its hello.
     processes: BTreeMap<u64, u64>,
-    /// Whose host each node lets talk to its own.
+    /// Pairs of a node and a peer that it has admitted for application traffic.
     pub(crate) admitted: BTreeSet<(u64, u64)>,
     queue: BTreeMap<(u64, u64), (u64, Event)>,
     counter: u64,
     pub(crate) answers: BTreeMap<Ticket, Result<Answer, Refusal>>,
     pub(crate) notices: Vec<(u64, u64, Notice)>,
-    /// What the state machines of each host had to do.
+    /// The work that each node has handed to its host's state machines.
     pub(crate) machine_work: Vec<(u64, MachineWork)>,
     hanging: BTreeSet<u64>,
     cut_off: BTreeSet<u64>,
-    /// What the build of nodes that start from now on knows.
+    /// The feature levels supported by nodes that start from now on.
     pub(crate) build: LevelRange,
     pub(crate) halted: BTreeMap<u64, Incompatible>,
     voters: u64,
@@ -51,7 +51,7 @@ impl Cluster {
         Cluster::of_build(voters, seed, LevelRange::OURS)
     }
 
-    /// Nodes whose build knows these feature levels.
+    /// A cluster whose nodes support these feature levels.
     pub(crate) fn of_build(voters: u64, seed: u64, build: LevelRange) -> Cluster {
         let mut cluster = Cluster {
             now: 0,
@@ -83,7 +83,7 @@ impl Cluster {
         self.start_as(node, node);
     }
 
-    /// Starts a process under the id of a node; `process` is what the other methods call it.
+    /// Starts a process with the id `node`. The other methods address it as `process`.
     pub(crate) fn start_as(&mut self, process: u64, node: u64) {
         let mut config = Config::lan(
             ClusterId::new("test").expect("a name"),
@@ -93,7 +93,7 @@ impl Cluster {
         config.voters = (1..=self.voters).map(NodeId).collect();
         config.levels = self.build;
         config.roles = vec![RoleSpec::new(primary(), Placement::Leader)];
-        // With an empty disk a node counts its starts from the time, as a driver does.
+        // With an empty disk the boot number starts from the current time, as in the real driver.
         let mut durable = Durable {
             boot: self.now,
             ..Durable::default()
@@ -140,12 +140,12 @@ impl Cluster {
 
     /// Kills a node, and empties its disk.
     #[allow(dead_code)] // Not every suite loses disks.
-    pub(crate) fn lose(&mut self, node: u64) {
+    pub(crate) fn lose_disk(&mut self, node: u64) {
         self.kill(node);
         self.disks.remove(&node);
     }
 
-    /// How many entries each record of a node appends that it has written so far.
+    /// The number of entries in each `Append` record that a node has written.
     #[allow(dead_code)] // Not every suite counts them.
     pub(crate) fn appended(&self, node: u64) -> Vec<usize> {
         let entries = |(_, record): &(Lsn, Record)| {
@@ -187,13 +187,13 @@ impl Cluster {
         })
     }
 
-    /// A node sends what it should not, if it is connected with the receiver.
+    /// Injects a forged message from `from` to `to`, if the two are connected.
     #[allow(dead_code)] // Only one suite has a hostile node.
     pub(crate) fn forge(&mut self, from: u64, to: u64, message: Message) {
         let link = self.node(from).view().link(NodeId(to));
         if let Some((theirs, _)) = link.and_then(|link| self.links.get(&link).copied()) {
             let link = theirs;
-            self.later(to, Event::Received { link, message });
+            self.schedule(to, Event::Received { link, message });
         }
     }
 
@@ -268,10 +268,10 @@ impl Cluster {
         }
     }
 
-    fn later(&mut self, node: u64, event: Event) {
+    fn schedule(&mut self, node: u64, event: Event) {
         self.counter += 1;
         self.queue
-            .insert((self.now + HOP, self.counter), (node, event));
+            .insert((self.now + LATENCY_MS, self.counter), (node, event));
     }
 
     fn step(&mut self, node: u64, event: Event) {
@@ -299,7 +299,7 @@ impl Cluster {
                     && !self.is_cut(node, to)
                     && fits_a_link(&message)
                 {
-                    self.later(
+                    self.schedule(
                         to,
                         Event::Received {
                             link: theirs,
@@ -324,16 +324,16 @@ impl Cluster {
                         address: to,
                         is_refused: !self.is_cut(node, target),
                     };
-                    self.later(node, failed);
+                    self.schedule(node, failed);
                 }
             }
-            // Nobody forwards anything here.
+            // The harness has no relays.
             Action::DialThrough { .. } => {}
             Action::Hangup { link } => self.hang_up(link),
             Action::Persist { .. } if self.hanging.contains(&node) => {}
             Action::Persist { lsn, record } => {
                 self.disks.entry(node).or_default().push((lsn, record));
-                self.later(node, Event::Persisted(lsn));
+                self.schedule(node, Event::Persisted(lsn));
             }
             Action::Reply { ticket, answer } => {
                 let again = self.answers.insert(ticket, answer);
@@ -366,8 +366,8 @@ impl Cluster {
             relay: None,
         };
         let [at_dialler, at_target] = [up(ours, to, true), up(theirs, from, false)];
-        self.later(from, at_dialler);
-        self.later(to, at_target);
+        self.schedule(from, at_dialler);
+        self.schedule(to, at_target);
     }
 
     fn hang_up(&mut self, link: LinkId) {
@@ -377,12 +377,12 @@ impl Cluster {
         let Some((_, from)) = self.links.remove(&theirs) else {
             return;
         };
-        self.later(from, Event::LinkDown { link });
-        self.later(to, Event::LinkDown { link: theirs });
+        self.schedule(from, Event::LinkDown { link });
+        self.schedule(to, Event::LinkDown { link: theirs });
     }
 }
 
-/// Whether `transport::Link` takes a message.
+/// Whether a message is within the size limit of `transport::Link`.
 fn fits_a_link(message: &Message) -> bool {
     let mut body = Vec::new();
     message.encode(&mut body);

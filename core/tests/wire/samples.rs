@@ -82,7 +82,7 @@ fn membership_messages() -> Vec<(&'static str, u8, membership::Message)> {
         parts: vec![7; PARTS],
         updates: updates(),
     };
-    let differ = SyncReply {
+    let sync_reply = SyncReply {
         parts: 1 << 63 | 5,
         asks: true,
         updates: updates(),
@@ -121,13 +121,17 @@ fn membership_messages() -> Vec<(&'static str, u8, membership::Message)> {
         ("join", 0x14, M::Join(join)),
         ("join-reply", 0x15, M::JoinReply(reply)),
         ("gossip", 0x16, M::Gossip(gossip)),
-        ("gossip-witness", 0x16, M::Gossip(of_witness())),
+        ("gossip-witness", 0x16, M::Gossip(gossip_of_witness())),
         ("sync", 0x17, M::Sync(sync)),
-        ("sync-reply", 0x18, M::SyncReply(differ)),
+        ("sync-reply", 0x18, M::SyncReply(sync_reply)),
         ("join-rejected-taken", 0x19, M::JoinRejected(taken)),
         ("join-rejected-removed", 0x19, M::JoinRejected(removed)),
-        ("join-rejected-level", 0x19, M::JoinRejected(of_level())),
-        ("gossip-levels", 0x16, M::Gossip(of_levels())),
+        (
+            "join-rejected-level",
+            0x19,
+            M::JoinRejected(rejected_for_level()),
+        ),
+        ("gossip-levels", 0x16, M::Gossip(gossip_with_levels())),
     ]
 }
 
@@ -138,23 +142,23 @@ fn levels() -> LevelRange {
     }
 }
 
-fn of_level() -> JoinRejected {
+fn rejected_for_level() -> JoinRejected {
     let (level, knows) = (Level(3), levels());
     let reason = Reason::Level(Incompatible { level, knows });
     JoinRejected { reason }
 }
 
-/// With a zone and without.
-fn of_levels() -> Gossip {
-    let knowing = |update: Update| Update {
+/// Two updates with a range of levels, one with a zone and one without.
+fn gossip_with_levels() -> Gossip {
+    let with_levels = |update: Update| Update {
         levels: levels(),
         ..update
     };
-    let updates = updates().into_iter().map(knowing).collect();
+    let updates = updates().into_iter().map(with_levels).collect();
     Gossip { updates }
 }
 
-fn of_witness() -> Gossip {
+fn gossip_of_witness() -> Gossip {
     let witness = Update {
         is_witness: true,
         ..updates().remove(0)
@@ -175,7 +179,7 @@ fn updates_of_all_states() -> Vec<Update> {
 fn election_messages() -> Vec<(&'static str, u8, raft::Message)> {
     use raft::Message as M;
     let (term, last_index, last_term) = (Term(7), LogIndex(300), Term(6));
-    let question = PreVote {
+    let pre_vote = PreVote {
         term,
         last_index,
         last_term,
@@ -187,7 +191,7 @@ fn election_messages() -> Vec<(&'static str, u8, raft::Message)> {
         by_transfer: true,
     };
     let (yes, no) = (true, false);
-    let maybe = PreVoteReply { term, granted: yes };
+    let pre_vote_reply = PreVoteReply { term, granted: yes };
     let refusal = VoteReply { term, granted: no };
     let known = NewLogReply {
         yours: Some(0x0102_0304_0506_0708),
@@ -195,8 +199,8 @@ fn election_messages() -> Vec<(&'static str, u8, raft::Message)> {
         has_vote: true,
     };
     vec![
-        ("pre-vote", 0x20, M::PreVote(question)),
-        ("pre-vote-reply", 0x21, M::PreVoteReply(maybe)),
+        ("pre-vote", 0x20, M::PreVote(pre_vote)),
+        ("pre-vote-reply", 0x21, M::PreVoteReply(pre_vote_reply)),
         ("vote", 0x22, M::Vote(request)),
         ("vote-reply", 0x23, M::VoteReply(refusal)),
         ("timeout-now", 0x26, M::TimeoutNow(TimeoutNow { term })),
@@ -272,7 +276,7 @@ fn replication_messages() -> Vec<(&'static str, u8, raft::Message)> {
     });
     let (boot, number) = (0x0102_0304_0506_0708, 9);
     let ask = raft::Message::ReadIndex(ReadIndex { boot, number });
-    let told = |index| {
+    let read_reply = |index| {
         raft::Message::ReadIndexReply(ReadIndexReply {
             boot,
             number,
@@ -289,8 +293,8 @@ fn replication_messages() -> Vec<(&'static str, u8, raft::Message)> {
         ("install-snapshot", 0x27, install),
         ("snapshot-reply", 0x28, held),
         ("read-index", 0x29, ask),
-        ("read-index-reply", 0x2a, told(Some(index))),
-        ("read-index-reply-refused", 0x2a, told(None)),
+        ("read-index-reply", 0x2a, read_reply(Some(index))),
+        ("read-index-reply-refused", 0x2a, read_reply(None)),
     ]
 }
 
@@ -567,7 +571,7 @@ fn gossip_messages() -> Vec<(&'static str, u8, gossip::Message)> {
     ]
 }
 
-/// All of them, with their name and their code.
+/// Every sample, with its name and its type code.
 pub(crate) fn messages() -> Vec<(String, u8, Message)> {
     let mut all = Vec::new();
     for (name, code, message) in membership_messages() {

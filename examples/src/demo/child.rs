@@ -19,8 +19,8 @@ use crate::protocol::{Ask, Order, Report, Write, Written};
 use crate::sessions::{self, Counters};
 use crate::transfers::{self, Account};
 
-/// From one look at the node's standing to the next.
-const LOOK: Duration = Duration::from_millis(20);
+/// The time between two polls of the node's status.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How a node is started; the demo starts its nodes itself.
 #[derive(Clone, Debug, Args)]
@@ -187,7 +187,7 @@ async fn tell_of_vote(manager: ClusterNetworkManager) {
         if status.role != Role::Learner && !status.voters.is_joint() {
             return tell(&Report::Votes);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

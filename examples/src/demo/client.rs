@@ -35,7 +35,7 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 /// its user.
 pub(crate) const PROMPT: Duration = Duration::from_secs(1);
 /// How long a command is tried before the demo has failed.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What has been acknowledged so far.
 #[derive(Clone, Copy, Debug, Default)]
@@ -113,9 +113,9 @@ impl Client {
     /// Waits until the client knows who holds the role.
     ///
     /// # Errors
-    /// When it does not get to know it within `patience`.
-    pub(crate) async fn ready(&self, patience: Duration) -> io::Result<()> {
-        let deadline = Instant::now() + patience;
+    /// When it does not get to know it within `timeout`.
+    pub(crate) async fn ready(&self, timeout: Duration) -> io::Result<()> {
+        let deadline = Instant::now() + timeout;
         while self.holder().is_none() {
             if Instant::now() > deadline {
                 return Err(late("the client knows who holds the role"));
@@ -152,7 +152,7 @@ impl Client {
             progress.last.is_some_and(|last| last > since)
                 && self.holder().is_some_and(|holder| holder.0 != node)
         };
-        let served = tokio::time::timeout(PATIENCE, progress.wait_for(is_served)).await;
+        let served = tokio::time::timeout(TIMEOUT, progress.wait_for(is_served)).await;
         let served = served.ok().and_then(Result::ok).and_then(|it| it.last);
         served.ok_or_else(|| late("commands are acknowledged again"))
     }
@@ -166,7 +166,7 @@ impl Client {
         let mut progress = self.progress.subscribe();
         let is_served = |last: &Option<Instant>| last.is_some_and(|last| last > since);
         let all = progress.wait_for(|progress| progress.last_of.iter().all(is_served));
-        let served = tokio::time::timeout(PATIENCE, all).await;
+        let served = tokio::time::timeout(TIMEOUT, all).await;
         let served = served.ok().and_then(Result::ok).and_then(|it| it.last);
         served.ok_or_else(|| late("every client is served again"))
     }
@@ -258,7 +258,7 @@ impl Client {
                 value,
             };
             let begun = Instant::now();
-            let insist = tokio::time::timeout(PATIENCE, self.insist(&write, &mut events)).await;
+            let insist = tokio::time::timeout(TIMEOUT, self.insist(&write, &mut events)).await;
             insist.map_err(|_| late("a command is acknowledged"))??;
             self.count(worker, begun);
         }

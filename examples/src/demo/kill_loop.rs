@@ -21,7 +21,7 @@ const DAMAGING_KILL: u64 = 2;
 pub(crate) struct Options {
     /// Voters, numbered from 1.
     pub(crate) nodes: u64,
-    /// How long it rages.
+    /// How long the loop runs.
     pub(crate) span: Duration,
     /// One of the killed finds its log damaged, and is rebuilt from the others.
     pub(crate) damages: bool,
@@ -78,16 +78,16 @@ impl KillLoop {
 pub(crate) async fn run(
     scenario: &mut Scenario<'_>,
     client: &Client,
-    forecast: Options,
+    options: Options,
 ) -> io::Result<KillLoop> {
     scenario.gather(client).await?;
     client.start();
-    let end = Instant::now() + forecast.span;
+    let end = Instant::now() + options.span;
     let (mut kills, mut holders_killed, mut rebuilt) = (0, 0, 0);
     while Instant::now() < end {
         let beat = Instant::now() + BEAT;
         let holder = client.holder().map(|node| node.0);
-        let in_turn = kills % forecast.nodes + 1;
+        let in_turn = kills % options.nodes + 1;
         let victim = holder.filter(|_| kills % 3 != 2).unwrap_or(in_turn);
         let killed = scenario.kill(victim).await?;
         kills += 1;
@@ -95,7 +95,7 @@ pub(crate) async fn run(
             holders_killed += 1;
             client.served_by_another(victim, killed).await?;
         }
-        if forecast.damages && kills == DAMAGING_KILL {
+        if options.damages && kills == DAMAGING_KILL {
             scenario.rebuild(victim).await?;
             rebuilt += 1;
         } else {

@@ -30,7 +30,7 @@ const MESSAGE_BYTES: usize = 256;
 /// Messages handed over at once.
 const BATCH: usize = 128;
 /// How long a cluster may take to form.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What one node did.
 #[derive(Clone, Debug, Serialize)]
@@ -156,8 +156,8 @@ async fn form(directory: &Path, nodes: u64) -> io::Result<Vec<Host>> {
             }
         }
     };
-    let late = || io::Error::other(format!("no cluster of {nodes} within {PATIENCE:?}"));
-    tokio::time::timeout(PATIENCE, formed)
+    let late = || io::Error::other(format!("no cluster of {nodes} within {TIMEOUT:?}"));
+    tokio::time::timeout(TIMEOUT, formed)
         .await
         .map_err(|_| late())?;
     Ok(hosts)

@@ -18,7 +18,7 @@ use crate::sessions::Clients;
 use crate::transfers::Transfers;
 
 /// How long any part of the demo may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long commands flow before the kill, after the failover, and after the return.
 const STEADY: Duration = Duration::from_secs(2);
 /// How long a restarted node must be well before the next one's turn.
@@ -308,7 +308,7 @@ impl<'a> Scenario<'a> {
         let start = Instant::now();
         let placed = |scenario: &Scenario<'_>| scenario.placed();
         let (leader, epoch) = self.until("the cluster has a leader", placed).await?;
-        client.ready(PATIENCE).await?;
+        client.ready(TIMEOUT).await?;
         self.narrator.say(&format!(
             "{} nodes have joined; n{leader} leads and holds \"primary\" under epoch {epoch} \
              ({} ms)",
@@ -393,7 +393,7 @@ impl<'a> Scenario<'a> {
         what: &str,
         condition: impl Fn(&Scenario<'_>) -> Option<T>,
     ) -> io::Result<T> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(found) = condition(self) {
                 return Ok(found);
@@ -517,6 +517,6 @@ impl<'a> Scenario<'a> {
 fn late(what: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::TimedOut,
-        format!("waited {PATIENCE:?} until {what}"),
+        format!("waited {TIMEOUT:?} until {what}"),
     )
 }

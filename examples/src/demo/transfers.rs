@@ -31,7 +31,7 @@ const LARGE: i64 = 100;
 /// How long that takes.
 const CHECK: Duration = Duration::from_secs(3);
 /// How long a transaction may stay in doubt at the end.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a node has on disk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -200,7 +200,7 @@ impl Transfers {
         let has_voted = |books: &Books| books.prepared.values().any(|amount| *amount == -LARGE);
         let voted = books_when(&self.manager, NodeId(node), has_voted);
         // Without its vote nothing is in doubt later, which the demo checks.
-        let _voted = tokio::time::timeout(PATIENCE, voted).await;
+        let _voted = tokio::time::timeout(TIMEOUT, voted).await;
     }
 
     /// Ends the transfers, waits until nothing is in doubt, and compares the accounts.
@@ -213,7 +213,7 @@ impl Transfers {
         for node in 1..=self.voters {
             let is_settled = |books: &Books| books.prepared.is_empty();
             let settled = books_when(&self.manager, NodeId(node), is_settled);
-            match tokio::time::timeout(PATIENCE, settled).await {
+            match tokio::time::timeout(TIMEOUT, settled).await {
                 Ok(books) => all.push(books),
                 Err(_) => left += 1,
             }

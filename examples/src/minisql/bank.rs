@@ -23,7 +23,7 @@ const ACCOUNTS: u64 = 10;
 const DEPOSIT: i64 = 1_000_000;
 const CLIENTS: u64 = 4;
 /// How long a client tries before the database counts as gone.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Rows = Vec<Vec<String>>;
 
@@ -107,8 +107,8 @@ impl Teller {
             match self.once(sql).await {
                 Ok(rows) => return Ok(rows),
                 Err(error) if error.code() == Some(done) => return Ok(Vec::new()),
-                Err(error) if begun.elapsed() > PATIENCE => {
-                    return Err(format!("no answer for {PATIENCE:?}: {error:?}").into());
+                Err(error) if begun.elapsed() > TIMEOUT => {
+                    return Err(format!("no answer for {TIMEOUT:?}: {error:?}").into());
                 }
                 Err(_) => sleep(Duration::from_millis(self.random.within(1..=20))).await,
             }

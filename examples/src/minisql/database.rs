@@ -130,13 +130,13 @@ impl Database {
 
     /// Has a task for each table, and tells the others which ones this node has.
     async fn follow_catalog(self: Arc<Self>) {
-        let mut keepers: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
+        let mut tasks: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
         let mut changes = self.catalog.changes();
         while let Ok(tables) = self.catalog.read_local(|it| it.tables.clone()) {
-            keepers.retain(|id, keeper| {
+            tasks.retain(|id, task| {
                 let exists = tables.values().any(|it| it.id == *id);
                 if !exists {
-                    keeper.abort();
+                    task.abort();
                     self.copies.remove(*id);
                 }
                 exists
@@ -146,7 +146,7 @@ impl Database {
                     eprintln!("{}: table {name}: {error}", self.me());
                 }
                 let keep = || tokio::spawn(self.clone().keep(name, table.clone()));
-                keepers.entry(table.id).or_insert_with(keep);
+                tasks.entry(table.id).or_insert_with(keep);
             }
             changes.next().await;
         }

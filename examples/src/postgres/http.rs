@@ -23,7 +23,7 @@ use crate::node::{Node, State, Status};
 /// Where a node takes orders, in its home directory.
 const SOCKET: &str = "postgres.sock";
 /// How long a request may take to arrive, and how long it may be.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_MAX: u64 = 8192;
 
 pub(crate) async fn serve(node: Arc<Node>, home: &Path) -> Result<(), Failure> {
@@ -69,7 +69,7 @@ async fn answer(node: Arc<Node>, stream: impl AsyncRead + AsyncWrite + Unpin, ma
         while !head.ends_with("\r\n\r\n") && limited.read_line(&mut head).await? > 0 {}
         Ok::<_, std::io::Error>(())
     };
-    if !matches!(timeout(PATIENCE, arrived).await, Ok(Ok(()))) {
+    if !matches!(timeout(REQUEST_TIMEOUT, arrived).await, Ok(Ok(()))) {
         return;
     }
     let mut words = head.split(' ');
@@ -199,7 +199,7 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
             }
         };
         let late = |_| "the old primary is still there; its log says why";
-        timeout(2 * PATIENCE, moved).await.map_err(late)?;
+        timeout(2 * REQUEST_TIMEOUT, moved).await.map_err(late)?;
     }
     Ok(())
 }

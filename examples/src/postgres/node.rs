@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Failure;
 use crate::config::{Config, Synchronous, Tags};
 use crate::decisions::{Decision, Decisions, Order};
-use crate::server::{SOON, Server};
+use crate::server::{POLL_INTERVAL, Server};
 
 pub(crate) const ROLE: &str = "postgres/primary";
 /// The key under which a node tells the others about its PostgreSQL.
@@ -85,7 +85,7 @@ pub(crate) enum State {
 
 /// How much of the data a node has, when it follows nobody.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct DataState {
     /// The timeline, and bytes of the write-ahead log; `None` without data. An old primary may have
     /// written more on its timeline than there is on the next one.
     pub(crate) position: Option<(u64, u64)>,
@@ -139,7 +139,7 @@ impl Node {
                 never = self.follow() => match never {},
             };
             self.lead(held).await;
-            sleep(SOON).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -236,8 +236,8 @@ impl Node {
                     return;
                 };
                 match node.fenced(epoch).await {
-                    Ok(standing) => {
-                        let text = serde_json::to_vec(&standing).unwrap_or_default();
+                    Ok(data_state) => {
+                        let text = serde_json::to_vec(&data_state).unwrap_or_default();
                         let _asker_gone = reply.send(&text);
                     }
                     Err(error) => eprintln!("{} gets no answer: {error}", asked.from),
@@ -248,7 +248,7 @@ impl Node {
 
     /// Stops following the primary from before this epoch, and says how much there is. From then
     /// on an old primary that wakes up gets no acknowledgement from here.
-    pub(crate) async fn fenced(&self, epoch: Epoch) -> Result<Standing, Failure> {
+    pub(crate) async fn fenced(&self, epoch: Epoch) -> Result<DataState, Failure> {
         self.fence.fetch_max(epoch.0, Ordering::SeqCst);
         if self.is_primary.load(Ordering::SeqCst) {
             return Err("this node is the primary".into());
@@ -263,12 +263,12 @@ impl Node {
                 let end = Command::new("kill").arg(receiver.to_string()).status();
                 let _has_ended = end.await;
             }
-            sleep(SOON).await;
+            sleep(POLL_INTERVAL).await;
         }
-        self.standing().await
+        self.data_state().await
     }
 
-    async fn standing(&self) -> Result<Standing, Failure> {
+    async fn data_state(&self) -> Result<DataState, Failure> {
         if self.server.is_partial() {
             return Err("its data is not complete".into());
         }
@@ -291,7 +291,7 @@ impl Node {
             });
         }
         let priority = self.config.tags.priority();
-        Ok(Standing {
+        Ok(DataState {
             position,
             is_standby,
             priority,
@@ -299,7 +299,7 @@ impl Node {
     }
 
     /// Asks another node to follow nobody of before this epoch, and how much it has.
-    pub(crate) async fn ask(&self, node: NodeId, epoch: Epoch) -> Result<Standing, Failure> {
+    pub(crate) async fn ask(&self, node: NodeId, epoch: Epoch) -> Result<DataState, Failure> {
         let (question, urgent) = (serde_json::to_vec(&epoch)?, MessagePriority::Critical);
         let asked = self.manager.request(node, question, urgent, TELL);
         Ok(serde_json::from_slice(&asked.await?)?)

@@ -26,8 +26,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Failure;
 use crate::config::Synchronous;
 use crate::decisions::{Decision, Decisions, Order};
-use crate::node::{Node, Standing, State};
-use crate::server::SOON;
+use crate::node::{DataState, Node, State};
+use crate::server::POLL_INTERVAL;
 use crate::watchdog;
 
 type Held = HeldRole<TokioRuntime>;
@@ -134,7 +134,7 @@ impl Node {
                     said = why;
                 }
             }
-            sleep(4 * SOON).await;
+            sleep(4 * POLL_INTERVAL).await;
         };
         if !self.server.has_data() {
             self.server.initialise().await?;
@@ -259,7 +259,7 @@ impl Node {
         needed: &BTreeSet<NodeId>,
         last: Option<NodeId>,
         epoch: Epoch,
-    ) -> BTreeMap<NodeId, Standing> {
+    ) -> BTreeMap<NodeId, DataState> {
         let alive = self.manager.get_alive_members().await.unwrap_or_default();
         let mut asked = JoinSet::new();
         for other in others {
@@ -272,7 +272,7 @@ impl Node {
         }
         let mut answers = BTreeMap::new();
         while let Some(Ok((node, answer))) = asked.join_next().await {
-            answers.extend(answer.ok().map(|standing| (node, standing)));
+            answers.extend(answer.ok().map(|data_state| (node, data_state)));
             if !needed.is_empty() && needed.iter().all(|it| answers.contains_key(it)) {
                 break;
             }
@@ -372,7 +372,7 @@ impl Node {
             let order = Decision::Order(self.me, Order::SwitchOver(None));
             let _stops_anyway = self.decisions.apply(order).await;
             while self.is_primary.load(Ordering::SeqCst) {
-                sleep(SOON).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         if self.is_primary.load(Ordering::SeqCst) {
@@ -431,7 +431,7 @@ impl Node {
         }
         if logged.is_empty() && !fit.is_empty() && is_certain && has_names {
             let position = self.server.look().await?.position;
-            sleep(SOON).await;
+            sleep(POLL_INTERVAL).await;
             let there = self.server.standbys_at(position).await?;
             if synchronous.iter().any(|it| there.contains(&it.to_string())) {
                 self.log(epoch, logged, synchronous).await?;
@@ -455,11 +455,11 @@ impl Node {
             let caught_up = async {
                 // Until then commits may still count on the others.
                 while !self.server.counted().await?.is_subset(&names) {
-                    sleep(SOON).await;
+                    sleep(POLL_INTERVAL).await;
                 }
                 let position = self.server.look().await?.position;
                 while !names.is_subset(&self.server.standbys_at(position).await?) {
-                    sleep(SOON).await;
+                    sleep(POLL_INTERVAL).await;
                 }
                 Ok::<_, Failure>(())
             };
@@ -504,15 +504,15 @@ impl Node {
 }
 
 /// Those that may replace a primary.
-fn standbys(answers: &BTreeMap<NodeId, Standing>) -> BTreeSet<NodeId> {
-    let may_lead = |it: &Standing| it.is_standby && it.priority > 0;
+fn standbys(answers: &BTreeMap<NodeId, DataState>) -> BTreeSet<NodeId> {
+    let may_lead = |it: &DataState| it.is_standby && it.priority > 0;
     let standbys = answers.iter().filter(|(_, it)| may_lead(it));
     standbys.map(|(node, _)| *node).collect()
 }
 
 /// Compares what a node has with all answers that it needs. The node was not the last primary;
 /// before the first one, any data counts.
-fn weigh(own: Standing, answers: &BTreeMap<NodeId, Standing>, is_first: bool) -> Verdict {
+fn weigh(own: DataState, answers: &BTreeMap<NodeId, DataState>, is_first: bool) -> Verdict {
     let standbys = standbys(answers);
     // An earlier primary may have gone on for a moment after the promotion of the next one.
     let own = own.position.filter(|_| is_first || own.is_standby);
@@ -538,8 +538,8 @@ fn weigh(own: Standing, answers: &BTreeMap<NodeId, Standing>, is_first: bool) ->
 mod tests {
     use super::*;
 
-    fn standby(timeline: u64, bytes: u64) -> Standing {
-        Standing {
+    fn standby(timeline: u64, bytes: u64) -> DataState {
+        DataState {
             position: Some((timeline, bytes)),
             is_standby: true,
             priority: 1,
@@ -568,7 +568,7 @@ mod tests {
     #[test]
     fn newer_timeline_has_more_than_a_longer_old_one() {
         let answers = BTreeMap::from([(NodeId(3), standby(2, 500))]);
-        let old_primary = Standing {
+        let old_primary = DataState {
             is_standby: false,
             ..standby(2, 900)
         };

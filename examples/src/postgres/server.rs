@@ -39,11 +39,11 @@ max_wal_size = '1GB'
 /// Who may connect, written anew at each start.
 const HBA: &str = "pg_hba.conf";
 /// How long a question to the own PostgreSQL may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a primary that hands over waits for its standbys before it ends in order.
 const HANDOVER: Duration = Duration::from_millis(200);
-/// How often is looked whether something has happened that a process waits for.
-pub(crate) const SOON: Duration = Duration::from_millis(5);
+/// The time between two checks of a condition that a task waits for.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) struct Server {
     config: Config,
@@ -175,7 +175,7 @@ impl Server {
             if self.accepts() {
                 return Ok(());
             }
-            sleep(SOON).await;
+            sleep(POLL_INTERVAL).await;
         }
         Err("PostgreSQL has ended at its start; its log says why".into())
     }
@@ -308,11 +308,11 @@ impl Server {
                        WHERE backend_type IN ('client backend', 'autovacuum worker')
                        AND pid <> pg_backend_pid();";
             while !self.ask(end).await?.is_empty() {
-                sleep(SOON).await;
+                sleep(POLL_INTERVAL).await;
             }
             let position = self.look().await?.position;
             while self.standbys_at(position).await?.len() < standbys {
-                sleep(SOON).await;
+                sleep(POLL_INTERVAL).await;
             }
             Ok::<_, Failure>(())
         };
@@ -330,7 +330,7 @@ impl Server {
             }
             if let Err(error) = succeeded(stop.args(["stop", "-m", "fast"])).await {
                 eprintln!("{error}");
-                sleep(20 * SOON).await;
+                sleep(20 * POLL_INTERVAL).await;
             }
         }
     }
@@ -393,7 +393,7 @@ impl Server {
         program.args(["-XAtq", "-c", "SELECT 1"]);
         program.arg("-d").arg(self.address_of(Some(source), "copy"));
         let asked = succeeded(program.kill_on_drop(true));
-        matches!(timeout(PATIENCE, asked).await, Ok(Ok(_)))
+        matches!(timeout(QUERY_TIMEOUT, asked).await, Ok(Ok(_)))
     }
 
     /// Copies another server.
@@ -457,7 +457,7 @@ impl Server {
                                     OR wait_event LIKE 'RecoveryConflict%'));";
         while self.ask("SELECT pg_is_in_recovery();").await? != [["f"]] {
             self.ask(end).await?;
-            sleep(SOON).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -539,7 +539,7 @@ impl Server {
             let rows = session.ask(sql).await?;
             Ok::<_, Failure>((session, rows))
         };
-        let (session, rows) = timeout(PATIENCE, asked).await??;
+        let (session, rows) = timeout(QUERY_TIMEOUT, asked).await??;
         *place = Some(session);
         Ok(rows)
     }

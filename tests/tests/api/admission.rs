@@ -30,12 +30,12 @@ async fn joined<S: Runtime>(
     manager
 }
 
-/// Three members, of which the first votes, by hand only; and what the first has seen so far.
+/// Three members, and the events of the first. It is the only voter: voter management is off.
 async fn three<S: Runtime>(test_cluster: &TestCluster) -> (Events, [ClusterNetworkManager<S>; 3]) {
-    let by_hand = test_cluster
+    let builder = test_cluster
         .node::<S>(1, 1)
         .configure(|config| config.voter_management.target = 0);
-    let first = by_hand.build().await.expect("a node");
+    let first = builder.build().await.expect("a node");
     let events = first.subscribe_to_events();
     first.start().await.expect("it starts");
     let seed = first.local_addr().expect("it listens");
@@ -54,7 +54,7 @@ async fn three<S: Runtime>(test_cluster: &TestCluster) -> (Events, [ClusterNetwo
 async fn members_are_added_and_removed<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let (mut seen, [first, second, third]) = three::<S>(&test_cluster).await;
+    let (mut first_events, [first, second, third]) = three::<S>(&test_cluster).await;
     let (runtime, node) = (S::default(), NodeId(3));
 
     let refused = with_timeout(&runtime, "a refusal", first.remove_node(NodeId(1))).await;
@@ -70,23 +70,26 @@ async fn members_are_added_and_removed<S: Runtime>() {
         };
         (view.size == 3).then_some(())
     };
-    event::<S, _>(&mut seen, "a view of all", whole).await;
-    let mut felt = third.subscribe_to_events();
+    event::<S, _>(&mut first_events, "a view of all", whole).await;
+    let mut third_events = third.subscribe_to_events();
     let at = with_timeout(&runtime, "the removal", first.remove_node(node))
         .await
         .expect("decided");
     let removed =
         |event| matches!(event, ClusterEvent::Removed { node: NodeId(3), at: by } if by == at);
-    event::<S, ()>(&mut seen, "removed", |event| removed(event).then_some(())).await;
+    event::<S, ()>(&mut first_events, "removed", |event| {
+        removed(event).then_some(())
+    })
+    .await;
     let reason = Reason::Removed { at };
-    let connections_rejected = |event| {
+    let join_rejected = |event| {
         let ClusterEvent::JoinRejected { reason, .. } = event else {
             return None;
         };
         Some(reason)
     };
     assert_eq!(
-        event::<S, _>(&mut felt, "turned away", connections_rejected).await,
+        event::<S, _>(&mut third_events, "turned away", join_rejected).await,
         reason
     );
     let view = |event| {
@@ -95,7 +98,7 @@ async fn members_are_added_and_removed<S: Runtime>() {
         };
         (!view.left.is_empty()).then_some(view)
     };
-    let view = event::<S, _>(&mut seen, "a view without it", view).await;
+    let view = event::<S, _>(&mut first_events, "a view without it", view).await;
     assert_eq!((&view.left[..], view.size), (&[third.me()][..], 2));
     members(&first, 2).await;
     let seed = first.local_addr().expect("it listens");
@@ -105,7 +108,7 @@ async fn members_are_added_and_removed<S: Runtime>() {
     let address = third.local_addr().expect("it listens");
     let mut removed = connect_as_third(&test_cluster, seed, &hello_and_message(address));
     assert!(removed.is_disconnected());
-    talk(&first, &first, "the host received nothing before").await;
+    deliver(&first, &first, "the host received nothing before").await;
 
     let added = with_timeout(&runtime, "the addition", first.add_node(node, address)).await;
     let added = added.expect("it answers");
@@ -120,14 +123,14 @@ async fn members_are_added_and_removed<S: Runtime>() {
     )
     .await;
     assert!(barrier.is_ok(), "{barrier:?}");
-    talk(&third, &first, "added").await;
+    deliver(&third, &first, "added").await;
     for manager in [third, second, first] {
         manager.shutdown().await;
     }
 }
 
-/// The next message that a host receives is this one.
-async fn talk<S: Runtime>(
+/// Sends `text`, and asserts that it is the next message that `to` receives.
+async fn deliver<S: Runtime>(
     from: &ClusterNetworkManager<S>,
     to: &ClusterNetworkManager<S>,
     text: &str,
@@ -151,7 +154,7 @@ struct End {
 }
 
 impl End {
-    /// A process of a node in its last possible boot, which says that it listens there.
+    /// Claims to be `node` at `address`, with the highest possible boot number.
     fn new(node: u64, address: SocketAddr) -> End {
         End::with_process(node, address, 7)
     }
@@ -190,7 +193,7 @@ impl End {
     }
 }
 
-/// A hello of node 3 and a message that does not wait for an answer to it.
+/// A hello of node 3, followed by a message that is sent without waiting for the answer.
 fn hello_and_message(address: SocketAddr) -> Vec<u8> {
     let (mut here, mut there) = (End::new(3, address), End::new(1, address));
     let (hello, answer) = (here.sent(), there.sent());
@@ -204,7 +207,7 @@ fn hello_and_message(address: SocketAddr) -> Vec<u8> {
         .session
         .submit(Time::ZERO, MessagePriority::Normal, message);
     assert_eq!(submitted, Ok(1));
-    // Before the message stands another resume, with a session that the real node 1 does not have.
+    // Skips a second resume frame, which names a session that the real node 1 does not have.
     let message = here.sent().split_off(resume.len());
     [hello, resume, message].concat()
 }
@@ -214,7 +217,7 @@ fn connect_as_third(test_cluster: &TestCluster, to: SocketAddr, bytes: &[u8]) ->
     let certificates = test_cluster.authority.certificates(3, CLUSTER);
     let mut third =
         UntrustedClient::connect(to, Some(&certificates)).expect("its certificate is good");
-    third.say(bytes).expect("it listens");
+    third.send(bytes).expect("it listens");
     third
 }
 
@@ -223,22 +226,22 @@ async fn copied_certificate_does_not_silence_its_node<S: Runtime>() {
     let test_cluster = TestCluster::new(directory.path());
     let (_, [first, second, third]) = three::<S>(&test_cluster).await;
     let [to, address] = [&first, &third].map(|node| node.local_addr().expect("it listens"));
-    talk(&third, &first, "before").await;
+    deliver(&third, &first, "before").await;
     let hello = End::new(3, address).sent();
     let mut copy = connect_as_third(&test_cluster, to, &hello);
     assert!(copy.is_disconnected());
-    talk(&third, &first, "beside a copy").await;
-    talk(&first, &third, "answer").await;
+    deliver(&third, &first, "beside a copy").await;
+    deliver(&first, &third, "answer").await;
 
-    // What the node tells the holder of another certificate does not help the copy.
+    // The process number that node 3 sends to another peer does not help the copy.
     let other = test_cluster.authority.certificates(4, CLUSTER);
     let mut asking = UntrustedClient::connect(address, Some(&other)).expect("it is good");
     let End { link, session } = &mut End::new(4, address);
     let process = asking.process(link, session).expect("it says hello");
-    let told = End::with_process(3, address, process).sent();
-    let mut copy = connect_as_third(&test_cluster, to, &told);
+    let informed_hello = End::with_process(3, address, process).sent();
+    let mut copy = connect_as_third(&test_cluster, to, &informed_hello);
     assert!(copy.is_disconnected());
-    talk(&third, &first, "beside a copy that asked").await;
+    deliver(&third, &first, "beside a copy that asked").await;
 
     // While the node is down, nobody can tell the copy from it.
     let mut events = first.subscribe_to_events();
@@ -259,8 +262,8 @@ async fn copied_certificate_does_not_silence_its_node<S: Runtime>() {
         .await
         .expect("welcomed");
     assert!(copy.is_disconnected());
-    talk(&third, &first, "back").await;
-    talk(&first, &third, "answer").await;
+    deliver(&third, &first, "back").await;
+    deliver(&first, &third, "answer").await;
     for manager in [third, second, first] {
         manager.shutdown().await;
     }
@@ -287,7 +290,7 @@ async fn duplicate_node_id_is_rejected<S: Runtime>() {
     assert_eq!(answer, Err(Error::Refused(Refusal::JoinRejected(reason))));
     assert!(reason.to_string().contains(&by.to_string()));
 
-    // The older one lives on: nobody has noticed anything.
+    // The original node keeps working, and no member sees a change.
     let barrier = with_timeout(
         &runtime,
         "a barrier",

@@ -1,4 +1,4 @@
-//! Nodes behind the traits that ready-made code takes: `Stream`, `AsyncRead` and `AsyncWrite`.
+//! The standard async traits on a node's types: `Stream`, `AsyncRead` and `AsyncWrite`.
 
 use std::io::ErrorKind;
 
@@ -149,7 +149,7 @@ async fn messages_and_events_are_streams() {
     node.start().await.expect("it starts");
 
     let (mut idle, mut stream, messages) = (node.messages(), node.messages(), node.messages());
-    // One that is polled no more keeps no message from the others.
+    // A receiver that is no longer polled does not withhold a message from the others.
     assert!(poll_once(StreamExt::next(&mut idle)).await.is_none());
     let (streamed, sent) = zip(StreamExt::next(&mut stream), node.send(A, "one")).await;
     assert_eq!(

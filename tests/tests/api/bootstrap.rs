@@ -1,4 +1,4 @@
-//! How a cluster comes to be: from new nodes that are started in any order.
+//! Bootstrap of a cluster from new nodes that start in any order.
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
@@ -12,7 +12,7 @@ fn free_address() -> SocketAddr {
     listener.local_addr().expect("bound")
 }
 
-/// A node that is given the same seed as all others: the address of node 1.
+/// Starts one of three voters. Node 1 listens on `first`, the seed address of all nodes.
 async fn started(
     test_cluster: &TestCluster,
     node: u64,
@@ -74,7 +74,7 @@ async fn no_leader_before_the_bootstrap_and_health_check_names_missing_voters() 
     let status = two.status().await.expect("it runs");
     assert_eq!((status.leader, status.waiting), (None, Some(missing)));
 
-    // It has not been told of anybody, and is found all the same.
+    // Node 3 has no seed, so node 1 adds it.
     let three = started(&test_cluster, 3, first).await;
     let address = three.local_addr().expect("it listens");
     one.add_node(NodeId(3), address).await.expect("found");

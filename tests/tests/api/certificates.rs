@@ -1,4 +1,4 @@
-//! Certificates while a node runs: taken into force, refused, taken away.
+//! Certificates on a running node: reloading, refusing invalid ones, and withdrawing trust.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use quorate_tests::pki::{Authority, Certificates};
 use quorate_tests::untrusted_client::UntrustedClient;
 
 /// Two nodes with certificates of the same authority, connected.
-struct Two<S: Runtime> {
+struct TwoNodes<S: Runtime> {
     a: ClusterNetworkManager<S>,
     b: ClusterNetworkManager<S>,
     address: SocketAddr,
@@ -19,8 +19,8 @@ struct Two<S: Runtime> {
     _directory: tempfile::TempDir,
 }
 
-impl<S: Runtime> Two<S> {
-    async fn new() -> Two<S> {
+impl<S: Runtime> TwoNodes<S> {
+    async fn new() -> TwoNodes<S> {
         let directory = tempfile::tempdir().expect("a directory");
         let test_cluster = TestCluster::new(directory.path());
         let (a, b) = (
@@ -28,18 +28,18 @@ impl<S: Runtime> Two<S> {
             test_cluster.started(2, 1).await,
         );
         let address = b.local_addr().expect("it listens");
-        let two = Two {
+        let two = TwoNodes {
             a,
             b,
             address,
             test_cluster,
             _directory: directory,
         };
-        two.say("hello").await.expect("they trust each other");
+        two.send("hello").await.expect("they trust each other");
         two
     }
 
-    async fn say(&self, text: &str) -> Result<(), Error> {
+    async fn send(&self, text: &str) -> Result<(), Error> {
         let sent = self.a.send_message(NodeId(2), self.address, text);
         with_timeout(&S::default(), "send", sent).await
     }
@@ -50,7 +50,7 @@ impl<S: Runtime> Two<S> {
     }
 }
 
-/// The certificates of one authority with the certificates of several.
+/// An identity with the certificate and key of `certificates` that trusts all `authorities`.
 fn trusting(certificates: &Certificates, authorities: &[&Certificates]) -> Identity {
     let ca: String = authorities
         .iter()
@@ -79,29 +79,29 @@ async fn refused<S: Runtime>(
 }
 
 async fn authorities_are_replaced_without_downtime<S: Runtime>() {
-    let two = Two::<S>::new().await;
+    let two = TwoNodes::<S>::new().await;
     let (old, new) = (
         &two.test_cluster.authority,
         Authority::new("the next authority"),
     );
-    let old_papers = [old.certificates(1, CLUSTER), old.certificates(2, CLUSTER)];
-    let new_papers = [new.certificates(1, CLUSTER), new.certificates(2, CLUSTER)];
+    let old_certs = [old.certificates(1, CLUSTER), old.certificates(2, CLUSTER)];
+    let new_certs = [new.certificates(1, CLUSTER), new.certificates(2, CLUSTER)];
     let nodes = [&two.a, &two.b];
-    let take = |certificates: &[Certificates; 2], authorities: &[&Certificates]| {
+    let reload = |certificates: &[Certificates; 2], authorities: &[&Certificates]| {
         for (node, certificates) in nodes.iter().zip(certificates) {
             let identity = trusting(certificates, authorities);
             node.reload_identity(&identity).expect("in order");
         }
     };
-    let (one, other) = (&old_papers[0], &new_papers[0]);
-    take(&old_papers, &[one, other]);
-    two.say("both are trusted").await.expect("still connected");
-    take(&new_papers, &[one, other]);
-    two.say("new certificates").await.expect("still connected");
+    let (one, other) = (&old_certs[0], &new_certs[0]);
+    reload(&old_certs, &[one, other]);
+    two.send("both are trusted").await.expect("still connected");
+    reload(&new_certs, &[one, other]);
+    two.send("new certificates").await.expect("still connected");
     // The connection was made with old certificates: it ends with their authority, and the next
     // one is made with new ones.
-    take(&new_papers, &[other]);
-    two.say("the old authority is gone")
+    reload(&new_certs, &[other]);
+    two.send("the old authority is gone")
         .await
         .expect("connected again");
     assert_eq!(two.a.get_all_metrics().dropped, 0);
@@ -109,10 +109,13 @@ async fn authorities_are_replaced_without_downtime<S: Runtime>() {
 }
 
 async fn untrusted_peer_is_disconnected<S: Runtime>() {
-    let two = Two::<S>::new().await;
+    let two = TwoNodes::<S>::new().await;
     let certificates = two.test_cluster.authority.certificates(2, CLUSTER);
-    let wary = certificates.identity().allow_only([NodeId(2), NodeId(3)]);
-    let reason = refused(&two.b, || two.b.reload_identity(&wary).expect("in order")).await;
+    let restricted = certificates.identity().allow_only([NodeId(2), NodeId(3)]);
+    let reason = refused(&two.b, || {
+        two.b.reload_identity(&restricted).expect("in order")
+    })
+    .await;
     assert_eq!(
         reason,
         PeerRefusal::NotAllowed {
@@ -122,19 +125,19 @@ async fn untrusted_peer_is_disconnected<S: Runtime>() {
     two.b
         .reload_identity(&certificates.identity())
         .expect("in order");
-    two.say("welcome back").await.expect("let in again");
+    two.send("welcome back").await.expect("let in again");
     two.end().await;
 }
 
 async fn peer_that_is_forbidden_during_its_handshake_is_refused<S: Runtime>() {
-    let two = Two::<S>::new().await;
+    let two = TwoNodes::<S>::new().await;
     let authority = &two.test_cluster.authority;
     let third = authority.certificates(3, CLUSTER);
-    let wary = authority.certificates(2, CLUSTER).identity();
-    let wary = wary.allow_only([NodeId(1), NodeId(2)]);
+    let restricted = authority.certificates(2, CLUSTER).identity();
+    let restricted = restricted.allow_only([NodeId(1), NodeId(2)]);
     let mut connected = None;
     let reason = refused(&two.b, || {
-        let forbid = || two.b.reload_identity(&wary).expect("in order");
+        let forbid = || two.b.reload_identity(&restricted).expect("in order");
         connected = UntrustedClient::connect_while(two.address, Some(&third), forbid).ok();
     });
     assert_eq!(
@@ -147,15 +150,15 @@ async fn peer_that_is_forbidden_during_its_handshake_is_refused<S: Runtime>() {
 }
 
 async fn invalid_identity_changes_nothing<S: Runtime>() {
-    let two = Two::<S>::new().await;
-    let untrusted_client = two
+    let two = TwoNodes::<S>::new().await;
+    let of_another_node = two
         .test_cluster
         .authority
         .certificates(3, CLUSTER)
         .identity();
-    let wrong = two.a.reload_identity(&untrusted_client);
+    let wrong = two.a.reload_identity(&of_another_node);
     assert!(matches!(wrong, Err(ReloadError::WrongName { .. })));
-    // Files that do not go together make no identity in the first place.
+    // A mismatched key or a truncated certificate fails before any reload.
     let (mine, yours) = (
         two.test_cluster.authority.certificates(1, CLUSTER),
         two.test_cluster.authority.certificates(1, CLUSTER),
@@ -163,7 +166,7 @@ async fn invalid_identity_changes_nothing<S: Runtime>() {
     let parts = (mine.ca.as_bytes(), mine.certificate.as_bytes());
     assert!(Identity::from_pem(parts.0, parts.1, yours.key.as_bytes()).is_err());
     assert!(Identity::from_pem(parts.0, &parts.1[..50], mine.key.as_bytes()).is_err());
-    two.say("as before").await.expect("still connected");
+    two.send("as before").await.expect("still connected");
     let left = two.a.get_all_metrics().certificate_left;
     assert!(left.is_some_and(|left| left.as_secs() > 3600));
     two.end().await;

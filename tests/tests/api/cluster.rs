@@ -1,5 +1,5 @@
-//! Clusters of real nodes on loopback: they join, elect, agree, talk, and go on when one of them is
-//! gone.
+//! Clusters of real nodes on loopback: they join, elect a leader, replicate, exchange messages, and
+//! survive the loss of a node.
 
 use std::time::Duration;
 
@@ -237,7 +237,7 @@ async fn hosts_exchange_messages_and_requests() {
         .await
         .expect_err("too long");
     assert!(matches!(refused, Error::TooLarge { .. }), "{refused}");
-    // A host can also talk to itself.
+    // A host can also send a request to its own node.
     let own = all[1].request(
         target,
         "own",
@@ -263,15 +263,15 @@ async fn full_inbox_causes_back_pressure() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let sender: ClusterNetworkManager = test_cluster.started(1, 1).await;
-    let sleeper: ClusterNetworkManager = test_cluster.started(2, 1).await;
-    let (target, address) = (NodeId(2), sleeper.local_addr().expect("it listens"));
+    let receiver: ClusterNetworkManager = test_cluster.started(2, 1).await;
+    let (target, address) = (NodeId(2), receiver.local_addr().expect("it listens"));
     let payload = vec![0; 60 * 1024];
     let sent = sender.send_message(target, address, &payload);
     with_timeout(&TokioRuntime::default(), "send", sent)
         .await
         .expect("there is room");
     let mut accepted: u32 = 1;
-    // What finds no room on the way waits for acknowledgements; what the host owes, for the host.
+    // The receiving host reads nothing, so the send queue fills up.
     let refused = loop {
         match sender.try_send_message(target, &payload, MessagePriority::Normal) {
             Ok(()) => accepted += 1,
@@ -291,7 +291,7 @@ async fn full_inbox_causes_back_pressure() {
         .await
         .expect("another class");
     // Nothing that was accepted is lost, and there is room again.
-    let messages = sleeper.messages();
+    let messages = receiver.messages();
     let mut lens = Vec::new();
     for _ in 0..=accepted {
         let incoming = with_timeout(&TokioRuntime::default(), "message", messages.next()).await;

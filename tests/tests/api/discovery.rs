@@ -10,10 +10,10 @@ use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     ClusterEvent, ClusterNetworkManager, Discovery, Multicast, NodeId, SeedName, State,
 };
-use quorate_tests::cluster::{CLUSTER, PATIENCE, TestCluster, event, leader, members};
+use quorate_tests::cluster::{CLUSTER, TIMEOUT, TestCluster, event, leader, members};
 
-/// A node that looks at `name` often.
-fn looking(name: &str) -> Discovery {
+/// Discovery that resolves the seed `name` every second.
+fn by_name(name: &str) -> Discovery {
     Discovery {
         seeds: vec![name.parse::<SeedName>().expect("a seed")],
         refresh: Duration::from_secs(1),
@@ -22,7 +22,7 @@ fn looking(name: &str) -> Discovery {
 }
 
 /// An address of the loopback where nobody listens.
-fn nowhere() -> SocketAddr {
+fn unused_address() -> SocketAddr {
     let socket = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     socket.local_addr().expect("it is bound")
 }
@@ -31,7 +31,7 @@ async fn seed_name_is_resolved_until_a_member_answers<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let first = test_cluster.started::<S>(1, 1).await;
-    let there = first.local_addr().expect("it listens");
+    let seed_address = first.local_addr().expect("it listens");
 
     // A name server that fails, then knows a dead address only, then a live one beside it.
     let asked = Arc::new(AtomicUsize::new(0));
@@ -41,13 +41,13 @@ async fn seed_name_is_resolved_until_a_member_answers<S: Runtime>() {
         match counter.fetch_add(1, Ordering::SeqCst) {
             0 => Err(io::Error::other("no such name")),
             1 => Ok(Vec::new()),
-            2 => Ok(vec![nowhere()]),
-            _ => Ok(vec![nowhere(), there, there]),
+            2 => Ok(vec![unused_address()]),
+            _ => Ok(vec![unused_address(), seed_address, seed_address]),
         }
     };
     let builder = test_cluster
         .node::<S>(2, 1)
-        .discover(looking("db-headless:7000"));
+        .discover(by_name("db-headless:7000"));
     let second = builder.resolver(answers).build().await.expect("a node");
     let mut events = second.subscribe_to_events();
     second
@@ -60,9 +60,9 @@ async fn seed_name_is_resolved_until_a_member_answers<S: Runtime>() {
         };
         Some((name.to_string(), reason))
     };
-    let told = event::<S, _>(&mut events, "the name is not resolved", unresolved).await;
+    let reported = event::<S, _>(&mut events, "the name is not resolved", unresolved).await;
     assert_eq!(
-        told,
+        reported,
         ("db-headless:7000".to_string(), "no such name".to_string())
     );
     for manager in [&first, &second] {
@@ -96,13 +96,16 @@ async fn stopped_cluster_finds_itself_without_its_seed<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let seed = test_cluster.started::<S>(1, 3).await;
-    let there = seed.local_addr().expect("it listens");
+    let seed_address = seed.local_addr().expect("it listens");
     let others = [
         test_cluster.started::<S>(2, 3).await,
         test_cluster.started::<S>(3, 3).await,
     ];
     for manager in &others {
-        manager.join_cluster(vec![there]).await.expect("joined");
+        manager
+            .join_cluster(vec![seed_address])
+            .await
+            .expect("joined");
     }
     for manager in [&seed, &others[0], &others[1]] {
         leader(manager).await;
@@ -116,7 +119,7 @@ async fn stopped_cluster_finds_itself_without_its_seed<S: Runtime>() {
     }
     seed.shutdown().await;
 
-    // The seed stays away, and nobody is told an address.
+    // The seed stays down, and the other nodes restart without any seed address.
     let mut returned = Vec::new();
     for (node, address) in (2..).zip(addresses) {
         let builder = test_cluster.node_at::<S>(address, node, 3);
@@ -187,8 +190,8 @@ fn forged(port: u16) -> Vec<u8> {
     bytes
 }
 
-/// Waits for this many announcements of nodes.
-fn hear(group: &Multicast, count: usize) -> io::Result<()> {
+/// Waits for `count` announcements on the group.
+fn await_announcements(group: &Multicast, count: usize) -> io::Result<()> {
     use socket2::{Domain, Socket, Type};
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
     socket.set_reuse_address(true)?;
@@ -199,7 +202,7 @@ fn hear(group: &Multicast, count: usize) -> io::Result<()> {
     if let SocketAddr::V4(address) = group.group {
         socket.join_multicast_v4(address.ip(), &Ipv4Addr::LOCALHOST)?;
     }
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     (0..count).try_for_each(|_| socket.recv(&mut [0; 512]).map(drop))
 }
 
@@ -213,21 +216,25 @@ async fn announcement_of_unknown_node_is_dialled_once<S: Runtime>() {
     for manager in &all {
         members(manager, 3).await;
     }
-    let trap = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let port = trap.local_addr().expect("it is bound").port();
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let port = listener.local_addr().expect("it is bound").port();
     let dials = Arc::new(AtomicUsize::new(0));
     let counter = dials.clone();
     std::thread::spawn(move || {
-        for dial in trap.incoming() {
+        for dial in listener.incoming() {
             drop(dial);
             counter.fetch_add(1, Ordering::SeqCst);
         }
     });
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     socket.send_to(&forged(port), group.group).expect("sent");
-    // Time for many more dials.
-    let heard = S::default().blocking(move || hear(&group, 100)).await;
-    heard.expect("no panic").expect("nodes announce themselves");
+    // Waiting for 100 announcements leaves time for repeated dials.
+    let received = S::default()
+        .blocking(move || await_announcements(&group, 100))
+        .await;
+    received
+        .expect("no panic")
+        .expect("nodes announce themselves");
     assert_eq!(dials.load(Ordering::SeqCst), 1);
     for manager in all {
         manager.shutdown().await;
@@ -240,10 +247,10 @@ async fn forged_announcement_costs_one_refused_dial<S: Runtime>() {
     let node = announcing::<S>(&test_cluster, 1, &group).await;
     let mut events = node.subscribe_to_events();
 
-    // Another authority's node of the same cluster's name, where the forged announcement leads.
+    // The forged announcement points to a node with the same cluster name but another authority.
     let elsewhere = TestCluster::new(&directory.path().join("elsewhere"));
-    let untrusted_client = elsewhere.started::<S>(9, 1).await;
-    let port = untrusted_client.local_addr().expect("it listens").port();
+    let foreign_node = elsewhere.started::<S>(9, 1).await;
+    let port = foreign_node.local_addr().expect("it listens").port();
     let forged = forged(port);
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     for bytes in [&b"garbage"[..], &forged[..14], &[0; 600], &forged] {
@@ -261,7 +268,7 @@ async fn forged_announcement_costs_one_refused_dial<S: Runtime>() {
     let known = node.get_cluster_members().await.expect("it runs");
     assert_eq!(known.len(), 1, "{known:?}");
     assert_eq!((known[0].node, known[0].state), (NodeId(1), State::Alive));
-    for manager in [untrusted_client, node] {
+    for manager in [foreign_node, node] {
         manager.shutdown().await;
     }
 }

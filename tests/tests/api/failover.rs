@@ -10,7 +10,7 @@ const ROLE: &str = "primary";
 
 on_both_runtimes!(stopped_leader_is_replaced_and_the_last_node_is_advised_to_stop,);
 
-/// Two numbers of a node.
+/// The node's counters of failovers and of leader elections.
 fn counts<S: Runtime>(node: &ClusterNetworkManager<S>) -> (u64, u64) {
     let metrics = node.get_all_metrics();
     let count = |name| metrics.get(name).expect("it has that name");
@@ -23,11 +23,11 @@ async fn stopped_leader_is_replaced_and_the_last_node_is_advised_to_stop<S: Runt
     let created = all[0].role(ROLE).create(Placement::Leader).await;
     created.expect("a quorum decides");
     let first = leader(&all[0]).await;
-    let place = |all: &[ClusterNetworkManager<S>], node| {
-        let place = all.iter().position(|it| it.me().node == node);
-        place.expect("it is one of them")
+    let index_of = |all: &[ClusterNetworkManager<S>], node| {
+        let index = all.iter().position(|it| it.me().node == node);
+        index.expect("it is one of them")
     };
-    let stopped = all.remove(place(&all, first));
+    let stopped = all.remove(index_of(&all, first));
     let before: Vec<(u64, u64)> = all.iter().map(counts).collect();
     let mut subscribed: Vec<_> = all.iter().map(|it| it.subscribe_to_events()).collect();
     stopped.shutdown().await;
@@ -44,7 +44,7 @@ async fn stopped_leader_is_replaced_and_the_last_node_is_advised_to_stop<S: Runt
         assert!(failover.noticed <= failover.elected && failover.elected <= failover.granted);
         new = failover.to;
     }
-    let new = place(&all, new);
+    let new = index_of(&all, new);
     for (node, (failovers, _)) in all.iter().zip(&before) {
         assert!(counts(node).0 > *failovers);
     }

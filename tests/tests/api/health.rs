@@ -1,4 +1,4 @@
-//! What a node says about a cluster that is not well: `health_check`, and calls that need a quorum.
+//! What a node reports about an unhealthy cluster: `health_check`, and calls that need a quorum.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use quorate_tokio::{
     ClusterNetworkManager, Error, HealthCheckResult, HealthStatus, NodeId, Request, State,
 };
 
-/// The first answer that `wanted` accepts: looks, and looks again at each event.
+/// Repeats the health check after each event, until `wanted` accepts the result.
 async fn health(
     node: &ClusterNetworkManager,
     wanted: impl Fn(&HealthCheckResult) -> bool + Sync,
@@ -51,9 +51,12 @@ async fn health_check_names_missing_and_dead_voters() {
         node.join_cluster(vec![seed]).await.expect("it joins");
         others.push(node);
     }
-    let well = health(&first, |health| health.status == HealthStatus::Healthy).await;
-    assert!(well.quorum.has_quorum && well.leader.is_some(), "{well}");
-    assert_eq!(well.members[&State::Alive], [1, 2, 3].map(NodeId));
+    let healthy = health(&first, |health| health.status == HealthStatus::Healthy).await;
+    assert!(
+        healthy.quorum.has_quorum && healthy.leader.is_some(),
+        "{healthy}"
+    );
+    assert_eq!(healthy.members[&State::Alive], [1, 2, 3].map(NodeId));
 
     let third = others.pop().expect("two were started");
     let address = third.local_addr().expect("it listens").to_string();
@@ -89,7 +92,7 @@ async fn remove_node_without_quorum_names_the_missing_voters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn request_to_a_role_says_that_no_node_votes() {
+async fn request_to_a_role_fails_without_voters() {
     let directory = tempfile::tempdir().expect("a directory");
     let node: ClusterNetworkManager = TestCluster::new(directory.path()).started(1, 0).await;
     let primary = RoleName::new("primary").expect("a name");

@@ -67,7 +67,7 @@ async fn endpoints_follow_the_leader<S: Runtime>() {
     assert!(TcpStream::connect(at).is_err(), "it answers no more");
 }
 
-/// What dashboards may rely on.
+/// The names of the metrics that dashboards may rely on.
 const METRICS: &str = "ping_count ack_count suspect_count failed_ping_count gossip_messages_sent \
     gossip_messages_received topology_changes partition_detections messages_sent messages_received \
     bytes_sent bytes_received retries dropped active_streams queries_routed routing_failures \
@@ -75,7 +75,7 @@ const METRICS: &str = "ping_count ack_count suspect_count failed_ping_count goss
     leader_elections sessions_migrated transactions_recovered rolling_restarts health_checks \
     failed_checks route_optimizations";
 
-async fn more_than_thirty_metrics_have_their_names<S: Runtime>() {
+async fn more_than_thirty_metrics_are_exported_by_name<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let nodes = cluster::<S>(&test_cluster).await;
@@ -98,9 +98,9 @@ async fn more_than_thirty_metrics_have_their_names<S: Runtime>() {
     }
 }
 
-/// 10 000 clients that send half a request and wait, 300 of them to the end, and one that never
-/// ends its headers.
-async fn slow_clients_leave_the_endpoints_to_others<S: Runtime>() {
+/// 10 000 clients send half a request and wait; the last 300 stay connected. One more client sends
+/// headers that exceed the limit.
+async fn slow_clients_do_not_block_the_endpoints<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let builder = test_cluster.node::<S>(1, 1);
@@ -113,7 +113,7 @@ async fn slow_clients_leave_the_endpoints_to_others<S: Runtime>() {
     let mut slow = VecDeque::new();
     for _ in 0..10_000 {
         let mut stream = TcpStream::connect(at).expect("it accepts");
-        // It may have made room already.
+        // The server may have closed this connection already.
         let _gone = stream.write_all(b"GET /livez HTTP/1.1\r\nHost:");
         slow.push_back(stream);
         if slow.len() > 300 {
@@ -131,6 +131,6 @@ async fn slow_clients_leave_the_endpoints_to_others<S: Runtime>() {
 
 on_both_runtimes!(
     endpoints_follow_the_leader,
-    more_than_thirty_metrics_have_their_names,
-    slow_clients_leave_the_endpoints_to_others,
+    more_than_thirty_metrics_are_exported_by_name,
+    slow_clients_do_not_block_the_endpoints,
 );

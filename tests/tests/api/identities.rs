@@ -14,7 +14,7 @@ use quorate_runtime::{
     PeerRefusal, StartError,
 };
 use quorate_tests::cluster::{
-    CLUSTER, PATIENCE, TestCluster, event, leader, members, wait_for_status, with_timeout,
+    CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
 use quorate_tokio::Certificate;
 
@@ -58,12 +58,12 @@ async fn client_reaches_hosts_and_writes_under_a_role<S: Runtime>() {
         let reply = request.reply.expect("a request");
         reply.send(&[name.as_bytes(), b": ", &request.payload].concat())
     };
-    let asking = client.request("bill", PATIENCE);
+    let asking = client.request("bill", TIMEOUT);
     let (reply, answered) = with_timeout(&S::default(), "request", zip(asking, answering)).await;
     answered.expect("connected");
     assert_eq!(&*reply.expect("answered"), b"client-billing: bill");
 
-    // The second one is too long for one piece.
+    // The second message is long enough to go over a stream.
     for len in [10, 5 << 20] {
         let sent = with_timeout(&S::default(), "send", client.send(vec![7; len])).await;
         sent.expect("taken");
@@ -141,7 +141,7 @@ async fn operator_changes_voters_and_the_leader<S: Runtime>() {
     second.join_cluster(seeds).await.expect("it joins");
     members(&first, 2).await;
     assert_eq!(leader(&second).await, NodeId(1));
-    // It asks a node that does not lead.
+    // The operator connects to a node that is not the leader.
     let operator = connect(&test_cluster, "operator-anna", &second).await;
     let change = Proposal::ChangeVoters(VoterChange::add(NodeId(2)));
     let changed = with_timeout(&S::default(), "voters", operator.propose(change)).await;
@@ -156,7 +156,7 @@ async fn operator_changes_voters_and_the_leader<S: Runtime>() {
     let leads = |status: &quorate_runtime::Status| status.leader == Some(NodeId(2));
     wait_for_status(&second, |status| leads(status).then_some(())).await;
 
-    let reason = forbidden(operator.request("bill", PATIENCE).await);
+    let reason = forbidden(operator.request("bill", TIMEOUT).await);
     assert!(reason.contains("operator-anna does not have the right `send`"));
     let sent = with_timeout(&S::default(), "send", operator.send("bill")).await;
     assert!(matches!(sent, Err(Error::Disconnected { .. })), "{sent:?}");
@@ -204,7 +204,7 @@ async fn revoked_client_is_cut_off_without_a_restart<S: Runtime>() {
     node.shutdown().await;
 }
 
-async fn configuration_and_host_narrow_what_clients_may<S: Runtime>() {
+async fn configuration_and_host_restrict_client_rights<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     fs::create_dir_all(test_cluster.home(1)).expect("there is room");
@@ -232,5 +232,5 @@ on_both_runtimes!(
     client_cannot_join_vote_or_change_the_cluster,
     operator_changes_voters_and_the_leader,
     revoked_client_is_cut_off_without_a_restart,
-    configuration_and_host_narrow_what_clients_may,
+    configuration_and_host_restrict_client_rights,
 );

@@ -43,7 +43,7 @@ async fn raised_feature_level_halts_an_older_build() {
 
     let node = of_build(&test_cluster, OLD).await;
     let mut events = node.subscribe_to_events();
-    // It finds the entry again when it leads, so perhaps only after its start.
+    // The node applies the entry again once it leads, which may be after `start` has returned.
     let started = node.start().await;
     let reason = event::<TokioRuntime, _>(&mut events, "the halt", |event| {
         let ClusterEvent::Halted { reason } = event else {

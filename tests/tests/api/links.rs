@@ -1,4 +1,4 @@
-//! How well nodes are linked, and what they do when a link is broken; on tokio and on smol.
+//! Link quality measurements, and relaying around broken or slow links; on tokio and on smol.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -11,7 +11,7 @@ use quorate_runtime::{
 };
 use quorate_tests::broken_link::BrokenLink;
 use quorate_tests::cluster::{
-    PATIENCE, TestCluster, event, leader, members, wait_for_status, with_timeout,
+    TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
 
 async fn start<S: Runtime>(builder: Builder<S>) -> ClusterNetworkManager<S> {
@@ -76,7 +76,7 @@ async fn latency_bandwidth_loss_and_quality_are_measured<S: Runtime>() {
         (link.state, link.quality) == (LinkState::Bad, 0)
     })
     .await;
-    // On a busy machine perhaps before.
+    // On a busy machine the link may have been degraded before the shutdown.
     let degraded = |event| {
         let ClusterEvent::LinkDegraded(link) = event else {
             return None;
@@ -103,7 +103,7 @@ async fn node_without_a_link_to_the_leader_is_served_through_another<S: Runtime>
     three.join_cluster(vec![second]).await.expect("it joins");
     members(&one, 3).await;
     members(&three, 3).await;
-    // Whoever leads, the ends of the broken link find it, and n1 can lead n3.
+    // If n2 leads, it transfers leadership to n1, so that an end of the broken link leads.
     for ends in 0..2 {
         let led = leader(&two).await;
         if led == NodeId(2) && ends == 0 {
@@ -128,7 +128,7 @@ async fn node_without_a_link_to_the_leader_is_served_through_another<S: Runtime>
     let dials = |metrics: quorate_runtime::Metrics| metrics.get("route_optimizations");
     let relayed = [dials(one.get_all_metrics()), dials(three.get_all_metrics())];
     assert!(relayed.iter().any(|dials| *dials > Some(0)), "{relayed:?}");
-    // The hosts talk through the relay as well.
+    // Requests between hosts go through the relay as well.
     let sent = three.request(
         NodeId(1),
         b"who?",
@@ -150,7 +150,7 @@ async fn node_without_a_link_to_the_leader_is_served_through_another<S: Runtime>
 }
 
 /// Between n1 and n3 bytes take 60 ms, and n2 reaches both at once.
-async fn hosts_talk_through_a_faster_node_until_it_is_gone<S: Runtime>() {
+async fn host_traffic_uses_a_faster_relay_until_it_stops<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let one = start(test_cluster.node::<BrokenLink<S, 0>>(1, 3)).await;
@@ -172,8 +172,8 @@ async fn hosts_talk_through_a_faster_node_until_it_is_gone<S: Runtime>() {
     link(&three, 1, is_through_two).await;
     assert!(one.get_all_metrics().get("route_optimizations") >= Some(1));
     for is_last in [false, true] {
-        let patience = Duration::from_secs(20);
-        let asked = one.request(NodeId(3), b"who?", MessagePriority::Normal, patience);
+        let timeout = Duration::from_secs(20);
+        let asked = one.request(NodeId(3), b"who?", MessagePriority::Normal, timeout);
         let answered = async {
             let incoming = three.messages().next().await.expect("a request");
             let reply = incoming.reply.expect("it is a request");
@@ -190,7 +190,7 @@ async fn hosts_talk_through_a_faster_node_until_it_is_gone<S: Runtime>() {
     one.shutdown().await;
 }
 
-/// n1 answers with an alert after the caller has said all it had to say.
+/// n1 answers with a TLS alert after the caller has shut down its write half.
 async fn relay_forwards_the_answer_to_the_last_bytes_of_a_connection<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
@@ -204,7 +204,7 @@ async fn relay_forwards_the_answer_to_the_last_bytes_of_a_connection<S: Runtime>
     bytes.extend(1_u64.to_le_bytes());
     bytes.extend(b"\x16\x03\x01\0\x04\x01\0\0\0");
     let mut caller = TcpStream::connect(relay.local_addr().expect("it listens")).expect("a socket");
-    caller.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    caller.set_read_timeout(Some(TIMEOUT)).expect("a socket");
     caller.write_all(&bytes).expect("it listens");
     caller.shutdown(Shutdown::Write).expect("it is connected");
     let mut answer = [0; 7];
@@ -218,5 +218,5 @@ on_both_runtimes!(
     relay_forwards_the_answer_to_the_last_bytes_of_a_connection,
     latency_bandwidth_loss_and_quality_are_measured,
     node_without_a_link_to_the_leader_is_served_through_another,
-    hosts_talk_through_a_faster_node_until_it_is_gone,
+    host_traffic_uses_a_faster_relay_until_it_stops,
 );

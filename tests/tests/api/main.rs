@@ -1,7 +1,7 @@
-//! What hosts do with nodes, on both runtimes. One program, since linking takes longer than most
-//! of the tests.
+//! Tests of the public API, on both runtimes. They form one binary, because linking takes longer
+//! than most of the tests.
 
-/// Each of these tests, on tokio and on smol.
+/// Runs each of the given tests on tokio and on smol.
 macro_rules! on_both_runtimes {
     ($($test:ident,)+) => {
         $(

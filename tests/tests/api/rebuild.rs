@@ -37,7 +37,7 @@ async fn started(
     manager
 }
 
-/// Writes under a role as its holder, so often.
+/// Writes a register `times` times under the role's current epoch.
 async fn write(node: &ClusterNetworkManager, times: u64) {
     let mut events = node.subscribe_to_events();
     for nth in 0..times {
@@ -65,7 +65,7 @@ async fn write(node: &ClusterNetworkManager, times: u64) {
 }
 
 /// Waits until the node is a voter, and the change that made it one is over.
-async fn votes(node: &ClusterNetworkManager) {
+async fn wait_for_vote(node: &ClusterNetworkManager) {
     let votes = |status: &Status| status.role != Role::Learner && !status.voters.is_joint();
     wait_for_status(node, |status| votes(status).then_some(())).await;
 }
@@ -103,15 +103,15 @@ async fn voter_with_a_damaged_log_refuses_to_start_and_votes_again_once_rebuilt(
 
     builder(&test_cluster, 3).rebuild().await.expect("given up");
     drop(manager);
-    let aside = data.join(format!("{QUARANTINE_PREFIX}1"));
-    let kept = fs::read(aside.join(segment.file_name().expect("a name")));
+    let quarantine = data.join(format!("{QUARANTINE_PREFIX}1"));
+    let kept = fs::read(quarantine.join(segment.file_name().expect("a name")));
     assert_eq!(kept.expect("it is kept"), bytes);
     let three = started(&test_cluster, 3, Some(&one)).await;
     assert!(three.me().boot > 1_000_000, "above every boot before");
-    votes(&three).await;
+    wait_for_vote(&three).await;
     assert_eq!(leader(&three).await, leader(&one).await);
 
-    // Of the three, two are left, and need its vote.
+    // One more node stops, so the quorum needs the vote of the rebuilt node.
     write(&three, 1).await;
     let (gone, stays) = match leader(&three).await {
         NodeId(1) => (one, two),
@@ -136,13 +136,13 @@ async fn lose_disk(
     node.shutdown().await;
     drop(node);
     fs::remove_dir_all(test_cluster.home(number).join("data")).expect("it was there");
-    // More than the others keep of their logs, and then nobody writes.
+    // Enough writes that the others compact their logs. None follow during the restart.
     write(seed, 100).await;
     started(test_cluster, number, Some(seed)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn voter_and_learner_whose_data_is_deleted_come_back_without_a_command() {
+async fn voter_and_learner_with_deleted_data_are_rebuilt_automatically() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let one = started(&test_cluster, 1, None).await;
@@ -152,18 +152,18 @@ async fn voter_and_learner_whose_data_is_deleted_come_back_without_a_command() {
     write(&one, 5).await;
 
     let two = lose_disk(&test_cluster, two, &one).await;
-    votes(&two).await;
+    wait_for_vote(&two).await;
     write(&two, 1).await;
     // From now on a voter that is away for a second is replaced.
     let learner = started(&test_cluster, 4, Some(&one)).await;
     members(&one, 4).await;
     let learner = lose_disk(&test_cluster, learner, &two).await;
     let decided = one.status().await.expect("it runs").commit;
-    let has_all = |status: &Status| status.applied >= decided;
-    wait_for_status(&learner, |status| has_all(status).then_some(())).await;
+    let is_caught_up = |status: &Status| status.applied >= decided;
+    wait_for_status(&learner, |status| is_caught_up(status).then_some(())).await;
     write(&learner, 1).await;
 
-    // It remembers that this is over.
+    // The end of the rebuild is durable: the next start is an ordinary one.
     let boot = two.me().boot;
     two.shutdown().await;
     drop(two);
@@ -187,8 +187,8 @@ async fn voter_with_deleted_data_stays_out_where_rebuilds_need_consent() {
     drop(three);
     fs::remove_dir_all(test_cluster.home(3).join("data")).expect("it was there");
 
-    let careful = builder(&test_cluster, 3).configure(|config| config.rebuild = false);
-    let three = careful.build().await.expect("a node");
+    let no_auto_rebuild = builder(&test_cluster, 3).configure(|config| config.rebuild = false);
+    let three = no_auto_rebuild.build().await.expect("a node");
     three.start().await.expect("it starts");
     let seed = one.local_addr().expect("it listens");
     three.join_cluster(vec![seed]).await.expect("joined");
@@ -204,7 +204,7 @@ async fn voter_with_deleted_data_stays_out_where_rebuilds_need_consent() {
         .await
         .expect("its log is new");
     let three = started(&test_cluster, 3, Some(&one)).await;
-    votes(&three).await;
+    wait_for_vote(&three).await;
     for node in [one, two, three] {
         node.shutdown().await;
     }

@@ -58,7 +58,7 @@ async fn write<S: Runtime>(manager: &Manager<S>, not: Option<NodeId>, value: &st
                     value: value.as_bytes().to_vec().into(),
                 };
                 let outcome = manager.propose(command).await.expect("applied").outcome;
-                // After a restart the log grants the role anew, meanwhile.
+                // After a restart the role may be granted again before the write is applied.
                 if !matches!(outcome, Err(Refused::StaleEpoch { .. })) {
                     return outcome;
                 }
@@ -108,7 +108,7 @@ fn replay(file: &std::path::Path) -> Replayed {
     }
 }
 
-fn only(test_cluster: &TestCluster, node: u64) -> PathBuf {
+fn only_recording(test_cluster: &TestCluster, node: u64) -> PathBuf {
     let mut files = recordings(&directory(test_cluster, node)).expect("readable");
     assert_eq!(files.len(), 1, "one boot, one recording");
     files.remove(0)
@@ -140,7 +140,7 @@ async fn recordings_of_a_leader_failure_are_replayed() {
     }
     let written = write(&all[0], Some(old), "Delft").await;
     assert_eq!(written, Ok(Effect::Written { version: 2 }));
-    let mut told = Vec::new();
+    let mut statuses = Vec::new();
     for manager in &all {
         let barrier = manager.propose(Command::Barrier);
         let barrier = with_timeout(&TokioRuntime::default(), "barrier", barrier).await;
@@ -148,12 +148,12 @@ async fn recordings_of_a_leader_failure_are_replayed() {
         barrier.outcome.expect("it is done");
     }
     for manager in &all {
-        told.push((manager.me().node, manager.status().await.expect("it runs")));
+        statuses.push((manager.me().node, manager.status().await.expect("it runs")));
         manager.shutdown().await;
     }
 
-    for (node, status) in told {
-        let replayed = replay(&only(&test_cluster, node.0));
+    for (node, status) in statuses {
+        let replayed = replay(&only_recording(&test_cluster, node.0));
         assert_eq!(replayed.tail, Tail::Ended(End::Stopped));
         assert!(replayed.steps > 20, "{} steps", replayed.steps);
         assert!(
@@ -168,7 +168,7 @@ async fn recordings_of_a_leader_failure_are_replayed() {
             "{replayed:?}"
         );
     }
-    let replayed = replay(&only(&test_cluster, old.0));
+    let replayed = replay(&only_recording(&test_cluster, old.0));
     assert_eq!(replayed.tail, Tail::Ended(End::Stopped));
     assert!(replayed.statuses.contains(&as_leader));
     assert_eq!(replayed.values, ["Utrecht"], "it never saw the other");
@@ -221,7 +221,7 @@ async fn full_recording_ends_and_the_node_keeps_running() {
     }
     let status = node.status().await.expect("it runs");
     node.shutdown().await;
-    let file = only(&test_cluster, 1);
+    let file = only_recording(&test_cluster, 1);
     let len = std::fs::metadata(&file).expect("it exists").len();
     assert!(len <= 64 * 1024, "{len} bytes");
     let replayed = replay(&file);
@@ -262,8 +262,8 @@ async fn invalid_recorder_limits_are_rejected_before_the_start() {
     let builder = test_cluster.node::<TokioRuntime>(1, 1).record(recording);
     let error = builder.build().await.expect_err("refused");
     assert!(matches!(error, StartError::Config(_)), "{error}");
-    let said = error.to_string();
+    let text = error.to_string();
     for key in ["recorder.bytes_max", "recorder.recordings_max"] {
-        assert!(said.contains(key), "{key} not in {said}");
+        assert!(text.contains(key), "{key} not in {text}");
     }
 }

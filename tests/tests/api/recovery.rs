@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 type Node<S> = ClusterNetworkManager<S>;
 
 on_both_runtimes!(
-    cluster_goes_on_with_the_most_advanced_survivor,
-    cluster_begins_with_a_backup,
+    cluster_recovers_from_the_most_advanced_survivor,
+    cluster_is_restored_from_a_backup,
 );
 
 /// A replicated state of the host.
@@ -83,7 +83,7 @@ async fn write<S: Runtime>(node: &Node<S>, value: &[u8]) -> Epoch {
     with_timeout(&S::default(), "a write", written).await
 }
 
-/// What was written before, wherever; as soon as somebody leads.
+/// Reads the register linearizably, and retries until there is a leader.
 async fn read<S: Runtime>(node: &Node<S>) -> Vec<u8> {
     let mut events = node.subscribe_to_events();
     let read = async {
@@ -97,7 +97,7 @@ async fn read<S: Runtime>(node: &Node<S>) -> Vec<u8> {
     with_timeout(&S::default(), "a read", read).await
 }
 
-async fn cluster_goes_on_with_the_most_advanced_survivor<S: Runtime>() {
+async fn cluster_recovers_from_the_most_advanced_survivor<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
     let one = started::<S>(&cluster, 1, 3, None).await;
@@ -128,7 +128,7 @@ async fn cluster_goes_on_with_the_most_advanced_survivor<S: Runtime>() {
     let epoch = write(&three, b"after").await;
     assert!(epoch.0 > old_epoch.0 + 1_000_000, "above all that are lost");
 
-    // n2 is not lost. It comes with its old log, and is refused.
+    // n2 returns with its log from before the recovery, and is refused.
     let two = started::<S>(&cluster, 2, 3, None).await;
     let mut events = three.subscribe_to_events();
     let (seed, joining) = (three.local_addr().expect("it listens"), two.clone());
@@ -158,7 +158,7 @@ async fn cluster_goes_on_with_the_most_advanced_survivor<S: Runtime>() {
     }
 }
 
-async fn cluster_begins_with_a_backup<S: Runtime>() {
+async fn cluster_is_restored_from_a_backup<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
     let one = started::<S>(&cluster, 1, 1, None).await;

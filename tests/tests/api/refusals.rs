@@ -33,11 +33,11 @@ struct ProtectedNode {
 
 impl ProtectedNode {
     async fn new() -> ProtectedNode {
-        ProtectedNode::patient(Duration::from_secs(2)).await
+        ProtectedNode::with_hello_timeout(Duration::from_secs(2)).await
     }
 
-    /// One that waits this long for untrusted clients to say who they are.
-    async fn patient(hello_timeout: Duration) -> ProtectedNode {
+    /// Starts a node that waits `hello_timeout` for a client to identify itself.
+    async fn with_hello_timeout(hello_timeout: Duration) -> ProtectedNode {
         let directory = tempfile::tempdir().expect("a directory");
         let test_cluster = TestCluster::new(directory.path());
         let node = test_cluster.node(1, 1).configure(move |config| {
@@ -55,19 +55,19 @@ impl ProtectedNode {
         }
     }
 
-    /// Lets an untrusted client do something, and returns why the node refused it. The node must go
-    /// on.
+    /// Runs `act` as in `survives`, and returns the reason that the node reports for refusing the
+    /// client.
     async fn refusal_of(
         &self,
         act: impl FnOnce(SocketAddr) -> io::Result<()> + Send + 'static,
     ) -> PeerRefusal {
         let mut events = self.node.subscribe_to_events();
-        self.withstands(act).await;
+        self.survives(act).await;
         event::<TokioRuntime, _>(&mut events, "a refusal", refused).await
     }
 
-    /// Lets an untrusted client do something. The node must go on.
-    async fn withstands(&self, act: impl FnOnce(SocketAddr) -> io::Result<()> + Send + 'static) {
+    /// Runs `act` as an untrusted client, then asserts that the node still commits.
+    async fn survives(&self, act: impl FnOnce(SocketAddr) -> io::Result<()> + Send + 'static) {
         let address = self.address;
         let acting = tokio::task::spawn_blocking(move || act(address));
         let acted = with_timeout(&TokioRuntime::default(), "the untrusted client", acting).await;
@@ -109,13 +109,13 @@ fn try_to_join(
 }
 
 /// Connects with valid certificates, sends something, and waits to be disconnected.
-fn talk(
+fn send_raw(
     certificates: Certificates,
     bytes: Vec<u8>,
 ) -> impl FnOnce(SocketAddr) -> io::Result<()> + Send {
     move |address| {
         let mut untrusted_client = UntrustedClient::connect(address, Some(&certificates))?;
-        let _hung_up_already = untrusted_client.say(&bytes);
+        let _already_closed = untrusted_client.send(&bytes);
         if untrusted_client.is_disconnected() {
             Ok(())
         } else {
@@ -144,8 +144,8 @@ fn link_of(node: u64, cluster: &str) -> (Link, Session) {
     (Link::new(config, hello, None, Time::ZERO), session)
 }
 
-/// Everything that a link has to say.
-fn said(link: &mut Link, session: &mut Session) -> Vec<u8> {
+/// All bytes that the link has ready to send.
+fn transmit(link: &mut Link, session: &mut Session) -> Vec<u8> {
     let (mut bytes, mut memory) = (Vec::new(), Vec::new());
     while link.transmit(Time::ZERO, session, &mut memory, |it| bytes.extend(it)) > 0 {}
     bytes
@@ -153,7 +153,7 @@ fn said(link: &mut Link, session: &mut Session) -> Vec<u8> {
 
 fn hello_of(node: u64, cluster: &str) -> Vec<u8> {
     let (mut link, mut session) = link_of(node, cluster);
-    said(&mut link, &mut session)
+    transmit(&mut link, &mut session)
 }
 
 /// A hello of `node`, followed by one frame.
@@ -163,14 +163,14 @@ fn hello_and(node: u64, frame: Unnumbered) -> Vec<u8> {
 
 fn hello_and_all<const N: usize>(node: u64, frames: [Unnumbered; N]) -> Vec<u8> {
     let (mut here, mut session) = link_of(node, CLUSTER);
-    let mut bytes = said(&mut here, &mut session);
+    let mut bytes = transmit(&mut here, &mut session);
     let answer = hello_of(1, CLUSTER);
     here.receive(Time::ZERO, &answer, &mut session, &mut |_| {});
     for frame in frames {
         here.submit(MessagePriority::Normal, frame)
             .expect("it is up");
     }
-    bytes.extend(said(&mut here, &mut session));
+    bytes.extend(transmit(&mut here, &mut session));
     bytes
 }
 
@@ -200,7 +200,7 @@ async fn client_that_behaves_as_a_member_is_refused() {
         code: 1,
         body: Payload::from(vec![0; 8]),
     };
-    // One says that it is a node, one sends a message of the state machine.
+    // One client claims a node id in its hello. The other sends a node-to-node message.
     for bytes in [hello_of(2, CLUSTER), hello_and(0, message)] {
         let protected_node = ProtectedNode::new().await;
         let names = [format!("client-2.{CLUSTER}.quorate")];
@@ -209,7 +209,7 @@ async fn client_that_behaves_as_a_member_is_refused() {
             .authority
             .certificates_for(&names);
         let reason = protected_node
-            .refusal_of(talk(certificates, bytes))
+            .refusal_of(send_raw(certificates, bytes))
             .await
             .to_string();
         assert!(
@@ -236,7 +236,7 @@ async fn untrusted_clients_are_refused_with_a_reason() {
         protected_node.refusal_of(try_to_join(Some(foreign))).await,
         PeerRefusal::UnknownAuthority
     );
-    // An impostor that calls itself as the real authority does is no better.
+    // An authority with the same name as the real one is refused as well.
     let impostor = Authority::new("test authority").certificates(2, CLUSTER);
     let another = ProtectedNode::new().await;
     assert_eq!(
@@ -275,11 +275,11 @@ async fn hello_must_match_the_certificate() {
         .certificates(7, CLUSTER);
     let (expected, found) = (NodeId(7), NodeId(2));
     let refused = protected_node
-        .refusal_of(talk(certificates.clone(), hello_of(2, CLUSTER)))
+        .refusal_of(send_raw(certificates.clone(), hello_of(2, CLUSTER)))
         .await;
     assert_eq!(refused, PeerRefusal::WrongNode { expected, found });
     let refused = protected_node
-        .refusal_of(talk(certificates.clone(), hello_of(7, "elsewhere")))
+        .refusal_of(send_raw(certificates.clone(), hello_of(7, "elsewhere")))
         .await;
     assert!(
         matches!(refused, PeerRefusal::WrongCluster { .. }),
@@ -287,7 +287,7 @@ async fn hello_must_match_the_certificate() {
     );
     assert_eq!(
         protected_node
-            .refusal_of(talk(certificates, Vec::new()))
+            .refusal_of(send_raw(certificates, Vec::new()))
             .await,
         PeerRefusal::NoHello
     );
@@ -327,20 +327,20 @@ async fn malformed_frames_end_only_their_connection() {
         bytes
     };
     let refused = protected_node
-        .refusal_of(talk(certificates.clone(), noise()))
+        .refusal_of(send_raw(certificates.clone(), noise()))
         .await;
     assert!(fault(&refused).is_some());
     for _ in 0..10 {
         protected_node
-            .withstands(talk(certificates.clone(), noise()))
+            .survives(send_raw(certificates.clone(), noise()))
             .await;
         let bytes = [hello_of(7, CLUSTER), noise()].concat();
         protected_node
-            .withstands(talk(certificates.clone(), bytes))
+            .survives(send_raw(certificates.clone(), bytes))
             .await;
     }
 
-    // One refusal of a kind is reported in a second: another node reports the next.
+    // A node reports one refusal of each kind per second, so the next case uses a new node.
     let protected_node = ProtectedNode::new().await;
     let certificates = protected_node
         .test_cluster
@@ -353,17 +353,17 @@ async fn malformed_frames_end_only_their_connection() {
     let length = bytes.len() - 13;
     bytes[length..length + 2].copy_from_slice(&16_369u16.to_le_bytes());
     let refused = protected_node
-        .refusal_of(talk(certificates.clone(), bytes))
+        .refusal_of(send_raw(certificates.clone(), bytes))
         .await;
     assert_eq!(fault(&refused), Some(LinkFault::Oversized));
 
-    // A message of a later version is no fault; one of a known type whose body is none is.
+    // An unknown message type is tolerated. A known type with a malformed body is a fault.
     let frames = [250, 0x10].map(|code| Unnumbered::Node {
         code,
         body: Payload::copy_from(b"?"),
     });
     let refused = protected_node
-        .refusal_of(talk(certificates.clone(), hello_and_all(7, frames)))
+        .refusal_of(send_raw(certificates.clone(), hello_and_all(7, frames)))
         .await;
     let malformed = PeerRefusal::Undecodable(DecodeError::Malformed);
     assert_eq!(refused, malformed);
@@ -389,7 +389,7 @@ async fn silent_connection_is_closed_after_half_a_frame() {
         let mut untrusted_client =
             UntrustedClient::connect(address, Some(&certificates)).expect("a valid certificate");
         untrusted_client
-            .say(&bytes[..bytes.len() - 5])
+            .send(&bytes[..bytes.len() - 5])
             .expect("it listens");
     });
     event::<TokioRuntime, _>(&mut events, "its end", |event| {
@@ -425,26 +425,26 @@ async fn dial_to_the_wrong_node_or_cluster_is_reported() {
     );
 }
 
-/// What a node with these certificates hears when it joins through the fortress and an address
-/// where nobody listens.
+/// Joins a node with these certificates through the protected node and through an address where
+/// nobody listens. Returns the refusals that the join reports.
 async fn join_refusals(
     protected_node: &ProtectedNode,
     certificates: &Certificates,
 ) -> Vec<(SocketAddr, PeerRefusal)> {
-    let foreigner = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into())
+    let joiner = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into())
         .home(protected_node.test_cluster.home(3))
         .identity(certificates.identity())
         .configure(|config| {
             config.voters = vec![NodeId(3)];
             config.membership.join_timeout = Duration::from_secs(1);
         });
-    let foreigner = foreigner.build().await.expect("a node");
-    foreigner.start().await.expect("it starts");
+    let joiner = joiner.build().await.expect("a node");
+    joiner.start().await.expect("it starts");
     let silent = ([127, 0, 0, 1], 1).into();
-    let joined = foreigner
+    let joined = joiner
         .join_cluster(vec![silent, protected_node.address])
         .await;
-    foreigner.shutdown().await;
+    joiner.shutdown().await;
     match joined {
         Err(Error::PeersRefused { refusals }) => refusals,
         other => panic!("the seed answered: {other:?}"),
@@ -470,7 +470,7 @@ async fn join_cluster_reports_why_a_seed_was_refused() {
     assert_eq!(refusals, [(protected_node.address, reason)]);
 }
 
-/// Connects from an address of the loopback and says nothing.
+/// Connects from a loopback address and sends nothing.
 fn connect_silently(from: [u8; 4], at: SocketAddr) -> io::Result<socket2::Socket> {
     use socket2::{Domain, Socket, Type};
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
@@ -480,20 +480,20 @@ fn connect_silently(from: [u8; 4], at: SocketAddr) -> io::Result<socket2::Socket
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_connections_from_one_address_keep_no_other_out() {
-    // None of the first may give way to a later one before all have come.
-    let protected_node = ProtectedNode::patient(Duration::from_secs(60)).await;
+async fn many_connections_from_one_address_do_not_block_others() {
+    // The long timeout keeps the first connections open until all have arrived.
+    let protected_node = ProtectedNode::with_hello_timeout(Duration::from_secs(60)).await;
     let at = protected_node.address;
     let mut events = protected_node.node.subscribe_to_events();
-    let storm = tokio::task::spawn_blocking(move || -> io::Result<Vec<_>> {
+    let flood = tokio::task::spawn_blocking(move || -> io::Result<Vec<_>> {
         (0..300)
             .map(|_| connect_silently([127, 0, 0, 2], at))
             .collect()
     });
-    let lurkers = storm.await.expect("no panic").expect("it listens");
+    let idle_sockets = flood.await.expect("no panic").expect("it listens");
     let reason = event::<TokioRuntime, _>(&mut events, "a refusal", refused).await;
     assert_eq!(reason, PeerRefusal::TooManyHandshakesOfAddress(32));
-    // Another address is let in meanwhile: its refusal is about its certificates.
+    // Another address still reaches the handshake: it is refused for its missing certificate.
     let of_another = |event| {
         if let ClusterEvent::PeerRefused {
             reason, address, ..
@@ -504,19 +504,22 @@ async fn many_connections_from_one_address_keep_no_other_out() {
             None
         }
     };
-    let knocking = tokio::task::spawn_blocking(move || try_to_join(None)(at));
+    let connecting = tokio::task::spawn_blocking(move || try_to_join(None)(at));
     let reason = event::<TokioRuntime, _>(&mut events, "another refusal", of_another).await;
     assert_eq!(reason, PeerRefusal::NoCertificate);
-    knocking.await.expect("no panic").expect("it was rejected");
-    // Nobody waits at the door for ever, and all that were dropped are counted.
+    connecting
+        .await
+        .expect("no panic")
+        .expect("it was rejected");
+    // Every connection beyond the limit per address is rejected and counted.
     let metrics = protected_node.node.get_all_metrics();
     assert_eq!(metrics.connections_rejected, 300 - 32);
-    drop(lurkers);
+    drop(idle_sockets);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silent_connections_from_three_addresses_keep_no_node_out() {
-    let protected_node = ProtectedNode::patient(Duration::from_secs(60)).await;
+async fn silent_connections_from_three_addresses_do_not_block_a_join() {
+    let protected_node = ProtectedNode::with_hello_timeout(Duration::from_secs(60)).await;
     let at = protected_node.address;
     let silent = tokio::task::spawn_blocking(move || -> io::Result<Vec<_>> {
         let hosts = [2, 3, 4].into_iter().cycle().take(3 * 34);
@@ -533,12 +536,12 @@ async fn silent_connections_from_three_addresses_keep_no_node_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn storm_of_bad_handshakes_hides_no_event() {
+async fn flood_of_bad_handshakes_hides_no_event() {
     let protected_node = ProtectedNode::new().await;
     let address = protected_node.address;
     let mut events = protected_node.node.subscribe_to_events();
-    // More than a subscriber may fall behind.
-    let storm = tokio::task::spawn_blocking(move || {
+    // More handshakes than the number of events that a subscriber may lag behind.
+    let flood = tokio::task::spawn_blocking(move || {
         use std::io::{Read, Write};
         for _ in 0..1500 {
             let mut socket = std::net::TcpStream::connect(address).expect("it listens");
@@ -546,7 +549,7 @@ async fn storm_of_bad_handshakes_hides_no_event() {
             let _until_hung_up = socket.read_to_end(&mut Vec::new());
         }
     });
-    storm.await.expect("no panic");
+    flood.await.expect("no panic");
     let written = protected_node.node.set_state("after", "the storm").await;
     written.expect("within bounds");
     let seen = async {
@@ -583,7 +586,9 @@ async fn announced_messages_of_one_peer_leave_room_for_others() {
         let (body, deadline) = (&b"behind them"[..], None);
         let message = Outgoing::Message { body, deadline };
         session.submit(Time::ZERO, class, message).expect("room");
-        greedy.say(&said(&mut link, &mut session)).map(|()| greedy)
+        greedy
+            .send(&transmit(&mut link, &mut session))
+            .map(|()| greedy)
     });
     let greedy = greedy.await.expect("no panic").expect("it is let in");
     let (runtime, messages) = (TokioRuntime::default(), protected_node.node.messages());

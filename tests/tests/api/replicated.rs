@@ -1,6 +1,6 @@
-//! The host's own replicated state on real nodes: equal everywhere, also after restarts and on
-//! nodes that come later; once and with its reply, also when asked twice; halted alone when it
-//! fails.
+//! The host's replicated state machines on real nodes. The state is equal on all nodes, also after
+//! restarts and on nodes that join later. A repeated request takes effect once and gets the same
+//! reply. A failing state machine halts without its node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -174,7 +174,7 @@ async fn repeated_request_takes_effect_once_and_gets_its_reply_again_after_a_res
             let reply = with_timeout(&TokioRuntime::default(), "apply", repeated).await;
             replies.push(reply.expect("done"));
         }
-        // Each state counts by itself.
+        // Each state machine deduplicates requests separately.
         let other = manager.replicated::<Catalog>("other").await;
         let other = other.expect("it runs");
         let same = other.apply_as(ClientId(7), RequestId(1), create("b"));
@@ -257,7 +257,7 @@ async fn replaced_holder_of_a_role_changes_nothing() {
     assert_eq!(latest(&catalog).await.tables.len(), 1);
 }
 
-/// What serde cannot read again without the names of the fields.
+/// A state that serde cannot deserialise without field names, which are not saved.
 #[derive(Default, Serialize, Deserialize)]
 struct Unreadable {
     #[serde(flatten)]
@@ -342,7 +342,7 @@ async fn client_command_that_the_host_cannot_read_halts_no_state_and_keeps_no_lo
     backup.expect("no state is missing from the snapshot");
 }
 
-/// A client that is no node writes and reads, also after the node that it is connected to is gone.
+/// An external client writes and reads, also after the node that it is connected to has stopped.
 async fn client_uses_the_state<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
@@ -382,7 +382,7 @@ async fn client_uses_the_state<S: Runtime>() {
     assert_eq!(latest(&second).await.tables.len(), 51);
 }
 
-/// Runs futures side by side.
+/// Runs futures concurrently, and returns their results in order.
 async fn all_of<T: Send>(all: impl Iterator<Item = impl Future<Output = T> + Send>) -> Vec<T> {
     let mut all: Vec<_> = all.map(|it| (Box::pin(it), None)).collect();
     std::future::poll_fn(|context| {
@@ -411,7 +411,7 @@ async fn client_uses_the_state_through_a_failover_on_smol() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_questions_are_answered_when_their_answers_exceed_one_reply() {
+async fn concurrent_queries_are_answered_when_their_answers_exceed_one_reply() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let manager = test_cluster.started::<TokioRuntime>(1, 1).await;
@@ -443,9 +443,9 @@ enum Tagged {
 
 /// Can be saved and read while it is empty.
 #[derive(Default, Serialize, Deserialize)]
-struct Unreadably(Vec<Tagged>);
+struct UnreadableOnceFilled(Vec<Tagged>);
 
-impl StateMachine for Unreadably {
+impl StateMachine for UnreadableOnceFilled {
     type Command = u64;
     type Reply = ();
 
@@ -467,7 +467,7 @@ async fn state_halts_and_keeps_its_log_when_its_snapshot_could_not_be_read() {
         manager
     };
     let manager = started().await;
-    let state = manager.replicated::<Unreadably>("state").await;
+    let state = manager.replicated::<UnreadableOnceFilled>("state").await;
     let state = state.expect("it can be read while it is empty");
     let mut acknowledged = 0;
     for _ in 0..100 {
@@ -487,25 +487,25 @@ async fn state_halts_and_keeps_its_log_when_its_snapshot_could_not_be_read() {
     manager.shutdown().await;
     drop((manager, state));
 
-    // The program is mended, and the log still has everything.
+    // After a restart with a working state machine, the log still has every command.
     let manager = started().await;
-    let mended = manager.replicated::<Counter>("state").await;
-    let mended = mended.expect("it runs");
-    let sum = with_timeout(&TokioRuntime::default(), "apply", mended.apply(0)).await;
+    let fixed = manager.replicated::<Counter>("state").await;
+    let fixed = fixed.expect("it runs");
+    let sum = with_timeout(&TokioRuntime::default(), "apply", fixed.apply(0)).await;
     assert!(sum.expect("done") >= acknowledged);
 }
 
 static SAVING: Semaphore = Semaphore::const_new(0);
 static READERS_ARE_DONE: Semaphore = Semaphore::const_new(0);
 
-/// Is saved only once others have been served.
+/// A state whose serialisation blocks until `READERS_ARE_DONE` gets a permit.
 #[derive(Default, Serialize, Deserialize)]
 struct SavedLate(#[serde(serialize_with = "save_late")] u64);
 
 fn save_late<S: serde::Serializer>(count: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     if *count > 0 {
         SAVING.add_permits(1);
-        // This panics where other tasks would have to wait.
+        // `block_on` panics on an async worker thread, where saving would block other tasks.
         let done = tokio::runtime::Handle::current().block_on(READERS_ARE_DONE.acquire());
         drop(done);
     }
@@ -556,8 +556,8 @@ async fn node_and_readers_are_served_while_a_state_is_saved() {
         .expect("done");
 }
 
-/// A counter that says that it is large. Its first snapshot is stuck in the middle until its node
-/// has died.
+/// A counter that reports a large size. The first snapshot of it blocks halfway until its node has
+/// stopped.
 struct Large {
     node: u64,
     applied: LogIndex,
@@ -631,7 +631,7 @@ impl StateOnDisk for Large {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_node_gets_a_large_state_although_the_node_that_gives_it_dies() {
+async fn new_node_gets_a_large_state_although_its_sender_dies() {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
     let mut nodes = BTreeMap::new();
@@ -671,8 +671,8 @@ async fn new_node_gets_a_large_state_although_the_node_that_gives_it_dies() {
         "the log was cut, and only {synced} voters have its effect"
     );
     let stuck = STUCK_NODE.load(Relaxed);
-    let (giver, _) = nodes.remove(&stuck).expect("one of the first nodes");
-    giver.shutdown().await;
+    let (sender, _) = nodes.remove(&stuck).expect("one of the first nodes");
+    sender.shutdown().await;
     NODE_IS_DEAD.add_permits(1);
     let read = async {
         loop {

@@ -15,11 +15,11 @@ use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_statu
 on_both_runtimes!(
     rolling_restart_restarts_each_node_once_and_the_leader_last,
     drained_leader_has_handed_over_and_answered_its_requests,
-    restarted_node_counts_no_rolling_restart_of_before,
+    restarted_node_does_not_count_earlier_rolling_restarts,
     node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it,
 );
 
-/// A node whose turn is told by its number.
+/// Starts a node whose restart hook sends the node's number to `turns`.
 async fn start<S: Runtime>(
     test_cluster: &TestCluster,
     node: u64,
@@ -58,7 +58,7 @@ async fn three<S: Runtime>(
     all
 }
 
-/// How a rolling restart ends.
+/// Waits for the end of the rolling restart `plan`.
 async fn end<S: Runtime>(events: &mut Events, plan: LogIndex) -> RestartEnd {
     let end = event::<S, _>(events, "the end", |event| {
         let ClusterEvent::Restart(it) = event else {
@@ -101,20 +101,20 @@ async fn rolling_restart_restarts_each_node_once_and_the_leader_last<S: Runtime>
         let node = with_timeout(&S::default(), "the next turn", turn.recv()).await;
         let node = node.expect("hooks are left");
         order.push(node);
-        let place = usize::try_from(node).expect("a small number") - 1;
-        all[place].shutdown().await;
+        let index = usize::try_from(node).expect("a small number") - 1;
+        all[index].shutdown().await;
         let others = all.iter().filter(|it| it.me().node.0 != node);
         let seeds = others.filter_map(ClusterNetworkManager::local_addr);
         let seeds = seeds.collect();
-        all[place] = start(&test_cluster, node, seeds, &turns).await;
+        all[index] = start(&test_cluster, node, seeds, &turns).await;
     }
     let last = order.last().copied();
     assert_eq!(last, Some(first_leader.0), "{order:?}");
     order.sort_unstable();
     assert_eq!(order, [1, 2, 3]);
 
-    let place = usize::try_from(first_leader.0).expect("a small number") - 1;
-    let observer = &all[(place + 1) % 3];
+    let index = usize::try_from(first_leader.0).expect("a small number") - 1;
+    let observer = &all[(index + 1) % 3];
     let mut events = observer.subscribe_to_events();
     assert_eq!(end::<S>(&mut events, plan).await, RestartEnd::Finished);
     let finished = || observer.get_all_metrics().get("rolling_restarts");
@@ -141,10 +141,10 @@ async fn drained_leader_has_handed_over_and_answered_its_requests<S: Runtime>() 
     let (turns, _turn) = async_channel::unbounded();
     let all = three::<S>(&TestCluster::new(directory.path()), &turns).await;
     let old = leader(&all[0]).await;
-    let place = usize::try_from(old.0).expect("a small number") - 1;
-    let (drains, asks) = (all[place].clone(), all[(place + 1) % 3].clone());
+    let index = usize::try_from(old.0).expect("a small number") - 1;
+    let (draining, requester) = (all[index].clone(), all[(index + 1) % 3].clone());
     let second = Duration::from_secs(20);
-    let (runtime, sessions) = (S::default(), drains.sessions());
+    let (runtime, sessions) = (S::default(), draining.sessions());
     let mut ids = Vec::new();
     for _ in 0..30 {
         let session = with_timeout(&runtime, "open", sessions.open()).await;
@@ -152,11 +152,11 @@ async fn drained_leader_has_handed_over_and_answered_its_requests<S: Runtime>() 
     }
     let answer = spawn::<S, _>(async move {
         let priority = MessagePriority::Normal;
-        asks.request(old, b"slow", priority, second).await
+        requester.request(old, b"slow", priority, second).await
     });
-    let request = drains.messages().next().await.expect("a request");
-    let drained = spawn::<S, _>(async move { drains.drain(second).await });
-    let others = &all[(place + 1) % 3];
+    let request = draining.messages().next().await.expect("a request");
+    let drained = spawn::<S, _>(async move { draining.drain(second).await });
+    let others = &all[(index + 1) % 3];
     wait_for_status(others, |status| status.leader.filter(|new| *new != old)).await;
     assert!(drained.is_empty(), "a request is unanswered");
     let reply = request.reply.expect("it is a request");
@@ -167,13 +167,13 @@ async fn drained_leader_has_handed_over_and_answered_its_requests<S: Runtime>() 
     let answer = answer.expect("it ran").expect("an answer");
     assert_eq!(&answer[..], b"done");
 
-    let status = all[place].sessions().status().expect("it runs");
+    let status = all[index].sessions().status().expect("it runs");
     assert_eq!((status.buckets, status.backups), (0, 0), "others have them");
     for _ in 0..30 {
         let chosen = others.route(&Request::default());
         assert_ne!(chosen, Ok(old), "requests avoid it");
     }
-    all[place].shutdown().await;
+    all[index].shutdown().await;
     let sessions = others.sessions();
     for id in ids {
         let resumed = with_timeout(&runtime, "resume", sessions.resume(id)).await;
@@ -181,7 +181,7 @@ async fn drained_leader_has_handed_over_and_answered_its_requests<S: Runtime>() 
     }
 }
 
-async fn restarted_node_counts_no_rolling_restart_of_before<S: Runtime>() {
+async fn restarted_node_does_not_count_earlier_rolling_restarts<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let node = test_cluster.started::<S>(1, 1).await;
@@ -211,7 +211,7 @@ async fn restarted_node_counts_no_rolling_restart_of_before<S: Runtime>() {
 
 /// A request is unanswered when the node gets its turn.
 async fn node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it<S: Runtime>() {
-    let patience = Duration::from_secs(20);
+    let timeout = Duration::from_secs(20);
     for is_cancelled in [true, false] {
         let directory = tempfile::tempdir().expect("a directory");
         let (turns, turn) = async_channel::unbounded();
@@ -221,10 +221,10 @@ async fn node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it<S: R
         let mut followers = all.iter().filter(|it| it.me().node != leads);
         let (due, other) = (followers.next().expect("two"), followers.next());
         let (node, other) = (due.me().node, other.expect("two").clone());
-        let asks = other.clone();
+        let requester = other.clone();
         let _answer = spawn::<S, _>(async move {
             let priority = MessagePriority::Normal;
-            asks.request(node, b"slow", priority, patience).await
+            requester.request(node, b"slow", priority, timeout).await
         });
         let request = due.messages().next().await.expect("a request");
         let mut events = due.subscribe_to_events();
@@ -239,12 +239,12 @@ async fn node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it<S: R
         })
         .await;
         if is_cancelled {
-            // So it goes on draining when the plan has ended.
+            // The host drains the node too, so the drain continues after the plan has ended.
             assert!(due.drain(Duration::ZERO).await.is_err(), "a request waits");
             assert_eq!(other.cancel_restart(plan).await, Ok(()));
             assert_eq!(end::<S>(&mut events, plan).await, RestartEnd::Cancelled);
             drop(request);
-            assert_eq!(due.drain(patience).await, Ok(()));
+            assert_eq!(due.drain(timeout).await, Ok(()));
         } else {
             due.shutdown().await;
             drop(request);

@@ -7,7 +7,7 @@ use quorate_runtime::control::{Command, Refused};
 use quorate_runtime::id::RoleName;
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{Candidate, ClusterEvent, ClusterNetworkManager, Error, HeldRole, Placement};
-use quorate_tests::cluster::{PATIENCE, TestCluster, event, leader, members, with_timeout};
+use quorate_tests::cluster::{TIMEOUT, TestCluster, event, leader, members, with_timeout};
 
 const ROLE: &str = "orders/primary";
 
@@ -17,11 +17,11 @@ on_both_runtimes!(
     exclusive_role_is_moved_only_by_the_guard_of_its_holder,
     role_stays_with_its_dead_holder_until_a_pause_ends,
     node_takes_roles_again_after_the_end_of_its_drain,
-    most_advanced_node_takes_the_role_over,
-    malformed_name_of_a_role_is_told,
+    new_role_goes_to_the_most_advanced_node,
+    malformed_role_name_is_an_error,
 );
 
-/// No lease ends during a test.
+/// Starts a node whose role lease is longer than any test.
 async fn started<S: Runtime>(cluster: &TestCluster, node: u64) -> ClusterNetworkManager<S> {
     let builder = cluster.node::<S>(node, 3);
     let builder = builder.configure(|it| it.control.role_lease = Duration::from_secs(600));
@@ -53,7 +53,7 @@ async fn acquired<S: Runtime>(manager: &ClusterNetworkManager<S>) -> HeldRole<S>
     held.expect("it runs")
 }
 
-/// The place of the node that holds the role, once all know it.
+/// Waits until the first node knows the role's holder, and returns the holder's index.
 async fn holder<S: Runtime>(all: &[ClusterNetworkManager<S>]) -> usize {
     let mut events = all[0].subscribe_to_events();
     let known = async {
@@ -154,22 +154,22 @@ async fn role_stays_with_its_dead_holder_until_a_pause_ends<S: Runtime>() {
     let switched = all[0].role(ROLE).switch_over(old.me().node).await;
     switched.expect("it lives");
 
-    let decides = all.iter().find(|it| it.me().node == leads);
-    let decides = decides.expect("it is one of them");
-    let pause = decides.pause_placement(Duration::from_secs(600)).await;
+    let leader_node = all.iter().find(|it| it.me().node == leads);
+    let leader_node = leader_node.expect("it is one of them");
+    let pause = leader_node.pause_placement(Duration::from_secs(600)).await;
     let pause = pause.expect("a quorum decides");
-    let (gone, mut events) = (old.me(), decides.subscribe_to_events());
+    let (gone, mut events) = (old.me(), leader_node.subscribe_to_events());
     old.shutdown().await;
     event::<S, _>(&mut events, "its death", |event| {
         matches!(event, ClusterEvent::Died { peer, .. } if peer == gone).then_some(())
     })
     .await;
     // The leader would have moved the role before it appended this.
-    let barrier = decides.propose(Command::Barrier).await;
+    let barrier = leader_node.propose(Command::Barrier).await;
     let barrier = barrier.expect("a quorum decides");
     barrier.outcome.expect("it is done");
-    assert_eq!(decides.role(ROLE).holder(), Some(gone));
-    let resumed = decides.resume_placement(pause).await;
+    assert_eq!(leader_node.role(ROLE).holder(), Some(gone));
+    let resumed = leader_node.resume_placement(pause).await;
     resumed.expect("a quorum decides");
     event::<S, _>(&mut events, "another holder", |event| {
         matches!(event, ClusterEvent::RoleChanged { holder: Some(new), .. } if new != gone)
@@ -187,18 +187,18 @@ async fn node_takes_roles_again_after_the_end_of_its_drain<S: Runtime>() {
     // The leader ends this pause by itself. Only then can the role move.
     let paused = all[first].pause_placement(Duration::from_millis(100)).await;
     paused.expect("a quorum decides");
-    assert_eq!(all[first].drain(PATIENCE).await, Ok(()));
-    let again = all[first].drain(PATIENCE).await;
+    assert_eq!(all[first].drain(TIMEOUT).await, Ok(()));
+    let again = all[first].drain(TIMEOUT).await;
     assert_eq!(again, Ok(()), "it has nothing left");
     assert_eq!(all[first].end_drain().await, Ok(()));
-    // Now the others drain, so nobody else may have it.
+    // The other nodes drain, so only the first can hold the role.
     for other in [first + 1, first + 2] {
-        assert_eq!(all[other % 3].drain(PATIENCE).await, Ok(()));
+        assert_eq!(all[other % 3].drain(TIMEOUT).await, Ok(()));
     }
     acquired(&all[first]).await;
 }
 
-async fn most_advanced_node_takes_the_role_over<S: Runtime>() {
+async fn new_role_goes_to_the_most_advanced_node<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = three::<S>(&TestCluster::new(directory.path())).await;
     for (position, manager) in all.iter().enumerate() {
@@ -220,7 +220,7 @@ async fn most_advanced_node_takes_the_role_over<S: Runtime>() {
     assert_eq!(holder(&all).await, 2);
 }
 
-async fn malformed_name_of_a_role_is_told<S: Runtime>() {
+async fn malformed_role_name_is_an_error<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let manager = TestCluster::new(directory.path()).started::<S>(1, 1).await;
     let acquired = manager.role("Not a name").acquired().await;

@@ -19,7 +19,7 @@ fn primary() -> RoleName {
     RoleName::new("primary").expect("a name")
 }
 
-/// Three members with the role `primary`, which somebody holds; each in this zone and data centre.
+/// Three members in the given zones and data centres. One of them holds the role `primary`.
 async fn three<S: Runtime>(
     test_cluster: &TestCluster,
     places: [(&str, &str); 3],
@@ -63,8 +63,8 @@ async fn held<S: Runtime>(manager: &Manager<S>) -> (NodeId, Epoch) {
     with_timeout(&S::default(), "the role is held", held).await
 }
 
-/// Waits until every node knows what all have said about themselves so far: a mark that a node
-/// writes behind it arrives no earlier.
+/// Waits until every node has the gossip state that all nodes have written so far. Each node writes
+/// a marker, which cannot arrive before its earlier writes.
 async fn settled<S: Runtime>(all: &[Manager<S>], mark: &str) {
     let mut events: Vec<_> = all.iter().map(Manager::subscribe_to_events).collect();
     for manager in all {
@@ -81,7 +81,7 @@ async fn settled<S: Runtime>(all: &[Manager<S>], mark: &str) {
             (seen.len() == all.len()).then_some(())
         })
         .await;
-        // The table is published before the next command is answered.
+        // The routing table is published before the next command is answered.
         manager.read("any").await.expect("it runs");
     }
 }
@@ -203,7 +203,7 @@ async fn slow_node_is_relieved_and_a_dead_one_is_avoided<S: Runtime>() {
         slow <= 10,
         "the slow node still gets {slow} of 100: {shares:?}"
     );
-    // What is under way while a node dies may have been done, and is not sent again.
+    // A request in flight to a dying node is not retried, so wait for the disconnect first.
     let mut events = all[0].subscribe_to_events();
     all[1].shutdown().await;
     event::<S, _>(&mut events, "the connection is gone", |event| {
@@ -239,7 +239,7 @@ fn shares<S: Runtime>(manager: &Manager<S>, requests: u32) -> [u32; 3] {
     shares
 }
 
-async fn requests_follow_strategy_place_and_affinity<S: Runtime>() {
+async fn requests_follow_strategy_locality_and_affinity<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = three::<S>(
         &TestCluster::new(directory.path()),
@@ -249,17 +249,17 @@ async fn requests_follow_strategy_place_and_affinity<S: Runtime>() {
     all[1].set_capacity(200).await.expect("spread");
     settled(&all, "capacity").await;
     let near = &all[0];
-    let distribute = |strategy| near.set_routing_strategy(strategy).expect("it runs");
-    distribute(Strategy::RoundRobin);
+    let set_strategy = |strategy| near.set_routing_strategy(strategy).expect("it runs");
+    set_strategy(Strategy::RoundRobin);
     assert_eq!(shares(near, 12), [6, 6, 0]);
-    distribute(Strategy::WeightedRoundRobin);
+    set_strategy(Strategy::WeightedRoundRobin);
     assert_eq!(shares(near, 12), [4, 8, 0]);
-    distribute(Strategy::LocalityAware);
+    set_strategy(Strategy::LocalityAware);
     // Its zone has a third of the capacity for half of the requests, so it keeps two thirds.
     let [kept, spilt, far] = shares(near, 300);
     assert!((190..=210).contains(&kept), "{kept} of 300, {spilt} spilt");
     assert_eq!(far, 0);
-    distribute(Strategy::LeastConnections);
+    set_strategy(Strategy::LeastConnections);
     let held = (0..6).map(|_| near.pick(&Request::default()).expect("two are near"));
     let held: Vec<_> = held.collect();
     let on = |node| {
@@ -277,7 +277,7 @@ async fn requests_follow_strategy_place_and_affinity<S: Runtime>() {
     with_timeout(&S::default(), "decided", set)
         .await
         .expect("decided");
-    // A barrier behind it: the entry is applied here.
+    // After a barrier, this node has applied the entry.
     let barrier = all[2].propose(quorate_tokio::control::Command::Barrier);
     let barrier = with_timeout(&S::default(), "barrier", barrier).await;
     let barrier = barrier.expect("applied");
@@ -321,11 +321,11 @@ async fn requests_follow_strategy_place_and_affinity<S: Runtime>() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_follow_strategy_place_and_affinity_on_tokio() {
-    requests_follow_strategy_place_and_affinity::<TokioRuntime>().await;
+async fn requests_follow_strategy_locality_and_affinity_on_tokio() {
+    requests_follow_strategy_locality_and_affinity::<TokioRuntime>().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_follow_strategy_place_and_affinity_on_smol() {
-    requests_follow_strategy_place_and_affinity::<SmolRuntime>().await;
+async fn requests_follow_strategy_locality_and_affinity_on_smol() {
+    requests_follow_strategy_locality_and_affinity::<SmolRuntime>().await;
 }

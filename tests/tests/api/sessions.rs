@@ -12,14 +12,14 @@ on_both_runtimes!(
 
 type Node<S> = ClusterNetworkManager<S>;
 
-/// Three nodes that know each other and a leader. All three vote, also when they have stopped:
-/// otherwise the last one would go on alone, if the second one took a second to stop.
-pub(super) async fn three<S: Runtime>(site: &TestCluster) -> Vec<Node<S>> {
+/// Three nodes with a leader. Voter management is off, so stopped nodes remain voters. Otherwise
+/// the last node could become the only voter if the second one took a second to stop.
+pub(super) async fn three<S: Runtime>(test_cluster: &TestCluster) -> Vec<Node<S>> {
     let mut all: Vec<Node<S>> = Vec::new();
     for node in 1..=3 {
-        let by_hand = site.node::<S>(node, 3);
-        let by_hand = by_hand.configure(|config| config.voter_management.target = 0);
-        let manager = by_hand.build().await.expect("a node");
+        let builder = test_cluster.node::<S>(node, 3);
+        let builder = builder.configure(|config| config.voter_management.target = 0);
+        let manager = builder.build().await.expect("a node");
         manager.start().await.expect("it starts");
         if let Some(first) = all.first() {
             let joined = manager.join_cluster(vec![first.local_addr().expect("it listens")]);
@@ -61,9 +61,9 @@ async fn session_goes_on_when_the_node_that_holds_it_stops<S: Runtime>() {
         assert_eq!(session.next_sequence(), request);
         save(&mut session, request).await.expect("it is saved");
     }
-    // The node that answers for it stops.
-    let answers = |manager: &Node<S>| manager.sessions().status().expect("it runs").sessions == 1;
-    let owner = all.iter().position(answers).expect("somebody does");
+    // The node that owns the session stops.
+    let is_owner = |manager: &Node<S>| manager.sessions().status().expect("it runs").sessions == 1;
+    let owner = all.iter().position(is_owner).expect("somebody does");
     all.remove(owner).shutdown().await;
     let id = session.id();
     let mut resumed = resume(&all[1], id).await.expect("it goes on");
@@ -85,7 +85,7 @@ async fn session_goes_on_when_the_node_that_holds_it_stops<S: Runtime>() {
 
     // The backup of a session stops, and without a majority nobody can name another one.
     let id = open(&all[0]).await.id();
-    let owner = all.iter().position(answers).expect("somebody does");
+    let owner = all.iter().position(is_owner).expect("somebody does");
     let mut session = resume(&all[owner], id).await.expect("it goes on");
     all.remove(1 - owner).shutdown().await;
     let saved = session.save_soon(1, "after 1", "reply 1");
@@ -125,17 +125,17 @@ async fn sessions_are_handed_over_before_a_node_stops<S: Runtime>() {
     }
     let moved = [&all[0], &all[2]].map(|it| it.get_all_metrics().sessions_migrated);
     assert_eq!(moved.iter().sum::<u64>(), before[1] as u64);
-    let mut told = 0;
-    while told < moved[0] {
+    let mut reported = 0;
+    while reported < moved[0] {
         let came = event::<S, _>(&mut events, "sessions that came", |event| {
             if let ClusterEvent::SessionsMigrated { count } = event {
                 return Some(count);
             }
             None
         });
-        told += came.await;
+        reported += came.await;
     }
-    assert_eq!(told, moved[0]);
+    assert_eq!(reported, moved[0]);
     for manager in [&all[0], &all[2]] {
         manager.shutdown().await;
     }

@@ -24,7 +24,7 @@ fn primary() -> RoleName {
     RoleName::new("primary").expect("a name")
 }
 
-async fn alone(test_cluster: &TestCluster) -> Result<ClusterNetworkManager, StartError> {
+async fn single_node(test_cluster: &TestCluster) -> Result<ClusterNetworkManager, StartError> {
     let node = test_cluster
         .node(1, 1)
         .role(primary(), Placement::Leader)
@@ -75,7 +75,7 @@ async fn restarted_node_recovers_its_log() {
     let test_cluster = TestCluster::new(directory.path());
     let mut last = None;
     for start in 1..=3_u64 {
-        let node = alone(&test_cluster).await.expect("it starts");
+        let node = single_node(&test_cluster).await.expect("it starts");
         let boot = node.me().boot;
         if let Some(last) = last {
             assert_eq!(boot, last + 1);
@@ -101,7 +101,7 @@ async fn torn_log_is_truncated_and_a_damaged_one_refused() {
     let test_cluster = TestCluster::new(directory.path());
     let data = test_cluster.home(1).join("data");
     let log = data.join(Segment::name(Lsn(1)));
-    let node = alone(&test_cluster).await.expect("it starts");
+    let node = single_node(&test_cluster).await.expect("it starts");
     write(&node, b"kept").await;
     node.shutdown().await;
 
@@ -110,7 +110,7 @@ async fn torn_log_is_truncated_and_a_damaged_one_refused() {
     let end = bytes.iter().rposition(|byte| *byte != 0).expect("records");
     bytes[end + 9..end + 30].fill(77);
     fs::write(&log, &bytes).expect("there is room");
-    let node = alone(&test_cluster)
+    let node = single_node(&test_cluster)
         .await
         .expect("a torn tail is no damage");
     assert_eq!(read(&node).await, b"kept");
@@ -119,7 +119,7 @@ async fn torn_log_is_truncated_and_a_damaged_one_refused() {
     let mut bytes = fs::read(&log).expect("it is there");
     bytes[100] ^= 0xFF;
     fs::write(&log, &bytes).expect("there is room");
-    let error = alone(&test_cluster).await.expect_err("it is damaged");
+    let error = single_node(&test_cluster).await.expect_err("it is damaged");
     assert!(
         matches!(&error, StartError::Disk(DiskError::Corrupt { file, corrupt })
         if *file == data && corrupt.segment == Lsn(1))
@@ -137,14 +137,16 @@ async fn torn_log_is_truncated_and_a_damaged_one_refused() {
 async fn log_is_locked_by_one_process() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let node = alone(&test_cluster).await.expect("it starts");
-    let error = alone(&test_cluster).await.expect_err("the log is taken");
+    let node = single_node(&test_cluster).await.expect("it starts");
+    let error = single_node(&test_cluster)
+        .await
+        .expect_err("the log is taken");
     assert!(
         matches!(error, StartError::Disk(DiskError::InUse { .. })),
         "{error}"
     );
     node.shutdown().await;
-    alone(&test_cluster)
+    single_node(&test_cluster)
         .await
         .expect("the log is free again")
         .shutdown()
@@ -179,7 +181,7 @@ async fn start_may_be_dropped_and_called_again() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let node: ClusterNetworkManager = test_cluster.node(1, 1).build().await.expect("a node");
-    // It waits for the disk by then.
+    // After the first poll, `start` is waiting for the disk.
     assert!(poll_once(node.start()).await.is_none());
     node.start().await.expect("it starts");
     node.shutdown().await;
@@ -191,7 +193,7 @@ async fn node_does_not_run_when_it_is_stopped_while_it_starts() {
     let test_cluster = TestCluster::new(directory.path());
     let node: ClusterNetworkManager = test_cluster.node(1, 1).build().await.expect("a node");
     let mut start = std::pin::pin!(node.start());
-    // It waits for the disk by then.
+    // After the first poll, `start` is waiting for the disk.
     assert!(poll_once(start.as_mut()).await.is_none());
     node.shutdown().await;
     assert!(matches!(start.await, Err(StartError::Stopped)));
@@ -414,7 +416,7 @@ async fn files_belong_to_their_owner_alone() {
     };
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let node = alone(&test_cluster).await.expect("it starts");
+    let node = single_node(&test_cluster).await.expect("it starts");
     let data = test_cluster.home(1).join("data");
     assert_eq!(mode(&data), 0o700);
     for file in fs::read_dir(&data).expect("it is there") {
@@ -446,7 +448,7 @@ async fn files_belong_to_their_owner_alone() {
 struct FaultyDisk {
     is_broken: Arc<AtomicBool>,
     is_stuck: Arc<AtomicBool>,
-    relief: Arc<tokio::sync::Notify>,
+    unblock: Arc<tokio::sync::Notify>,
 }
 
 impl Disk for FaultyDisk {
@@ -465,7 +467,7 @@ impl Disk for FaultyDisk {
     fn write(&mut self, _write: Write) -> Pending<'_, ()> {
         Box::pin(async {
             if self.is_stuck.load(Ordering::SeqCst) {
-                self.relief.notified().await;
+                self.unblock.notified().await;
             }
             if self.is_broken.load(Ordering::SeqCst) {
                 return Err(io::Error::other("no more"));
@@ -554,7 +556,7 @@ async fn stalled_disk_is_reported_and_acknowledges_nothing() {
         answer = &mut proposal => panic!("acknowledged without a disk: {answer:?}"),
     }
     disk.is_stuck.store(false, Ordering::SeqCst);
-    disk.relief.notify_one();
+    disk.unblock.notify_one();
     let barrier = with_timeout(&TokioRuntime::default(), "the answer", proposal).await;
     let barrier = barrier.expect("applied after all");
     barrier.outcome.expect("it is done");

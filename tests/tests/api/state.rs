@@ -1,4 +1,4 @@
-//! What nodes write about themselves, read on the others; the quorum; the numbers; slow watchers.
+//! Gossiped node state, quorum status, metrics, and slow watchers.
 
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
@@ -107,14 +107,14 @@ async fn state_is_shared<S: Runtime>(runtime: S) {
         .set_state("zone", "eu-3")
         .await
         .expect("within bounds");
-    event::<S, ()>(&mut events, "the last word of node 3", |happened| {
-        matches!(happened, ClusterEvent::StateChanged { owner, .. } if owner.node == NodeId(3))
+    event::<S, ()>(&mut events, "the last word of node 3", |event| {
+        matches!(event, ClusterEvent::StateChanged { owner, .. } if owner.node == NodeId(3))
             .then_some(())
     })
     .await;
     three.shutdown().await;
-    event::<S, ()>(&mut events, "node 3 is dead", |happened| {
-        matches!(happened, ClusterEvent::Died { peer, .. } if peer.node == NodeId(3)).then_some(())
+    event::<S, ()>(&mut events, "node 3 is dead", |event| {
+        matches!(event, ClusterEvent::Died { peer, .. } if peer.node == NodeId(3)).then_some(())
     })
     .await;
     let left = two.state_of(NodeId(3)).await.expect("it runs");
@@ -139,7 +139,7 @@ async fn state_is_shared_on_smol() {
     state_is_shared(SmolRuntime::default()).await;
 }
 
-/// A watcher that does not look misses changes, is told, and holds nobody up.
+/// A watcher that does not read misses changes, learns how many, and blocks no writer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_watcher_learns_how_many_changes_it_missed() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -1,5 +1,5 @@
-//! The SQLite of the examples on real nodes: equal everywhere, found again after a restart without
-//! applying the log anew, and given to nodes that come later.
+//! The SQLite state machine of the examples, on real nodes. It is equal on all nodes, restarts from
+//! its file without replaying the log, and is transferred to nodes that join later.
 
 #[allow(dead_code)]
 #[path = "../../../examples/src/sqlite.rs"]
@@ -64,7 +64,7 @@ async fn names(database: &Replicated<Sqlite>) -> Vec<String> {
 }
 
 #[test]
-fn row_that_is_too_large_takes_no_other_one_with_it() {
+fn oversized_row_does_not_roll_back_earlier_rows() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("n1.db");
     let mut database = Sqlite::open(&file).expect("a database");
@@ -104,7 +104,7 @@ fn restore_ignores_the_journal_that_a_crash_left_beside_a_snapshot() {
         database.commit(LogIndex(1)).expect("it is written");
         database
     });
-    // It holds all of `old`, which is still open.
+    // The WAL file holds all of `old`, which is still open.
     std::fs::copy(file("old.db-wal"), file("n1.snapshot-wal")).expect("a journal");
     let mut restored = Sqlite::open(&file("n1.db")).expect("a database");
     let mut snapshot = new.snapshot().expect("a snapshot");
@@ -212,7 +212,7 @@ async fn large_database_reaches_late_and_new_nodes_while_writes_go_on() {
         }
     });
 
-    // The log is cut, and no backup pretends to hold the database.
+    // The database is too large for a backup, so a backup fails instead of omitting it.
     let names = [format!("operator-anna.{CLUSTER}.quorate")];
     let identity = test_cluster.authority.certificates_for(&names).identity();
     for manager in [&one, &two] {
@@ -227,7 +227,7 @@ async fn large_database_reaches_late_and_new_nodes_while_writes_go_on() {
             "{too_large}"
         );
     }
-    // Whoever leads has in memory what came after the snapshot before its last one.
+    // The leader keeps the entries since its second-to-last snapshot, so wait for two more.
     let taken = |manager: &ClusterNetworkManager| {
         let metrics = manager.get_all_metrics();
         metrics.node.raft.snapshots_taken

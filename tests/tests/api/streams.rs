@@ -1,5 +1,5 @@
-//! How streams and long messages end: what their writers are told is what became of them, and what
-//! is left of a session that is over touches nothing of the next.
+//! How streams and long messages end. The writer learns the true outcome, and handles left from an
+//! ended session do not affect the next one.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use quorate_runtime::{
 use quorate_tests::cluster::with_timeout;
 use quorate_tests::pair::{A, B, Pair};
 
-/// The least that goes over a stream, so little that it leaves before a refusal can come.
+/// The shortest message that goes over a stream. It is fully sent before a refusal can arrive.
 const LONG_BYTES: usize = (1 << 20) + 1;
 const REFUSED: Error = Error::StreamRefused { target: B };
 const DISCONNECTED: Error = Error::Disconnected { target: B };
@@ -75,14 +75,14 @@ async fn stream_is_finished_when_it_is_read<S: Runtime, T: Runtime>() {
         (finished, &*bytes, complete),
         (Ok(()), &b"all of it"[..], Ok(()))
     );
-    // Whether the end has arrived by then or not: nobody has read what was written.
+    // Dropping an unread stream refuses it, whether or not its end has arrived.
     for has_arrived in [false, true] {
         let mut writing = pair.open().await.expect("open");
         writing.write_all(b"unwanted").await.expect("room");
         let stream = incoming(&pair).await;
         let dropped = async {
             if has_arrived {
-                // Behind it in its class.
+                // This message has the same priority, so it arrives after the end of the stream.
                 assert_eq!(pair.send(MessagePriority::Low, vec![1]).await, Ok(()));
             }
             drop(stream);
@@ -95,14 +95,14 @@ async fn stream_is_finished_when_it_is_read<S: Runtime, T: Runtime>() {
 }
 
 async fn finish_fails_when_the_reader_is_gone<S: Runtime, T: Runtime>() {
-    let soon_given_up =
+    let short_retry =
         |config: &mut Config| config.transport.retry_interval = Duration::from_millis(500);
-    let pair = Pair::<S, T>::adjusted(soon_given_up).await;
+    let pair = Pair::<S, T>::adjusted(short_retry).await;
     let mut writing = pair.open().await.expect("open");
     writing.write_all(b"unread").await.expect("room");
     let _unread = incoming(&pair).await;
     let gone = async {
-        // Behind the end in its class: nothing is owed.
+        // This message follows the end of the stream, so all frames are acknowledged.
         assert_eq!(pair.send(MessagePriority::Low, vec![1]).await, Ok(()));
         pair.b.shutdown().await;
     };
@@ -182,18 +182,18 @@ async fn stale_reply_does_not_answer_another_request<S: Runtime, T: Runtime>() {
     let mut pair = Pair::<S, T>::new().await;
     let mut asked: Vec<Incoming> = Vec::new();
     let at_b = pair.b.messages();
-    for life in 1..=2 {
-        assert_eq!(pair.send(MessagePriority::Low, vec![life]).await, Ok(()));
-        assert_eq!(pair.next().await, [life]);
-        let (manager, patience) = (pair.a.clone(), Duration::from_secs(20));
+    for boot in 1..=2 {
+        assert_eq!(pair.send(MessagePriority::Low, vec![boot]).await, Ok(()));
+        assert_eq!(pair.next().await, [boot]);
+        let (manager, timeout) = (pair.a.clone(), Duration::from_secs(20));
         let (answered, answer) = async_channel::bounded(1);
         S::default().spawn(async move {
-            let asking = manager.request(B, [life], MessagePriority::Normal, patience);
+            let asking = manager.request(B, [boot], MessagePriority::Normal, timeout);
             answered.send(asking.await).await.expect("the test goes on");
         });
         let request = with_timeout(&T::default(), "a request", at_b.next()).await;
         asked.push(request.expect("it runs"));
-        if life == 1 {
+        if boot == 1 {
             pair.restart_a().await;
             let lost = with_timeout(&S::default(), "an answer", answer.recv()).await;
             assert_eq!(lost, Ok(Err(DISCONNECTED)));
@@ -212,7 +212,7 @@ async fn stale_reply_does_not_answer_another_request<S: Runtime, T: Runtime>() {
     pair.end().await;
 }
 
-quorate_tests::conforms! {
+quorate_tests::on_all_runtime_pairs! {
     long_message_without_room_is_reported_as_not_delivered,
     stream_is_finished_when_it_is_read,
     finish_fails_when_the_reader_is_gone,

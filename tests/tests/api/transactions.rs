@@ -7,7 +7,7 @@ use quorate_tests::bank::Bank;
 use quorate_tests::cluster::{TestCluster, leader, members, with_timeout};
 
 on_both_runtimes!(
-    transfer_is_done_as_a_whole_or_not_at_all,
+    transfer_is_atomic,
     transaction_of_a_coordinator_that_stops_is_resolved_by_the_others,
     restarted_participant_learns_from_the_log_how_its_transaction_ended,
 );
@@ -15,29 +15,29 @@ on_both_runtimes!(
 type Node<S> = ClusterNetworkManager<S>;
 
 async fn started<S: Runtime>(
-    site: &TestCluster,
+    test_cluster: &TestCluster,
     node: u64,
     bank: &Bank,
     seed: &Node<S>,
 ) -> Node<S> {
-    let manager = node_of(site, node, bank).await;
+    let manager = node_of(test_cluster, node, bank).await;
     let seeds = vec![seed.local_addr().expect("it listens")];
     let joined = with_timeout(&S::default(), "join", manager.join_cluster(seeds)).await;
     joined.expect("a member answered");
     manager
 }
 
-async fn node_of<S: Runtime>(site: &TestCluster, node: u64, bank: &Bank) -> Node<S> {
-    let builder = site.node::<S>(node, 3).participant(bank.clone());
+async fn node_of<S: Runtime>(test_cluster: &TestCluster, node: u64, bank: &Bank) -> Node<S> {
+    let builder = test_cluster.node::<S>(node, 3).participant(bank.clone());
     let manager = builder.build().await.expect("a node");
     manager.start().await.expect("it starts");
     manager
 }
 
-async fn three<S: Runtime>(site: &TestCluster, banks: &[Bank; 3]) -> [Node<S>; 3] {
-    let first = node_of(site, 1, &banks[0]).await;
-    let second = started(site, 2, &banks[1], &first).await;
-    let third = started(site, 3, &banks[2], &first).await;
+async fn three<S: Runtime>(test_cluster: &TestCluster, banks: &[Bank; 3]) -> [Node<S>; 3] {
+    let first = node_of(test_cluster, 1, &banks[0]).await;
+    let second = started(test_cluster, 2, &banks[1], &first).await;
+    let third = started(test_cluster, 3, &banks[2], &first).await;
     let all = [first, second, third];
     for manager in &all {
         members(manager, 3).await;
@@ -53,16 +53,16 @@ async fn transact<S: Runtime>(by: &Node<S>, operations: &[(u64, &str)]) -> Trans
     ended.expect("its end is known")
 }
 
-async fn transfer_is_done_as_a_whole_or_not_at_all<S: Runtime>() {
+async fn transfer_is_atomic<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
-    let site = TestCluster::new(directory.path());
-    let banks = [1, 2, 3].map(|node| Bank::open(&site.home(node)));
+    let test_cluster = TestCluster::new(directory.path());
+    let banks = [1, 2, 3].map(|node| Bank::open(&test_cluster.home(node)));
     banks[0].deposit("alice", 10);
-    let all = three::<S>(&site, &banks).await;
+    let all = three::<S>(&test_cluster, &banks).await;
     let committed = TransactionOutcome::Committed;
     let pay = [(1, "alice -7"), (2, "bob 7")];
     assert_eq!(transact(&all[2], &pay).await, committed);
-    // Until its node has learnt the end, the account is locked.
+    // The account stays locked until its node learns the outcome.
     with_timeout(&S::default(), "the end", banks[0].prepared(0)).await;
     let why = Abort::Refused {
         by: NodeId(1),
@@ -89,7 +89,7 @@ async fn transfer_is_done_as_a_whole_or_not_at_all<S: Runtime>() {
     };
     let broken = transact(&all[0], &[(1, "mallory 1"), (2, "bob 1")]).await;
     assert_eq!(broken, TransactionOutcome::Aborted { why });
-    // The hosts do not see what their nodes told each other.
+    // The messages of the commit protocol do not reach the hosts' inboxes.
     for (manager, bank) in all.iter().zip(&banks) {
         with_timeout(&S::default(), "the end everywhere", bank.prepared(0)).await;
         assert!(manager.messages().try_next().is_none());
@@ -104,15 +104,15 @@ async fn transfer_is_done_as_a_whole_or_not_at_all<S: Runtime>() {
 
 async fn transaction_of_a_coordinator_that_stops_is_resolved_by_the_others<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
-    let site = TestCluster::new(directory.path());
+    let test_cluster = TestCluster::new(directory.path());
     let (open, gate) = async_channel::bounded(1);
     let banks = [
-        Bank::open(&site.home(1)),
-        Bank::open(&site.home(2)),
-        Bank::gated(&site.home(3), Some(gate)),
+        Bank::open(&test_cluster.home(1)),
+        Bank::open(&test_cluster.home(2)),
+        Bank::gated(&test_cluster.home(3), Some(gate)),
     ];
     banks[1].deposit("bob", 10);
-    let all = three::<S>(&site, &banks).await;
+    let all = three::<S>(&test_cluster, &banks).await;
     let coordinator = all[0].clone();
     let pay = [(NodeId(2), "bob -7"), (NodeId(3), "carol 7")];
     let begun = async move { coordinator.transact(pay).await };
@@ -139,25 +139,25 @@ async fn transaction_of_a_coordinator_that_stops_is_resolved_by_the_others<S: Ru
 
 async fn restarted_participant_learns_from_the_log_how_its_transaction_ended<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
-    let site = TestCluster::new(directory.path());
-    let banks = [1, 2, 3].map(|node| Bank::open(&site.home(node)));
+    let test_cluster = TestCluster::new(directory.path());
+    let banks = [1, 2, 3].map(|node| Bank::open(&test_cluster.home(node)));
     banks[0].deposit("alice", 10);
-    let all = three::<S>(&site, &banks).await;
+    let all = three::<S>(&test_cluster, &banks).await;
     let pay = [(1, "alice -7"), (2, "bob 7")];
     assert_eq!(transact(&all[2], &pay).await, TransactionOutcome::Committed);
     with_timeout(&S::default(), "the end", banks[1].prepared(0)).await;
     all[1].shutdown().await;
-    // The disk of the second bank is that of a moment before it heard of the end, and it holds a
-    // transaction that was never committed besides.
-    let file = site.home(2).join("bank.txt");
+    // Rewinds the second bank's file to before it learned the outcome. The transaction's epoch is
+    // not known here, so the file lists one in-doubt transaction for each of 99 epochs.
+    let file = test_cluster.home(2).join("bank.txt");
     let text = std::fs::read_to_string(&file).expect("it is there");
     assert_eq!(text, "account bob 7\n");
     let mut epochs = (1..100).map(|epoch| format!("e{epoch}-0 bob 7\n"));
-    let doubts: String = epochs.by_ref().collect();
-    std::fs::write(&file, doubts).expect("written");
-    let bank = Bank::open(&site.home(2));
-    let again = started(&site, 2, &bank, &all[0]).await;
-    // The log knows one of these epochs, and tells nobody that another one was aborted.
+    let in_doubt: String = epochs.by_ref().collect();
+    std::fs::write(&file, in_doubt).expect("written");
+    let bank = Bank::open(&test_cluster.home(2));
+    let again = started(&test_cluster, 2, &bank, &all[0]).await;
+    // The log knows one of these epochs. The other 98 transactions stay in doubt, not aborted.
     with_timeout(
         &S::default(),
         "what is known is resolved",

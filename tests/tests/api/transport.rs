@@ -1,4 +1,4 @@
-//! What hosts may rely on when they talk, on tokio, on smol, and between the two.
+//! The guarantees of messages, requests and streams: on tokio, on smol, and between the two.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -7,12 +7,12 @@ use futures_lite::future::{or, zip};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{Config, Error, MessagePriority, NodeId, StreamAborted};
 use quorate_smol::SmolRuntime;
-use quorate_tests::cluster::{PATIENCE, TestCluster, members, with_timeout};
+use quorate_tests::cluster::{TIMEOUT, TestCluster, members, with_timeout};
 use quorate_tests::pair::{A, B, Pair};
 use quorate_tests::proxy::Proxy;
 use quorate_tokio::runtime::TokioRuntime;
 
-/// The bytes at a place of a long text.
+/// `len` bytes of a repeating pattern.
 fn text(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251) as u8).collect()
 }
@@ -52,7 +52,7 @@ async fn replies_wait_for_room<S: Runtime, T: Runtime>() {
     let pair = Pair::<S, T>::new().await;
     let connected = pair.send(MessagePriority::Normal, text(1)).await;
     assert_eq!((connected, pair.next().await), (Ok(()), text(1)));
-    let ask = || pair.a.request(B, b"?", MessagePriority::Normal, PATIENCE);
+    let ask = || pair.a.request(B, b"?", MessagePriority::Normal, TIMEOUT);
     let answer = async {
         let messages = pair.b.messages();
         let mut asked = Vec::new();
@@ -86,10 +86,10 @@ async fn streams_flow_at_their_readers_pace<S: Runtime, T: Runtime>() {
         .await
         .expect("it runs");
     assert_eq!((read.from, read.priority), (A, MessagePriority::Low));
-    // Nobody reads the one: its writer waits, and only it.
-    let patience = Duration::from_millis(300);
+    // Nobody reads the first stream, so its writer blocks. The other stream is not affected.
+    let timeout = Duration::from_millis(300);
     let stuck = S::default()
-        .within(patience, slow.write_all(&text(20 << 20)))
+        .within(timeout, slow.write_all(&text(20 << 20)))
         .await;
     assert_eq!(stuck, None);
     let runtime = T::default();
@@ -136,7 +136,7 @@ async fn either_side_ends_a_stream_early<S: Runtime, T: Runtime>() {
     };
     let refused = with_timeout(&S::default(), "a refusal", refused).await;
     assert_eq!(refused, Error::StreamRefused { target: B });
-    // This many and no more; ended ones make room.
+    // At most 100 streams may be open at a time.
     let mut open = Vec::new();
     let too_many = loop {
         match pair.open().await {
@@ -159,7 +159,7 @@ async fn broken_connection_loses_no_message<S: Runtime, T: Runtime>() {
     let mut pair = Pair::<S, T>::new().await;
     let proxy = Proxy::to(pair.address);
     pair.address = proxy.address();
-    // More than may be under way, so that there is always something to lose.
+    // More data than the send window, so that every cut hits data in flight.
     let all: Vec<Vec<u8>> = (0..1000_u32)
         .map(|at| at.to_le_bytes().repeat(5000))
         .collect();
@@ -183,10 +183,10 @@ async fn broken_connection_loses_no_message<S: Runtime, T: Runtime>() {
     pair.end().await;
 }
 
-async fn send_to_a_host_that_takes_nothing_ends<S: Runtime, T: Runtime>() {
-    let soon_given_up =
+async fn send_fails_when_the_receiving_host_does_not_read<S: Runtime, T: Runtime>() {
+    let short_retry =
         |config: &mut Config| config.transport.retry_interval = Duration::from_millis(100);
-    let pair = Pair::<S, T>::adjusted(soon_given_up).await;
+    let pair = Pair::<S, T>::adjusted(short_retry).await;
     let class = MessagePriority::Normal;
     let mut sent = 0;
     let error = loop {
@@ -213,7 +213,7 @@ async fn request_that_a_stopped_host_had_taken_may_have_happened<S: Runtime, T: 
     let class = MessagePriority::Normal;
     assert_eq!(pair.send(class, text(1)).await, Ok(()));
     pair.next().await;
-    let asking = pair.a.request(B, "debit", class, 2 * PATIENCE);
+    let asking = pair.a.request(B, "debit", class, 2 * TIMEOUT);
     let stopping = async {
         let unanswered = pair.b.messages().next().await;
         pair.b.shutdown().await;
@@ -226,14 +226,14 @@ async fn request_that_a_stopped_host_had_taken_may_have_happened<S: Runtime, T: 
     pair.end().await;
 }
 
-quorate_tests::conforms! {
+quorate_tests::on_all_runtime_pairs! {
     request_that_a_stopped_host_had_taken_may_have_happened,
     messages_arrive_in_order_whatever_their_length,
     replies_wait_for_room,
     streams_flow_at_their_readers_pace,
     either_side_ends_a_stream_early,
     broken_connection_loses_no_message,
-    send_to_a_host_that_takes_nothing_ends,
+    send_fails_when_the_receiving_host_does_not_read,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -242,7 +242,7 @@ async fn request_ends_when_its_node_is_declared_dead() {
     let test_cluster = TestCluster::new(directory.path());
     // Neither the session nor the request times out within the test.
     let first = test_cluster.node::<TokioRuntime>(1, 1);
-    let first = first.configure(|config| config.transport.retry_interval = 2 * PATIENCE);
+    let first = first.configure(|config| config.transport.retry_interval = 2 * TIMEOUT);
     let first = first.build().await.expect("a node");
     first.start().await.expect("it starts");
     let seeds = vec![first.local_addr().expect("it listens")];
@@ -257,7 +257,7 @@ async fn request_ends_when_its_node_is_declared_dead() {
     let second = second.await.expect("no panic");
     members(&first, 2).await;
 
-    let asking = first.request(B, "debit", MessagePriority::Normal, 2 * PATIENCE);
+    let asking = first.request(B, "debit", MessagePriority::Normal, 2 * TIMEOUT);
     let crashing = async {
         let unanswered = second.messages().next().await;
         // Its tasks are dropped, and its sockets closed without a goodbye.
@@ -288,9 +288,9 @@ async fn broadcast_reports_the_outcome_for_each_member() {
     let joined = with_timeout(&TokioRuntime::default(), "join", third.join_cluster(seeds)).await;
     joined.expect("a member answered");
     members(&first, 3).await;
-    let told = first.broadcast_message("all hands");
-    let told = with_timeout(&TokioRuntime::default(), "broadcast", told).await;
-    assert_eq!(told, Ok(vec![(NodeId(2), Ok(())), (NodeId(3), Ok(()))]));
+    let outcomes = first.broadcast_message("all hands");
+    let outcomes = with_timeout(&TokioRuntime::default(), "broadcast", outcomes).await;
+    assert_eq!(outcomes, Ok(vec![(NodeId(2), Ok(())), (NodeId(3), Ok(()))]));
     for messages in [second.messages(), third.messages()] {
         let message = with_timeout(&TokioRuntime::default(), "message", messages.next()).await;
         assert_eq!(message.expect("it runs").payload.to_vec(), b"all hands");
@@ -306,9 +306,9 @@ async fn broadcast_reports_the_outcome_for_each_member() {
     };
     let sending = async {
         loop {
-            let told = first.broadcast_message(&large);
-            let told = with_timeout(&TokioRuntime::default(), "broadcast", told).await;
-            let [(_, to_second), (_, to_third)] = &told.expect("it runs")[..] else {
+            let outcomes = first.broadcast_message(&large);
+            let outcomes = with_timeout(&TokioRuntime::default(), "broadcast", outcomes).await;
+            let [(_, to_second), (_, to_third)] = &outcomes.expect("it runs")[..] else {
                 panic!("two members");
             };
             assert_eq!(*to_second, Ok(()));
@@ -334,8 +334,8 @@ async fn message_reaches_a_member_in_spite_of_a_wrong_address() {
     let nowhere = ([127, 0, 0, 1], 1).into();
 
     // The others know the target at an address where nobody answers for now.
-    let door = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-    let known = door.local_addr().expect("it listens");
+    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
+    let known = listener.local_addr().expect("it listens");
     let target = test_cluster.node::<TokioRuntime>(3, 1).advertise(known);
     let target = target.build().await.expect("a node");
     target.start().await.expect("it starts");
@@ -343,16 +343,16 @@ async fn message_reaches_a_member_in_spite_of_a_wrong_address() {
 
     // The sender dials it there, and has no other connection with it.
     let sender = test_cluster.node::<TokioRuntime>(1, 1).advertise(nowhere);
-    let sender = sender.configure(|config| config.transport.hello_timeout = PATIENCE);
+    let sender = sender.configure(|config| config.transport.hello_timeout = TIMEOUT);
     let sender = sender.build().await.expect("a node");
     sender.start().await.expect("it starts");
     sender.join_cluster(seeds).await.expect("it joins");
     members(&sender, 3).await;
-    let dialled = tokio::task::spawn_blocking(move || (door.accept(), door));
+    let dialled = tokio::task::spawn_blocking(move || (listener.accept(), listener));
     let dialled = with_timeout(&TokioRuntime::default(), "dial", dialled).await;
-    let (_unanswered, door) = dialled.expect("no panic");
+    let (_unanswered, listener) = dialled.expect("no panic");
 
-    let _way = Proxy::at(door, target.local_addr().expect("it listens"));
+    let _proxy = Proxy::at(listener, target.local_addr().expect("it listens"));
     let sent = sender.send_message(NodeId(3), nowhere, "to n3");
     assert_eq!(
         with_timeout(&TokioRuntime::default(), "send", sent).await,
@@ -373,7 +373,7 @@ async fn host_can_read_how_long_a_request_may_take() {
         .started::<TokioRuntime>(1, 1)
         .await;
     let messages = node.messages();
-    let asked = node.request(NodeId(1), "", MessagePriority::Normal, PATIENCE);
+    let asked = node.request(NodeId(1), "", MessagePriority::Normal, TIMEOUT);
     let answered = async {
         let request = messages.next().await.expect("it runs");
         let left = request.deadline.expect("a request").since(node.now());
@@ -383,7 +383,7 @@ async fn host_can_read_how_long_a_request_may_take() {
     };
     let (reply, left) = zip(asked, answered).await;
     assert!(reply.is_ok());
-    assert!(!left.is_zero() && left <= PATIENCE, "{left:?}");
+    assert!(!left.is_zero() && left <= TIMEOUT, "{left:?}");
     node.shutdown().await;
 }
 
@@ -400,7 +400,7 @@ async fn message_to_the_own_node_waits_for_room() {
     assert_eq!([send_at_once(), send_at_once()], [Ok(()), Ok(())]);
     assert_eq!(send_at_once(), Err(Error::Backlog { target: A }));
     let messages = node.messages();
-    // The first one is taken when the third has found no room.
+    // The host reads the first message after the third has found the inbox full.
     let (sent, taken) = zip(node.send_message(A, address, &long), messages.next()).await;
     assert!(sent == Ok(()) && taken.is_some(), "{sent:?}");
     node.shutdown().await;
