@@ -1,7 +1,7 @@
 //! Load distribution in simulated time: our strategies beside the rules of others and an oracle.
 //!
-//! Every figure is of the same seeds, and the adaptive strategy is `ours`. Ratios above 1 mean that
-//! it is better.
+//! All contenders run with the same seeds. `ours` is the adaptive strategy, and a ratio above 1
+//! means that it is better.
 
 mod policies;
 mod simulation;
@@ -15,29 +15,29 @@ use crate::comparison::{Figure, Goal, Paired};
 const BENCH: &str = "balance";
 const SERVERS: usize = 20;
 
-/// Who is compared with the adaptive strategy.
-const OTHERS: [(&str, Other); 9] = [
-    ("oracle", Other::Rule(Rule::Oracle)),
-    ("P2C, peak-EWMA", Other::Rule(Rule::TwoByPeakEwma)),
-    ("P2C", Other::Rule(Rule::TwoByConnections)),
-    ("Prequal-like", Other::Rule(Rule::Prequal)),
-    ("best gossiped score", Other::Rule(Rule::BestScore)),
-    ("our round robin", Other::Ours(Strategy::RoundRobin)),
-    ("our weighted", Other::Ours(Strategy::WeightedRoundRobin)),
+/// The contenders that the adaptive strategy is compared with.
+const OTHERS: [(&str, Kind); 9] = [
+    ("oracle", Kind::Rule(Rule::Oracle)),
+    ("P2C, peak-EWMA", Kind::Rule(Rule::TwoByPeakEwma)),
+    ("P2C", Kind::Rule(Rule::TwoByConnections)),
+    ("Prequal-like", Kind::Rule(Rule::Prequal)),
+    ("best gossiped score", Kind::Rule(Rule::BestScore)),
+    ("our round robin", Kind::Ours(Strategy::RoundRobin)),
+    ("our weighted", Kind::Ours(Strategy::WeightedRoundRobin)),
     (
         "our least connections",
-        Other::Ours(Strategy::LeastConnections),
+        Kind::Ours(Strategy::LeastConnections),
     ),
-    ("our locality aware", Other::Ours(Strategy::LocalityAware)),
+    ("our locality aware", Kind::Ours(Strategy::LocalityAware)),
 ];
 
 #[derive(Clone, Copy)]
-enum Other {
+enum Kind {
     Rule(Rule),
     Ours(Strategy),
 }
 
-/// Half of the servers are so much slower.
+/// Makes every second server `slowness` times slower.
 fn mixed(slowness: f64) -> Vec<f64> {
     let server = |index| if index % 2 == 0 { 1.0 } else { slowness };
     (0..SERVERS).map(server).collect()
@@ -77,18 +77,18 @@ fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-fn play(scenario: &Scenario, seed: u64, who: Other) -> Outcome {
+fn simulate(scenario: &Scenario, seed: u64, kind: Kind) -> Outcome {
     let (servers, routers) = (scenario.slowness.len(), scenario.routers);
-    let mut policy: Box<dyn Policy> = match who {
-        Other::Rule(rule) => Box::new(Model::new(rule, servers, routers, seed)),
-        Other::Ours(strategy) => Box::new(Ours::new(strategy, servers, routers, seed)),
+    let mut policy: Box<dyn Policy> = match kind {
+        Kind::Rule(rule) => Box::new(Model::new(rule, servers, routers, seed)),
+        Kind::Ours(strategy) => Box::new(Ours::new(strategy, servers, routers, seed)),
     };
     simulation::run(scenario, seed, &mut *policy)
 }
 
-type Part = (&'static str, &'static str, fn(&Outcome) -> f64);
+type Metric = (&'static str, &'static str, fn(&Outcome) -> f64);
 
-const PARTS: [Part; 5] = [
+const METRICS: [Metric; 5] = [
     ("p99", "ms", |it| it.p99),
     ("busiest node / fair share", "", |it| it.busiest),
     ("failed requests", "permille", |it| it.failed),
@@ -100,13 +100,13 @@ const PARTS: [Part; 5] = [
 /// measures.
 pub fn run(is_full: bool, only: &str, mut show: impl FnMut(Figure)) {
     let seeds = if is_full { 5 } else { 3 };
-    let parts = if is_full { &PARTS[..] } else { &PARTS[..3] };
+    let metrics = if is_full { &METRICS[..] } else { &METRICS[..3] };
     for scenario in scenarios().iter().filter(|it| it.name.contains(only)) {
-        let all = |who| (0..seeds).map(move |seed| play(scenario, seed, who));
-        let ours: Vec<Outcome> = all(Other::Ours(Strategy::default())).collect();
+        let all = |kind| (0..seeds).map(move |seed| simulate(scenario, seed, kind));
+        let ours: Vec<Outcome> = all(Kind::Ours(Strategy::default())).collect();
         for (peer, other) in OTHERS {
             let theirs: Vec<Outcome> = all(other).collect();
-            for (what, unit, value) in parts {
+            for (what, unit, value) in metrics {
                 let pairs = ours
                     .iter()
                     .zip(&theirs)

@@ -1,4 +1,4 @@
-//! Two contenders that take turns.
+//! Runs contenders in interleaved rounds and turns their measurements into figures.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,15 +8,13 @@ use serde::Serialize;
 /// One figure: ours beside theirs, from one run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Figure {
-    /// The benchmark.
     pub bench: &'static str,
-    /// What was measured.
     pub case: String,
-    /// Of both figures.
+    /// The unit of `ours` and `theirs`.
     pub unit: &'static str,
     /// The median of ours.
     pub ours: f64,
-    /// Who the other is.
+    /// The name of the contender that ours is compared with.
     pub peer: &'static str,
     /// The median of theirs.
     pub theirs: f64,
@@ -26,7 +24,7 @@ pub struct Figure {
     pub spread: (f64, f64),
     /// What must be reached, if anything.
     pub goal: Option<Goal>,
-    /// Whether it is.
+    /// Whether the goal is met, if there is one.
     pub is_met: Option<bool>,
 }
 
@@ -34,13 +32,13 @@ pub struct Figure {
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Goal {
-    /// Ours is so much or more.
+    /// Our value is at least this.
     AtLeast(f64),
-    /// Ours is so much or less.
+    /// Our value is at most this.
     AtMost(f64),
-    /// The ratio is so much or more.
+    /// The ratio is at least this.
     Ratio(f64),
-    /// Theirs lies within so many percent of what was published: the simulator is right.
+    /// (published value, percent): theirs is within that tolerance, which validates the simulator.
     TheirsNear(f64, f64),
 }
 
@@ -90,9 +88,9 @@ impl Figure {
             println!(
                 "{bench} {case:<28} ours {:>12} {unit}   {} {:>12} {unit}   \
                  ratio {:.2} [{low:.2}..{high:.2}]{goal}",
-                short(self.ours),
+                format_value(self.ours),
                 self.peer,
-                short(self.theirs),
+                format_value(self.theirs),
                 self.ratio,
             );
         }
@@ -100,7 +98,7 @@ impl Figure {
     }
 }
 
-/// Lets both do the same `work` in turns, `rounds` times, and compares their rates.
+/// Runs both in turns for `rounds` rounds and compares their rates. One run does `work` units.
 pub fn compare(
     (bench, case, peer): (&'static str, String, &'static str),
     work: u64,
@@ -111,7 +109,7 @@ pub fn compare(
     let rate = |took: Duration| work as f64 / took.as_secs_f64();
     let (mut us, mut them, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..=rounds {
-        // Who goes first alternates; the first round warms up.
+        // The order alternates, and the first round only warms up.
         let (a, b) = if round % 2 == 0 {
             let a = rate(ours());
             (a, rate(theirs()))
@@ -150,7 +148,7 @@ pub struct Paired {
 }
 
 impl Paired {
-    /// A figure to be.
+    /// Names the figure; one of the `*_is_better` methods supplies its values.
     pub fn new(
         bench: &'static str,
         case: String,
@@ -165,18 +163,18 @@ impl Paired {
         }
     }
 
-    /// Less is better.
+    /// Compares values of which less is better.
     pub fn less_is_better(self, pairs: &[(f64, f64)]) -> Figure {
         self.by(pairs, |(ours, theirs)| theirs / ours)
     }
 
-    /// Counts, which may be 0, and of which fewer are better: one is added to both before they are
-    /// divided.
+    /// Compares counts of which fewer are better. Adds one to both before dividing, as they may be
+    /// 0.
     pub fn fewer_is_better(self, pairs: &[(f64, f64)]) -> Figure {
         self.by(pairs, |(ours, theirs)| (theirs + 1.0) / (ours + 1.0))
     }
 
-    /// The same, of which more are better.
+    /// Like `fewer_is_better`, for counts of which more are better.
     pub fn more_is_better(self, pairs: &[(f64, f64)]) -> Figure {
         self.by(pairs, |(ours, theirs)| (ours + 1.0) / (theirs + 1.0))
     }
@@ -201,51 +199,50 @@ impl Paired {
     }
 }
 
-/// One of several who take turns, and what it measures in one turn.
+/// One of the implementations that a benchmark compares.
 pub struct Contender<'a> {
-    /// Who it is.
+    /// Its name in the figures.
     pub name: &'static str,
-    /// Plays one turn: one value per measure.
-    pub play: Box<dyn FnMut() -> Vec<f64> + 'a>,
+    /// Runs once and returns one value per measure.
+    pub run: Box<dyn FnMut() -> Vec<f64> + 'a>,
 }
 
 /// What is measured.
 #[derive(Clone, Copy, Debug)]
 pub struct Measure {
-    /// Behind the case's name.
+    /// The suffix appended to the name of the case.
     pub what: &'static str,
-    /// Of the value.
     pub unit: &'static str,
     /// Whether more is better.
     pub is_more_better: bool,
 }
 
-/// What all have played: per contender and round, one value per measure.
-pub struct Board {
+/// The measurements: per contender and round, one value per measure.
+pub struct Results {
     names: Vec<&'static str>,
-    played: Vec<Vec<Vec<f64>>>,
+    samples: Vec<Vec<Vec<f64>>>,
 }
 
-/// Lets all play in turns. Who goes first changes; the first round warms up.
-pub fn play_in_turns(rounds: u32, mut contenders: Vec<Contender<'_>>) -> Board {
+/// Runs each contender once per round, in rotating order. An extra first round only warms up.
+pub fn run_interleaved(rounds: u32, mut contenders: Vec<Contender<'_>>) -> Results {
     let count = contenders.len();
-    let mut played: Vec<Vec<Vec<f64>>> = vec![Vec::new(); count];
+    let mut samples: Vec<Vec<Vec<f64>>> = vec![Vec::new(); count];
     for round in 0..=rounds as usize {
         for turn in 0..count {
-            let who = (round + turn) % count;
-            let values = (contenders[who].play)();
+            let index = (round + turn) % count;
+            let values = (contenders[index].run)();
             if round > 0 {
-                played[who].push(values);
+                samples[index].push(values);
             }
         }
     }
     let names = contenders.iter().map(|contender| contender.name).collect();
-    Board { names, played }
+    Results { names, samples }
 }
 
-impl Board {
+impl Results {
     /// Compares the first with each of the others, by each measure.
-    pub fn first_with_all(&self, bench: &'static str, case: &str, by: &[Measure]) -> Vec<Figure> {
+    pub fn compare_with_all(&self, bench: &'static str, case: &str, by: &[Measure]) -> Vec<Figure> {
         let others = 1..self.names.len();
         let figures = others.flat_map(|other| self.compare(bench, case, by, (0, other)));
         figures.collect()
@@ -261,8 +258,8 @@ impl Board {
     ) -> Vec<Figure> {
         let mut figures = Vec::new();
         for (at, measure) in by.iter().enumerate() {
-            let column = |who: usize| -> Vec<f64> {
-                self.played[who].iter().map(|values| values[at]).collect()
+            let column = |nth: usize| -> Vec<f64> {
+                self.samples[nth].iter().map(|values| values[at]).collect()
             };
             let (mut ours, mut theirs) = (column(us), column(them));
             let ratio = |(a, b): (&f64, &f64)| if measure.is_more_better { a / b } else { b / a };
@@ -285,25 +282,25 @@ impl Board {
     }
 }
 
-/// Small figures with their decimals, large ones without.
-fn short(value: f64) -> String {
+/// Formats values below 100 with two decimals, and larger ones with none.
+fn format_value(value: f64) -> String {
     let decimals = if value < 100.0 { 2 } else { 0 };
     format!("{value:.decimals$}")
 }
 
-/// Sorts, and takes the middle.
+/// Sorts `values` and returns the median.
 pub fn median(values: &mut [f64]) -> f64 {
     quantile(values, 500)
 }
 
-/// Sorts, and takes the value that so many of a thousand do not exceed.
+/// Sorts `values` and returns the quantile at `permille` (990 is p99), or NaN if there are none.
 pub fn quantile(values: &mut [f64], permille: usize) -> f64 {
     values.sort_by(f64::total_cmp);
     let at = (values.len() * permille / 1000).min(values.len().saturating_sub(1));
     values.get(at).copied().unwrap_or(f64::NAN)
 }
 
-/// The sum divided by the number.
+/// The arithmetic mean.
 pub fn mean(values: &[f64]) -> f64 {
     values.iter().sum::<f64>() / values.len() as f64
 }

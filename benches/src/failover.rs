@@ -23,24 +23,23 @@ const ETCD: &str = "config raft.heartbeat_interval 100ms
 config raft.election_timeout_min 1s
 config raft.election_timeout_max 2s";
 
-/// Two hundred clients write at any node. One that asks a node that hangs is stuck for long; most
-/// are not. The leader is lost when the nodes have forgotten the delays of their start.
-const GAP: &str = "nodes 5\nclients 200 every 500ms from 10s\nmessages none\nend at 16s\n";
+/// 200 clients write through any node, so that a hung node blocks only some of them. The fault
+/// comes late enough for the nodes to have forgotten the delays measured at startup.
+const GAP_SCENARIO: &str = "nodes 5\nclients 200 every 500ms from 10s\nmessages none\nend at 16s\n";
 
 /// The same, where the fault ends 13 s after the start.
-const RETURN: &str =
+const RECOVERY_SCENARIO: &str =
     "nodes 5\nclients 200 every 500ms from 10s\nmessages none\nheal at 13s\nend at 17s\n";
 
-/// An hour in which nobody is gone: segments are lost or late, and each 20 s a process stands still
-/// for a moment.
-const NOISE: &str = "nodes 5
+/// An hour without crashes: segments are lost or late, and every 20 s one process pauses briefly.
+const NOISE_SCENARIO: &str = "nodes 5
 clients 1 every 1s
 messages none
 end at 1h
 every 20s from 10s to 1h pause random for 20ms..";
 
-/// What happens to the leader, and within how many milliseconds clients of a LAN are to be served
-/// again: in half of the runs, and in each.
+/// Leader faults, with the goals for the median and the worst service gap on a LAN, in
+/// milliseconds.
 const FAULTS: [(&str, &str, Option<f64>, f64); 7] = [
     ("crashes", "crash leader", Some(25.0), 100.0),
     ("loses power", "crash leader silently", None, 400.0),
@@ -51,31 +50,32 @@ const FAULTS: [(&str, &str, Option<f64>, f64); 7] = [
     ("hands over", "transfer leadership", None, 100.0),
 ];
 
-/// Faults that end. Then every node is to serve again: after half a second in half of the runs, and
-/// after two in each.
-const RETURNS: [(&str, &str); 4] = [
+/// Faults that heal. The goal is that every node serves again within 0.5 s in the median run, and
+/// within 2 s in the worst.
+const RECOVERIES: [(&str, &str); 4] = [
     ("a crashed leader is back", "crash leader"),
     ("a leader that hung goes on", "pause leader"),
     ("a leader that was cut off is back", "isolate leader"),
     ("two halves meet", "partition leader + 1 | rest"),
 ];
 
-/// One seed in so many is used for runs of an hour, and for those with the timeouts of etcd.
-const SHARE: u64 = 20;
+/// Hour-long runs, and runs with etcd's timeouts, use the number of seeds divided by this.
+const SEED_DIVISOR: u64 = 20;
 
 /// Runs the kinds of figures whose name contains `only`.
 pub fn run(seeds: u64, rounds: u32, only: &str, mut show: impl FnMut(Figure)) {
-    let few = seeds.div_ceil(SHARE);
+    let few_seeds = seeds.div_ceil(SEED_DIVISOR);
     for (preset, network) in [("lan", ""), ("wan", "network latency 20ms..40ms\n")] {
         for (what, fault, median, worst) in FAULTS {
             let case = format!("{preset}: the leader {what}");
             if !case.contains(only) {
                 continue;
             }
-            let text = format!("{GAP}preset {preset}\n{network}between 11s and 12s {fault}\n");
+            let text =
+                format!("{GAP_SCENARIO}preset {preset}\n{network}between 11s and 12s {fault}\n");
             let gaps = |report: &Report| report.totals.longest_gap_ns as f64 / 1e6;
-            let mut ours = played(&text, seeds, gaps);
-            let mut theirs = played(&format!("{text}{ETCD}\n"), few, gaps);
+            let mut ours = run_seeds(&text, seeds, gaps);
+            let mut theirs = run_seeds(&format!("{text}{ETCD}\n"), few_seeds, gaps);
             let mut figure = |what: &str, permille, goal: Option<f64>| {
                 let pair = [&mut ours, &mut theirs].map(|gaps| quantile(gaps, permille));
                 let paired = Paired::new(BENCH, format!("{case}{what}"), "ms", PEER);
@@ -89,16 +89,16 @@ pub fn run(seeds: u64, rounds: u32, only: &str, mut show: impl FnMut(Figure)) {
             figure(", worst", 1000, Some(worst));
         }
     }
-    for (what, fault) in RETURNS {
+    for (what, fault) in RECOVERIES {
         let case = format!("every node serves after {what}");
         if case.contains(only) {
-            let text = format!("{RETURN}between 5s and 6s {fault}\n");
+            let text = format!("{RECOVERY_SCENARIO}between 5s and 6s {fault}\n");
             let served = |report: &Report| {
                 let after = report.totals.all_serve_after_ns;
                 after.map_or(f64::INFINITY, |after| after as f64 / 1e6)
             };
-            let mut ours = played(&text, seeds, served);
-            let mut theirs = played(&format!("{text}{ETCD}\n"), few, served);
+            let mut ours = run_seeds(&text, seeds, served);
+            let mut theirs = run_seeds(&format!("{text}{ETCD}\n"), few_seeds, served);
             for (part, permille, most) in [("median", 500, 500.0), ("worst", 1000, 2_000.0)] {
                 let pair = [&mut ours, &mut theirs].map(|all| quantile(all, permille));
                 let paired = Paired::new(BENCH, format!("{case}, {part}"), "ms", PEER);
@@ -115,12 +115,13 @@ pub fn run(seeds: u64, rounds: u32, only: &str, mut show: impl FnMut(Figure)) {
         ("lan", "200us..1ms", "200ms"),
         ("wan", "20ms..40ms", "200ms"),
     ] {
-        let case = format!("{preset}: needless elections in {few} hours, pauses up to {pause}");
+        let case =
+            format!("{preset}: needless elections in {few_seeds} hours, pauses up to {pause}");
         if case.contains(only) {
             let elections = |report: &Report| report.totals.leaders.saturating_sub(1) as f64;
-            let sum = |text: &str| played(text, few, elections).iter().sum::<f64>();
+            let sum = |text: &str| run_seeds(text, few_seeds, elections).iter().sum::<f64>();
             let network = format!("latency {delays} loss 0.1% spikes 0.1% of 50ms");
-            let text = format!("preset {preset}\nnetwork {network}\n{NOISE}{pause}\n");
+            let text = format!("preset {preset}\nnetwork {network}\n{NOISE_SCENARIO}{pause}\n");
             let pair = (sum(&text), sum(&format!("{text}{ETCD}\n")));
             show(Paired::new(BENCH, case, "", PEER).fewer_is_better(&[pair]));
         }
@@ -133,12 +134,12 @@ pub fn run(seeds: u64, rounds: u32, only: &str, mut show: impl FnMut(Figure)) {
     }
 }
 
-/// What was found with each seed, on all cores.
-fn played(text: &str, seeds: u64, find: impl Fn(&Report) -> f64 + Sync) -> Vec<f64> {
+/// Runs the scenario once per seed, on all cores, and measures each report.
+fn run_seeds(text: &str, seeds: u64, measure: impl Fn(&Report) -> f64 + Sync) -> Vec<f64> {
     let text = format!("scenario \"failover\"\n{text}");
     let scenario = Scenario::parse("failover", &text).expect("it is well formed");
-    let (next, found) = (AtomicU64::new(1), Mutex::new(Vec::new()));
-    let play = || {
+    let (next, values) = (AtomicU64::new(1), Mutex::new(Vec::new()));
+    let worker = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed > seeds {
@@ -147,13 +148,13 @@ fn played(text: &str, seeds: u64, find: impl Fn(&Report) -> f64 + Sync) -> Vec<f
             let plan = scenario.plan(seed).expect("a plan");
             let report = des::run(&plan, Options::default());
             assert!(report.is_ok(), "seed {seed}: {:?}", report.violation);
-            let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
-            found.push(find(&report));
+            let mut values = values.lock().unwrap_or_else(PoisonError::into_inner);
+            values.push(measure(&report));
         }
     };
     std::thread::scope(|scope| {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        (0..threads).for_each(|_| drop(scope.spawn(play)));
+        (0..threads).for_each(|_| drop(scope.spawn(worker)));
     });
-    found.into_inner().unwrap_or_else(PoisonError::into_inner)
+    values.into_inner().unwrap_or_else(PoisonError::into_inner)
 }

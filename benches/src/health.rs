@@ -14,8 +14,8 @@ use quorate_sim::meter::Meter;
 use quorate_sim::plan::{Plan, Setting};
 use quorate_sim::span::Span;
 
-use crate::comparison::{Figure, Goal, Measure, Paired, play_in_turns};
-use crate::pick::{play_as, timed};
+use crate::comparison::{Figure, Goal, Measure, Paired, run_interleaved};
+use crate::pick::{contender_of, timed};
 
 const BENCH: &str = "health";
 
@@ -32,7 +32,7 @@ pub fn run(rounds: u32, only: &str, mut show: impl FnMut(Figure)) {
     }
 }
 
-/// All routes through one other member, beside reading the links once.
+/// Times the evaluation of all routes through one relay, against one pass over the links.
 fn routes(rounds: u32) -> Vec<Figure> {
     let micros = Measure {
         what: "",
@@ -46,21 +46,21 @@ fn routes(rounds: u32) -> Vec<Figure> {
             let all = links.iter().flatten();
             black_box(all.map(|link| u64::from(link.latency)).sum::<u64>());
         };
-        let board = play_in_turns(
+        let results = run_interleaved(
             rounds,
             vec![
-                play_as("ours", || timed(2_000, look) / 1_000.0),
-                play_as("a sum", || timed(2_000, read) / 1_000.0),
+                contender_of("ours", || timed(2_000, look) / 1_000.0),
+                contender_of("a sum", || timed(2_000, read) / 1_000.0),
             ],
         );
         let case = format!("routes between {nodes} nodes");
-        let mut figures = board.first_with_all(BENCH, &case, &[micros]);
+        let mut figures = results.compare_with_all(BENCH, &case, &[micros]);
         figures.remove(0).with_goal(Goal::AtMost(most))
     };
     [(100, 5.0), (1000, 100.0)].map(figure).into()
 }
 
-/// What all members publish, the table of it, and how one of them reaches the others.
+/// Returns the links that each member publishes, their table, and node 1's paths to the others.
 fn published(nodes: u64) -> (Vec<Vec<PublishedLink>>, LinkTable, Vec<Way>) {
     let mut random = Seed::from_number(nodes).stream(Stream::Plan);
     let mut table = LinkTable::default();
@@ -91,14 +91,14 @@ fn published(nodes: u64) -> (Vec<Vec<PublishedLink>>, LinkTable, Vec<Way>) {
     (links, table, ways)
 }
 
-/// A hundred idle nodes in simulated time, from the tenth minute to the twentieth, beside the same
-/// ones that judge no links.
+/// Measures 100 idle nodes from simulated minute 10 to 20, against the same nodes with link
+/// measurements and route evaluation nearly turned off.
 fn cost(_: u32) -> Vec<Figure> {
     const NODES: u64 = 100;
-    let play = |is_judging: bool, minutes: u64| -> [f64; 2] {
+    let simulate = |is_measuring_links: bool, minutes: u64| -> [f64; 2] {
         let mut plan = Plan::quiet("health", 1, NODES);
         plan.end = Span::from_ms(minutes * 60_000);
-        if !is_judging {
+        if !is_measuring_links {
             for (key, value) in [("latency_interval", "600s"), ("route_interval", "3600s")] {
                 plan.settings.push(Setting {
                     key: format!("health.{key}"),
@@ -117,8 +117,8 @@ fn cost(_: u32) -> Vec<Figure> {
             report.totals.bytes as f64 / node_seconds,
         ]
     };
-    let [with, without] = [true, false].map(|is_judging| {
-        let [early, late] = [10, 20].map(|minutes| play(is_judging, minutes));
+    let [with, without] = [true, false].map(|is_measuring_links| {
+        let [early, late] = [10, 20].map(|minutes| simulate(is_measuring_links, minutes));
         [late[0] - early[0], late[1] - early[1]]
     });
     let figure = |at: usize, what: &str, unit, most| {

@@ -83,7 +83,7 @@ enum Name {
     Transport,
 }
 
-/// Set for the processes that `state` starts: they are nodes, and this is what they keep.
+/// Makes this process a node of a benchmark cluster. The value names its state machine.
 const NODE_VARIABLE: &str = "PEERS_STATE_NODE";
 
 fn main() -> ExitCode {

@@ -1,8 +1,8 @@
 //! Failure detectors and member lists beside each other: foca 2.0 and ours in the same simulated
 //! LAN with the same seeds, chitchat 0.13 on its own channels for what it costs idle.
 //!
-//! Loss means for all that a datagram vanishes. Ours rides on connections in production, where loss
-//! is delay: what it shows here is the harder case.
+//! Loss drops a datagram, for every contender. In production ours runs over connections, where loss
+//! shows as delay, so this is the harder case for it.
 
 mod chitchat;
 mod foca;
@@ -15,7 +15,7 @@ mod score;
 use crate::comparison::Figure;
 use rows::Effort;
 
-/// Runs the rows whose kind contains `only`, and hands on each figure as soon as it is there.
+/// Runs the rows whose name contains `only`, and passes their figures to `show`.
 pub fn run(full: bool, only: &str, mut show: impl FnMut(Figure)) {
     type Row = fn(&Effort) -> Vec<Figure>;
     const ROWS: [(&str, Row); 8] = [

@@ -1,7 +1,7 @@
 //! What it costs to choose a node: nanoseconds per choice at 10, 100 and 1000 nodes.
 //!
-//! All contenders choose among the same number of equal nodes. `tower` cannot choose without sending
-//! a request, so it drives a service that answers at once, which takes 2 ns by itself.
+//! All contenders choose among the same number of equal nodes. `tower` cannot choose without
+//! sending a request, so it drives a service that answers at once, which takes 2 ns by itself.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -22,7 +22,7 @@ use tower::balance::p2c;
 use tower::discover::ServiceList;
 use tower::load::{CompleteOnResponse, Load, PeakEwma, PendingRequests};
 
-use crate::comparison::{Contender, Figure, Goal, Measure, play_in_turns};
+use crate::comparison::{Contender, Figure, Goal, Measure, run_interleaved};
 
 const BENCH: &str = "pick";
 const CHOICES: u64 = 400_000;
@@ -47,19 +47,19 @@ fn snapshot(nodes: u64) -> Arc<Snapshot> {
     balance.snapshot()
 }
 
-/// A table in use: of each node, a latency has been measured.
+/// Builds a routing table that already holds latency measurements.
 fn routes(nodes: u64) -> Routes<()> {
     let empty = Routes::new(Viewpoint::default(), Time::ZERO);
     let routes = empty.next(snapshot(nodes), None, Time::ZERO, |_| ());
-    for word in 0..20 * nodes {
-        let pick = routes.pick(&Request::default(), Time(word), word);
-        let begun = pick.expect("somebody is there").begin(Time(word));
-        begun.done(Time(word + 10_000_000 + word % 7 * 100_000), None);
+    for nth in 0..20 * nodes {
+        let pick = routes.pick(&Request::default(), Time(nth), nth);
+        let begun = pick.expect("somebody is there").begin(Time(nth));
+        begun.done(Time(nth + 10_000_000 + nth % 7 * 100_000), None);
     }
     routes
 }
 
-/// Nanoseconds of processor time per choice: others may use the machine, too.
+/// Returns nanoseconds per call in thread CPU time, which other processes disturb little.
 pub fn timed(choices: u64, mut choose: impl FnMut(u64)) -> f64 {
     let since = ThreadTime::now();
     (0..choices).for_each(&mut choose);
@@ -68,26 +68,26 @@ pub fn timed(choices: u64, mut choose: impl FnMut(u64)) -> f64 {
 
 fn ours(routes: &Routes<()>, choices: u64) -> f64 {
     let request = Request::default();
-    timed(choices, |word| {
-        let pick = routes.pick(&request, Time(1_000_000_000 + word), word);
+    timed(choices, |nth| {
+        let pick = routes.pick(&request, Time(1_000_000_000 + nth), nth);
         black_box(pick.expect("somebody is there").target());
     })
 }
 
 fn ours_counted(routes: &Routes<()>, choices: u64) -> f64 {
     let request = Request::default();
-    timed(choices, |word| {
-        let now = Time(1_000_000_000 + word);
-        let pick = routes.pick(&request, now, word).expect("somebody is there");
+    timed(choices, |nth| {
+        let now = Time(1_000_000_000 + nth);
+        let pick = routes.pick(&request, now, nth).expect("somebody is there");
         drop(black_box(pick.begin(now)));
     })
 }
 
-/// A service that has nothing to do.
+/// A service that answers immediately.
 #[derive(Clone)]
-struct Nothing;
+struct NoopService;
 
-impl Service<()> for Nothing {
+impl Service<()> for NoopService {
     type Response = ();
     type Error = Infallible;
     type Future = Ready<Result<(), Infallible>>;
@@ -118,7 +118,7 @@ where
     timed(choices, choose)
 }
 
-/// What one writes first: a map behind a lock, the healthy ones, and the best of them.
+/// The naive baseline: lock a map, filter the healthy nodes, and take the best score.
 fn locked_scan(nodes: &RwLock<HashMap<u64, (bool, f64)>>, choices: u64) -> f64 {
     timed(choices, |_| {
         let nodes = nodes.read().expect("nobody panicked");
@@ -145,47 +145,47 @@ pub fn run(rounds: u32, mut show: impl FnMut(Figure)) {
         let map = (1..=nodes).map(|node| (node, (true, node as f64)));
         let map = RwLock::new(map.collect::<HashMap<_, _>>());
         let pending = || {
-            let services =
-                (0..nodes).map(|_| PendingRequests::new(Nothing, CompleteOnResponse::default()));
+            let services = (0..nodes)
+                .map(|_| PendingRequests::new(NoopService, CompleteOnResponse::default()));
             services.collect::<Vec<_>>()
         };
         let peak = || {
             let (rtt, decay) = (Duration::from_millis(10), 10e9);
-            let new = |_| PeakEwma::new(Nothing, rtt, decay, CompleteOnResponse::default());
+            let new = |_| PeakEwma::new(NoopService, rtt, decay, CompleteOnResponse::default());
             (0..nodes).map(new).collect::<Vec<_>>()
         };
         let scans = CHOICES / nodes;
-        let board = play_in_turns(
+        let results = run_interleaved(
             rounds,
             vec![
-                play_as("ours", || ours(&table, CHOICES)),
-                play_as("ours, counted in flight", || ours_counted(&table, CHOICES)),
-                play_as("tower, P2C", || tower(pending(), CHOICES / 4)),
-                play_as("tower, P2C peak-EWMA", || tower(peak(), CHOICES / 4)),
-                play_as("locked scan", || locked_scan(&map, scans)),
+                contender_of("ours", || ours(&table, CHOICES)),
+                contender_of("ours, counted in flight", || ours_counted(&table, CHOICES)),
+                contender_of("tower, P2C", || tower(pending(), CHOICES / 4)),
+                contender_of("tower, P2C peak-EWMA", || tower(peak(), CHOICES / 4)),
+                contender_of("locked scan", || locked_scan(&map, scans)),
             ],
         );
-        for figure in board.first_with_all(BENCH, &format!("{nodes} nodes"), &[NANOS]) {
+        for figure in results.compare_with_all(BENCH, &format!("{nodes} nodes"), &[NANOS]) {
             show(figure.with_goal(Goal::AtMost(10.0)));
         }
         for peer in 2..5 {
             let case = format!("{nodes} nodes, counted in flight");
-            for figure in board.compare(BENCH, &case, &[NANOS], (1, peer)) {
+            for figure in results.compare(BENCH, &case, &[NANOS], (1, peer)) {
                 show(figure.with_goal(Goal::AtMost(25.0)));
             }
         }
-        let board = play_in_turns(
+        let results = run_interleaved(
             rounds,
             vec![
-                play_as("ours", || on_two_threads(|| ours_counted(&table, CHOICES))),
-                play_as("locked scan", || {
+                contender_of("ours", || on_two_threads(|| ours_counted(&table, CHOICES))),
+                contender_of("locked scan", || {
                     on_two_threads(|| locked_scan(&map, scans))
                 }),
             ],
         );
         let case = format!("{nodes} nodes, two threads");
-        board
-            .first_with_all(BENCH, &case, &[NANOS])
+        results
+            .compare_with_all(BENCH, &case, &[NANOS])
             .into_iter()
             .for_each(&mut show);
         let allocated = allocation_counter::measure(|| {
@@ -196,30 +196,30 @@ pub fn run(rounds: u32, mut show: impl FnMut(Figure)) {
     }
 }
 
-pub fn play_as<'a>(name: &'static str, play: impl Fn() -> f64 + 'a) -> Contender<'a> {
+pub fn contender_of<'a>(name: &'static str, measure: impl Fn() -> f64 + 'a) -> Contender<'a> {
     Contender {
         name,
-        play: Box::new(move || vec![play()]),
+        run: Box::new(move || vec![measure()]),
     }
 }
 
-/// What another table costs, beside a clone of its facts.
+/// Times a rebuild of the routing table, against a clone of its snapshot.
 fn rebuilt(nodes: u64, rounds: u32) -> Figure {
-    let (table, facts) = (routes(nodes), snapshot(nodes));
+    let (table, current) = (routes(nodes), snapshot(nodes));
     let again = || {
-        let next = || table.next(Arc::clone(&facts), None, Time::ZERO, |_| ());
+        let next = || table.next(Arc::clone(&current), None, Time::ZERO, |_| ());
         timed(200, |_| drop(black_box(next()))) / 1000.0
     };
-    let cloned = || timed(200, |_| drop(black_box(Snapshot::clone(&facts)))) / 1000.0;
-    let board = play_in_turns(
+    let cloned = || timed(200, |_| drop(black_box(Snapshot::clone(&current)))) / 1000.0;
+    let results = run_interleaved(
         rounds,
-        vec![play_as("ours", again), play_as("a clone", cloned)],
+        vec![contender_of("ours", again), contender_of("a clone", cloned)],
     );
     let micros = Measure {
         unit: "us",
         ..NANOS
     };
     let case = format!("{nodes} nodes, another table");
-    let mut figures = board.first_with_all(BENCH, &case, &[micros]);
+    let mut figures = results.compare_with_all(BENCH, &case, &[micros]);
     figures.remove(0).with_goal(Goal::AtMost(100.0))
 }

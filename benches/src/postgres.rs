@@ -18,9 +18,9 @@ const FAULTS: [(&str, Option<f64>); 6] = [
     ("isolate", None),
 ];
 
-/// What the script tells of a fault, or of an hour of noise.
+/// One JSON line of the script's output: the result of one fault, or of the noise phase.
 #[derive(Deserialize)]
-struct Told {
+struct ScriptRow {
     #[serde(default)]
     fault: String,
     #[serde(default)]
@@ -28,34 +28,34 @@ struct Told {
     failovers: Option<f64>,
 }
 
-/// Each fault so many times, then `minutes` of noise.
+/// Injects each fault `rounds` times, then runs `minutes` of noise.
 pub fn run(rounds: u32, minutes: u32, only: &str, mut show: impl FnMut(Figure)) {
     let faults: Vec<_> = FAULTS.iter().filter(|(it, _)| it.contains(only)).collect();
     let names: Vec<_> = faults.iter().map(|(name, _)| *name).collect();
-    let play = |system: &str, settings: &str| {
+    let run_script = |system: &str, settings: &str| {
         let mut script = Command::new(SCRIPT);
         script.args(["--json", "--system", system, "--settings", settings]);
         script.args(["--faults", &names.join(","), "--runs", &rounds.to_string()]);
         script.args(["--noise", &minutes.to_string()]);
-        let told = script.stderr(Stdio::inherit()).output();
-        let told = told.expect("it runs").stdout;
-        let lines = String::from_utf8_lossy(&told).into_owned();
+        let output = script.stderr(Stdio::inherit()).output();
+        let output = output.expect("it runs").stdout;
+        let lines = String::from_utf8_lossy(&output).into_owned();
         let rows = lines.lines().filter(|line| line.starts_with('{'));
         let rows = rows.map(|row| serde_json::from_str(row).expect("a row"));
-        rows.collect::<Vec<Told>>()
+        rows.collect::<Vec<ScriptRow>>()
     };
     let (ours, theirs) = std::thread::scope(|scope| {
-        let theirs = scope.spawn(|| play("patroni", "20,1,3"));
-        (play("quorate", ""), theirs.join().expect("it played"))
+        let theirs = scope.spawn(|| run_script("patroni", "20,1,3"));
+        (run_script("quorate", ""), theirs.join().expect("it played"))
     });
-    let paired = |case: &str, unit, of: &dyn Fn(&Told) -> Option<f64>| {
+    let paired = |case: &str, unit, of: &dyn Fn(&ScriptRow) -> Option<f64>| {
         let (ours, theirs) = (ours.iter().filter_map(of), theirs.iter().filter_map(of));
         let pairs: Vec<_> = ours.zip(theirs).collect();
         let figure = Paired::new("postgres", case.to_owned(), unit, "Patroni");
         (!pairs.is_empty()).then(|| figure.fewer_is_better(&pairs))
     };
     for (name, goal) in faults {
-        let gap = |told: &Told| (told.fault == *name).then_some(told.gap_ms);
+        let gap = |row: &ScriptRow| (row.fault == *name).then_some(row.gap_ms);
         if let Some(figure) = paired(name, "ms", &gap) {
             show(match goal {
                 Some(goal) => figure.with_goal(Goal::AtMost(*goal)),
@@ -64,7 +64,7 @@ pub fn run(rounds: u32, minutes: u32, only: &str, mut show: impl FnMut(Figure)) 
         }
     }
     let noise = format!("failovers in {minutes} minutes of noise");
-    if let Some(figure) = paired(&noise, "", &|told| told.failovers) {
+    if let Some(figure) = paired(&noise, "", &|row| row.failovers) {
         show(figure.with_goal(Goal::Ratio(1.0)));
     }
 }

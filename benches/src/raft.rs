@@ -1,25 +1,25 @@
 //! Consensus machines beside each other: ours and raft-rs 0.7, in memory and in one simulated
 //! network with the same seeds, openraft 0.9 in memory, and our log on a real disk.
 
-mod asynchronous;
 mod durable;
 mod elections;
+mod full_node;
 mod in_memory_cluster;
 mod in_memory_nodes;
 mod machine;
+mod openraft_cluster;
 mod ours;
 mod partitions;
 mod rate;
 mod simulated_network;
 mod theirs;
-mod whole;
 
 use crate::comparison::Figure;
 
-/// Who the other is.
+/// The name of the main contender in the figures.
 const PEER: &str = "raft-rs 0.7";
 
-/// How much is done for a figure.
+/// How many samples a figure is based on.
 pub struct Effort {
     /// Interleaved rounds, where time is measured.
     pub rounds: u32,
@@ -27,7 +27,7 @@ pub struct Effort {
     pub seeds: u64,
 }
 
-/// Runs the rows whose names contain `only`, and hands on each figure as soon as it is there.
+/// Runs the rows whose name contains `only`, and passes each figure to `show` when it is ready.
 pub fn run(effort: &Effort, only: &str, mut show: impl FnMut(Figure)) {
     type Row = fn(&Effort, &mut dyn FnMut(Figure));
     const ROWS: [(&str, Row); 7] = [
@@ -35,7 +35,7 @@ pub fn run(effort: &Effort, only: &str, mut show: impl FnMut(Figure)) {
         ("cost", rate::costs),
         ("wan", elections::wan),
         ("lan", elections::lan),
-        ("whole", whole::run),
+        ("whole", full_node::run),
         ("partitions", partitions::run),
         ("disk", durable::run),
     ];

@@ -11,9 +11,9 @@ use quorate_tokio::{Disk, FileDisk, TokioRuntime};
 
 use self::memory::Memory;
 use crate::comparison::{Figure, compare};
-use crate::single_node::{self, Took, Work};
+use crate::single_node::{self, Timings, Work};
 
-/// Proposals of one measurement, and where a disk syncs them.
+/// Proposals per measurement, with the log in memory and on a disk.
 const PROPOSALS: [u64; 2] = [64_000, 16_000];
 
 /// Where the log of a node is.
@@ -61,7 +61,7 @@ pub fn run(rounds: u32) -> Vec<Figure> {
 }
 
 /// A whole node with 64 proposals under way.
-fn node(log: Log, proposals: u64, is_recorded: bool) -> Took {
+fn node(log: Log, proposals: u64, is_recorded: bool) -> Timings {
     let work = Work {
         proposals,
         clients: 64,

@@ -9,26 +9,26 @@ use quorate_tokio::{
 };
 use rcgen::{CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
-/// What a node is put to.
+/// The workload of one run.
 pub struct Work {
-    /// All in all.
+    /// The total number of proposals.
     pub proposals: u64,
-    /// Proposals under way.
+    /// The number of concurrent clients.
     pub clients: u64,
-    /// Of each value.
+    /// The size of each value.
     pub value_bytes: usize,
     /// Whether the flight recorder runs.
     pub is_recorded: bool,
 }
 
-/// What that took.
-pub struct Took {
-    /// By the clock.
+/// The timings of one run.
+pub struct Timings {
+    /// Wall-clock time.
     pub wall: Duration,
-    /// Of the processors: client, driver and recorder together.
+    /// CPU time of the process: clients, driver and recorder together.
     pub processor: Duration,
-    /// Of each proposal, by the clock.
-    pub each: Vec<Duration>,
+    /// The wall-clock latency of each proposal.
+    pub latencies: Vec<Duration>,
 }
 
 fn identity() -> Identity {
@@ -48,8 +48,8 @@ fn identity() -> Identity {
     Identity::from_pem(ca.as_bytes(), chain.as_bytes(), key.as_bytes()).expect("an identity")
 }
 
-/// Runs a node with that home and log through it. `begun` is called before the first proposal.
-pub fn run(work: &Work, home: &Path, disk: Box<dyn Disk>, begun: impl FnOnce()) -> Took {
+/// Runs `work` on a node with this home and disk. Calls `begun` before the first proposal.
+pub fn run(work: &Work, home: &Path, disk: Box<dyn Disk>, begun: impl FnOnce()) -> Timings {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -58,7 +58,7 @@ pub fn run(work: &Work, home: &Path, disk: Box<dyn Disk>, begun: impl FnOnce()) 
     runtime.block_on(propose(work, home, disk, begun))
 }
 
-async fn propose(work: &Work, home: &Path, disk: Box<dyn Disk>, begun: impl FnOnce()) -> Took {
+async fn propose(work: &Work, home: &Path, disk: Box<dyn Disk>, begun: impl FnOnce()) -> Timings {
     let role = id::RoleName::new("primary").expect("a name");
     let mut builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into())
         .home(home)
@@ -85,7 +85,7 @@ async fn propose(work: &Work, home: &Path, disk: Box<dyn Disk>, begun: impl FnOn
         let value = quorate_tokio::Payload::from(vec![7; work.value_bytes]);
         let count = work.proposals / work.clients;
         tokio::spawn(async move {
-            let mut each = Vec::new();
+            let mut latencies = Vec::new();
             for _ in 0..count {
                 let command = control::Command::Write {
                     role: role.clone(),
@@ -96,20 +96,20 @@ async fn propose(work: &Work, home: &Path, disk: Box<dyn Disk>, begun: impl FnOn
                 let asked = Instant::now();
                 let applied = manager.propose(command).await.expect("applied");
                 applied.outcome.expect("written");
-                each.push(asked.elapsed());
+                latencies.push(asked.elapsed());
             }
-            each
+            latencies
         })
     });
     let workers: Vec<_> = workers.collect();
-    let mut each = Vec::new();
+    let mut latencies = Vec::new();
     for worker in workers {
-        each.extend(worker.await.expect("done"));
+        latencies.extend(worker.await.expect("done"));
     }
-    let took = Took {
+    let took = Timings {
         wall: begun.elapsed(),
         processor: processor.elapsed(),
-        each,
+        latencies,
     };
     manager.shutdown().await;
     took

@@ -13,8 +13,8 @@ use sqlparser::ast::visit_relations;
 use sqlparser::dialect::{self, Dialect};
 use sqlparser::parser::Parser;
 
-use crate::comparison::{Figure, Goal, Measure, Paired, play_in_turns};
-use crate::pick::{play_as, timed};
+use crate::comparison::{Figure, Goal, Measure, Paired, run_interleaved};
+use crate::pick::{contender_of, timed};
 
 const BENCH: &str = "sql";
 /// Statements of each dialect.
@@ -62,10 +62,10 @@ fn plain(name: &str) -> String {
 }
 
 /// A statement that is being written, and what it reads and changes so far.
-struct Writer {
+struct Generator {
     dialect: SqlDialect,
     random: u64,
-    /// What `WITH` names at this place.
+    /// The names of the common table expressions that are in scope.
     visible: Vec<&'static str>,
     depth: u32,
     tables: Tables,
@@ -106,9 +106,9 @@ const EXPRESSIONS: [&str; 16] = [
     "a in (1, 2, 3, 4, 5)",
 ];
 
-impl Writer {
-    fn new(dialect: SqlDialect, seed: usize) -> Writer {
-        Writer {
+impl Generator {
+    fn new(dialect: SqlDialect, seed: usize) -> Generator {
+        Generator {
             dialect,
             random: seed as u64 ^ (dialect as u64) << 32,
             visible: Vec::new(),
@@ -232,7 +232,7 @@ impl Writer {
             let names = ["recent", "totals"];
             for name in &names[..1 + self.below(2)] {
                 sql += if sql.is_empty() { "with " } else { ", " };
-                // SQLite takes a name in its own body for a mistake.
+                // SQLite rejects a `WITH` body that uses its own name.
                 let hides = self.dialect == SqlDialect::Sqlite;
                 let body = if hides {
                     "select 1 as id".into()
@@ -332,15 +332,15 @@ impl Writer {
 
 /// A statement and its tables: what is changed is not named among what is read.
 fn generate(dialect: SqlDialect, seed: usize) -> (String, Tables) {
-    let mut writer = Writer::new(dialect, seed);
-    let sql = writer.text();
-    let Tables { read, write } = writer.tables;
+    let mut generator = Generator::new(dialect, seed);
+    let sql = generator.text();
+    let Tables { read, write } = generator.tables;
     let read = read.difference(&write).cloned().collect();
     (sql, Tables { read, write })
 }
 
-/// Of 1000 statements, how many have wrong answers, and how many none: ours and theirs.
-fn judge(dialect: SqlDialect, is_telling: bool) -> [(f64, f64); 2] {
+/// Returns wrong answers and missing answers per 1000 statements, each as (ours, theirs).
+fn check_answers(dialect: SqlDialect, is_verbose: bool) -> [(f64, f64); 2] {
     let analyser = Analyser::new(dialect, []);
     let (mut wrong, mut unknown) = ((0, 0), (0, 0));
     for seed in 0..STATEMENTS {
@@ -349,13 +349,13 @@ fn judge(dialect: SqlDialect, is_telling: bool) -> [(f64, f64); 2] {
             Ok(tables) if *tables == expected => {}
             Ok(tables) => {
                 wrong.0 += 1;
-                if is_telling {
+                if is_verbose {
                     eprintln!("WRONG {dialect:?}: {sql}\n  {tables:?}, not {expected:?}");
                 }
             }
             Err(why) => {
                 unknown.0 += 1;
-                if is_telling {
+                if is_verbose {
                     eprintln!("UNKNOWN {dialect:?}: {sql}\n  {why}");
                 }
             }
@@ -371,11 +371,11 @@ fn judge(dialect: SqlDialect, is_telling: bool) -> [(f64, f64); 2] {
     [wrong, unknown].map(|(ours, theirs)| (permille(ours), permille(theirs)))
 }
 
-/// Answers of all dialects, then the speed. With `is_telling`, what is not right is printed.
-pub fn run(is_telling: bool, rounds: u32, mut show: impl FnMut(Figure)) {
+/// Checks the answers in all dialects, then the speed. `is_verbose` prints our failures.
+pub fn run(is_verbose: bool, rounds: u32, mut show: impl FnMut(Figure)) {
     let peer = "visit_relations";
     for dialect in DIALECTS {
-        let [wrong, unknown] = judge(dialect, is_telling);
+        let [wrong, unknown] = check_answers(dialect, is_verbose);
         for (what, pair, goal) in [("wrong", wrong, 0.0), ("unknown", unknown, 20.0)] {
             let case = format!("{dialect:?}, {STATEMENTS} statements, {what}");
             let figure = Paired::new(BENCH, case, "permille", peer).fewer_is_better(&[pair]);
@@ -394,7 +394,7 @@ pub fn run(is_telling: bool, rounds: u32, mut show: impl FnMut(Figure)) {
         }) / 1e3
     };
     let known = || timed(30_000, |_| drop(black_box(analyser.analyse(TYPICAL)))) / 1e3;
-    // Another number each time, as a program without parameters has it.
+    // Vary a literal each time, as a program without bind parameters does.
     let of_known_shape = || {
         let other = |word| drop(black_box(analyser.analyse(&format!("{TYPICAL}{word}"))));
         timed(10_000, other) / 1e3
@@ -412,9 +412,12 @@ pub fn run(is_telling: bool, rounds: u32, mut show: impl FnMut(Figure)) {
         ("new", &anew),
     ];
     for (case, ours) in cases {
-        let board = play_in_turns(rounds, vec![play_as("ours", ours), play_as(peer, theirs)]);
+        let results = run_interleaved(
+            rounds,
+            vec![contender_of("ours", ours), contender_of(peer, theirs)],
+        );
         let name = format!("{} B, {case}", TYPICAL.len());
-        for figure in board.first_with_all(BENCH, &name, &[micros]) {
+        for figure in results.compare_with_all(BENCH, &name, &[micros]) {
             show(match case {
                 "known text" => figure.with_goal(Goal::AtMost(1.0)),
                 _ => figure,

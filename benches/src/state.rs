@@ -1,4 +1,4 @@
-//! Replicated state: three processes with TLS and fsync, and clients that are none of them, beside
+//! Replicated state in three processes with TLS and fsync, used by external clients, compared with
 //! etcd as Debian ships it.
 //!
 //! Each client waits for one operation before the next, on a key of its own, with 256 bytes. Both
@@ -13,22 +13,22 @@ mod processes;
 
 use std::time::Duration;
 
-use crate::comparison::{Board, Contender, Figure, Goal, Measure, Paired, play_in_turns};
+use crate::comparison::{Contender, Figure, Goal, Measure, Paired, Results, run_interleaved};
 use load::{Kind, Load, Outcome};
 
 pub use ours::{MAP, Nodes, runtime, serve as serve_node};
 pub use processes::free_port;
 
-/// Of both clusters.
+/// The size of each cluster.
 const NODES: u64 = 3;
 
 /// A cluster, and what its users do with it.
 trait Store {
-    /// Lets so many clients play.
-    fn play(&mut self, load: &Load) -> Outcome;
+    /// Runs the clients that `load` describes.
+    fn run_load(&mut self, load: &Load) -> Outcome;
     /// Kills the leader by `kill -9` while clients write, starts it again, and returns the longest
     /// time without an acknowledgement.
-    fn lose_leader(&mut self) -> Duration;
+    fn kill_leader(&mut self) -> Duration;
 }
 
 const MEASURES: [Measure; 3] = [
@@ -72,11 +72,11 @@ pub fn run(rounds: u32, seconds: f64, only: &str, mut show: impl FnMut(Figure)) 
         let load = Load {
             kind,
             clients,
-            lasts: Duration::from_secs_f64(seconds),
+            duration: Duration::from_secs_f64(seconds),
         };
-        let board = compare(rounds, &load, &mut ours, &mut theirs);
+        let results = compare(rounds, &load, &mut ours, &mut theirs);
         let goals = [Some(goal), Some(4.0).filter(|_| clients > 1), None];
-        let figures = board.first_with_all("state", &case, &MEASURES);
+        let figures = results.compare_with_all("state", &case, &MEASURES);
         for (figure, goal) in figures.into_iter().zip(goals) {
             show(match goal {
                 Some(goal) => figure.with_goal(Goal::Ratio(goal)),
@@ -89,7 +89,7 @@ pub fn run(rounds: u32, seconds: f64, only: &str, mut show: impl FnMut(Figure)) 
         let mut gaps = Vec::new();
         for _ in 0..rounds {
             let millis = |gap: Duration| gap.as_secs_f64() * 1000.0;
-            gaps.push((millis(ours.lose_leader()), millis(theirs.lose_leader())));
+            gaps.push((millis(ours.kill_leader()), millis(theirs.kill_leader())));
         }
         let name = format!("{case}, longest gap");
         let figure = Paired::new("state", name, "ms", "etcd").less_is_better(&gaps);
@@ -102,17 +102,17 @@ pub fn run(rounds: u32, seconds: f64, only: &str, mut show: impl FnMut(Figure)) 
     }
 }
 
-fn compare(rounds: u32, load: &Load, ours: &mut impl Store, theirs: &mut impl Store) -> Board {
+fn compare(rounds: u32, load: &Load, ours: &mut impl Store, theirs: &mut impl Store) -> Results {
     let values = |outcome: Outcome| vec![outcome.rate, outcome.p99_ms, outcome.processor_us];
     let contenders = vec![
         Contender {
             name: "quorate",
-            play: Box::new(move || values(ours.play(load))),
+            run: Box::new(move || values(ours.run_load(load))),
         },
         Contender {
             name: "etcd",
-            play: Box::new(move || values(theirs.play(load))),
+            run: Box::new(move || values(theirs.run_load(load))),
         },
     ];
-    play_in_turns(rounds, contenders)
+    run_interleaved(rounds, contenders)
 }

@@ -4,48 +4,48 @@
 //! `link` is the connection machine with TLS over one socket and one task; `api` is the whole way,
 //! from a handle of one node to the queue of another's host.
 //!
-//! Each contender plays a turn of about the same length: how much it does in a turn follows the
-//! rate of its turn before.
+//! Each run of a contender takes about the same time, because its amount of work follows from the
+//! rate of its previous run.
 
 pub mod api;
 mod bare;
 mod certificates;
 mod end;
-mod heard;
 mod link;
 mod pacing;
 mod rows;
 mod theirs;
+mod urgent;
 
 use std::time::{Duration, Instant};
 
 use cpu_time::ProcessTime;
 
 pub use self::certificates::Certificates;
-use self::rows::{Row, Turns};
+use self::rows::{Row, Runner};
 use crate::comparison::Figure;
 
-/// The rows whose names contain `only`, each shown when it is played.
+/// Runs the rows whose name contains `only`, and passes their figures to `show`.
 pub fn run(rounds: u32, seconds: f64, only: &str, show: impl FnMut(Figure)) {
     let certificates = Certificates::new();
-    let turns = Turns {
+    let runner = Runner {
         certificates: &certificates,
         rounds,
         span: Duration::from_secs_f64(seconds.clamp(0.05, 60.0)),
     };
     let rows = Row::ALL.into_iter().filter(|row| row.name().contains(only));
-    rows.flat_map(|row| turns.play(row)).for_each(show);
+    rows.flat_map(|row| runner.run(row)).for_each(show);
 }
 
-/// Time, and the processor's time of the whole process.
-struct Watch {
+/// Measures wall-clock time and the CPU time of the whole process.
+struct Stopwatch {
     start: Instant,
     cpu: ProcessTime,
 }
 
-impl Watch {
-    fn start() -> Watch {
-        Watch {
+impl Stopwatch {
+    fn start() -> Stopwatch {
+        Stopwatch {
             start: Instant::now(),
             cpu: ProcessTime::now(),
         }
@@ -53,14 +53,14 @@ impl Watch {
 
     /// The rate, and the processor time per unit in nanoseconds.
     fn read(&self, count: u64) -> Vec<f64> {
-        let (took, burnt) = (self.start.elapsed(), self.cpu.elapsed());
+        let (took, cpu) = (self.start.elapsed(), self.cpu.elapsed());
         let count = count as f64;
-        vec![count / took.as_secs_f64(), burnt.as_nanos() as f64 / count]
+        vec![count / took.as_secs_f64(), cpu.as_nanos() as f64 / count]
     }
 }
 
-/// Nanoseconds since some moment, the same for all threads.
-fn clock() -> u64 {
+/// Nanoseconds since the first call, comparable between threads.
+fn now_ns() -> u64 {
     static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
     let start = START.get_or_init(Instant::now);
     u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX)

@@ -1,4 +1,4 @@
-//! Who chooses: our strategies through their own code, and the rules of others as small models.
+//! Balancing policies: our strategies run their real code, the others are small models.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use quorate_core::time::Time;
 
 use super::simulation::{Nanos, Random};
 
-/// What only an oracle, or a probe, can see.
-pub struct Seen<'a> {
+/// The true load of each server, which only an oracle or a probe can see.
+pub struct ServerLoads<'a> {
     pub pending: &'a dyn Fn(usize) -> usize,
 }
 
@@ -22,11 +22,11 @@ pub enum Token {
 }
 
 pub trait Policy {
-    fn pick(&mut self, now: Nanos, router: usize, seen: &Seen<'_>) -> (usize, Token);
+    fn pick(&mut self, now: Nanos, router: usize, loads: &ServerLoads<'_>) -> (usize, Token);
     fn done(&mut self, now: Nanos, router: usize, token: Token, pending: usize);
     fn fail(&mut self, now: Nanos, router: usize, token: Token);
     fn gossip(&mut self, _pending: &[usize]) {}
-    /// A second has passed.
+    /// Called once per simulated second.
     fn refresh(&mut self, _now: Nanos) {}
     fn join(&mut self, _now: Nanos, _server: usize) {}
     fn leave(&mut self, _now: Nanos, _server: usize) {}
@@ -39,7 +39,7 @@ pub struct Ours {
     request: Request,
 }
 
-/// Long after every slow start.
+/// Offset added to the clock, so that the slow start of the initial servers is over.
 const START: Nanos = 100_000_000_000;
 
 fn peer(server: usize) -> Peer {
@@ -67,7 +67,7 @@ impl Ours {
         let mut random = Random::new(seed ^ 77);
         let new = |_| {
             let routes = Routes::new(Viewpoint::default(), Time::ZERO);
-            (routes, random.word() >> 32)
+            (routes, random.next_u64() >> 32)
         };
         let mut ours = Ours {
             balance,
@@ -87,12 +87,12 @@ impl Ours {
 }
 
 impl Policy for Ours {
-    fn pick(&mut self, now: Nanos, router: usize, _: &Seen<'_>) -> (usize, Token) {
-        let (routes, word) = &mut self.routers[router];
-        *word += 1;
+    fn pick(&mut self, now: Nanos, router: usize, _: &ServerLoads<'_>) -> (usize, Token) {
+        let (routes, counter) = &mut self.routers[router];
+        *counter += 1;
         let now = Time(START + now);
         let pick = routes
-            .pick(&self.request, now, *word)
+            .pick(&self.request, now, *counter)
             .expect("somebody is there");
         let server = pick.target().peer.node.0 as usize - 1;
         (server, Token::Ours(pick.begin(now)))
@@ -134,13 +134,13 @@ impl Policy for Ours {
 pub enum Rule {
     /// The fewest requests in flight, of all routers.
     Oracle,
-    /// The best of what gossip said last.
+    /// The fewest requests in flight according to the latest gossip.
     BestScore,
-    /// Two random ones by own requests in flight.
+    /// Power of two choices, by this router's requests in flight.
     TwoByConnections,
-    /// Two random ones by own requests in flight times peak-EWMA, as tower and Finagle have it.
+    /// Power of two choices, by requests in flight times peak-EWMA, as in tower and Finagle.
     TwoByPeakEwma,
-    /// Three probes for each request: the coldest of those that are not hot, by latency.
+    /// Probes three servers per request and picks the fastest one that is not hot.
     Prequal,
 }
 
@@ -151,7 +151,7 @@ pub struct Model {
     is_member: Vec<bool>,
     gossiped: Vec<usize>,
     /// Per router and server: requests in flight, the EWMA, and when it was updated.
-    known: Vec<Vec<(usize, f64, Nanos)>>,
+    stats: Vec<Vec<(usize, f64, Nanos)>>,
 }
 
 /// How fast a peak is forgotten (tower's and Finagle's default).
@@ -164,11 +164,11 @@ impl Model {
             random: Random::new(seed ^ 99),
             is_member: vec![true; servers],
             gossiped: vec![0; servers],
-            known: vec![vec![(0, 10e6, 0); servers]; routers],
+            stats: vec![vec![(0, 10e6, 0); servers]; routers],
         }
     }
 
-    fn any(&mut self) -> usize {
+    fn random_member(&mut self) -> usize {
         loop {
             let server = self.random.below(self.is_member.len());
             if self.is_member[server] {
@@ -179,26 +179,26 @@ impl Model {
 
     fn end(&mut self, now: Nanos, router: usize, token: &Token) {
         if let Token::Theirs { server, since } = token {
-            let (in_flight, ewma, at) = &mut self.known[router][*server];
+            let (in_flight, ewma, at) = &mut self.stats[router][*server];
             *in_flight -= 1;
             let latency = (now - since) as f64;
-            let keeps = (-((now - *at) as f64) / DECAY).exp();
+            let weight = (-((now - *at) as f64) / DECAY).exp();
             *ewma = if latency > *ewma {
                 latency
             } else {
-                *ewma * keeps + latency * (1.0 - keeps)
+                *ewma * weight + latency * (1.0 - weight)
             };
             *at = now;
         }
     }
 
-    fn choose(&mut self, router: usize, seen: &Seen<'_>) -> usize {
+    fn choose(&mut self, router: usize, loads: &ServerLoads<'_>) -> usize {
         let members = |is_member: &[bool]| {
             let all = is_member.iter().enumerate().filter(|it| *it.1);
             all.map(|it| it.0).collect::<Vec<_>>()
         };
-        let (a, b) = (self.any(), self.any());
-        let known = &self.known[router];
+        let (a, b) = (self.random_member(), self.random_member());
+        let stats = &self.stats[router];
         match self.rule {
             Rule::Oracle => {
                 let turn = self.random.below(self.is_member.len());
@@ -206,7 +206,7 @@ impl Model {
                 let order = all.iter().cycle().skip(turn).take(all.len());
                 order
                     .copied()
-                    .min_by_key(|it| (seen.pending)(*it))
+                    .min_by_key(|it| (loads.pending)(*it))
                     .unwrap_or(a)
             }
             Rule::BestScore => {
@@ -216,24 +216,24 @@ impl Model {
                     .unwrap_or(a)
             }
             Rule::TwoByConnections => {
-                if known[b].0 < known[a].0 {
+                if stats[b].0 < stats[a].0 {
                     b
                 } else {
                     a
                 }
             }
             Rule::TwoByPeakEwma => {
-                let cost = |it: usize| (known[it].0 as f64 + 1.0) * known[it].1;
+                let cost = |it: usize| (stats[it].0 as f64 + 1.0) * stats[it].1;
                 if cost(b) < cost(a) { b } else { a }
             }
             Rule::Prequal => {
-                let c = self.any();
-                let known = &self.known[router];
-                let probes = [a, b, c].map(|it| ((seen.pending)(it), known[it].1, it));
-                // Hot is what has more in flight than six tenths of all.
+                let c = self.random_member();
+                let stats = &self.stats[router];
+                let probes = [a, b, c].map(|it| ((loads.pending)(it), stats[it].1, it));
+                // A server is hot if its requests in flight exceed the 60th percentile.
                 let mut all = members(&self.is_member)
                     .into_iter()
-                    .map(|it| (seen.pending)(it))
+                    .map(|it| (loads.pending)(it))
                     .collect::<Vec<_>>();
                 all.sort_unstable();
                 let hot = all[(all.len() * 6 / 10).min(all.len() - 1)];
@@ -248,9 +248,9 @@ impl Model {
 }
 
 impl Policy for Model {
-    fn pick(&mut self, now: Nanos, router: usize, seen: &Seen<'_>) -> (usize, Token) {
-        let server = self.choose(router, seen);
-        self.known[router][server].0 += 1;
+    fn pick(&mut self, now: Nanos, router: usize, loads: &ServerLoads<'_>) -> (usize, Token) {
+        let server = self.choose(router, loads);
+        self.stats[router][server].0 += 1;
         (server, Token::Theirs { server, since: now })
     }
 

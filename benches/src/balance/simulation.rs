@@ -1,19 +1,18 @@
-//! Servers and routers in simulated time. A server has eight workers and one queue; work takes 10 ms
-//! on average, exponentially distributed, times how slow the server is. Requests come at random
-//! moments to random routers, and the network takes no time: what remains is the choice.
+//! Servers and routers in simulated time. A server has eight workers and one queue; work takes
+//! 10 ms on average, exponentially distributed, times how slow the server is. Requests come
+//! at random moments to random routers, and the network takes no time: only the policy matters.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-use super::policies::{Policy, Seen, Token};
+use super::policies::{Policy, ServerLoads, Token};
 
-/// Nanoseconds.
 pub type Nanos = u64;
 pub const SECOND: Nanos = 1_000_000_000;
 const WORKERS: u32 = 8;
-const WORK: f64 = 10_000_000.0;
-/// Nobody waits longer.
-const GIVE_UP: Nanos = 20 * SECOND;
+const MEAN_WORK_NS: f64 = 10_000_000.0;
+/// The cap on recorded latencies. A request that times out is recorded with this value.
+const LATENCY_MAX: Nanos = 20 * SECOND;
 
 /// What happens to the servers.
 #[derive(Clone, Debug)]
@@ -32,7 +31,7 @@ pub struct Scenario {
     /// How old gossiped scores are.
     pub gossip_age: Nanos,
     pub routers: usize,
-    /// Part of the capacity that is asked for.
+    /// The offered load, as a fraction of the total capacity.
     pub load: f64,
     pub seconds: u64,
 }
@@ -54,16 +53,16 @@ impl Scenario {
     }
 }
 
-/// What came of a run.
+/// The measurements of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// Milliseconds.
+    /// Latency in milliseconds, like `p99` and `p999`.
     pub p50: f64,
     pub p99: f64,
     pub p999: f64,
     /// The most that one server got in one second, over its share by capacity.
     pub busiest: f64,
-    /// Of 1000 requests, how many failed or were given up.
+    /// Failed or timed-out requests per 1000 recorded latencies.
     pub failed: f64,
 }
 
@@ -75,7 +74,7 @@ impl Random {
         Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
-    pub fn word(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -84,12 +83,12 @@ impl Random {
     }
 
     pub fn below(&mut self, bound: usize) -> usize {
-        (self.word() % bound.max(1) as u64) as usize
+        (self.next_u64() % bound.max(1) as u64) as usize
     }
 
     /// Exponentially distributed with mean 1.
     fn exponential(&mut self) -> f64 {
-        let uniform = ((self.word() >> 11) as f64 + 1.0) / (1_u64 << 53) as f64;
+        let uniform = ((self.next_u64() >> 11) as f64 + 1.0) / (1_u64 << 53) as f64;
         -uniform.ln()
     }
 }
@@ -118,40 +117,40 @@ impl Server {
 enum Event {
     Arrival,
     Done { server: usize, job: Job },
-    GivenUp { job: Job },
+    TimedOut { job: Job },
     Antagonists,
     Gossip,
-    Change(u64),
+    SecondElapsed(u64),
 }
 
-struct Due(Nanos, u64, Event);
+struct Scheduled(Nanos, u64, Event);
 
-impl PartialEq for Due {
-    fn eq(&self, other: &Due) -> bool {
+impl PartialEq for Scheduled {
+    fn eq(&self, other: &Scheduled) -> bool {
         (self.0, self.1) == (other.0, other.1)
     }
 }
 
-impl Eq for Due {}
+impl Eq for Scheduled {}
 
-impl PartialOrd for Due {
-    fn partial_cmp(&self, other: &Due) -> Option<std::cmp::Ordering> {
+impl PartialOrd for Scheduled {
+    fn partial_cmp(&self, other: &Scheduled) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Due {
-    fn cmp(&self, other: &Due) -> std::cmp::Ordering {
+impl Ord for Scheduled {
+    fn cmp(&self, other: &Scheduled) -> std::cmp::Ordering {
         (self.0, self.1).cmp(&(other.0, other.1))
     }
 }
 
-struct World<'a> {
+struct Simulation<'a> {
     scenario: &'a Scenario,
     servers: Vec<Server>,
     random: Random,
-    due: BinaryHeap<Reverse<Due>>,
-    number: u64,
+    events: BinaryHeap<Reverse<Scheduled>>,
+    sequence: u64,
     latencies: Vec<u64>,
     failed: u64,
     /// Requests of each server in this second.
@@ -170,33 +169,33 @@ pub fn run(scenario: &Scenario, seed: u64, policy: &mut dyn Policy) -> Outcome {
             is_alive: !(scenario.joins_cold && index + 1 == scenario.slowness.len()),
             ..Server::default()
         });
-    let mut world = World {
+    let mut simulation = Simulation {
         scenario,
         servers: servers.collect(),
         random: Random::new(seed),
-        due: BinaryHeap::new(),
-        number: 0,
+        events: BinaryHeap::new(),
+        sequence: 0,
         latencies: Vec::new(),
         failed: 0,
         window: vec![0; scenario.slowness.len()],
         busiest: 0.0,
     };
-    world.plan(0, Event::Arrival);
-    world.plan(0, Event::Gossip);
-    world.plan(0, Event::Antagonists);
+    simulation.schedule(0, Event::Arrival);
+    simulation.schedule(0, Event::Gossip);
+    simulation.schedule(0, Event::Antagonists);
     for second in 1..=scenario.seconds {
-        world.plan(second * SECOND, Event::Change(second));
+        simulation.schedule(second * SECOND, Event::SecondElapsed(second));
     }
     if scenario.joins_cold {
         policy.leave(0, scenario.slowness.len() - 1);
     }
-    while let Some(Reverse(Due(now, _, event))) = world.due.pop() {
+    while let Some(Reverse(Scheduled(now, _, event))) = simulation.events.pop() {
         if now > scenario.seconds * SECOND {
             break;
         }
-        world.step(now, event, policy);
+        simulation.step(now, event, policy);
     }
-    let mut sorted = std::mem::take(&mut world.latencies);
+    let mut sorted = std::mem::take(&mut simulation.latencies);
     sorted.sort_unstable();
     let quantile = |permille: usize| {
         let at = (sorted.len() * permille / 1000).min(sorted.len().saturating_sub(1));
@@ -206,15 +205,16 @@ pub fn run(scenario: &Scenario, seed: u64, policy: &mut dyn Policy) -> Outcome {
         p50: quantile(500),
         p99: quantile(990),
         p999: quantile(999),
-        busiest: world.busiest,
-        failed: world.failed as f64 * 1000.0 / sorted.len().max(1) as f64,
+        busiest: simulation.busiest,
+        failed: simulation.failed as f64 * 1000.0 / sorted.len().max(1) as f64,
     }
 }
 
-impl World<'_> {
-    fn plan(&mut self, at: Nanos, event: Event) {
-        self.number += 1;
-        self.due.push(Reverse(Due(at, self.number, event)));
+impl Simulation<'_> {
+    fn schedule(&mut self, at: Nanos, event: Event) {
+        self.sequence += 1;
+        self.events
+            .push(Reverse(Scheduled(at, self.sequence, event)));
     }
 
     /// Requests per nanosecond that all servers can do.
@@ -225,20 +225,20 @@ impl World<'_> {
             1.0
         };
         let speeds = self.scenario.slowness.iter().map(|slowness| 1.0 / slowness);
-        f64::from(WORKERS) / WORK * slowed * speeds.sum::<f64>()
+        f64::from(WORKERS) / MEAN_WORK_NS * slowed * speeds.sum::<f64>()
     }
 
     fn step(&mut self, now: Nanos, event: Event, policy: &mut dyn Policy) {
         match event {
             Event::Arrival => {
                 let gap = self.random.exponential() / (self.capacity() * self.scenario.load);
-                self.plan(now + gap as u64 + 1, Event::Arrival);
+                self.schedule(now + gap as u64 + 1, Event::Arrival);
                 self.arrive(now, policy);
             }
             Event::Done { server, job } => self.finish(now, server, job, policy),
-            Event::GivenUp { job } => {
+            Event::TimedOut { job } => {
                 self.failed += 1;
-                self.latencies.push(GIVE_UP);
+                self.latencies.push(LATENCY_MAX);
                 policy.fail(now, job.router, job.token);
             }
             Event::Antagonists => {
@@ -247,17 +247,17 @@ impl World<'_> {
                         self.servers[index].antagonist_until = now + SECOND;
                     }
                 }
-                self.plan(now + SECOND, Event::Antagonists);
+                self.schedule(now + SECOND, Event::Antagonists);
             }
             Event::Gossip => {
                 let pending: Vec<usize> = self.servers.iter().map(Server::pending).collect();
                 policy.gossip(&pending);
-                self.plan(now + self.scenario.gossip_age, Event::Gossip);
+                self.schedule(now + self.scenario.gossip_age, Event::Gossip);
             }
-            Event::Change(second) => {
+            Event::SecondElapsed(second) => {
                 self.close_window(second);
                 policy.refresh(now);
-                self.change(now, second, policy);
+                self.change_membership(now, second, policy);
             }
         }
     }
@@ -265,8 +265,8 @@ impl World<'_> {
     fn arrive(&mut self, now: Nanos, policy: &mut dyn Policy) {
         let router = self.random.below(self.scenario.routers);
         let pending = |server: usize| self.servers[server].pending();
-        let seen = Seen { pending: &pending };
-        let (server, token) = policy.pick(now, router, &seen);
+        let loads = ServerLoads { pending: &pending };
+        let (server, token) = policy.pick(now, router, &loads);
         self.window[server] += 1;
         let job = Job {
             since: now,
@@ -280,7 +280,7 @@ impl World<'_> {
             return policy.fail(now + 50_000, router, job.token);
         }
         if !self.servers[server].is_alive {
-            return self.plan(now + SECOND, Event::GivenUp { job });
+            return self.schedule(now + SECOND, Event::TimedOut { job });
         }
         if self.servers[server].working < WORKERS {
             self.servers[server].working += 1;
@@ -293,8 +293,8 @@ impl World<'_> {
     fn work(&mut self, now: Nanos, server: usize, job: Job) {
         let it = &self.servers[server];
         let slowed = if it.antagonist_until > now { 3.0 } else { 1.0 };
-        let took = self.random.exponential() * WORK * it.slowness * slowed;
-        self.plan(now + took as u64, Event::Done { server, job });
+        let took = self.random.exponential() * MEAN_WORK_NS * it.slowness * slowed;
+        self.schedule(now + took as u64, Event::Done { server, job });
     }
 
     fn finish(&mut self, now: Nanos, server: usize, job: Job, policy: &mut dyn Policy) {
@@ -302,7 +302,7 @@ impl World<'_> {
             return policy.fail(now, job.router, job.token);
         }
         if now > 3 * SECOND {
-            self.latencies.push((now - job.since).min(GIVE_UP));
+            self.latencies.push((now - job.since).min(LATENCY_MAX));
         }
         let pending = self.servers[server].pending();
         policy.done(now, job.router, job.token, pending);
@@ -312,10 +312,10 @@ impl World<'_> {
         }
     }
 
-    /// A second is over: who got most of what it should have got?
+    /// Ends a one-second window and records the highest ratio of requests to fair share.
     fn close_window(&mut self, second: u64) {
         let total: u64 = self.window.iter().sum();
-        // The dead have no share.
+        // Dead servers have no share.
         let speed = |server: &Server| f64::from(u8::from(server.is_alive)) / server.slowness;
         let speeds: f64 = self.servers.iter().map(speed).sum();
         for (server, count) in self.servers.iter().zip(&mut self.window) {
@@ -328,7 +328,7 @@ impl World<'_> {
         }
     }
 
-    fn change(&mut self, now: Nanos, second: u64, policy: &mut dyn Policy) {
+    fn change_membership(&mut self, now: Nanos, second: u64, policy: &mut dyn Policy) {
         let last = self.servers.len() - 1;
         if self.scenario.joins_cold && second == 10 {
             let cold_until = now + 3 * SECOND;
@@ -344,7 +344,7 @@ impl World<'_> {
                     10 => {
                         self.servers[server].is_alive = false;
                         for job in std::mem::take(&mut self.servers[server].queue) {
-                            self.plan(now + SECOND, Event::GivenUp { job });
+                            self.schedule(now + SECOND, Event::TimedOut { job });
                         }
                     }
                     13 => policy.leave(now, server),

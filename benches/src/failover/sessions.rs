@@ -1,5 +1,5 @@
-//! Ten thousand sessions of 4 KiB, of which one node of four answers for a part, until `kill -9`
-//! ends it. A client then asks another node for each of them.
+//! Four nodes hold 10,000 sessions of 4 KiB. One node is killed with `kill -9`, and a client then
+//! resumes every session through another node.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +12,10 @@ use crate::state::{self, Nodes};
 
 const SESSIONS: usize = 10_000;
 const STATE_BYTES: usize = 4096;
-/// So many are saved, or asked for, at the same time.
-const AT_ONCE: usize = 64;
+/// The number of sessions that are saved or resumed concurrently.
+const CONCURRENCY: usize = 64;
 
-/// How long it takes until the last session goes on, and until the last but one percent.
+/// Measures the time until all sessions are resumed, and until 99 % are.
 pub fn run(rounds: u32) -> Vec<Figure> {
     let runtime = state::runtime();
     let took: Vec<(f64, f64)> = (0..rounds).map(|_| runtime.block_on(round())).collect();
@@ -37,7 +37,7 @@ async fn round() -> (f64, f64) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let all = (0..SESSIONS).collect();
-    let opened = each(&manager, all, |manager, _| async move {
+    let opened = retry_each(&manager, all, |manager, _| async move {
         let mut session = manager.sessions().open().await?;
         session.save(1, vec![7; STATE_BYTES], "done").await?;
         Ok(session.id())
@@ -45,7 +45,7 @@ async fn round() -> (f64, f64) {
     let ids: Vec<SessionId> = opened.await.into_iter().map(|(id, _)| id).collect();
     nodes.processes.kill(1);
     let killed = Instant::now();
-    let resumed = each(&manager, ids, |manager, id| async move {
+    let resumed = retry_each(&manager, ids, |manager, id| async move {
         let session = manager.sessions().resume(id).await?;
         assert_eq!(session.state().len(), STATE_BYTES, "nothing is lost");
         assert_eq!(session.turn(1), Turn::Done(b"done".to_vec().into()));
@@ -58,8 +58,8 @@ async fn round() -> (f64, f64) {
     (millis(SESSIONS - 1), millis(SESSIONS * 99 / 100))
 }
 
-/// Does something with each of these, again until it succeeds, and says when that was.
-async fn each<T, R, F>(
+/// Retries `work` on each item until it succeeds. Returns each result with its completion time.
+async fn retry_each<T, R, F>(
     manager: &ClusterNetworkManager,
     all: Vec<T>,
     work: impl Fn(ClusterNetworkManager, T) -> F + Copy + Send + 'static,
@@ -70,7 +70,7 @@ where
     F: Future<Output = Result<R, Error>> + Send,
 {
     let mut tasks = JoinSet::new();
-    for part in all.chunks(all.len().div_ceil(AT_ONCE)) {
+    for part in all.chunks(all.len().div_ceil(CONCURRENCY)) {
         let (manager, part) = (manager.clone(), part.to_vec());
         tasks.spawn(async move {
             let mut done = Vec::new();

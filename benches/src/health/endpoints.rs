@@ -1,5 +1,5 @@
-//! How long the endpoints take to answer while hosts talk as fast as they can, beside the same node
-//! while they are silent.
+//! Response times of the HTTP endpoints while the application sends messages at full speed,
+//! compared with an idle node.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,16 +16,17 @@ use crate::transport::{Certificates, api};
 
 /// A health check needs the first, Prometheus the second.
 const PATHS: [&str; 2] = ["/readyz", "/metrics"];
-/// How long a node is asked.
+/// How long the endpoint is polled.
 const SPAN: Duration = Duration::from_secs(2);
-/// From one request to the next.
+/// The pause between a response and the next request.
 const PAUSE: Duration = Duration::from_millis(2);
 
 pub fn run(rounds: u32) -> Vec<Figure> {
     let certificates = Certificates::new();
     let figure = |path: &'static str| {
         let pairs = (0..rounds).map(|_| {
-            let [busy, silent] = [true, false].map(|is_busy| answers(&certificates, path, is_busy));
+            let [busy, silent] =
+                [true, false].map(|is_busy| response_times(&certificates, path, is_busy));
             (
                 quantile(&mut busy.clone(), 990),
                 quantile(&mut silent.clone(), 990),
@@ -40,7 +41,7 @@ pub fn run(rounds: u32) -> Vec<Figure> {
 }
 
 /// How long each answer took, in milliseconds.
-fn answers(certificates: &Certificates, path: &'static str, is_busy: bool) -> Vec<f64> {
+fn response_times(certificates: &Certificates, path: &'static str, is_busy: bool) -> Vec<f64> {
     let is_over = Arc::new(AtomicBool::new(false));
     let over = is_over.clone();
     api::both::<TokioRuntime, _, _, _>(
@@ -51,10 +52,10 @@ fn answers(certificates: &Certificates, path: &'static str, is_busy: bool) -> Ve
             hello.expect("it arrives");
             let endpoints = manager.http_addr().expect("an address");
             let (done, asked) = async_channel::bounded::<()>(1);
-            let asking = std::thread::spawn(move || {
-                let spans = ask(endpoints, path);
+            let poller = std::thread::spawn(move || {
+                let latencies = poll_endpoint(endpoints, path);
                 drop(done);
-                spans
+                latencies
             });
             let bodies = vec![[7; 100]; 512];
             while is_busy && !asked.is_closed() {
@@ -66,7 +67,7 @@ fn answers(certificates: &Certificates, path: &'static str, is_busy: bool) -> Ve
             over.store(true, Ordering::Relaxed);
             let last = manager.send_message(to, address, b"over").await;
             last.expect("it arrives");
-            asking.join().expect("it asked")
+            poller.join().expect("it asked")
         },
         move |manager| async move {
             let (messages, mut taken) = (manager.messages(), Vec::new());
@@ -78,8 +79,8 @@ fn answers(certificates: &Certificates, path: &'static str, is_busy: bool) -> Ve
     )
 }
 
-fn ask(endpoints: SocketAddr, path: &str) -> Vec<f64> {
-    let (since, mut spans) = (Instant::now(), Vec::new());
+fn poll_endpoint(endpoints: SocketAddr, path: &str) -> Vec<f64> {
+    let (since, mut latencies) = (Instant::now(), Vec::new());
     while since.elapsed() < SPAN {
         let begun = Instant::now();
         let mut stream = TcpStream::connect(endpoints).expect("it listens");
@@ -91,8 +92,8 @@ fn ask(endpoints: SocketAddr, path: &str) -> Vec<f64> {
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).expect("it answers");
         assert!(answer.starts_with(b"HTTP/1.1 200"), "{path}");
-        spans.push(begun.elapsed().as_secs_f64() * 1_000.0);
+        latencies.push(begun.elapsed().as_secs_f64() * 1_000.0);
         std::thread::sleep(PAUSE);
     }
-    spans
+    latencies
 }

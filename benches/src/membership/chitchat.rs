@@ -11,13 +11,13 @@ use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig
 use super::machine::cpu_time;
 use super::rows::idle::Cost;
 
-/// How it is called in the figures.
+/// Its name in the figures.
 pub const NAME: &str = "chitchat 0.13";
 
 const WARM_UP: Duration = Duration::from_secs(30);
 const SPAN: Duration = Duration::from_secs(60);
 
-/// What a cluster costs in which nothing happens; the CPU includes tokio.
+/// Measures the cost of an idle cluster. The CPU time includes tokio.
 pub fn idle(size: usize) -> Cost {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()

@@ -70,7 +70,6 @@ impl Runtime<Id> for Host<'_> {
     }
 }
 
-/// One node.
 pub struct Peer {
     me: Node,
     foca: Foca<Id, PostcardCodec, SmallRng, NoCustomBroadcast>,
@@ -104,7 +103,7 @@ impl Machine for Peer {
     }
 
     fn receive(&mut self, now: Time, _: Node, packet: &[u8], out: &mut Out<Self::Timer>) {
-        // Its errors are complaints about packets; the network sends none that is damaged.
+        // foca's errors only report bad packets, and this network corrupts none.
         let _ = self.foca.handle_data(packet, Host { now, out });
     }
 

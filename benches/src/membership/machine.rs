@@ -1,4 +1,4 @@
-//! What a contender is to the network: a machine with packets, timers and a member list.
+//! The interface between the simulated network and a membership implementation.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub struct Out<T> {
     pub timers: Vec<(Time, T)>,
     /// Connections to open.
     pub dials: Vec<Node>,
-    /// What the machine says it found out.
+    /// The membership changes that the machine reports.
     pub events: Vec<Event>,
 }
 
@@ -35,24 +35,24 @@ impl<T> Default for Out<T> {
 /// A change of a member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A probe of the node failed, or someone said so.
+    /// A probe of the node failed, or another member reported it as suspect.
     Suspected(Node),
     /// It is declared dead.
     Died(Node),
     /// It is a live member again, or for the first time.
     Joined(Node),
-    /// What came of several changes, as one.
+    /// A new view, which batches several changes.
     View,
 }
 
 /// How a machine is built.
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
-    /// The size of the cluster, for those who must be told.
+    /// The size of the cluster, which foca needs for its configuration.
     pub size: usize,
-    /// Of its randomness.
+    /// The seed of its random generator.
     pub seed: u64,
-    /// Which parts of Lifeguard work, and how patient it is.
+    /// The failure detector's settings.
     pub detector: Detector,
 }
 
@@ -67,9 +67,9 @@ pub enum Detector {
         health: bool,
         /// Suspicion that shrinks with confirmations.
         dogpile: bool,
-        /// Suspects hear of it on the next ping.
+        /// The buddy system: a ping tells a suspected member of the suspicion.
         buddy: bool,
-        /// Relays say no.
+        /// Relays of an indirect probe send a nack if the target does not answer.
         nacks: bool,
     },
 }
@@ -79,16 +79,16 @@ pub trait Machine: Sized {
     /// What its timers carry.
     type Timer;
 
-    /// How it is called in the figures.
+    /// Its name in the figures.
     const NAME: &'static str;
 
-    /// A machine that knows itself alone.
+    /// Creates a machine whose member list holds only itself.
     fn new(node: Node, setup: &Setup) -> Self;
 
-    /// It begins, and reaches for the seed.
+    /// Starts the machine, which joins through `seed` if there is one.
     fn start(&mut self, now: Time, seed: Option<Node>, out: &mut Out<Self::Timer>);
 
-    /// It is told of all members without a network, and that is no news to anyone.
+    /// Adds the first `size` nodes to the member list directly, without network traffic.
     fn preload(&mut self, now: Time, size: usize, out: &mut Out<Self::Timer>);
 
     /// A packet arrived.

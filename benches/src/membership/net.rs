@@ -19,7 +19,7 @@ const LATENCY_MIN: Duration = Duration::from_micros(200);
 const LATENCY_MAX: Duration = Duration::from_micros(1000);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-enum Happening<T> {
+enum Input<T> {
     Packet { from: Node, bytes: Rc<[u8]> },
     Timer(T),
     LinkUp { other: Node, dialed: bool },
@@ -30,7 +30,7 @@ struct Entry<T> {
     at: Time,
     sequence: u64,
     node: Node,
-    what: Happening<T>,
+    what: Input<T>,
 }
 
 impl<T> PartialEq for Entry<T> {
@@ -63,7 +63,7 @@ struct Condition {
     blocked_until: Time,
 }
 
-/// What was sent, and what machines announced.
+/// Totals of the traffic that the machines sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traffic {
     /// Packets sent.
@@ -76,7 +76,7 @@ pub struct Traffic {
 
 /// Machines on a network.
 pub struct Net<M: Machine> {
-    /// The moment.
+    /// The simulated time.
     pub now: Time,
     /// What was sent so far.
     pub traffic: Traffic,
@@ -90,7 +90,7 @@ pub struct Net<M: Machine> {
     loss_permille: u16,
     /// True when packets from the first to the second vanish.
     cut: Option<fn(Node, Node) -> bool>,
-    /// Machines that know everybody.
+    /// The number of machines that see every node as alive.
     complete: usize,
     out: Out<M::Timer>,
 }
@@ -125,7 +125,7 @@ impl<M: Machine> Net<M> {
         net
     }
 
-    /// Tells a node of the first `size` members without a network.
+    /// Preloads a node's member list with the first `size` nodes.
     pub fn preload(&mut self, node: Node, size: usize) {
         self.with(node, |machine: &mut M, now, out| {
             machine.preload(now, size, out)
@@ -144,7 +144,7 @@ impl<M: Machine> Net<M> {
         });
     }
 
-    /// The node stops without a word.
+    /// Crashes the node without notifying its peers.
     pub fn crash(&mut self, node: Node) {
         self.conditions[node].crashed = true;
     }
@@ -169,7 +169,7 @@ impl<M: Machine> Net<M> {
         self.cut = cut;
     }
 
-    /// True when every machine that runs knows as many live members as there are.
+    /// True when every machine sees every node as alive.
     pub fn is_complete(&self) -> bool {
         self.complete == self.size()
     }
@@ -180,7 +180,7 @@ impl<M: Machine> Net<M> {
         self.run_until(end, |_| false);
     }
 
-    /// Runs until everyone knows everyone; the time it took, if it came to that.
+    /// Runs until all member lists are complete. Returns the time taken, or `None` after `limit`.
     pub fn run_until_complete(&mut self, limit: Duration) -> Option<Duration> {
         let start = self.now;
         self.run_until(start + limit, Net::is_complete);
@@ -199,39 +199,39 @@ impl<M: Machine> Net<M> {
                 return;
             };
             self.now = self.now.max(entry.at);
-            self.happen(entry);
+            self.dispatch(entry);
         }
     }
 
-    fn happen(&mut self, entry: Entry<M::Timer>) {
+    fn dispatch(&mut self, entry: Entry<M::Timer>) {
         let node = entry.node;
         let condition = self.conditions[node];
         if condition.crashed {
             return;
         }
-        let is_outside = !matches!(entry.what, Happening::Timer(_));
-        if is_outside && condition.blocked_until > self.now {
-            self.post(condition.blocked_until, node, entry.what);
+        let is_from_network = !matches!(entry.what, Input::Timer(_));
+        if is_from_network && condition.blocked_until > self.now {
+            self.schedule(condition.blocked_until, node, entry.what);
             return;
         }
         match entry.what {
-            Happening::Packet { .. } if condition.deaf => {}
-            Happening::Packet { from, bytes } => {
+            Input::Packet { .. } if condition.deaf => {}
+            Input::Packet { from, bytes } => {
                 self.with(node, |machine: &mut M, now, out| {
                     machine.receive(now, from, &bytes, out)
                 });
             }
-            Happening::Timer(timer) => {
+            Input::Timer(timer) => {
                 self.with(node, |machine: &mut M, now, out| {
                     machine.fire(now, timer, out)
                 });
             }
-            Happening::LinkUp { other, dialed } => {
+            Input::LinkUp { other, dialed } => {
                 self.with(node, |machine: &mut M, now, out| {
                     machine.link_up(now, other, dialed, out)
                 });
             }
-            Happening::DialFailed { other } => {
+            Input::DialFailed { other } => {
                 self.with(node, |machine: &mut M, now, out| {
                     machine.dial_failed(now, other, out)
                 });
@@ -248,7 +248,7 @@ impl<M: Machine> Net<M> {
         let after = machine.live() == size;
         self.complete = self.complete + usize::from(after) - usize::from(before);
         for (at, timer) in out.timers.drain(..) {
-            self.post(at, node, Happening::Timer(timer));
+            self.schedule(at, node, Input::Timer(timer));
         }
         for (to, bytes) in out.sends.drain(..) {
             self.send(node, to, bytes);
@@ -271,7 +271,7 @@ impl<M: Machine> Net<M> {
         if lost || self.is_cut(from, to) || to >= self.machines.len() {
             return;
         }
-        self.post(at, to, Happening::Packet { from, bytes });
+        self.schedule(at, to, Input::Packet { from, bytes });
     }
 
     fn dial(&mut self, from: Node, to: Node) {
@@ -279,27 +279,27 @@ impl<M: Machine> Net<M> {
         let cut = self.is_cut(from, to) || self.is_cut(to, from);
         let reachable = to < self.machines.len() && !cut && !self.conditions[to].crashed;
         if !reachable || self.conditions[from].deaf || self.conditions[to].deaf {
-            self.post(
+            self.schedule(
                 self.now + DIAL_TIMEOUT,
                 from,
-                Happening::DialFailed { other: to },
+                Input::DialFailed { other: to },
             );
             return;
         }
         let trips = self.random.span(LATENCY_MIN * 4, LATENCY_MAX * 4);
         let (there, here) = (false, true);
-        self.post(
+        self.schedule(
             self.now + trips,
             from,
-            Happening::LinkUp {
+            Input::LinkUp {
                 other: to,
                 dialed: here,
             },
         );
-        self.post(
+        self.schedule(
             self.now + trips,
             to,
-            Happening::LinkUp {
+            Input::LinkUp {
                 other: from,
                 dialed: there,
             },
@@ -310,7 +310,7 @@ impl<M: Machine> Net<M> {
         self.cut.is_some_and(|cut| cut(from, to))
     }
 
-    fn post(&mut self, at: Time, node: Node, what: Happening<M::Timer>) {
+    fn schedule(&mut self, at: Time, node: Node, what: Input<M::Timer>) {
         self.sequence += 1;
         let sequence = self.sequence;
         self.queue.push(Reverse(Entry {

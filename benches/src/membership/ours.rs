@@ -20,11 +20,10 @@ use super::machine::{Detector, Event, Machine, Node, Out, Setup};
 /// The header of a frame: its type, its class, its length.
 const HEADER_BYTES: usize = 16;
 
-/// One node.
 pub struct Ours {
     machine: Membership,
     live: usize,
-    /// The earliest tick that is on its way.
+    /// The time of the earliest scheduled tick.
     tick_at: Option<Time>,
     outputs: Vec<Output>,
 }
@@ -159,17 +158,17 @@ impl Machine for Ours {
         self.step(now, Input::Join { seeds }, out);
     }
 
-    /// As a joining node is told by its seed.
+    /// Feeds in the members as `JoinReply` pages from a seed.
     fn preload(&mut self, now: Time, size: usize, out: &mut Out<()>) {
         self.step(now, Input::Started, out);
         let me = number(self.machine.members().next().expect("itself").node);
-        let teller = usize::from(me == 0);
-        self.link_up(now, teller, true, out);
+        let seed_node = usize::from(me == 0);
+        self.link_up(now, seed_node, true, out);
         let updates: Vec<Update> = (0..size).map(alive).collect();
         for page in updates.chunks(UPDATES_MAX) {
             let (updates, more) = (page.to_vec(), true);
             let message = Message::JoinReply(JoinReply { updates, more });
-            let from = node_id(teller);
+            let from = node_id(seed_node);
             self.step(now, Input::Received { from, message }, out);
         }
         out.sends.clear();
@@ -206,7 +205,7 @@ impl Machine for Ours {
         self.step(now, up, out);
     }
 
-    /// A machine that does not answer refuses nothing.
+    /// Ignored: a dial fails here only by timeout, never because it is refused.
     fn dial_failed(&mut self, _now: Time, _other: Node, _out: &mut Out<()>) {}
 
     fn live(&self) -> usize {
@@ -217,7 +216,7 @@ impl Machine for Ours {
 /// One node whose peers are not simulated: each ping is answered as a peer with the same table
 /// would, and a ping arrives about every second. In a simulation of N nodes the N tables push each
 /// other out of the caches, which no process in production does.
-pub struct Alone {
+pub struct Standalone {
     node: Ours,
     twin: Ours,
     size: usize,
@@ -226,15 +225,15 @@ pub struct Alone {
     pub spent: Duration,
 }
 
-impl Alone {
-    /// In a cluster of that size.
-    pub fn new(setup: &Setup) -> Alone {
+impl Standalone {
+    /// Creates the node with a member list of `setup.size` nodes.
+    pub fn new(setup: &Setup) -> Standalone {
         let build = |node| {
             let mut machine = Ours::new(node, setup);
             machine.preload(Time::ZERO, setup.size, &mut Out::default());
             machine
         };
-        Alone {
+        Standalone {
             node: build(0),
             twin: build(1),
             size: setup.size,
@@ -243,24 +242,24 @@ impl Alone {
         }
     }
 
-    /// Lives for a span.
+    /// Runs the node for `span` of simulated time.
     pub fn run(&mut self, span: Duration) {
         let end = self.now + span;
-        let mut visit = self.now;
-        let mut visitor = 1;
+        let mut next_ping_at = self.now;
+        let mut pinger = 1;
         while let Some(due) = self
             .node
             .machine
             .deadline()
-            .filter(|due| due.at.min(visit) <= end)
+            .filter(|due| due.at.min(next_ping_at) <= end)
         {
-            if visit < due.at {
-                self.now = visit;
-                visit = visit + Duration::from_secs(1);
-                visitor = visitor % (self.size - 1) + 1;
-                let (probe, updates) = (visit.0, Vec::new());
+            if next_ping_at < due.at {
+                self.now = next_ping_at;
+                next_ping_at = next_ping_at + Duration::from_secs(1);
+                pinger = pinger % (self.size - 1) + 1;
+                let (probe, updates) = (next_ping_at.0, Vec::new());
                 let ping = frame(Message::Ping(Ping { probe, updates }));
-                drop(self.receive(visitor, &ping));
+                drop(self.receive(pinger, &ping));
                 continue;
             }
             self.now = due.at;
@@ -285,7 +284,7 @@ impl Alone {
         out
     }
 
-    /// What a peer would say to a ping.
+    /// Returns the ack that `peer` would send for this packet, if any.
     fn answer(&mut self, peer: Node, packet: &[u8]) -> Option<Rc<[u8]>> {
         let mut out = Out::default();
         self.twin.receive(self.now, 0, packet, &mut out);

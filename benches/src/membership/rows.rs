@@ -9,10 +9,10 @@ pub mod memory;
 pub mod partition;
 pub mod views;
 
-/// How much is asked of a run.
+/// Selects the short or the full form of a benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
-    /// Everything, however long it takes.
+    /// Runs all sizes and seeds, however long it takes.
     pub full: bool,
 }
 

@@ -24,7 +24,7 @@ pub fn fewer_is_better(
     Paired::new("membership", case, unit, peer).fewer_is_better(pairs)
 }
 
-/// Seconds of a span; the limit when it never came to pass.
+/// Converts `span` to seconds, or `limit` if the run did not finish.
 pub fn seconds(span: Option<Duration>, limit: Duration) -> f64 {
     span.unwrap_or(limit).as_secs_f64()
 }

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 use quorate_tokio::{Disk, FileDisk, Pending, Segment, TokioRuntime, Write};
 
 use super::Effort;
-use crate::comparison::{Contender, Figure, Goal, Measure, play_in_turns, quantile};
+use crate::comparison::{Contender, Figure, Goal, Measure, quantile, run_interleaved};
 use crate::single_node::{self, Work};
 
 const VALUE_BYTES: usize = 256;
-/// Proposals of one turn per client, and at most.
+/// Proposals per client in one run, and the cap on their total.
 const PROPOSALS: (u64, u64) = (400, 6_400);
 /// Appends of the plain file in one turn.
 const APPENDS: u64 = 400;
@@ -46,13 +46,13 @@ const MEASURES: [Measure; 4] = [
     },
 ];
 
-/// The runtime's disk, and how often it was written to.
-struct Counted {
+/// Wraps the runtime's disk and counts its synced writes.
+struct CountingDisk {
     inner: FileDisk<TokioRuntime>,
     writes: Arc<AtomicU64>,
 }
 
-impl Disk for Counted {
+impl Disk for CountingDisk {
     fn name(&self) -> PathBuf {
         self.inner.name()
     }
@@ -67,7 +67,7 @@ impl Disk for Counted {
 
     fn write(&mut self, write: Write) -> Pending<'_, ()> {
         match &write {
-            // The first also syncs the directory, once per segment.
+            // `Begin` also syncs the directory, once per segment.
             Write::Begin { .. } | Write::Append(_) => {
                 self.writes.fetch_add(1, Ordering::Relaxed);
             }
@@ -82,16 +82,18 @@ pub fn run(effort: &Effort, show: &mut dyn FnMut(Figure)) {
     for clients in [1, 16, 64] {
         let ours = Contender {
             name: "quorate",
-            play: Box::new(move || node(clients)),
+            run: Box::new(move || node(clients)),
         };
         let theirs = Contender {
             name: "plain file",
-            play: Box::new(plain_file),
+            run: Box::new(plain_file),
         };
-        let board = play_in_turns(effort.rounds, vec![ours, theirs]);
+        let results = run_interleaved(effort.rounds, vec![ours, theirs]);
         let case = format!("disk, {clients} clients");
-        let mut figures = board.first_with_all("raft", &case, &MEASURES).into_iter();
-        // One client waits for each; of more, at least two share a sync.
+        let mut figures = results
+            .compare_with_all("raft", &case, &MEASURES)
+            .into_iter();
+        // A single client needs one sync per proposal. With more, at least two should share a sync.
         let most = if clients == 1 { 1.0 } else { 0.5 };
         if let Some(syncs) = figures.next() {
             show(syncs.with_goal(Goal::AtMost(most)));
@@ -110,7 +112,7 @@ fn node(clients: u64) -> Vec<f64> {
     };
     let home = tempfile::tempdir().expect("a directory");
     let writes = Arc::new(AtomicU64::new(0));
-    let disk = Counted {
+    let disk = CountingDisk {
         inner: FileDisk::new(TokioRuntime::default(), home.path().join("log")),
         writes: writes.clone(),
     };
@@ -118,7 +120,7 @@ fn node(clients: u64) -> Vec<f64> {
     let begun = move || before.store(0, Ordering::Relaxed);
     let took = single_node::run(&work, home.path(), Box::new(disk), begun);
     let syncs = writes.load(Ordering::Relaxed);
-    values(syncs, took.wall, &took.each)
+    values(syncs, took.wall, &took.latencies)
 }
 
 fn plain_file() -> Vec<f64> {
@@ -135,7 +137,7 @@ fn plain_file() -> Vec<f64> {
     values(APPENDS, start.elapsed(), &each)
 }
 
-/// Its blocks are there already, so that a sync has nothing but bytes to make durable.
+/// Preallocates the file, so that a sync writes only data and no block metadata.
 fn allocated(path: &Path) -> File {
     let bytes = vec![0; VALUE_BYTES * usize::try_from(APPENDS).expect("a small number")];
     std::fs::write(path, bytes).expect("written");

@@ -20,24 +20,24 @@ use super::{Effort, PEER};
 use crate::comparison::{Figure, Goal, Paired, mean, quantile};
 
 const WAN: Latency = (Duration::from_millis(30), Duration::from_millis(40));
-/// Of the rows in one data centre.
+/// The latency within one data centre.
 pub const LAN: Latency = (Duration::from_micros(200), Duration::from_micros(1000));
 const LIMIT: Duration = Duration::from_secs(60);
-/// A distribution is cut into so many parts, for the spread of a ratio.
+/// A sample is split into this many parts to estimate the spread of a ratio.
 const PARTS: usize = 5;
 
 /// Milliseconds until there was a leader, and terms it took, one per seed.
 pub struct Sample {
-    /// Milliseconds.
+    /// Milliseconds until a leader was elected.
     pub took: Vec<f64>,
     /// The terms it took.
     pub terms: Vec<f64>,
 }
 
-/// When the leader dies, and what the others hear of it.
+/// When and how the leader crashes.
 #[derive(Clone, Copy)]
-pub enum Death {
-    /// Right after a heartbeat, so that nobody waits for it soon.
+pub enum LeaderCrash {
+    /// Right after a heartbeat, when the followers have just reset their election timers.
     AfterHeartbeat,
     /// At any moment.
     AnyMoment,
@@ -46,7 +46,7 @@ pub enum Death {
 }
 
 impl Sample {
-    /// By an election for each seed.
+    /// Runs one election per seed.
     pub fn of(seeds: u64, elect: impl Fn(u64) -> (Duration, u64)) -> Sample {
         let runs: Vec<(Duration, u64)> = (1..=seeds).map(elect).collect();
         Sample {
@@ -56,7 +56,7 @@ impl Sample {
     }
 }
 
-/// Compares two samples by one of their characteristics: of the whole, with the spread of parts.
+/// Compares two samples by the statistic `by`. The spread comes from `PARTS` subsamples.
 pub fn compare(
     case: &str,
     unit: &'static str,
@@ -80,11 +80,11 @@ pub fn compare(
     }
 }
 
-/// The dissertation's setup, by seed: first the peer as it was published, then both guarded.
+/// Runs the dissertation's setup against raft-rs, first without and then with pre-vote.
 pub fn wan(effort: &Effort, show: &mut dyn FnMut(Figure)) {
     let ours = Sample::of(effort.seeds, |seed| one_dead::<Ours>(seed, true));
     let plain = Sample::of(effort.seeds, |seed| one_dead::<Theirs>(seed, false));
-    let guarded = Sample::of(effort.seeds, |seed| one_dead::<Theirs>(seed, true));
+    let pre_vote = Sample::of(effort.seeds, |seed| one_dead::<Theirs>(seed, true));
     let figure = |case: &str, theirs: &Sample, by: fn(&mut [f64]) -> f64| {
         compare(case, "ms", PEER, (&ours.took, &theirs.took), by)
     };
@@ -94,10 +94,10 @@ pub fn wan(effort: &Effort, show: &mut dyn FnMut(Figure)) {
     let published = Goal::TheirsNear(475.0, 10.0);
     show(figure("wan, theirs without pre-vote, mean", &plain, mean).with_goal(published));
     show(figure("wan, theirs without pre-vote, p99.9", &plain, p999));
-    show(figure("wan, both with pre-vote, mean", &guarded, mean));
-    show(figure("wan, both with pre-vote, p50", &guarded, p50));
-    show(figure("wan, both with pre-vote, p99.9", &guarded, p999));
-    let terms = (ours.terms.as_slice(), guarded.terms.as_slice());
+    show(figure("wan, both with pre-vote, mean", &pre_vote, mean));
+    show(figure("wan, both with pre-vote, p50", &pre_vote, p50));
+    show(figure("wan, both with pre-vote, p99.9", &pre_vote, p999));
+    let terms = (ours.terms.as_slice(), pre_vote.terms.as_slice());
     show(compare(
         "wan, both with pre-vote, terms",
         "terms",
@@ -110,13 +110,13 @@ pub fn wan(effort: &Effort, show: &mut dyn FnMut(Figure)) {
 /// The leader of three dies.
 pub fn lan(effort: &Effort, show: &mut dyn FnMut(Figure)) {
     let cases = [
-        ("right after a heartbeat", Death::AfterHeartbeat),
-        ("at any moment", Death::AnyMoment),
-        ("and its connections close", Death::Closed),
+        ("right after a heartbeat", LeaderCrash::AfterHeartbeat),
+        ("at any moment", LeaderCrash::AnyMoment),
+        ("and its connections close", LeaderCrash::Closed),
     ];
-    for (when, death) in cases {
-        let ours = Sample::of(effort.seeds, |seed| leader_dies::<Ours>(seed, death));
-        let theirs = Sample::of(effort.seeds, |seed| leader_dies::<Theirs>(seed, death));
+    for (when, crash) in cases {
+        let ours = Sample::of(effort.seeds, |seed| leader_dies::<Ours>(seed, crash));
+        let theirs = Sample::of(effort.seeds, |seed| leader_dies::<Theirs>(seed, crash));
         let figure = |what: &str, by: &dyn Fn(&mut [f64]) -> f64| {
             let case = format!("lan, leader dies {when}, {what}");
             compare(&case, "ms", PEER, (&ours.took, &theirs.took), by)
@@ -126,13 +126,13 @@ pub fn lan(effort: &Effort, show: &mut dyn FnMut(Figure)) {
             figure("p50", &|it| quantile(it, 500)),
         );
         let p99 = figure("p99", &|it| quantile(it, 990));
-        match death {
-            Death::AfterHeartbeat | Death::AnyMoment => {
+        match crash {
+            LeaderCrash::AfterHeartbeat | LeaderCrash::AnyMoment => {
                 show(average.with_goal(Goal::AtMost(200.0)));
                 show(p50);
                 show(p99.with_goal(Goal::AtMost(300.0)));
             }
-            Death::Closed => {
+            LeaderCrash::Closed => {
                 show(average);
                 show(p50.with_goal(Goal::AtMost(100.0)));
                 show(p99);
@@ -141,59 +141,47 @@ pub fn lan(effort: &Effort, show: &mut dyn FnMut(Figure)) {
     }
 }
 
-fn one_dead<M: Machine>(seed: u64, is_guarded: bool) -> (Duration, u64) {
+fn one_dead<M: Machine>(seed: u64, has_pre_vote: bool) -> (Duration, u64) {
     let setup = Setup {
         nodes: 5,
         heartbeat: Duration::from_millis(150),
         timeout: (Duration::from_millis(300), Duration::from_millis(600)),
-        is_guarded,
+        has_pre_vote,
         seed,
     };
-    let mut simulated_network = SimulatedNetwork::<M>::new(&setup, WAN);
-    simulated_network.crash(4, false);
-    let is_over = simulated_network.run(Time::ZERO + LIMIT, |simulated_network| {
-        simulated_network.leader().is_some()
-    });
+    let mut network = SimulatedNetwork::<M>::new(&setup, WAN);
+    network.crash(4, false);
+    let is_over = network.run(Time::ZERO + LIMIT, |network| network.leader().is_some());
     assert!(is_over, "{}: nobody leads, seed {seed}", M::NAME);
-    (
-        simulated_network.now.since(Time::ZERO),
-        simulated_network.term(),
-    )
+    (network.now.since(Time::ZERO), network.term())
 }
 
-/// The leader of three dies: until another leads, and the terms that takes.
-pub fn leader_dies<M: Machine>(seed: u64, death: Death) -> (Duration, u64) {
+/// Crashes the leader of three. Returns the time and the terms until another node leads.
+pub fn leader_dies<M: Machine>(seed: u64, crash: LeaderCrash) -> (Duration, u64) {
     let setup = Setup::lan(3, seed);
-    let mut simulated_network = SimulatedNetwork::<M>::new(&setup, LAN);
-    let settled = |simulated_network: &SimulatedNetwork<M>| {
-        simulated_network.alive().all(|(_, it)| it.commit() > 0)
-    };
+    let mut network = SimulatedNetwork::<M>::new(&setup, LAN);
+    let settled = |network: &SimulatedNetwork<M>| network.alive().all(|(_, it)| it.commit() > 0);
     assert!(
-        simulated_network.run(Time::ZERO + LIMIT, settled),
+        network.run(Time::ZERO + LIMIT, settled),
         "no leader, seed {seed}"
     );
     let mut random = Seed::from_number(seed).stream(Stream::Workload);
     let pause = random.span(setup.heartbeat, setup.heartbeat * 2);
-    simulated_network.run(simulated_network.now + pause, |_| false);
-    if let Death::AfterHeartbeat = death {
-        let beats = |simulated_network: &SimulatedNetwork<M>| {
-            let leader = simulated_network.leader().map(|(leader, _)| leader);
-            leader.is_some() && simulated_network.spoke == leader
+    network.run(network.now + pause, |_| false);
+    if let LeaderCrash::AfterHeartbeat = crash {
+        let beats = |network: &SimulatedNetwork<M>| {
+            let leader = network.leader().map(|(leader, _)| leader);
+            leader.is_some() && network.last_broadcaster == leader
         };
         assert!(
-            simulated_network.run(simulated_network.now + LIMIT, beats),
+            network.run(network.now + LIMIT, beats),
             "no heartbeat, seed {seed}"
         );
     }
-    let (leader, term) = simulated_network.leader().expect("nothing deposed it");
-    simulated_network.crash(leader, matches!(death, Death::Closed));
-    let start = simulated_network.now;
-    let is_over = simulated_network.run(start + LIMIT, |simulated_network| {
-        simulated_network.leader().is_some()
-    });
+    let (leader, term) = network.leader().expect("nothing deposed it");
+    network.crash(leader, matches!(crash, LeaderCrash::Closed));
+    let start = network.now;
+    let is_over = network.run(start + LIMIT, |network| network.leader().is_some());
     assert!(is_over, "{}: nobody leads again, seed {seed}", M::NAME);
-    (
-        simulated_network.now.since(start),
-        simulated_network.term() - term,
-    )
+    (network.now.since(start), network.term() - term)
 }

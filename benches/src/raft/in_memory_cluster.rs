@@ -1,54 +1,47 @@
-//! A cluster without a network: what is sent is handed over in order, at once.
+//! A cluster without a network: messages are delivered immediately and in order.
 
 use std::time::Duration;
 
 use quorate_core::time::Time;
 
-use super::machine::{Machine, Mail, Node, Setup};
+use super::machine::{Machine, Node, Outbox, Setup};
 
-/// Machines and what is on its way between them.
+/// The machines and their undelivered messages.
 pub struct InMemoryCluster<M: Machine> {
     nodes: Vec<M>,
-    inboxes: Vec<Mail<M::Message>>,
-    mail: Mail<M::Message>,
+    inboxes: Vec<Outbox<M::Message>>,
+    outbox: Outbox<M::Message>,
     leader: Node,
     now: Time,
-    /// Handed over so far.
+    /// The number of messages delivered so far.
     pub messages: u64,
 }
 
 impl<M: Machine> InMemoryCluster<M> {
-    /// A cluster with a leader whom everybody knows.
-    pub fn led(nodes: usize) -> InMemoryCluster<M> {
+    /// Creates a cluster and runs it until every node has committed an entry.
+    pub fn with_leader(nodes: usize) -> InMemoryCluster<M> {
         let setup = Setup::lan(nodes, 1);
-        let mut in_memory_cluster = InMemoryCluster {
+        let mut cluster = InMemoryCluster {
             nodes: (0..nodes).map(|node| M::new(node, &setup)).collect(),
             inboxes: (0..nodes).map(|_| Vec::new()).collect(),
-            mail: Vec::new(),
+            outbox: Vec::new(),
             leader: 0,
             now: Time::ZERO,
             messages: 0,
         };
-        while in_memory_cluster
-            .nodes
-            .iter()
-            .any(|node| node.commit() == 0)
-        {
-            in_memory_cluster.now = in_memory_cluster.now + Duration::from_millis(1);
-            let now = in_memory_cluster.now;
-            in_memory_cluster
-                .nodes
-                .iter_mut()
-                .for_each(|node| node.tick(now));
-            in_memory_cluster.settle();
+        while cluster.nodes.iter().any(|node| node.commit() == 0) {
+            cluster.now = cluster.now + Duration::from_millis(1);
+            let now = cluster.now;
+            cluster.nodes.iter_mut().for_each(|node| node.tick(now));
+            cluster.settle();
         }
-        let leader = in_memory_cluster.nodes.iter().position(M::leads);
-        in_memory_cluster.leader = leader.expect("somebody committed something");
-        in_memory_cluster.messages = 0;
-        in_memory_cluster
+        let leader = cluster.nodes.iter().position(M::is_leader);
+        cluster.leader = leader.expect("somebody committed something");
+        cluster.messages = 0;
+        cluster
     }
 
-    /// So many proposals, `batch` at a time, each batch until nothing is left to be said.
+    /// Makes `count` proposals, `batch` at a time, and delivers all messages after each batch.
     pub fn propose(&mut self, count: u64, batch: usize, data: &[u8]) {
         let goal = self.nodes[self.leader].commit() + count;
         let mut left = count;
@@ -64,19 +57,19 @@ impl<M: Machine> InMemoryCluster<M> {
     }
 
     fn settle(&mut self) {
-        let mut is_moving = true;
-        while is_moving {
-            is_moving = false;
+        let mut has_progressed = true;
+        while has_progressed {
+            has_progressed = false;
             for node in 0..self.nodes.len() {
                 let mut inbox = std::mem::take(&mut self.inboxes[node]);
                 for (from, message) in inbox.drain(..) {
                     self.nodes[node].receive(self.now, from, message);
                 }
                 self.inboxes[node] = inbox;
-                self.nodes[node].flush(&mut self.mail);
-                is_moving |= !self.mail.is_empty();
-                self.messages += self.mail.len() as u64;
-                for (to, message) in self.mail.drain(..) {
+                self.nodes[node].flush(&mut self.outbox);
+                has_progressed |= !self.outbox.is_empty();
+                self.messages += self.outbox.len() as u64;
+                for (to, message) in self.outbox.drain(..) {
                     self.inboxes[to].push((node, message));
                 }
             }

@@ -1,5 +1,5 @@
-//! Our whole nodes without a network and without a disk: what is sent is handed over in order, at
-//! once, and what is written is durable when its node has nothing more to do.
+//! Our full nodes without a network or a disk. Messages are delivered immediately and in order, and
+//! a write becomes durable once its node has emptied its inbox.
 //!
 //! A proposal is a write to a register, which is forwarded, numbered, applied at every node and
 //! answered. The configuration is the preset.
@@ -16,7 +16,7 @@ use quorate_core::placement::{Placement, RoleSpec};
 use quorate_core::seed::Seed;
 use quorate_core::time::Time;
 
-/// Nodes and what is on its way between them. A node calls the link to another by its place.
+/// The nodes and their undelivered messages. A link's id is the index of the node it leads to.
 pub struct InMemoryNodes {
     nodes: Vec<Node>,
     inboxes: Vec<Vec<Event>>,
@@ -27,7 +27,7 @@ pub struct InMemoryNodes {
     now: Time,
     tickets: u64,
     answered: u64,
-    /// Handed over so far.
+    /// The number of messages delivered so far.
     pub messages: u64,
 }
 
@@ -52,8 +52,8 @@ fn start(node: usize, nodes: usize) -> Node {
 
 impl InMemoryNodes {
     /// A cluster whose leader holds a role.
-    pub fn led(nodes: usize) -> InMemoryNodes {
-        let mut in_memory_cluster = InMemoryNodes {
+    pub fn with_leader(nodes: usize) -> InMemoryNodes {
+        let mut cluster = InMemoryNodes {
             nodes: (0..nodes).map(|node| start(node, nodes)).collect(),
             inboxes: (0..nodes).map(|_| Vec::new()).collect(),
             written: vec![None; nodes],
@@ -65,18 +65,18 @@ impl InMemoryNodes {
             answered: 0,
             messages: 0,
         };
-        in_memory_cluster.tick();
+        cluster.tick();
         let pairs = (0..nodes).flat_map(|to| (0..to).map(move |from| (from, to)));
         for (from, to) in pairs {
-            in_memory_cluster.connect(from, to, true);
-            in_memory_cluster.connect(to, from, false);
+            cluster.connect(from, to, true);
+            cluster.connect(to, from, false);
         }
-        while !in_memory_cluster.is_led() {
-            in_memory_cluster.now = in_memory_cluster.now + Duration::from_millis(1);
-            in_memory_cluster.tick();
+        while !cluster.has_leader() {
+            cluster.now = cluster.now + Duration::from_millis(1);
+            cluster.tick();
         }
-        in_memory_cluster.messages = 0;
-        in_memory_cluster
+        cluster.messages = 0;
+        cluster
     }
 
     fn connect(&mut self, at: usize, other: usize, dialed: bool) {
@@ -92,7 +92,7 @@ impl InMemoryNodes {
     }
 
     /// Whether all have applied that a leader holds the role.
-    fn is_led(&mut self) -> bool {
+    fn has_leader(&mut self) -> bool {
         let granted = |node: &Node| -> Option<(Peer, Epoch)> {
             let role = node.view().control().state().role(&primary())?;
             Some((role.holder?, role.epoch))
@@ -108,7 +108,7 @@ impl InMemoryNodes {
         known.iter().all(|other| *other == (holder, epoch))
     }
 
-    /// So many proposals, `batch` at a time, each batch until nothing is left to be said.
+    /// Makes `count` proposals, `batch` at a time, and delivers all messages after each batch.
     pub fn propose(&mut self, count: u64, batch: usize, data: &[u8]) {
         let goal = self.answered + count;
         let mut left = count;
@@ -141,21 +141,21 @@ impl InMemoryNodes {
     }
 
     fn settle(&mut self) {
-        let mut is_moving = true;
-        while is_moving {
-            is_moving = false;
+        let mut has_progressed = true;
+        while has_progressed {
+            has_progressed = false;
             for node in 0..self.nodes.len() {
                 for event in std::mem::take(&mut self.inboxes[node]) {
-                    is_moving = true;
+                    has_progressed = true;
                     self.step(node, event);
                 }
                 let due = self.nodes[node].deadline();
                 if due.is_some_and(|due| due.at <= self.now) {
-                    is_moving = true;
+                    has_progressed = true;
                     self.step(node, Event::Tick);
                 }
                 while let Some(lsn) = self.written[node].take() {
-                    is_moving = true;
+                    has_progressed = true;
                     self.step(node, Event::Persisted(lsn));
                 }
             }
@@ -197,7 +197,7 @@ impl InMemoryNodes {
                 };
                 self.inboxes[node].push(failed);
             }
-            // Nobody forwards anything here.
+            // This cluster has no relays.
             Action::DialThrough { .. } => {}
             Action::Hangup { link } => unreachable!("{link:?} is the only one"),
             Action::Halt(incompatible) => unreachable!("{incompatible}"),

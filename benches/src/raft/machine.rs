@@ -1,85 +1,84 @@
-//! What the benchmarks ask of a consensus machine, so that one network runs both.
+//! The interface that lets the same benchmarks drive our Raft and raft-rs.
 //!
-//! The disk of both is done at once: a machine hands itself what waits for it.
+//! Both persist instantly, so nothing ever waits for a disk.
 
 use std::time::Duration;
 
 use quorate_core::time::Time;
 
-/// A node's place in its cluster.
+/// A node's index in its cluster.
 pub type Node = usize;
 
-/// What is to be sent, and to whom.
-pub type Mail<M> = Vec<(Node, M)>;
+/// Outgoing messages, each with its recipient.
+pub type Outbox<M> = Vec<(Node, M)>;
 
-/// Unanswered messages per follower.
+/// The most unacknowledged appends per follower.
 pub const IN_FLIGHT: usize = 256;
-/// Bytes of one message.
+/// The size limit of one append message.
 pub const MESSAGE_BYTES: usize = 1 << 20;
 
 /// What the machines of a cluster are built from.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// All of them vote.
+    /// The number of nodes, all of them voters.
     pub nodes: usize,
-    /// Between two heartbeats of a leader.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// A follower waits so long for a leader, at least and at most.
+    /// The minimum and maximum election timeout.
     pub timeout: (Duration, Duration),
-    /// Pre-vote and check-quorum, where they can be chosen: ours always has both.
-    pub is_guarded: bool,
-    /// What all draws come from.
+    /// Enables pre-vote and check-quorum in raft-rs. Ours always has both.
+    pub has_pre_vote: bool,
+    /// The seed of all random choices.
     pub seed: u64,
 }
 
 impl Setup {
-    /// Heartbeats of 50 ms, timeouts of 150 to 300 ms, guarded.
+    /// Heartbeats of 50 ms, timeouts of 150 to 300 ms, with pre-vote and check-quorum.
     pub fn lan(nodes: usize, seed: u64) -> Setup {
         Setup {
             nodes,
             heartbeat: Duration::from_millis(50),
             timeout: (Duration::from_millis(150), Duration::from_millis(300)),
-            is_guarded: true,
+            has_pre_vote: true,
             seed,
         }
     }
 }
 
-/// A machine.
+/// One node of a Raft implementation.
 pub trait Machine: Sized {
-    /// What they say to each other.
+    /// The messages between nodes.
     type Message;
 
-    /// Who it is, in the figures.
+    /// Its name in the figures.
     const NAME: &'static str;
 
     /// Starts with an empty log.
     fn new(node: Node, setup: &Setup) -> Self;
 
-    /// When time must be told next.
+    /// When `tick` must be called next.
     fn due(&self) -> Option<Time>;
 
-    /// Time has passed.
+    /// Fires the timers that are due.
     fn tick(&mut self, now: Time);
 
     /// A message arrives.
     fn receive(&mut self, now: Time, from: Node, message: Self::Message);
 
-    /// A connection broke; not every machine can be told.
+    /// Reports that the connection to `peer` broke.
     fn peer_down(&mut self, now: Time, peer: Node);
 
     /// A leader appends a command.
     fn propose(&mut self, now: Time, data: &[u8]);
 
-    /// What the inputs since the last call want sent.
-    fn flush(&mut self, mail: &mut Mail<Self::Message>);
+    /// Appends the messages produced since the last call to `outbox`.
+    fn flush(&mut self, outbox: &mut Outbox<Self::Message>);
 
-    /// Whether it leads.
-    fn leads(&self) -> bool;
+    fn is_leader(&self) -> bool;
 
-    /// Its term.
+    /// The current term.
     fn term(&self) -> u64;
 
-    /// How far its log is committed.
+    /// The commit index.
     fn commit(&self) -> u64;
 }

@@ -1,4 +1,4 @@
-//! Our machine, with a gate that opens at once.
+//! Our Raft machine. Writes are durable immediately, so promises are sent without waiting.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,26 +9,25 @@ use quorate_core::raft::{Config, Input, Message, Output, Raft, Recovered, Role};
 use quorate_core::seed::{Seed, Stream};
 use quorate_core::time::Time;
 
-use super::machine::{IN_FLIGHT, MESSAGE_BYTES, Machine, Mail, Node, Setup};
+use super::machine::{IN_FLIGHT, MESSAGE_BYTES, Machine, Node, Outbox, Setup};
 
-/// One node.
 pub struct Ours {
     me: NodeId,
     raft: Raft,
     out: Vec<Output>,
     applied: LogIndex,
-    mail: Mail<Message>,
-    /// Its promises to itself.
-    own: VecDeque<Message>,
+    outbox: Outbox<Message>,
+    /// Messages that the node sent to itself and has not processed yet.
+    to_self: VecDeque<Message>,
     /// Proposed since the last flush, and when.
     proposed: (Time, Vec<Payload>),
 }
 
-fn name(node: Node) -> NodeId {
+fn node_id(node: Node) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
-fn place(node: NodeId) -> Node {
+fn node_index(node: NodeId) -> Node {
     usize::try_from(node.0).expect("a small number") - 1
 }
 
@@ -53,22 +52,22 @@ fn config(setup: &Setup) -> Config {
 impl Ours {
     fn step(&mut self, now: Time, input: Input) {
         self.raft.step(now, input, &mut self.out);
-        self.sort_out();
-        while let Some(message) = self.own.pop_front() {
+        self.handle_outputs();
+        while let Some(message) = self.to_self.pop_front() {
             let from = self.me;
             let input = Input::Received { from, message };
             self.raft.step(now, input, &mut self.out);
-            self.sort_out();
+            self.handle_outputs();
         }
     }
 
-    fn sort_out(&mut self) {
+    fn handle_outputs(&mut self) {
         for output in self.out.drain(..) {
             match output {
                 Output::Send { to, message } | Output::Promise { to, message } => {
                     match to == self.me {
-                        true => self.own.push_back(message),
-                        false => self.mail.push((place(to), message)),
+                        true => self.to_self.push_back(message),
+                        false => self.outbox.push((node_index(to), message)),
                     }
                 }
                 Output::Persist(record) => drop(std::hint::black_box(record)),
@@ -78,8 +77,7 @@ impl Ours {
                         std::hint::black_box(self.raft.entry(self.applied));
                     }
                 }
-                // A leader takes no proposals before it has committed something of its term. Nobody
-                // reads, changes the voters or hands over here.
+                // The benchmarks do not read, change voters or transfer leadership.
                 Output::Rejected { .. }
                 | Output::Readable { .. }
                 | Output::ReadRefused { .. }
@@ -103,22 +101,22 @@ impl Machine for Ours {
     const NAME: &'static str = "quorate";
 
     fn new(node: Node, setup: &Setup) -> Ours {
-        let me = name(node);
+        let me = node_id(node);
         let random = Seed::from_number(setup.seed)
             .part(me.0)
             .stream(Stream::Raft);
-        let voters = (0..setup.nodes).map(name).collect();
+        let voters = (0..setup.nodes).map(node_id).collect();
         let past = Recovered::default();
         let mut ours = Ours {
             me,
             raft: Raft::recover(config(setup), me, voters, past, random, Time::ZERO),
             out: Vec::new(),
             applied: LogIndex(0),
-            mail: Vec::new(),
-            own: VecDeque::new(),
+            outbox: Vec::new(),
+            to_self: VecDeque::new(),
             proposed: (Time::ZERO, Vec::new()),
         };
-        for node in (0..setup.nodes).map(name) {
+        for node in (0..setup.nodes).map(node_id) {
             ours.step(Time::ZERO, Input::PeerUp { node });
         }
         ours
@@ -133,12 +131,12 @@ impl Machine for Ours {
     }
 
     fn receive(&mut self, now: Time, from: Node, message: Message) {
-        let from = name(from);
+        let from = node_id(from);
         self.step(now, Input::Received { from, message });
     }
 
     fn peer_down(&mut self, now: Time, peer: Node) {
-        let (node, dead) = (name(peer), false);
+        let (node, dead) = (node_id(peer), false);
         self.step(now, Input::PeerDown { node, dead });
     }
 
@@ -147,17 +145,17 @@ impl Machine for Ours {
         self.proposed.1.push(Payload::copy_from(data));
     }
 
-    /// As a node does it: what is proposed at one moment reaches the log together.
-    fn flush(&mut self, mail: &mut Mail<Message>) {
+    /// Proposes everything since the last flush as one batch, as a full node does.
+    fn flush(&mut self, outbox: &mut Outbox<Message>) {
         let (now, proposed) = &mut self.proposed;
         if !proposed.is_empty() {
             let (now, data) = (*now, std::mem::take(proposed));
             self.step(now, Input::Propose { data });
         }
-        mail.append(&mut self.mail);
+        outbox.append(&mut self.outbox);
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.raft.soft_state().role == Role::Leader
     }
 

@@ -20,16 +20,16 @@ const WINDOW: Duration = Duration::from_millis(100);
 const WINDOWS: u32 = 300;
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// A cut. Parts are numbered from 0; the first one is played by the leader.
+/// A partition. Nodes are named by their position, counted from the leader at 0.
 struct Case {
     name: &'static str,
     nodes: usize,
-    /// Pairs that still hear each other.
+    /// Pairs that stay connected in both directions.
     linked: &'static [(Node, Node)],
-    /// From, to: of these pairs only this direction is left. Others hear nothing of each other.
+    /// (from, to) pairs connected in this direction only. All other links are cut.
     one_way: &'static [(Node, Node)],
-    /// This part hears nothing for a second before the cut.
-    is_stale: Option<Node>,
+    /// This node is isolated for a second before the partition, so that its log falls behind.
+    stale_node: Option<Node>,
     goal: Option<(f64, f64)>,
 }
 
@@ -42,7 +42,7 @@ const CASES: [Case; 7] = [
         nodes: 5,
         linked: &[(0, 1), (0, 2), (1, 2), (1, 3), (2, 4)],
         one_way: &[],
-        is_stale: None,
+        stale_node: None,
         goal: GOAL,
     },
     Case {
@@ -51,16 +51,16 @@ const CASES: [Case; 7] = [
         nodes: 3,
         linked: &[(0, 1), (1, 2)],
         one_way: &[],
-        is_stale: None,
+        stale_node: None,
         goal: GOAL,
     },
     Case {
-        // The hub does not lead, and nobody hears anybody else.
+        // The hub is a follower, and the other nodes are connected only to it.
         name: "C hub",
         nodes: 5,
         linked: &[(1, 0), (1, 2), (1, 3), (1, 4)],
         one_way: &[],
-        is_stale: None,
+        stale_node: None,
         goal: GOAL,
     },
     Case {
@@ -69,7 +69,7 @@ const CASES: [Case; 7] = [
         nodes: 5,
         linked: &[(1, 2), (1, 3), (1, 4)],
         one_way: &[],
-        is_stale: Some(1),
+        stale_node: Some(1),
         goal: None,
     },
     Case {
@@ -77,7 +77,7 @@ const CASES: [Case; 7] = [
         nodes: 3,
         linked: &[(1, 2)],
         one_way: &[(0, 1), (0, 2)],
-        is_stale: None,
+        stale_node: None,
         goal: GOAL,
     },
     Case {
@@ -85,7 +85,7 @@ const CASES: [Case; 7] = [
         nodes: 3,
         linked: &[(1, 2)],
         one_way: &[(1, 0), (2, 0)],
-        is_stale: None,
+        stale_node: None,
         goal: GOAL,
     },
     Case {
@@ -93,7 +93,7 @@ const CASES: [Case; 7] = [
         nodes: 3,
         linked: &[(0, 1)],
         one_way: &[(2, 0), (2, 1)],
-        is_stale: None,
+        stale_node: None,
         goal: GOAL,
     },
 ];
@@ -102,8 +102,8 @@ const CASES: [Case; 7] = [
 pub fn run(effort: &Effort, show: &mut dyn FnMut(Figure)) {
     let seeds = effort.seeds.min(SEEDS);
     for case in &CASES {
-        let ours: Vec<_> = (1..=seeds).map(|seed| case.play::<Ours>(seed)).collect();
-        let theirs: Vec<_> = (1..=seeds).map(|seed| case.play::<Theirs>(seed)).collect();
+        let ours: Vec<_> = (1..=seeds).map(|seed| case.run::<Ours>(seed)).collect();
+        let theirs: Vec<_> = (1..=seeds).map(|seed| case.run::<Theirs>(seed)).collect();
         let pairs = |of: fn(&(f64, f64)) -> f64| {
             let pairs = ours.iter().zip(&theirs);
             pairs
@@ -126,7 +126,7 @@ pub fn run(effort: &Effort, show: &mut dyn FnMut(Figure)) {
     }
 }
 
-/// Shares are averaged over the seeds, not halved.
+/// Replaces the medians in `figure` with the means over the seeds.
 fn averaged(figure: Figure, pairs: &[(f64, f64)]) -> Figure {
     let (ours, theirs): (Vec<f64>, Vec<f64>) = pairs.iter().copied().unzip();
     Figure {
@@ -138,53 +138,53 @@ fn averaged(figure: Figure, pairs: &[(f64, f64)]) -> Figure {
 
 impl Case {
     /// The percentage of windows in which something was committed, and the terms.
-    fn play<M: Machine>(&self, seed: u64) -> (f64, f64) {
-        let mut simulated_network = SimulatedNetwork::<M>::new(&Setup::lan(self.nodes, seed), LAN);
-        let settled = |simulated_network: &SimulatedNetwork<M>| {
-            simulated_network.alive().all(|(_, it)| it.commit() > 0)
-        };
-        assert!(simulated_network.run(Time::ZERO + Duration::from_secs(60), settled));
-        let (leader, _) = simulated_network
-            .leader()
-            .expect("somebody committed something");
-        let player = |part: Node| (leader + part) % self.nodes;
-        if let Some(stale) = self.is_stale {
-            self.parts().for_each(|other| {
-                simulated_network.cut(player(other), player(stale));
-                simulated_network.cut(player(stale), player(other));
+    fn run<M: Machine>(&self, seed: u64) -> (f64, f64) {
+        let mut network = SimulatedNetwork::<M>::new(&Setup::lan(self.nodes, seed), LAN);
+        let settled =
+            |network: &SimulatedNetwork<M>| network.alive().all(|(_, it)| it.commit() > 0);
+        assert!(network.run(Time::ZERO + Duration::from_secs(60), settled));
+        let (leader, _) = network.leader().expect("somebody committed something");
+        let node_at = |position: Node| (leader + position) % self.nodes;
+        if let Some(stale) = self.stale_node {
+            self.positions().for_each(|other| {
+                network.cut(node_at(other), node_at(stale));
+                network.cut(node_at(stale), node_at(other));
             });
-            load(&mut simulated_network, Duration::from_secs(1));
-            self.parts().for_each(|other| {
-                simulated_network.mend(player(other), player(stale));
-                simulated_network.mend(player(stale), player(other));
+            load(&mut network, Duration::from_secs(1));
+            self.positions().for_each(|other| {
+                network.heal(node_at(other), node_at(stale));
+                network.heal(node_at(stale), node_at(other));
             });
         }
-        for (from, to) in self.parts().flat_map(|a| self.parts().map(move |b| (a, b))) {
+        for (from, to) in self
+            .positions()
+            .flat_map(|a| self.positions().map(move |b| (a, b)))
+        {
             let is_linked = self.linked.contains(&(from, to)) || self.linked.contains(&(to, from));
             if from != to && !is_linked && !self.one_way.contains(&(from, to)) {
-                simulated_network.cut(player(from), player(to));
+                network.cut(node_at(from), node_at(to));
             }
         }
-        let term = simulated_network.term();
+        let term = network.term();
         let mut busy = 0;
         for _ in 0..WINDOWS {
-            let before = simulated_network.commit();
-            load(&mut simulated_network, WINDOW);
-            busy += u32::from(simulated_network.commit() > before);
+            let before = network.commit();
+            load(&mut network, WINDOW);
+            busy += u32::from(network.commit() > before);
         }
         let share = f64::from(busy) * 100.0 / f64::from(WINDOWS);
-        (share, (simulated_network.term() - term) as f64)
+        (share, (network.term() - term) as f64)
     }
 
-    fn parts(&self) -> impl Iterator<Item = Node> + use<> {
+    fn positions(&self) -> impl Iterator<Item = Node> + use<> {
         0..self.nodes
     }
 }
 
-fn load<M: Machine>(simulated_network: &mut SimulatedNetwork<M>, span: Duration) {
-    let end = simulated_network.now + span;
-    while simulated_network.now < end {
-        simulated_network.propose(&[7; 16]);
-        simulated_network.run(end.min(simulated_network.now + INTERVAL), |_| false);
+fn load<M: Machine>(network: &mut SimulatedNetwork<M>, span: Duration) {
+    let end = network.now + span;
+    while network.now < end {
+        network.propose(&[7; 16]);
+        network.run(end.min(network.now + INTERVAL), |_| false);
     }
 }

@@ -1,19 +1,19 @@
 //! Proposals per second in memory, and what each costs in messages and allocations.
 //!
-//! Four take turns: our machine, raft-rs, openraft and our whole node. The machines are stepped by
-//! one thread; openraft is tasks on all processors. Our node is the one that does what openraft
-//! does, but for the runtime: it applies, and answers each client.
+//! There are four contenders: our machine, raft-rs, openraft and our full node. One thread steps
+//! the machines, while openraft runs tasks on all processors. Our full node is the closest match
+//! for openraft: it applies entries and answers each client, but has no async runtime here.
 
 use std::time::Instant;
 
-use super::asynchronous::{self, Cluster};
 use super::in_memory_cluster::InMemoryCluster;
 use super::in_memory_nodes::InMemoryNodes;
 use super::machine::Machine;
+use super::openraft_cluster::{self, Cluster};
 use super::ours::Ours;
 use super::theirs::Theirs;
 use super::{Effort, PEER};
-use crate::comparison::{Contender, Figure, Goal, Measure, Paired, play_in_turns};
+use crate::comparison::{Contender, Figure, Goal, Measure, Paired, run_interleaved};
 
 /// Proposals of one measurement, of small entries and of large ones.
 const PROPOSALS: [u64; 2] = [20_000, 5_000];
@@ -52,7 +52,7 @@ impl Case {
         PROPOSALS[usize::from(self.bytes >= LARGE_BYTES)]
     }
 
-    /// Proposals per second of what runs them all.
+    /// Times `run` and returns its proposals per second.
     fn rate(&self, run: impl FnOnce(u64, usize, &[u8])) -> Vec<f64> {
         let (count, data) = (self.proposals(), vec![7; self.bytes]);
         let start = Instant::now();
@@ -61,36 +61,36 @@ impl Case {
     }
 
     fn machine<'a, M: Machine>(&'a self, name: &'static str) -> Contender<'a> {
-        let play = Box::new(|| {
-            let mut in_memory_cluster = InMemoryCluster::<M>::led(self.nodes);
-            self.rate(|count, batch, data| in_memory_cluster.propose(count, batch, data))
+        let run = Box::new(|| {
+            let mut cluster = InMemoryCluster::<M>::with_leader(self.nodes);
+            self.rate(|count, batch, data| cluster.propose(count, batch, data))
         });
-        Contender { name, play }
+        Contender { name, run }
     }
 
     fn openraft(&self) -> Contender<'_> {
-        let play = Box::new(|| {
+        let run = Box::new(|| {
             let cluster = Cluster::parallel(self.nodes);
             self.rate(|count, batch, data| cluster.propose(count, batch, data))
         });
         Contender {
-            name: asynchronous::NAME,
-            play,
+            name: openraft_cluster::NAME,
+            run,
         }
     }
 
     fn node(&self) -> Contender<'_> {
-        let play = Box::new(|| {
-            let mut in_memory_cluster = InMemoryNodes::led(self.nodes);
-            self.rate(|count, batch, data| in_memory_cluster.propose(count, batch, data))
+        let run = Box::new(|| {
+            let mut cluster = InMemoryNodes::with_leader(self.nodes);
+            self.rate(|count, batch, data| cluster.propose(count, batch, data))
         });
         Contender {
             name: "our node",
-            play,
+            run,
         }
     }
 
-    /// Allocations per proposal of what runs them all on this thread.
+    /// Returns the allocations per proposal that `run` makes on this thread.
     fn allocations(&self, run: impl FnOnce(u64, usize, &[u8])) -> f64 {
         let (count, data) = (self.proposals(), vec![7; self.bytes]);
         let counted = allocation_counter::measure(|| run(count, self.batch, &data));
@@ -103,10 +103,9 @@ impl Case {
 
     /// Messages and allocations per proposal.
     fn cost<M: Machine>(&self) -> (f64, f64) {
-        let mut in_memory_cluster = InMemoryCluster::<M>::led(self.nodes);
-        let each =
-            self.allocations(|count, batch, data| in_memory_cluster.propose(count, batch, data));
-        (self.per_proposal(in_memory_cluster.messages), each)
+        let mut cluster = InMemoryCluster::<M>::with_leader(self.nodes);
+        let each = self.allocations(|count, batch, data| cluster.propose(count, batch, data));
+        (self.per_proposal(cluster.messages), each)
     }
 
     fn cost_of_openraft(&self) -> (f64, f64) {
@@ -116,10 +115,9 @@ impl Case {
     }
 
     fn cost_of_node(&self) -> (f64, f64) {
-        let mut in_memory_cluster = InMemoryNodes::led(self.nodes);
-        let each =
-            self.allocations(|count, batch, data| in_memory_cluster.propose(count, batch, data));
-        (self.per_proposal(in_memory_cluster.messages), each)
+        let mut cluster = InMemoryNodes::with_leader(self.nodes);
+        let each = self.allocations(|count, batch, data| cluster.propose(count, batch, data));
+        (self.per_proposal(cluster.messages), each)
     }
 }
 
@@ -138,23 +136,23 @@ pub fn rates(effort: &Effort, show: &mut dyn FnMut(Figure)) {
             case.openraft(),
             case.node(),
         ];
-        let board = play_in_turns(effort.rounds, contenders);
-        for figure in board.compare("raft", &case.name(), &RATE, (0, 1)) {
+        let results = run_interleaved(effort.rounds, contenders);
+        for figure in results.compare("raft", &case.name(), &RATE, (0, 1)) {
             show(match (case.nodes, case.batch, case.bytes) {
                 (3, 1 | 512, 256) => figure.with_goal(Goal::Ratio(1.3)),
                 _ => figure,
             });
         }
-        let figures = board.compare("raft", &case.name(), &RATE, (0, 2));
+        let figures = results.compare("raft", &case.name(), &RATE, (0, 2));
         figures.into_iter().for_each(&mut *show);
         let name = format!("{}, whole node", case.name());
-        let figures = board.compare("raft", &name, &RATE, (3, 2));
+        let figures = results.compare("raft", &name, &RATE, (3, 2));
         figures.into_iter().for_each(&mut *show);
     }
 }
 
-/// Messages and allocations per proposal, which are the same in every run but for openraft's: how
-/// many of its clients meet in one message is up to the clock.
+/// Counts messages and allocations per proposal. Only openraft's counts vary between runs, because
+/// its batching depends on timing.
 pub fn costs(_: &Effort, show: &mut dyn FnMut(Figure)) {
     for case in Case::all().filter(|case| case.bytes == 256) {
         let (ours, theirs) = (case.cost::<Ours>(), case.cost::<Theirs>());
@@ -163,8 +161,8 @@ pub fn costs(_: &Effort, show: &mut dyn FnMut(Figure)) {
         let whole = format!("{name}, whole node");
         let pairs = [
             (&name, PEER, ours, theirs),
-            (&name, asynchronous::NAME, ours, openraft),
-            (&whole, asynchronous::NAME, node, openraft),
+            (&name, openraft_cluster::NAME, ours, openraft),
+            (&whole, openraft_cluster::NAME, node, openraft),
         ];
         for (name, peer, ours, theirs) in pairs {
             let figure = |what: &str, pair| {

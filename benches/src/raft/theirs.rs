@@ -13,11 +13,10 @@ use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
 use slog::{Discard, Logger, o};
 
-use super::machine::{IN_FLIGHT, MESSAGE_BYTES, Machine, Mail, Node, Setup};
+use super::machine::{IN_FLIGHT, MESSAGE_BYTES, Machine, Node, Outbox, Setup};
 
 const TICK: Duration = Duration::from_millis(1);
 
-/// One node.
 pub struct Theirs {
     node: RawNode<MemStorage>,
     next_tick: Time,
@@ -27,7 +26,7 @@ pub struct Theirs {
     drawn_for: (u64, StateRole),
 }
 
-fn name(node: Node) -> u64 {
+fn node_id(node: Node) -> u64 {
     node as u64 + 1
 }
 
@@ -44,7 +43,7 @@ impl Theirs {
         self.drawn_for = (self.node.raft.term, self.node.raft.state);
     }
 
-    fn settle(&mut self) {
+    fn redraw_timeout_if_changed(&mut self) {
         if self.drawn_for != (self.node.raft.term, self.node.raft.state) {
             self.draw_timeout();
         }
@@ -59,7 +58,7 @@ impl Machine for Theirs {
     fn new(node: Node, setup: &Setup) -> Theirs {
         let (low, high) = setup.timeout;
         let config = Config {
-            id: name(node),
+            id: node_id(node),
             election_tick: ticks(low),
             min_election_tick: ticks(low),
             max_election_tick: ticks(high),
@@ -67,16 +66,16 @@ impl Machine for Theirs {
             max_size_per_msg: MESSAGE_BYTES as u64,
             max_inflight_msgs: IN_FLIGHT,
             batch_append: true,
-            pre_vote: setup.is_guarded,
-            check_quorum: setup.is_guarded,
+            pre_vote: setup.has_pre_vote,
+            check_quorum: setup.has_pre_vote,
             ..Config::default()
         };
-        let voters: Vec<u64> = (0..setup.nodes).map(name).collect();
+        let voters: Vec<u64> = (0..setup.nodes).map(node_id).collect();
         let storage = MemStorage::new_with_conf_state(ConfState::from((voters, vec![])));
         let logger = Logger::root(Discard, o!());
         let raw = RawNode::new(&config, storage, &logger).expect("the configuration is valid");
         let mut random = Seed::from_number(setup.seed)
-            .part(name(node))
+            .part(node_id(node))
             .stream(Stream::Raft);
         let mut theirs = Theirs {
             node: raw,
@@ -98,17 +97,17 @@ impl Machine for Theirs {
         while self.next_tick <= now {
             self.next_tick = self.next_tick + TICK;
             self.node.tick();
-            self.settle();
+            self.redraw_timeout_if_changed();
         }
     }
 
     fn receive(&mut self, _now: Time, _from: Node, message: Message) {
         self.node.step(message).expect("the message is well formed");
-        self.settle();
+        self.redraw_timeout_if_changed();
     }
 
     fn peer_down(&mut self, _now: Time, peer: Node) {
-        self.node.report_unreachable(name(peer));
+        self.node.report_unreachable(node_id(peer));
     }
 
     fn propose(&mut self, _now: Time, data: &[u8]) {
@@ -117,12 +116,12 @@ impl Machine for Theirs {
             .expect("the leader takes it");
     }
 
-    /// Rounds of their contract: persist, send, apply.
-    fn flush(&mut self, mail: &mut Mail<Message>) {
+    /// Runs raft-rs's `Ready` loop: persist, send, apply.
+    fn flush(&mut self, outbox: &mut Outbox<Message>) {
         let node = &mut self.node;
         let mut send = |messages: Vec<Message>| {
-            let place = |to: u64| usize::try_from(to).expect("a small number") - 1;
-            mail.extend(messages.into_iter().map(|it| (place(it.to), it)));
+            let node_index = |to: u64| usize::try_from(to).expect("a small number") - 1;
+            outbox.extend(messages.into_iter().map(|it| (node_index(it.to), it)));
         };
         while node.has_ready() {
             let mut ready = node.ready();
@@ -144,10 +143,10 @@ impl Machine for Theirs {
             std::hint::black_box(light.take_committed_entries());
             node.advance_apply();
         }
-        self.settle();
+        self.redraw_timeout_if_changed();
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 

@@ -73,7 +73,7 @@ fn start() -> Start {
     }
 }
 
-/// The time for so many proposals.
+/// Returns how long `proposals` proposals take.
 pub fn run(proposals: u64, is_recorded: bool) -> Duration {
     let mut machine = Machine {
         node: start().node(),

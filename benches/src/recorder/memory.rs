@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use quorate_tokio::{Disk, Pending, Segment, Write};
 
-/// Its segments.
+/// The segments of the log, in memory.
 #[derive(Default)]
 pub struct Memory(Vec<Segment>);
 

@@ -20,19 +20,19 @@ use crate::comparison::{Figure, Goal, Paired, quantile};
 
 const BENCH: &str = "catch-up";
 const CLIENTS: u64 = 16;
-/// How long clients write before the new node comes: the log is cut meanwhile.
+/// How long clients write before the new node joins. The log is compacted meanwhile.
 const BEFORE: Duration = Duration::from_secs(10);
-/// The node writes there how many snapshots it has installed, once it has everything.
+/// The file in which a node reports its installed snapshots once it has caught up.
 const CAUGHT_UP: &str = "caught-up";
 
 /// A file that only grows. It does not outlive its process, which a benchmark does not need.
-pub struct Appended {
+pub struct AppendOnlyFile {
     path: PathBuf,
     file: File,
     committed: u64,
 }
 
-impl StateMachine for Appended {
+impl StateMachine for AppendOnlyFile {
     /// What to append, and how often.
     type Command = (String, u32);
     type Reply = ();
@@ -44,7 +44,7 @@ impl StateMachine for Appended {
     }
 }
 
-impl StateOnDisk for Appended {
+impl StateOnDisk for AppendOnlyFile {
     fn applied(&self) -> io::Result<LogIndex> {
         Ok(LogIndex(0))
     }
@@ -73,10 +73,10 @@ impl StateOnDisk for Appended {
     }
 }
 
-/// Runs the state of a node, and says when it has everything.
+/// Runs the node's state machine, and writes `CAUGHT_UP` once a read succeeds.
 pub async fn serve(manager: &ClusterNetworkManager, home: &Path) {
     let path = home.join("state");
-    let state = Appended {
+    let state = AppendOnlyFile {
         file: File::create(&path).expect("a file"),
         path,
         committed: 0,
@@ -93,13 +93,13 @@ pub async fn serve(manager: &ClusterNetworkManager, home: &Path) {
     std::fs::rename(file.with_extension("new"), file).expect("renamed");
 }
 
-/// One transfer of a state of so many MiB.
+/// Measures one transfer of a state of `mib` MiB.
 pub fn run(mib: u64, mut show: impl FnMut(Figure)) {
     let directory = tempfile::tempdir().expect("a directory");
     let [client, home] = ["client", "n4"].map(|name| directory.path().join(name));
     let names = |name: &str| vec![format!("{name}.bench.quorate")];
-    let guests = [(&*client, names("client-bench")), (&*home, names("n4"))];
-    let nodes = Nodes::start(FILE, directory.path(), &guests);
+    let extra_homes = [(&*client, names("client-bench")), (&*home, names("n4"))];
+    let nodes = Nodes::start(FILE, directory.path(), &extra_homes);
     let identity = Identity::load(&client).expect("an identity");
     let runtime = runtime();
     let state: Remote = runtime.block_on(async {
@@ -185,7 +185,7 @@ pub fn run(mib: u64, mut show: impl FnMut(Figure)) {
     show(Paired::new(BENCH, case, "s", "1 Gbit/s").less_is_better(&[(took, gigabit)]));
 }
 
-type Remote = RemoteState<quorate_tokio::TokioRuntime, Appended>;
+type Remote = RemoteState<quorate_tokio::TokioRuntime, AppendOnlyFile>;
 
 async fn append(state: &Remote, number: u64, count: u32) {
     while let Err(error) = state.apply((value(number), count)).await {

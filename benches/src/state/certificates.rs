@@ -7,7 +7,7 @@ use rcgen::{
     KeyUsagePurpose,
 };
 
-/// Writes `ca.pem`, `node.pem` and `node.key` into each directory, for the names that stand with it.
+/// Writes `ca.pem`, `node.pem` and `node.key` into each directory, for the given names.
 pub fn write(all: &[(&Path, Vec<String>)]) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -20,9 +20,9 @@ use super::{NODES, Store, certificates};
 pub struct Etcd {
     processes: Processes,
     runtime: Runtime,
-    /// To all nodes, in turn.
+    /// Balances requests over all nodes.
     all: Channel,
-    /// To each node.
+    /// One channel per node.
     each: Vec<Channel>,
 }
 
@@ -30,7 +30,7 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
-/// Messages are bytes.
+/// A codec that passes bytes through unchanged.
 #[derive(Clone, Copy)]
 struct Raw;
 
@@ -68,7 +68,7 @@ impl Decoder for Raw {
     }
 }
 
-/// Bytes as the field of that number.
+/// Appends `value` as the length-delimited protobuf field `number`.
 fn field(number: u8, value: &str, out: &mut Vec<u8>) {
     out.push(number << 3 | 2);
     let mut len = value.len();
@@ -80,7 +80,7 @@ fn field(number: u8, value: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(value.as_bytes());
 }
 
-/// The number in a field, also of the message that the first field holds.
+/// Returns the top-level varint field `wanted` of a protobuf message.
 fn number(mut bytes: &[u8], wanted: u64) -> Option<u64> {
     let varint = |bytes: &mut &[u8]| {
         let (mut value, mut shift) = (0_u64, 0);
@@ -121,7 +121,7 @@ fn program() -> PathBuf {
 }
 
 impl Etcd {
-    /// Nothing if there is no such program.
+    /// Starts the cluster. Returns `None` if the etcd program is not found.
     pub fn start(directory: &Path) -> Option<Etcd> {
         let version = Command::new(program())
             .arg("--version")
@@ -178,7 +178,7 @@ impl Etcd {
             for (node, channel) in (1..).zip(&self.each) {
                 let status = call(channel.clone(), STATUS, Vec::new()).await;
                 let Some(status) = status else { continue };
-                // Its header is a message of less than 128 bytes, in which it names itself.
+                // The response header is shorter than 128 bytes and holds the node's member id.
                 let header = status
                     .get(2..2 + usize::from(status[1]))
                     .unwrap_or_default();
@@ -221,7 +221,7 @@ fn command(home: &Path, node: u64, (client, peers): (&str, &[String])) -> Comman
     command
 }
 
-/// A follower passes writes on to a dead leader until it misses it, so an attempt must be short.
+/// Retries with a short timeout: followers forward writes to a dead leader until they detect it.
 async fn operate(all: Channel, kind: Kind, id: u64, number: u64) {
     loop {
         let (mut body, path) = (Vec::new(), if kind == Kind::Write { PUT } else { RANGE });
@@ -240,14 +240,14 @@ async fn operate(all: Channel, kind: Kind, id: u64, number: u64) {
 }
 
 impl Store for Etcd {
-    fn play(&mut self, load: &Load) -> Outcome {
+    fn run_load(&mut self, load: &Load) -> Outcome {
         let (client, processes) = (self.all.clone(), self.processes.clone());
         let client = move |kind, id, number| operate(client.clone(), kind, id, number);
         self.runtime
             .block_on(load::run(load, || processes.processor(), client))
     }
 
-    fn lose_leader(&mut self) -> Duration {
+    fn kill_leader(&mut self) -> Duration {
         let leader = self.runtime.block_on(self.leader());
         let (client, processes) = (self.all.clone(), self.processes.clone());
         let kill = move || processes.kill(leader);

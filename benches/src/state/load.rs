@@ -10,9 +10,9 @@ use crate::comparison::quantile;
 /// What clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Write the own key.
+    /// Each client writes its own key.
     Write,
-    /// Read the own key, with everything that was acknowledged before.
+    /// Each client reads its own key, linearizably.
     Read,
 }
 
@@ -25,15 +25,15 @@ impl fmt::Display for Kind {
     }
 }
 
-/// What is asked of a cluster at a turn.
+/// The workload of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     pub kind: Kind,
     pub clients: u64,
-    pub lasts: Duration,
+    pub duration: Duration,
 }
 
-/// What came of it.
+/// The measurements of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Outcome {
     /// Operations in a second.
@@ -66,7 +66,7 @@ where
     F: Future<Output = ()> + Send,
 {
     let (begun, mut tasks) = (Instant::now() + WARM_UP, JoinSet::new());
-    let end = begun + load.lasts;
+    let end = begun + load.duration;
     for id in 0..load.clients {
         let (client, kind) = (client.clone(), load.kind);
         tasks.spawn(async move {
@@ -91,7 +91,7 @@ where
     let mut took: Vec<f64> = tasks.join_all().await.into_iter().flatten().collect();
     let count = took.len() as f64;
     Outcome {
-        rate: count / load.lasts.as_secs_f64(),
+        rate: count / load.duration.as_secs_f64(),
         p99_ms: quantile(&mut took, 990),
         processor_us: used.as_secs_f64() * 1e6 / count,
     }
@@ -100,7 +100,7 @@ where
 /// The longest time without an acknowledgement while 16 clients write and `kill` happens.
 pub async fn longest_gap<F>(
     kill: impl FnOnce() + Send + 'static,
-    lasts: Duration,
+    duration: Duration,
     client: impl Fn(Kind, u64, u64) -> F + Clone + Send + 'static,
 ) -> Duration
 where
@@ -112,7 +112,7 @@ where
         tasks.spawn(async move {
             let mut acknowledged = Vec::new();
             for number in 0.. {
-                if begun.elapsed() >= lasts {
+                if begun.elapsed() >= duration {
                     break;
                 }
                 client(Kind::Write, id, number).await;
@@ -127,5 +127,5 @@ where
     let mut all: Vec<Instant> = tasks.join_all().await.into_iter().flatten().collect();
     all.sort_unstable();
     let gaps = all.windows(2).map(|pair| pair[1] - pair[0]);
-    gaps.max().unwrap_or(lasts)
+    gaps.max().unwrap_or(duration)
 }

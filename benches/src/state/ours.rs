@@ -1,4 +1,4 @@
-//! A map in the log of Quorate, and clients that are no nodes.
+//! A map replicated by Quorate, and its external clients.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,7 +32,7 @@ impl StateMachine for Map {
     }
 }
 
-/// What nodes keep: a [`Map`], or a [file](catch_up::Appended).
+/// The kinds of state machine: a [`Map`], or a [file](catch_up::AppendOnlyFile).
 pub const MAP: &str = "map";
 pub const FILE: &str = "file";
 
@@ -52,7 +52,7 @@ pub fn serve(arguments: &[String]) {
         let mut builder = builder.voters((1..=NODES).map(NodeId));
         let keeps_file = std::env::var(crate::NODE_VARIABLE).is_ok_and(|it| it == FILE);
         if keeps_file {
-            // The clients of this benchmark write little.
+            // The clients write little, so lower the threshold to get a snapshot.
             builder = builder.configure(|config| config.raft.snapshot_bytes = 256 << 10);
         }
         let manager = builder.build().await.expect("a node");
@@ -69,7 +69,7 @@ pub fn serve(arguments: &[String]) {
     });
 }
 
-/// What a process of a benchmark runs on.
+/// Builds the tokio runtime for a node or for the clients.
 pub fn runtime() -> Runtime {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder
@@ -80,9 +80,9 @@ pub fn runtime() -> Runtime {
 }
 
 /// Runs [`serve`] in a process.
-pub fn node_command(keeps: &str, home: &Path, node: u64, addresses: &[SocketAddr]) -> Command {
+pub fn node_command(state_kind: &str, home: &Path, node: u64, addresses: &[SocketAddr]) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("this program"));
-    command.env(crate::NODE_VARIABLE, keeps);
+    command.env(crate::NODE_VARIABLE, state_kind);
     command.arg(home).arg(node.to_string());
     command.args(addresses.iter().map(ToString::to_string));
     command.stdin(Stdio::null()).stdout(Stdio::null());
@@ -96,22 +96,26 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Starts them in a directory. Others have certificates with these names in their homes.
-    pub fn start(keeps: &'static str, directory: &Path, guests: &[(&Path, Vec<String>)]) -> Nodes {
+    /// Starts the nodes in `directory`. Also writes certificates into each of `extra_homes`.
+    pub fn start(
+        state_kind: &'static str,
+        directory: &Path,
+        extra_homes: &[(&Path, Vec<String>)],
+    ) -> Nodes {
         let home = |node| directory.join(format!("n{node}"));
         let homes: Vec<PathBuf> = (1..=NODES).map(home).collect();
         let nodes = homes.iter().zip(1..).map(|(home, node)| {
             let names = vec![format!("n{node}.bench.quorate")];
             (home.as_path(), names)
         });
-        let all: Vec<_> = nodes.chain(guests.iter().cloned()).collect();
+        let all: Vec<_> = nodes.chain(extra_homes.iter().cloned()).collect();
         certificates::write(&all);
         let address = |_| ([127, 0, 0, 1], free_port()).into();
         let addresses: Vec<SocketAddr> = homes.iter().map(address).collect();
         let all = addresses.clone();
         let processes = Processes::start(move |node| {
             let home = &homes[usize::try_from(node - 1).expect("small")];
-            node_command(keeps, home, node, &all)
+            node_command(state_kind, home, node, &all)
         });
         Nodes {
             processes,
@@ -183,14 +187,14 @@ async fn operate(map: Remote, kind: Kind, client: u64, number: u64) {
 }
 
 impl Store for Ours {
-    fn play(&mut self, load: &Load) -> Outcome {
+    fn run_load(&mut self, load: &Load) -> Outcome {
         let (map, processes) = (self.map.clone(), self.processes.clone());
         let client = move |kind, client, number| operate(map.clone(), kind, client, number);
         self.runtime
             .block_on(load::run(load, || processes.processor(), client))
     }
 
-    fn lose_leader(&mut self) -> Duration {
+    fn kill_leader(&mut self) -> Duration {
         let (leader, map) = (self.leader(), self.map.clone());
         let processes = Arc::new(self.processes.clone());
         let kill = {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::NODES;
 
-/// Ends a process with it.
+/// A child process that is killed on drop.
 pub struct Process(Child);
 
 impl Process {
@@ -78,7 +78,7 @@ impl Processes {
     }
 }
 
-/// In hundredths of a second, as Linux counts it.
+/// The user and system CPU time of a process. Linux counts it in ticks of 10 ms.
 fn used_by(process: u32) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split(' ');

@@ -1,4 +1,4 @@
-//! Through the public API: two nodes, each a cluster of its own, whose hosts talk.
+//! Messages through the public API, between two single-node clusters.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -11,25 +11,25 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 use super::certificates::Certificates;
-use super::{Watch, clock, runtime};
+use super::{Stopwatch, now_ns, runtime};
 
 const B: NodeId = NodeId(2);
 /// Messages handed over at once.
 const BATCH: u64 = 512;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A runtime that runs here: each end has a thread of its own.
-pub trait Runs: Runtime {
+/// A runtime that can block the current thread on a future.
+pub trait BlockOn: Runtime {
     fn run<T>(work: impl Future<Output = T>) -> T;
 }
 
-impl Runs for TokioRuntime {
+impl BlockOn for TokioRuntime {
     fn run<T>(work: impl Future<Output = T>) -> T {
         runtime().block_on(work)
     }
 }
 
-impl Runs for SmolRuntime {
+impl BlockOn for SmolRuntime {
     fn run<T>(work: impl Future<Output = T>) -> T {
         smol::block_on(work)
     }
@@ -53,8 +53,8 @@ async fn start<S: Runtime>(
     manager
 }
 
-/// The work as a task, as hosts do theirs: on smol, tasks and whoever blocks are on different
-/// threads.
+/// Runs `work` as a spawned task, as an application would. On smol, tasks run on a different thread
+/// from `block_on`.
 async fn task<S: Runtime, T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     let (done, result) = oneshot::channel();
     S::default().spawn(async move {
@@ -63,9 +63,9 @@ async fn task<S: Runtime, T: Send + 'static>(work: impl Future<Output = T> + Sen
     result.await.expect("it ran")
 }
 
-/// Two nodes, each on a thread and a runtime of its own; only the work between them is timed by
-/// whoever asks `since`.
-pub fn both<S: Runs, T, F, G>(
+/// Starts two nodes, each on its own thread, and runs `one` and `other` on them. The closures do
+/// their own timing, so startup is not measured.
+pub fn both<S: BlockOn, T, F, G>(
     certificates: &Certificates,
     one: impl FnOnce(ClusterNetworkManager<S>, SocketAddr) -> F + Send,
     other: impl FnOnce(ClusterNetworkManager<S>) -> G + Send,
@@ -76,13 +76,14 @@ where
     G: Future<Output = ()> + Send + 'static,
 {
     let home = tempfile::tempdir().expect("a directory");
-    let (told, address) = oneshot::channel();
+    let (address_tx, address) = oneshot::channel();
     std::thread::scope(|scope| {
         let home = &home;
         let other = scope.spawn(move || {
             S::run(async {
                 let manager = start::<S>(certificates, home, 2).await;
-                told.send(manager.local_addr().expect("it listens"))
+                address_tx
+                    .send(manager.local_addr().expect("it listens"))
                     .expect("the other end waits");
                 task::<S, _>(other(manager.clone())).await;
                 manager.shutdown().await;
@@ -100,7 +101,7 @@ where
     })
 }
 
-pub fn one_way<S: Runs>(certificates: &Certificates, len: usize, count: u64) -> Vec<f64> {
+pub fn one_way<S: BlockOn>(certificates: &Certificates, len: usize, count: u64) -> Vec<f64> {
     both::<S, _, _, _>(
         certificates,
         |manager, address| async move {
@@ -123,7 +124,7 @@ pub fn one_way<S: Runs>(certificates: &Certificates, len: usize, count: u64) -> 
             };
             let hello = manager.send_message(B, address, b"hello").await;
             hello.expect("it arrives");
-            let watch = Watch::start();
+            let watch = Stopwatch::start();
             let share = count / 4;
             let (a, b) = (send(share), send(share));
             let (c, d) = (send(share), send(count - 3 * share));
@@ -143,11 +144,11 @@ pub fn one_way<S: Runs>(certificates: &Certificates, len: usize, count: u64) -> 
     )
 }
 
-fn ask<S: Runs>(
+fn ask<S: BlockOn>(
     certificates: &Certificates,
     len: usize,
     count: u64,
-    at_once: u64,
+    concurrency: u64,
 ) -> (Vec<u64>, Vec<f64>) {
     both::<S, _, _, _>(
         certificates,
@@ -155,31 +156,31 @@ fn ask<S: Runs>(
             let class = MessagePriority::High;
             let hello = manager.send_messages(B, address, &[b"hello"], class).await;
             hello.expect("it arrives");
-            let watch = Watch::start();
-            let (spans, all) = async_channel::unbounded();
-            for _ in 0..at_once {
-                let (manager, spans) = (manager.clone(), spans.clone());
+            let watch = Stopwatch::start();
+            let (latencies, all) = async_channel::unbounded();
+            for _ in 0..concurrency {
+                let (manager, latencies) = (manager.clone(), latencies.clone());
                 S::default().spawn(async move {
                     let body = vec![7; len];
-                    for _ in 0..count / at_once {
-                        let since = clock();
-                        let reply = manager.request(B, &body, class, PATIENCE).await;
+                    for _ in 0..count / concurrency {
+                        let since = now_ns();
+                        let reply = manager.request(B, &body, class, TIMEOUT).await;
                         assert_eq!(reply.expect("a reply").len(), len);
-                        let _counted = spans.try_send(clock() - since);
+                        let _counted = latencies.try_send(now_ns() - since);
                     }
                 });
             }
-            drop(spans);
-            let mut spans = Vec::new();
+            drop(latencies);
+            let mut latencies = Vec::new();
             while let Ok(span) = all.recv().await {
-                spans.push(span);
+                latencies.push(span);
             }
             let read = watch.read(count);
             manager
                 .send_messages(B, address, &[b"over"], class)
                 .await
                 .expect("it arrives");
-            (spans, read)
+            (latencies, read)
         },
         |manager| async move {
             let messages = manager.messages();
@@ -190,21 +191,21 @@ fn ask<S: Runs>(
                     None if &*message.payload == b"over" => return,
                     None => {}
                 }
-                assert!(since.elapsed() < 10 * PATIENCE);
+                assert!(since.elapsed() < 10 * TIMEOUT);
             }
         },
     )
 }
 
-pub fn requests<S: Runs>(
+pub fn requests<S: BlockOn>(
     certificates: &Certificates,
     len: usize,
     count: u64,
-    at_once: u64,
+    concurrency: u64,
 ) -> Vec<f64> {
-    ask::<S>(certificates, len, count, at_once).1
+    ask::<S>(certificates, len, count, concurrency).1
 }
 
-pub fn ping_pong<S: Runs>(certificates: &Certificates, len: usize, count: u64) -> Vec<u64> {
+pub fn ping_pong<S: BlockOn>(certificates: &Certificates, len: usize, count: u64) -> Vec<u64> {
     ask::<S>(certificates, len, count, 1).0
 }

@@ -1,5 +1,5 @@
-//! What is beneath: rustls with frames of 16 bytes in full records and writes of 64 KiB, without
-//! acknowledgements or classes; and TCP alone.
+//! Baselines: plain TCP, and rustls with 16-byte frame headers, full records and 64 KiB writes,
+//! without acknowledgements or priorities.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -8,8 +8,8 @@ use std::time::Duration;
 use quorate_runtime::tls::{Phase, Session, WriteBuffer};
 
 use super::certificates::Certificates;
-use super::heard::{BULK_BYTES, Heard, Schedule, URGENT_BYTES};
-use super::{clock, pacing};
+use super::urgent::{BULK_BYTES, ReceiveStats, Schedule, URGENT_BYTES};
+use super::{now_ns, pacing};
 
 const HEADER: usize = 16;
 const RECORD: usize = 16 * 1024;
@@ -19,7 +19,7 @@ struct Pipe {
     socket: TcpStream,
     tls: Session,
     out: WriteBuffer,
-    intake: Vec<u8>,
+    read_buffer: Vec<u8>,
     len: usize,
 }
 
@@ -30,13 +30,13 @@ impl Pipe {
             socket,
             tls,
             out: WriteBuffer::default(),
-            intake: vec![0; 2 * 128 * 1024],
+            read_buffer: vec![0; 2 * 128 * 1024],
             len: 0,
         };
         loop {
-            let bytes = &mut pipe.intake[..pipe.len];
+            let bytes = &mut pipe.read_buffer[..pipe.len];
             let (taken, phase) = pipe.tls.handshake(bytes, &mut pipe.out).expect("TLS");
-            pipe.intake.copy_within(taken..pipe.len, 0);
+            pipe.read_buffer.copy_within(taken..pipe.len, 0);
             pipe.len -= taken;
             pipe.flush();
             if phase == Phase::Open {
@@ -52,16 +52,16 @@ impl Pipe {
     }
 
     fn read(&mut self) -> usize {
-        let count = self.socket.read(&mut self.intake[self.len..]);
+        let count = self.socket.read(&mut self.read_buffer[self.len..]);
         let count = count.expect("a socket");
         self.len += count;
         count
     }
 
     fn open(&mut self, deliver: impl FnMut(&[u8])) {
-        let bytes = &mut self.intake[..self.len];
+        let bytes = &mut self.read_buffer[..self.len];
         let (taken, _) = self.tls.open(bytes, &mut self.out, deliver).expect("TLS");
-        self.intake.copy_within(taken..self.len, 0);
+        self.read_buffer.copy_within(taken..self.len, 0);
         self.len -= taken;
     }
 }
@@ -131,7 +131,7 @@ pub fn one_way(certificates: &Certificates, len: usize, count: u64) {
             push(&mut pipe, &mut record, &body);
         }
         finish(&mut pipe, &record);
-        // Until the other end is done.
+        // Wait until the receiver closes the connection.
         assert_eq!(pipe.socket.read(&mut [0]).expect("a socket"), 0);
     };
     ends(certificates, None, sending, |mut pipe| {
@@ -150,7 +150,7 @@ pub fn urgent(certificates: &Certificates, span: Duration, rate: Option<u32>) ->
         let mut schedule = Schedule::new(span);
         let mut queue = std::collections::VecDeque::new();
         let (mut bytes, mut record) = (0, Vec::with_capacity(RECORD));
-        while schedule.goes_on() {
+        while schedule.is_running() {
             if let Some(body) = schedule.due() {
                 queue.push_back(body.to_vec());
             }
@@ -168,15 +168,15 @@ pub fn urgent(certificates: &Certificates, span: Duration, rate: Option<u32>) ->
         finish(&mut pipe, &record);
     };
     ends(certificates, rate, sending, |mut pipe| {
-        let mut heard = Heard::new();
+        let mut stats = ReceiveStats::new();
         while pipe.read() > 0 {
-            pipe.open(|record| frames(record, |body| heard.hear(body)));
+            pipe.open(|record| frames(record, |body| stats.record(body)));
         }
-        heard.account()
+        stats.finish()
     })
 }
 
-/// TCP alone, there and back.
+/// Round trips over plain TCP.
 pub fn ping_pong(len: usize, count: u64) -> Vec<u64> {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -194,10 +194,10 @@ pub fn ping_pong(len: usize, count: u64) -> Vec<u64> {
         socket.set_nodelay(true).expect("a socket");
         let mut body = vec![7; len];
         let ping = |_| {
-            let since = clock();
+            let since = now_ns();
             socket.write_all(&body).expect("a socket");
             socket.read_exact(&mut body).expect("a socket");
-            clock() - since
+            now_ns() - since
         };
         (0..count).map(ping).collect()
     })

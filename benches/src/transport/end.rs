@@ -12,7 +12,7 @@ use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::certificates::NodeCertificate;
-use super::{clock, pacing};
+use super::{now_ns, pacing};
 
 const READ_BYTES: usize = 128 * 1024;
 
@@ -24,13 +24,13 @@ pub struct End {
     out: WriteBuffer,
     written: usize,
     record: Vec<u8>,
-    intake: Vec<u8>,
+    read_buffer: Vec<u8>,
     len: usize,
-    has_lingered: bool,
+    has_delayed_ack: bool,
 }
 
 impl End {
-    /// Two ends that have shaken hands, not yet said hello.
+    /// Accepts a connection and completes the TLS handshake. `Hello` is not exchanged yet.
     pub async fn accept(listener: TcpListener, node: &NodeCertificate) -> End {
         let (socket, _) = listener.accept().await.expect("a connection");
         End::new(socket, node.settings().server().expect("a session"), 2).await
@@ -61,22 +61,22 @@ impl End {
         let mut end = End {
             socket,
             tls,
-            link: Link::new(config.clone(), hello, None, Time(clock())),
+            link: Link::new(config.clone(), hello, None, Time(now_ns())),
             session: Session::new(config),
             out: WriteBuffer::default(),
             written: 0,
             record: Vec::new(),
-            intake: vec![0; 2 * READ_BYTES],
+            read_buffer: vec![0; 2 * READ_BYTES],
             len: 0,
-            has_lingered: false,
+            has_delayed_ack: false,
         };
-        end.shake().await;
+        end.handshake().await;
         end
     }
 
-    async fn shake(&mut self) {
+    async fn handshake(&mut self) {
         loop {
-            let bytes = &mut self.intake[..self.len];
+            let bytes = &mut self.read_buffer[..self.len];
             let (taken, phase) = self.tls.handshake(bytes, &mut self.out).expect("TLS");
             self.consume(taken);
             while !self.out.is_empty() {
@@ -92,15 +92,15 @@ impl End {
     }
 
     fn consume(&mut self, count: usize) {
-        self.intake.copy_within(count..self.len, 0);
+        self.read_buffer.copy_within(count..self.len, 0);
         self.len -= count;
     }
 
     fn read(&mut self) -> usize {
-        if self.intake.len() < self.len + READ_BYTES {
-            self.intake.resize(self.len + READ_BYTES, 0);
+        if self.read_buffer.len() < self.len + READ_BYTES {
+            self.read_buffer.resize(self.len + READ_BYTES, 0);
         }
-        match self.socket.try_read(&mut self.intake[self.len..]) {
+        match self.socket.try_read(&mut self.read_buffer[self.len..]) {
             Ok(count) => {
                 self.len += count;
                 count
@@ -128,9 +128,9 @@ impl End {
         }
     }
 
-    /// Moves what can be moved without waiting; false if that was nothing.
-    pub fn turn(&mut self, told: &mut impl FnMut(Output<'_>, &mut u64)) -> bool {
-        let now = Time(clock());
+    /// Reads and writes what it can without blocking. Returns whether any bytes moved.
+    pub fn poll(&mut self, on_output: &mut impl FnMut(Output<'_>, &mut u64)) -> bool {
+        let now = Time(now_ns());
         let mut moved = 0;
         let received = self.read();
         if received > 0 {
@@ -139,14 +139,14 @@ impl End {
             let mut consumed = [0; 4];
             let opened = self
                 .tls
-                .open(&mut self.intake[..self.len], &mut self.out, |plain| {
+                .open(&mut self.read_buffer[..self.len], &mut self.out, |plain| {
                     let mut sink = |output: Output<'_>| {
                         if let Output::Message { priority, cost, .. }
                         | Output::Request { priority, cost, .. } = &output
                         {
                             consumed[priority.index()] += *cost;
                         }
-                        told(output, &mut 0);
+                        on_output(output, &mut 0);
                     };
                     link.receive(now, plain, session, &mut sink);
                     link.admit(now, session, &mut sink);
@@ -162,10 +162,10 @@ impl End {
             let (taken, _) = opened.expect("TLS");
             self.consume(taken);
         }
-        // Acknowledgements wait once for what the caller makes of what it was told; it turns again.
-        let may_linger = received > 0 && !self.has_lingered;
-        self.has_lingered = may_linger && self.link.wants_only_to_acknowledge(&self.session);
-        if !self.has_lingered {
+        // Delay a bare acknowledgement by one poll, so that it can share a write with a reply.
+        let may_delay_ack = received > 0 && !self.has_delayed_ack;
+        self.has_delayed_ack = may_delay_ack && self.link.wants_only_to_acknowledge(&self.session);
+        if !self.has_delayed_ack {
             self.transmit(now);
         }
         moved += self.write();
@@ -187,7 +187,7 @@ impl End {
         }
     }
 
-    /// Waits until the socket lets something move.
+    /// Waits until the socket is readable, or writable if output is pending.
     pub async fn wait(&mut self) {
         let interest = if self.out.is_empty() {
             Interest::READABLE

@@ -1,4 +1,4 @@
-//! Our connection machine.
+//! Benchmarks of our connection state machine, `Link`, without the runtime around it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,31 +10,31 @@ use tokio::sync::oneshot;
 
 use super::certificates::Certificates;
 use super::end::End;
-use super::heard::{BULK_BYTES, Heard, Schedule};
-use super::{both, clock};
+use super::urgent::{BULK_BYTES, ReceiveStats, Schedule};
+use super::{both, now_ns};
 
 fn message(body: &[u8]) -> Outgoing<'_> {
     let deadline = None;
     Outgoing::Message { body, deadline }
 }
 
-/// Listens, and tells where.
-pub async fn listen(told: oneshot::Sender<SocketAddr>) -> TcpListener {
+/// Binds a port and sends its address to the dialing end.
+pub async fn listen(address_tx: oneshot::Sender<SocketAddr>) -> TcpListener {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    told.send(address).expect("the other end waits");
+    address_tx.send(address).expect("the other end waits");
     listener
 }
 
 /// Messages from one end to the other until the last is acknowledged.
 pub fn one_way(certificates: &Certificates, len: usize, count: u64) {
-    let (told, address) = oneshot::channel();
+    let (address_tx, address) = oneshot::channel();
     let sending = async {
         let mut end = End::dial(address.await.expect("told"), &certificates.nodes[0], None).await;
         let body = vec![7; len];
         let (mut sent, mut last, mut acked) = (0, u64::MAX, 0);
         while acked < last {
-            let now = Time(clock());
+            let now = Time(now_ns());
             while sent < count {
                 match end.session.submit(now, Priority::Normal, message(&body)) {
                     Ok(number) if sent + 1 == count => last = number,
@@ -43,7 +43,7 @@ pub fn one_way(certificates: &Certificates, len: usize, count: u64) {
                 }
                 sent += 1;
             }
-            let moved = end.turn(&mut |output, _| {
+            let moved = end.poll(&mut |output, _| {
                 if let Output::Acked { number, .. } = output {
                     acked = number;
                 }
@@ -54,11 +54,11 @@ pub fn one_way(certificates: &Certificates, len: usize, count: u64) {
         }
     };
     let receiving = async {
-        let listener = listen(told).await;
+        let listener = listen(address_tx).await;
         let mut end = End::accept(listener, &certificates.nodes[1]).await;
         let mut received = 0;
         while received < count {
-            let moved = end.turn(&mut |output, _| {
+            let moved = end.poll(&mut |output, _| {
                 if let Output::Message { body, .. } = output {
                     assert_eq!(body.len(), len);
                     received += 1;
@@ -69,7 +69,7 @@ pub fn one_way(certificates: &Certificates, len: usize, count: u64) {
             }
         }
         // The last acknowledgement.
-        end.turn(&mut |_, _| {});
+        end.poll(&mut |_, _| {});
     };
     both(sending, receiving);
 }
@@ -80,12 +80,12 @@ async fn answer(listener: TcpListener, certificates: &Certificates, count: u64) 
     let (mut answered, mut arrived) = (0, 0);
     let mut asked: Vec<(u64, Vec<u8>)> = Vec::new();
     while arrived < count {
-        let moved = end.turn(&mut |output, _| match output {
+        let moved = end.poll(&mut |output, _| match output {
             Output::Request { id, body, .. } => asked.push((id, body.to_vec())),
             Output::Acked { .. } => arrived = answered,
             _ => {}
         });
-        let now = Time(clock());
+        let now = Time(now_ns());
         let is_asked = !asked.is_empty();
         for (id, body) in asked.drain(..) {
             let reply = Outgoing::Reply { id, body: &body };
@@ -100,19 +100,19 @@ async fn answer(listener: TcpListener, certificates: &Certificates, count: u64) 
     }
 }
 
-/// Requests, so many at once; each span from question to answer.
-fn ask(certificates: &Certificates, len: usize, count: u64, at_once: u64) -> Vec<u64> {
-    let (told, address) = oneshot::channel();
+/// Sends `count` requests, `concurrency` at a time, and returns the latency of each.
+fn ask(certificates: &Certificates, len: usize, count: u64, concurrency: u64) -> Vec<u64> {
+    let (address_tx, address) = oneshot::channel();
     let asking = async {
         let mut end = End::dial(address.await.expect("told"), &certificates.nodes[0], None).await;
         let body = vec![7; len];
         let (mut asked, mut answered) = (0, 0);
-        let mut spans = Vec::new();
+        let mut latencies = Vec::new();
         let mut since = vec![0; usize::try_from(count).expect("few")];
         while answered < count {
-            let is_room = asked < count && asked - answered < at_once;
-            while asked < count && asked - answered < at_once {
-                let now = clock();
+            let is_room = asked < count && asked - answered < concurrency;
+            while asked < count && asked - answered < concurrency {
+                let now = now_ns();
                 since[asked as usize] = now;
                 let (id, body, deadline) = (asked, &body[..], None);
                 let request = Outgoing::Request { id, body, deadline };
@@ -121,9 +121,9 @@ fn ask(certificates: &Certificates, len: usize, count: u64, at_once: u64) -> Vec
                     .expect("room");
                 asked += 1;
             }
-            let moved = end.turn(&mut |output, _| {
+            let moved = end.poll(&mut |output, _| {
                 if let Output::Reply { id, .. } = output {
-                    spans.push(clock() - since[id as usize]);
+                    latencies.push(now_ns() - since[id as usize]);
                     answered += 1;
                 }
             });
@@ -132,18 +132,18 @@ fn ask(certificates: &Certificates, len: usize, count: u64, at_once: u64) -> Vec
             }
         }
         // The last acknowledgement.
-        end.turn(&mut |_, _| {});
-        spans
+        end.poll(&mut |_, _| {});
+        latencies
     };
     both(asking, async {
-        let listener = listen(told).await;
+        let listener = listen(address_tx).await;
         answer(listener, certificates, count).await;
     })
 }
 
-pub fn requests(certificates: &Certificates, len: usize, count: u64, at_once: u64) {
-    let spans = ask(certificates, len, count, at_once);
-    assert_eq!(spans.len() as u64, count);
+pub fn requests(certificates: &Certificates, len: usize, count: u64, concurrency: u64) {
+    let latencies = ask(certificates, len, count, concurrency);
+    assert_eq!(latencies.len() as u64, count);
 }
 
 pub fn ping_pong(certificates: &Certificates, len: usize, count: u64) -> Vec<u64> {
@@ -157,15 +157,15 @@ pub fn urgent(
     rate: Option<u32>,
     with_bulk: bool,
 ) -> (Vec<u64>, f64) {
-    let (told, address) = oneshot::channel();
+    let (address_tx, address) = oneshot::channel();
     let (report, reported) = std::sync::mpsc::channel();
     let sending = async {
         let address = address.await.expect("told");
         let mut end = End::dial(address, &certificates.nodes[0], rate).await;
         let bulk = vec![7; BULK_BYTES];
         let mut schedule = Schedule::new(span);
-        while schedule.goes_on() {
-            let now = Time(clock());
+        while schedule.is_running() {
+            let now = Time(now_ns());
             if let Some(body) = schedule.due() {
                 end.session
                     .submit(now, Priority::Critical, message(&body))
@@ -175,32 +175,32 @@ pub fn urgent(
                 let low = || message(&bulk);
                 while end.session.submit(now, Priority::Low, low()).is_ok() {}
             }
-            end.turn(&mut |_, _| {});
-            // Waiting would take the clock's millisecond; the other ends do not wait either.
+            end.poll(&mut |_, _| {});
+            // Yield instead of sleeping, as the other contenders do: timers resolve only 1 ms.
             tokio::task::yield_now().await;
         }
         let over = message(b"over");
         end.session
-            .submit(Time(clock()), Priority::Low, over)
+            .submit(Time(now_ns()), Priority::Low, over)
             .or_else(|_| {
                 end.session
-                    .submit(Time(clock()), Priority::Normal, message(b"over"))
+                    .submit(Time(now_ns()), Priority::Normal, message(b"over"))
             })
             .expect("room");
         while end.session.owed() > 0 {
-            if !end.turn(&mut |_, _| {}) {
+            if !end.poll(&mut |_, _| {}) {
                 end.wait().await;
             }
         }
     };
     let receiving = async {
-        let listener = listen(told).await;
+        let listener = listen(address_tx).await;
         let mut end = End::accept(listener, &certificates.nodes[1]).await;
-        let (mut heard, mut is_over) = (Heard::new(), false);
+        let (mut stats, mut is_over) = (ReceiveStats::new(), false);
         while !is_over {
-            let moved = end.turn(&mut |output, _| {
+            let moved = end.poll(&mut |output, _| {
                 if let Output::Message { body, .. } = output {
-                    heard.hear(body);
+                    stats.record(body);
                     is_over = body == b"over";
                 }
             });
@@ -208,8 +208,8 @@ pub fn urgent(
                 end.wait().await;
             }
         }
-        end.turn(&mut |_, _| {});
-        report.send(heard.account()).expect("awaited");
+        end.poll(&mut |_, _| {});
+        report.send(stats.finish()).expect("awaited");
     };
     both(sending, receiving);
     reported.recv().expect("reported")

@@ -1,4 +1,4 @@
-//! A wire of a given rate without a network: the kernel paces what a socket sends.
+//! Emulates a slower link on loopback: the kernel paces what a socket sends.
 
 use std::future::Future;
 use std::io;
@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tower_service::Service;
 
-/// Lets a socket send so many bytes per second; `None`: as many as it can.
+/// Limits the socket's send rate. `None` leaves it unlimited.
 pub fn limit(socket: &impl AsRawFd, bytes_per_second: Option<u32>) {
     let Some(rate) = bytes_per_second else {
         return;
@@ -30,7 +30,7 @@ pub fn limit(socket: &impl AsRawFd, bytes_per_second: Option<u32>) {
     assert_eq!(done, 0, "{}", io::Error::last_os_error());
 }
 
-/// Connects sockets that send so many bytes per second, for whoever wants a service for that.
+/// A connector for tonic that opens rate-limited sockets.
 #[derive(Clone, Copy)]
 pub struct Connector {
     pub bytes_per_second: Option<u32>,

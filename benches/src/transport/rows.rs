@@ -1,4 +1,4 @@
-//! The rows of the table, and who plays in each.
+//! The rows of the table, and the contenders in each.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -8,8 +8,8 @@ use quorate_tokio::TokioRuntime;
 
 use super::certificates::Certificates;
 use super::theirs::{calls, grpc, quic};
-use super::{Watch, api, bare, link};
-use crate::comparison::{Board, Contender, Figure, Measure, play_in_turns};
+use super::{Stopwatch, api, bare, link};
+use crate::comparison::{Contender, Figure, Measure, Results, run_interleaved};
 
 const fn less(what: &'static str) -> Measure {
     let is_more_better = false;
@@ -31,7 +31,7 @@ const fn more(what: &'static str, unit: &'static str) -> Measure {
 }
 
 const RATE: [Measure; 2] = [more("", "1/s"), less(", CPU of both ends")];
-const SPANS: [Measure; 3] = [less(", p50"), less(", p99"), less(", p99.9")];
+const LATENCIES: [Measure; 3] = [less(", p50"), less(", p99"), less(", p99.9")];
 const URGENT: [Measure; 4] = [
     less(", p50"),
     less(", p99"),
@@ -40,15 +40,15 @@ const URGENT: [Measure; 4] = [
 ];
 const BYTES: [Measure; 1] = [more("", "B/s")];
 
-/// One gigabit.
+/// 1 Gbit/s in bytes per second.
 const GIGABIT: u32 = 125_000_000;
 /// Requests under way at once.
-const AT_ONCE: u64 = 64;
+const CONCURRENCY: u64 = 64;
 
 /// One row of the table.
 #[derive(Clone, Copy)]
 pub enum Row {
-    /// Messages of so many bytes, from one end to the other.
+    /// One-way messages of this size in bytes, measured in messages per second.
     OneWay(usize),
     /// Requests and replies, many under way.
     Requests,
@@ -56,7 +56,7 @@ pub enum Row {
     PingPong,
     /// Urgent messages beside bulk, as fast as the machine goes or over a slower wire.
     Urgent(Option<u32>),
-    /// Messages of so many bytes.
+    /// One-way messages of this size in bytes, measured in bytes per second.
     Bulk(usize),
 }
 
@@ -86,17 +86,17 @@ impl Row {
     }
 }
 
-/// How the rows are played.
-pub struct Turns<'a> {
+/// Runs rows with shared settings.
+pub struct Runner<'a> {
     pub certificates: &'a Certificates,
     pub rounds: u32,
-    /// How long a contender plays at each turn.
+    /// The target duration of one run of a contender.
     pub span: Duration,
 }
 
-impl Turns<'_> {
-    /// Plays a row.
-    pub fn play(&self, row: Row) -> Vec<Figure> {
+impl Runner<'_> {
+    /// Runs all contenders of a row and compares them.
+    pub fn run(&self, row: Row) -> Vec<Figure> {
         match row {
             Row::OneWay(len) => self.one_way(row, len),
             Row::Requests => self.requests(row),
@@ -106,13 +106,13 @@ impl Turns<'_> {
         }
     }
 
-    fn board(&self, contenders: Vec<Contender<'_>>) -> Board {
-        play_in_turns(self.rounds, contenders)
+    fn run_all(&self, contenders: Vec<Contender<'_>>) -> Results {
+        run_interleaved(self.rounds, contenders)
     }
 
-    /// A contender that does as much per turn as the span allows; `work` says its values, the rate
-    /// first.
-    fn paced<'a>(
+    /// A contender that sizes each run from its previous rate, so that the run lasts about `span`.
+    /// `work` returns its measurements, the rate first.
+    fn calibrated<'a>(
         &self,
         name: &'static str,
         first: u64,
@@ -126,30 +126,34 @@ impl Turns<'_> {
         })
     }
 
-    /// The same, for work of which only the time counts. Making the connection counts too.
+    /// Like `calibrated`, but times `work` from outside, including the connection setup.
     fn timed<'a>(&self, name: &'static str, first: u64, work: impl Fn(u64) + 'a) -> Contender<'a> {
-        self.paced(name, first, move |count| {
-            let watch = Watch::start();
+        self.calibrated(name, first, move |count| {
+            let watch = Stopwatch::start();
             work(count);
             watch.read(count)
         })
     }
 
-    /// The same, for work that tells its spans: their percentiles.
-    fn spans<'a>(&self, name: &'static str, work: impl Fn(u64) -> Vec<u64> + 'a) -> Contender<'a> {
+    /// Like `calibrated`, for `work` that returns latencies. Reports their percentiles.
+    fn latencies<'a>(
+        &self,
+        name: &'static str,
+        work: impl Fn(u64) -> Vec<u64> + 'a,
+    ) -> Contender<'a> {
         let (span, count) = (self.span.as_secs_f64(), Cell::new(1000));
         contender(name, move || {
             let since = Instant::now();
-            let spans = work(count.get());
-            let rate = spans.len() as f64 / since.elapsed().as_secs_f64();
+            let latencies = work(count.get());
+            let rate = latencies.len() as f64 / since.elapsed().as_secs_f64();
             count.set((rate * span).max(1000.0) as u64);
-            percentiles(spans)
+            percentiles(latencies)
         })
     }
 
     fn one_way(&self, row: Row, len: usize) -> Vec<Figure> {
         let (certificates, first) = (self.certificates, 200_000);
-        let board = self.board(vec![
+        let results = self.run_all(vec![
             self.timed("link", first, |n| link::one_way(certificates, len, n)),
             self.timed("rustls, framed", first, |n| {
                 bare::one_way(certificates, len, n)
@@ -160,101 +164,101 @@ impl Turns<'_> {
             self.timed("quinn, stream", first, |n| {
                 quic::one_way(certificates, len, n)
             }),
-            self.paced("api on tokio", first, |n| {
+            self.calibrated("api on tokio", first, |n| {
                 api::one_way::<TokioRuntime>(certificates, len, n)
             }),
-            self.paced("api on smol", first, |n| {
+            self.calibrated("api on smol", first, |n| {
                 api::one_way::<SmolRuntime>(certificates, len, n)
             }),
         ]);
-        with_api(&board, row, &RATE, (4, 5))
+        with_api(&results, row, &RATE, (4, 5))
     }
 
     fn requests(&self, row: Row) -> Vec<Figure> {
         const LEN: usize = 256;
         let (certificates, first) = (self.certificates, 6400);
-        let board = self.board(vec![
+        let results = self.run_all(vec![
             self.timed("link", first, |n| {
-                link::requests(certificates, LEN, n, AT_ONCE);
+                link::requests(certificates, LEN, n, CONCURRENCY);
             }),
             self.timed("tonic, call each", first, |n| {
-                grpc::unary(certificates, LEN, n, AT_ONCE);
+                grpc::unary(certificates, LEN, n, CONCURRENCY);
             }),
             self.timed("tonic, stream", first, |n| {
-                grpc::streamed(certificates, LEN, n, AT_ONCE);
+                grpc::streamed(certificates, LEN, n, CONCURRENCY);
             }),
             self.timed("tarpc", first, |n| {
-                calls::requests(certificates, LEN, n, AT_ONCE);
+                calls::requests(certificates, LEN, n, CONCURRENCY);
             }),
             self.timed("quinn, stream each", first, |n| {
-                quic::requests(certificates, LEN, n, AT_ONCE);
+                quic::requests(certificates, LEN, n, CONCURRENCY);
             }),
             self.timed("quinn, one stream", first, |n| {
-                quic::streamed(certificates, LEN, n, AT_ONCE);
+                quic::streamed(certificates, LEN, n, CONCURRENCY);
             }),
-            self.paced("api on tokio", first, |n| {
-                api::requests::<TokioRuntime>(certificates, LEN, n, AT_ONCE)
+            self.calibrated("api on tokio", first, |n| {
+                api::requests::<TokioRuntime>(certificates, LEN, n, CONCURRENCY)
             }),
-            self.paced("api on smol", first, |n| {
-                api::requests::<SmolRuntime>(certificates, LEN, n, AT_ONCE)
+            self.calibrated("api on smol", first, |n| {
+                api::requests::<SmolRuntime>(certificates, LEN, n, CONCURRENCY)
             }),
         ]);
-        with_api(&board, row, &RATE, (6, 7))
+        with_api(&results, row, &RATE, (6, 7))
     }
 
     fn ping_pong(&self, row: Row) -> Vec<Figure> {
         const LEN: usize = 64;
         let certificates = self.certificates;
-        let board = self.board(vec![
-            self.spans("link", |n| link::ping_pong(certificates, LEN, n)),
-            self.spans("raw TCP", |n| bare::ping_pong(LEN, n)),
-            self.spans("tonic, call each", |n| grpc::unary(certificates, LEN, n, 1)),
-            self.spans("tarpc", |n| calls::requests(certificates, LEN, n, 1)),
-            self.spans("quinn, stream each", |n| {
+        let results = self.run_all(vec![
+            self.latencies("link", |n| link::ping_pong(certificates, LEN, n)),
+            self.latencies("raw TCP", |n| bare::ping_pong(LEN, n)),
+            self.latencies("tonic, call each", |n| grpc::unary(certificates, LEN, n, 1)),
+            self.latencies("tarpc", |n| calls::requests(certificates, LEN, n, 1)),
+            self.latencies("quinn, stream each", |n| {
                 quic::requests(certificates, LEN, n, 1)
             }),
-            self.spans("api on tokio", |n| {
+            self.latencies("api on tokio", |n| {
                 api::ping_pong::<TokioRuntime>(certificates, LEN, n)
             }),
-            self.spans("api on smol", |n| {
+            self.latencies("api on smol", |n| {
                 api::ping_pong::<SmolRuntime>(certificates, LEN, n)
             }),
         ]);
-        let mut figures = with_api(&board, row, &SPANS, (5, 6));
+        let mut figures = with_api(&results, row, &LATENCIES, (5, 6));
         let case = format!("{}, api on tokio", row.name());
-        figures.extend(board.compare("transport", &case, &SPANS, (5, 1)));
+        figures.extend(results.compare("transport", &case, &LATENCIES, (5, 1)));
         figures
     }
 
     fn urgent(&self, row: Row, rate: Option<u32>) -> Vec<Figure> {
         let (certificates, span) = (self.certificates, self.span);
-        let told = |(spans, rate): (Vec<u64>, f64)| {
-            let mut values = percentiles(spans);
+        let to_values = |(latencies, rate): (Vec<u64>, f64)| {
+            let mut values = percentiles(latencies);
             values.push(rate);
             values
         };
         let mut contenders = vec![
             contender("link", || {
-                told(link::urgent(certificates, span, rate, true))
+                to_values(link::urgent(certificates, span, rate, true))
             }),
             contender("link without bulk", || {
-                told(link::urgent(certificates, span, rate, false))
+                to_values(link::urgent(certificates, span, rate, false))
             }),
             contender("one queue of 1 MiB", || {
-                told(bare::urgent(certificates, span, rate))
+                to_values(bare::urgent(certificates, span, rate))
             }),
             contender("tonic, two streams", || {
-                told(grpc::urgent(certificates, span, rate))
+                to_values(grpc::urgent(certificates, span, rate))
             }),
         ];
         // The kernel paces no datagrams on loopback.
         if rate.is_none() {
             contenders.push(contender("quinn, two streams", || {
-                told(quic::urgent(certificates, span))
+                to_values(quic::urgent(certificates, span))
             }));
         }
-        let board = self.board(contenders);
-        board.first_with_all("transport", row.name(), &URGENT)
+        let results = self.run_all(contenders);
+        results.compare_with_all("transport", row.name(), &URGENT)
     }
 
     fn bulk(&self, row: Row, len: usize) -> Vec<Figure> {
@@ -264,44 +268,49 @@ impl Turns<'_> {
             self.timed("rustls, framed", first, |n| {
                 bare::one_way(certificates, len, n)
             }),
-            self.paced("api on tokio", first, |n| {
+            self.calibrated("api on tokio", first, |n| {
                 api::one_way::<TokioRuntime>(certificates, len, n)
             }),
-            self.paced("api on smol", first, |n| {
+            self.calibrated("api on smol", first, |n| {
                 api::one_way::<SmolRuntime>(certificates, len, n)
             }),
         ];
         let contenders = contenders.into_iter().map(|one| in_bytes(one, len));
-        let board = self.board(contenders.collect());
-        with_api(&board, row, &BYTES, (2, 3))
+        let results = self.run_all(contenders.collect());
+        with_api(&results, row, &BYTES, (2, 3))
     }
 }
 
-fn contender<'a>(name: &'static str, play: impl FnMut() -> Vec<f64> + 'a) -> Contender<'a> {
-    let play = Box::new(play);
-    Contender { name, play }
+fn contender<'a>(name: &'static str, run: impl FnMut() -> Vec<f64> + 'a) -> Contender<'a> {
+    let run = Box::new(run);
+    Contender { name, run }
 }
 
-/// What counts messages of a length, counting bytes.
+/// Converts a contender's messages per second into bytes per second.
 fn in_bytes(contender: Contender<'_>, len: usize) -> Contender<'_> {
-    let Contender { name, mut play } = contender;
-    self::contender(name, move || vec![play()[0] * len as f64])
+    let Contender { name, mut run } = contender;
+    self::contender(name, move || vec![run()[0] * len as f64])
 }
 
-/// The link with all, the public API with the link, and the second runtime with the first.
-fn with_api(board: &Board, row: Row, by: &[Measure], (tokio, smol): (usize, usize)) -> Vec<Figure> {
-    let mut figures = board.first_with_all("transport", row.name(), by);
+/// Compares `link` with all others, the API on tokio with `link`, and smol with tokio.
+fn with_api(
+    results: &Results,
+    row: Row,
+    by: &[Measure],
+    (tokio, smol): (usize, usize),
+) -> Vec<Figure> {
+    let mut figures = results.compare_with_all("transport", row.name(), by);
     let case = format!("{}, api on tokio", row.name());
-    figures.extend(board.compare("transport", &case, by, (tokio, 0)));
+    figures.extend(results.compare("transport", &case, by, (tokio, 0)));
     let case = format!("{}, api on smol", row.name());
-    figures.extend(board.compare("transport", &case, by, (smol, tokio)));
+    figures.extend(results.compare("transport", &case, by, (smol, tokio)));
     figures
 }
 
-/// The median, and what one in a hundred and one in a thousand exceed.
-fn percentiles(mut spans: Vec<u64>) -> Vec<f64> {
-    assert!(spans.len() > 100, "only {} measured", spans.len());
-    spans.sort_unstable();
-    let at = |permille: usize| spans[(spans.len() * permille / 1000).min(spans.len() - 1)] as f64;
+/// Returns p50, p99 and p99.9.
+fn percentiles(mut all: Vec<u64>) -> Vec<f64> {
+    assert!(all.len() > 100, "only {} measured", all.len());
+    all.sort_unstable();
+    let at = |permille: usize| all[(all.len() * permille / 1000).min(all.len() - 1)] as f64;
     vec![at(500), at(990), at(999)]
 }

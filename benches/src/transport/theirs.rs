@@ -6,15 +6,15 @@ pub mod certificates;
 pub mod grpc;
 pub mod quic;
 
-/// So many tasks that ask, and what all of their answers took.
-async fn side_by_side<F>(tasks: u64, asking: impl Fn() -> F) -> Vec<u64>
+/// Spawns `tasks` clients and collects the latencies of all their requests.
+async fn run_concurrently<F>(tasks: u64, asking: impl Fn() -> F) -> Vec<u64>
 where
     F: Future<Output = Vec<u64>> + Send + 'static,
 {
     let tasks: Vec<_> = (0..tasks).map(|_| tokio::spawn(asking())).collect();
-    let mut spans = Vec::new();
+    let mut latencies = Vec::new();
     for task in tasks {
-        spans.extend(task.await.expect("it ran"));
+        latencies.extend(task.await.expect("it ran"));
     }
-    spans
+    latencies
 }

@@ -1,5 +1,5 @@
-//! A node stops without a word: when the first and when the last of the others has declared it
-//! dead, and when the first probe of it fails (SWIM §5: 1.58 periods on average).
+//! A node crashes silently. Measures when the first and the last survivor declare it dead, and when
+//! the first probe of it fails (SWIM §5: 1.58 periods on average).
 
 use std::time::Duration;
 
@@ -13,23 +13,23 @@ use crate::membership::score::less_is_better;
 
 const VICTIM: usize = 7;
 
-struct Found {
-    /// Seconds after the crash; `None` when the machine does not tell.
+struct Detection {
+    /// Seconds after the crash; `None` if the machine reports no suspicion.
     suspected: Option<f64>,
     first: f64,
     everyone: f64,
 }
 
-/// Two figures per size, and SWIM's own.
+/// Three figures per size: two against foca, and one against the SWIM paper.
 pub fn run(effort: &Effort) -> Vec<Figure> {
     let sizes: &[usize] = effort.choose(&[16, 128], &[16, 128, 1000]);
     let mut figures = Vec::new();
     for size in sizes.iter().copied() {
         let seeds = effort.choose(1..=15, 1..=40);
-        let pairs: Vec<(Found, Found)> = seeds
+        let pairs: Vec<(Detection, Detection)> = seeds
             .map(|seed| (crash::<Ours>(size, seed), crash::<foca::Peer>(size, seed)))
             .collect();
-        let of = |what: &str, part: fn(&Found) -> f64| {
+        let of = |what: &str, part: fn(&Detection) -> f64| {
             let pairs: Vec<_> = pairs
                 .iter()
                 .map(|(us, them)| (part(us), part(them)))
@@ -41,22 +41,22 @@ pub fn run(effort: &Effort) -> Vec<Figure> {
                 &pairs,
             )
         };
-        figures.push(of("first knows", |found| found.first));
-        figures.push(of("everyone knows", |found| found.everyone));
+        figures.push(of("first knows", |detection| detection.first));
+        figures.push(of("everyone knows", |detection| detection.everyone));
         figures.push(mean_suspicion(size, &pairs));
     }
     figures
 }
 
 /// SWIM's analysis of a random choice of targets gives e/(e-1) periods.
-fn mean_suspicion(size: usize, pairs: &[(Found, Found)]) -> Figure {
-    let told: Vec<f64> = pairs.iter().filter_map(|(us, _)| us.suspected).collect();
-    let mean = told.iter().sum::<f64>() / told.len() as f64;
+fn mean_suspicion(size: usize, pairs: &[(Detection, Detection)]) -> Figure {
+    let delays: Vec<f64> = pairs.iter().filter_map(|(us, _)| us.suspected).collect();
+    let mean = delays.iter().sum::<f64>() / delays.len() as f64;
     let case = format!("crash, first failed probe, mean, N={size}");
     less_is_better(case, "periods", "SWIM paper", &[(mean, 1.582)])
 }
 
-fn crash<M: Machine>(size: usize, seed: u64) -> Found {
+fn crash<M: Machine>(size: usize, seed: u64) -> Detection {
     let setup = Setup {
         size,
         seed,
@@ -77,13 +77,13 @@ fn crash<M: Machine>(size: usize, seed: u64) -> Found {
         net.run(Duration::from_millis(100));
     }
     let after = |wanted: Event| {
-        let found = net
+        let matching = net
             .events
             .iter()
             .filter(move |(_, _, event)| *event == wanted);
-        found.map(|(at, _, _)| at.since(start).as_secs_f64())
+        matching.map(|(at, _, _)| at.since(start).as_secs_f64())
     };
-    Found {
+    Detection {
         suspected: after(Event::Suspected(VICTIM)).next(),
         first: after(Event::Died(VICTIM)).next().unwrap_or(120.0),
         everyone: after(Event::Died(VICTIM)).next_back().unwrap_or(120.0),

@@ -1,4 +1,4 @@
-//! What a cluster costs in which nothing happens.
+//! The cost of an idle cluster.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::Effort;
 use crate::comparison::Figure;
 use crate::membership::machine::{Detector, Machine, Setup, cpu_time};
 use crate::membership::net::Net;
-use crate::membership::ours::{Alone, Ours};
+use crate::membership::ours::{Ours, Standalone};
 use crate::membership::score::less_is_better;
 use crate::membership::{chitchat, foca};
 
@@ -15,7 +15,7 @@ use crate::membership::{chitchat, foca};
 pub struct Cost {
     /// Packets sent.
     pub packets: f64,
-    /// Bytes of them.
+    /// Bytes sent.
     pub bytes: f64,
     /// Microseconds of one core, the simulated network included.
     pub cpu: f64,
@@ -34,7 +34,7 @@ pub fn run(effort: &Effort) -> Vec<Figure> {
     let mut figures = Vec::new();
     for size in sizes.iter().copied() {
         if size > 1000 {
-            // Beside what it may cost: two such clusters do not fit into memory.
+            // Compare with the goal instead of foca: two such clusters do not fit into memory.
             let pairs = [(idle::<Ours>(size, 1), GOAL)];
             figures.extend(figures_of(size, "the goal", &pairs));
             continue;
@@ -45,7 +45,7 @@ pub fn run(effort: &Effort) -> Vec<Figure> {
         figures.extend(figures_of(size, foca::Peer::NAME, &pairs));
     }
     for size in [16, 128, 1000, 10_000] {
-        let pairs = [(alone(size), GOAL.cpu)];
+        let pairs = [(standalone_cpu(size), GOAL.cpu)];
         let case = format!("idle CPU of one node per second, its cache its own, N={size}");
         figures.push(less_is_better(case, "us", "the goal", &pairs));
     }
@@ -72,8 +72,8 @@ fn figures_of(size: usize, peer: &'static str, pairs: &[(Cost, Cost)]) -> [Figur
 }
 
 /// Microseconds per second of one node whose peers are not simulated.
-fn alone(size: usize) -> f64 {
-    let mut node = Alone::new(&Setup {
+fn standalone_cpu(size: usize) -> f64 {
+    let mut node = Standalone::new(&Setup {
         size,
         seed: 1,
         detector: Detector::Lan,

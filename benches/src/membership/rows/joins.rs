@@ -1,5 +1,5 @@
-//! Join storms: all nodes reach for one seed within a second; how long until everyone knows
-//! everyone.
+//! All nodes join through one seed within a second. Measures the time until every member list is
+//! complete.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ pub fn run(effort: &Effort) -> Vec<Figure> {
         let limit = if *size > 1000 { LIMIT / 6 } else { LIMIT };
         let pairs: Vec<_> = seeds
             .map(|seed| {
-                let theirs = storm::<foca::Peer>(*size, seed, limit);
-                (storm::<Ours>(*size, seed, limit), theirs)
+                let theirs = join_all::<foca::Peer>(*size, seed, limit);
+                (join_all::<Ours>(*size, seed, limit), theirs)
             })
             .collect();
         let case = format!("join storm until all know all, N={size}");
@@ -34,7 +34,7 @@ pub fn run(effort: &Effort) -> Vec<Figure> {
     figures.collect()
 }
 
-fn storm<M: Machine>(size: usize, seed: u64, limit: Duration) -> f64 {
+fn join_all<M: Machine>(size: usize, seed: u64, limit: Duration) -> f64 {
     let setup = Setup {
         size,
         seed,

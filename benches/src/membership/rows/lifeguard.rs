@@ -20,7 +20,7 @@ const PLAIN: Detector = Detector::Paper {
 };
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Falses {
+struct FalsePositives {
     /// Announced by anyone.
     all: f64,
     /// Announced by healthy members.
@@ -45,29 +45,29 @@ pub fn run(effort: &Effort) -> Vec<Figure> {
     let plain = experiment(effort, PLAIN);
     let mut figures = Vec::new();
     for (name, detector) in rows {
-        let falses = experiment(effort, detector);
+        let counts = experiment(effort, detector);
         let case = format!("slow members, false positives, {name}");
-        let pair = [(falses.all, plain.all)];
+        let pair = [(counts.all, plain.all)];
         figures.push(fewer_is_better(case, "deaths", "plain SWIM (ours)", &pair));
         let case = format!("slow members, false positives at healthy, {name}");
-        let pair = [(falses.at_healthy, plain.at_healthy)];
+        let pair = [(counts.at_healthy, plain.at_healthy)];
         figures.push(fewer_is_better(case, "deaths", "plain SWIM (ours)", &pair));
     }
     figures
 }
 
 /// The sum over the grid.
-fn experiment(effort: &Effort, detector: Detector) -> Falses {
+fn experiment(effort: &Effort, detector: Detector) -> FalsePositives {
     let slow: &[usize] = effort.choose(&[4, 16], &[1, 4, 8, 12, 16, 20, 24, 28, 32]);
     let lengths: &[u64] = effort.choose(&[16_384, 32_768], &[2048, 8192, 16_384, 32_768]);
     let seeds = effort.choose(1..=1, 1..=2);
-    let mut sum = Falses::default();
+    let mut sum = FalsePositives::default();
     for slow in slow {
         for length in lengths {
             for seed in seeds.clone() {
-                let falses = slow_members(detector, *slow, Duration::from_millis(*length), seed);
-                sum.all += falses.all;
-                sum.at_healthy += falses.at_healthy;
+                let counts = slow_members(detector, *slow, Duration::from_millis(*length), seed);
+                sum.all += counts.all;
+                sum.at_healthy += counts.at_healthy;
             }
         }
     }
@@ -76,7 +76,7 @@ fn experiment(effort: &Effort, detector: Detector) -> Falses {
 
 /// For two minutes the slow members are blocked for `length` and then free for a moment, all
 /// together.
-fn slow_members(detector: Detector, slow: usize, length: Duration, seed: u64) -> Falses {
+fn slow_members(detector: Detector, slow: usize, length: Duration, seed: u64) -> FalsePositives {
     const FREE: Duration = Duration::from_millis(256);
     let setup = Setup {
         size: SIZE,
@@ -93,7 +93,7 @@ fn slow_members(detector: Detector, slow: usize, length: Duration, seed: u64) ->
         .events
         .iter()
         .filter(|(_, _, event)| matches!(event, Event::Died(node) if *node >= slow));
-    Falses {
+    FalsePositives {
         all: deaths.clone().count() as f64,
         at_healthy: deaths.filter(|(_, observer, _)| *observer >= slow).count() as f64,
     }

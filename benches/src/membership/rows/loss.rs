@@ -1,5 +1,5 @@
-//! Nobody dies, but the network is bad: packets are lost, or two nodes in a hundred are deaf every
-//! other 20 s. Whoever is declared dead is declared so falsely.
+//! No node crashes, so every declared death is a false positive. Either packets are lost at random,
+//! or 2 of 100 nodes flap: they receive nothing for 20 s out of every 40 s.
 
 use std::time::Duration;
 
@@ -50,19 +50,19 @@ fn lossy<M: Machine>(percent: u16, seed: u64) -> f64 {
     deaths.count() as f64
 }
 
-struct Flips {
+struct FlapCounts {
     /// Deaths of healthy nodes, as healthy nodes see them.
-    collateral: f64,
-    /// Returns of the sick two in the last third, as healthy nodes see them.
-    unsettled: f64,
+    false_deaths: f64,
+    /// Rejoins of the two flapping nodes in the last 200 s, as healthy nodes see them.
+    late_rejoins: f64,
 }
 
 fn flip_flop_figures(effort: &Effort) -> [Figure; 2] {
     let seeds = effort.choose(1..=2, 1..=5);
-    let pairs: Vec<(Flips, Flips)> = seeds
+    let pairs: Vec<(FlapCounts, FlapCounts)> = seeds
         .map(|seed| (flip_flop::<Ours>(seed), flip_flop::<foca::Peer>(seed)))
         .collect();
-    let of = |what: &str, unit, part: fn(&Flips) -> f64| {
+    let of = |what: &str, unit, part: fn(&FlapCounts) -> f64| {
         let pairs: Vec<_> = pairs
             .iter()
             .map(|(us, them)| (part(us), part(them)))
@@ -71,19 +71,19 @@ fn flip_flop_figures(effort: &Effort) -> [Figure; 2] {
         fewer_is_better(case, unit, foca::Peer::NAME, &pairs)
     };
     [
-        of("healthy declares healthy dead", "deaths", |flips| {
-            flips.collateral
+        of("healthy declares healthy dead", "deaths", |counts| {
+            counts.false_deaths
         }),
         of(
             "returns of the sick in the last 200 s",
             "returns",
-            |flips| flips.unsettled,
+            |counts| counts.late_rejoins,
         ),
     ]
 }
 
-fn flip_flop<M: Machine>(seed: u64) -> Flips {
-    const SICK: usize = 2;
+fn flip_flop<M: Machine>(seed: u64) -> FlapCounts {
+    const FLAPPING: usize = 2;
     let setup = Setup {
         size: 100,
         seed,
@@ -92,22 +92,22 @@ fn flip_flop<M: Machine>(seed: u64) -> Flips {
     let mut net = Net::<M>::settled(&setup);
     let start = net.now;
     for flip in 0..30 {
-        (0..SICK).for_each(|node| net.set_deaf(node, flip % 2 == 0));
+        (0..FLAPPING).for_each(|node| net.set_deaf(node, flip % 2 == 0));
         net.run(Duration::from_secs(20));
     }
     let by_healthy = net
         .events
         .iter()
-        .filter(|(_, observer, _)| *observer >= SICK);
-    let collateral = by_healthy
+        .filter(|(_, observer, _)| *observer >= FLAPPING);
+    let false_deaths = by_healthy
         .clone()
-        .filter(|(_, _, event)| matches!(event, Event::Died(node) if *node >= SICK));
+        .filter(|(_, _, event)| matches!(event, Event::Died(node) if *node >= FLAPPING));
     let late = start + Duration::from_secs(400);
-    let unsettled = by_healthy.clone().filter(|(at, _, event)| {
-        *at > late && matches!(event, Event::Joined(node) if *node < SICK)
+    let late_rejoins = by_healthy.clone().filter(|(at, _, event)| {
+        *at > late && matches!(event, Event::Joined(node) if *node < FLAPPING)
     });
-    Flips {
-        collateral: collateral.count() as f64,
-        unsettled: unsettled.count() as f64,
+    FlapCounts {
+        false_deaths: false_deaths.count() as f64,
+        late_rejoins: late_rejoins.count() as f64,
     }
 }

@@ -1,5 +1,5 @@
-//! Two halves that do not hear each other for a while: how long after the heal everyone knows
-//! everyone again.
+//! Partitions the cluster in two, and measures the time from the heal until every member list is
+//! complete again.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn one_way(from: Node, to: Node) -> bool {
     from.is_multiple_of(2) && !to.is_multiple_of(2)
 }
 
-/// Node 0 hears both halves.
+/// Node 0 stays connected to both halves.
 fn bridged(from: Node, to: Node) -> bool {
     from != 0 && to != 0 && symmetric(from, to)
 }
@@ -69,6 +69,6 @@ fn heal<M: Machine>(size: usize, cut: Cut, length: u64, seed: u64) -> f64 {
     net.run(Duration::from_secs(length) + Duration::from_millis(431 * seed));
     net.set_cut(None);
     let took = net.run_until_complete(LIMIT);
-    // What is over before it is looked at took at least a packet's time.
+    // Report at least 1 ms, about one packet's latency, so that the ratio stays finite.
     seconds(took, LIMIT).max(0.001)
 }

@@ -12,8 +12,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::super::certificates::{Certificates, name};
-use super::super::{clock, runtime};
-use super::side_by_side;
+use super::super::{now_ns, runtime};
+use super::run_concurrently;
 
 #[tarpc::service]
 pub trait Echo {
@@ -21,36 +21,36 @@ pub trait Echo {
 }
 
 #[derive(Clone)]
-struct Host;
+struct EchoServer;
 
-impl Echo for Host {
+impl Echo for EchoServer {
     async fn echo(self, _context: Context, body: Vec<u8>) -> Vec<u8> {
         body
     }
 }
 
-async fn serve(certificates: &Certificates, told: oneshot::Sender<std::net::SocketAddr>) {
+async fn serve(certificates: &Certificates, address_tx: oneshot::Sender<std::net::SocketAddr>) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    told.send(address).expect("the other end waits");
+    address_tx.send(address).expect("the other end waits");
     let (socket, _) = listener.accept().await.expect("a connection");
     socket.set_nodelay(true).expect("a socket");
     let acceptor = TlsAcceptor::from(certificates.nodes[1].server());
     let socket = acceptor.accept(socket).await.expect("TLS");
     let framed = Framed::new(socket, LengthDelimitedCodec::new());
     let transport = serde_transport::new(framed, Bincode::default());
-    let requests = BaseChannel::with_defaults(transport).execute(Host.serve());
+    let requests = BaseChannel::with_defaults(transport).execute(EchoServer.serve());
     let mut requests = std::pin::pin!(requests);
     while let Some(request) = requests.next().await {
         tokio::spawn(request);
     }
 }
 
-/// Calls, so many at once; each span from question to answer.
-pub fn requests(certificates: &Certificates, len: usize, count: u64, at_once: u64) -> Vec<u64> {
-    let (told, address) = oneshot::channel();
+/// Makes `count` calls, `concurrency` at a time, and returns the latency of each.
+pub fn requests(certificates: &Certificates, len: usize, count: u64, concurrency: u64) -> Vec<u64> {
+    let (address_tx, address) = oneshot::channel();
     std::thread::scope(|scope| {
-        scope.spawn(|| runtime().block_on(serve(certificates, told)));
+        scope.spawn(|| runtime().block_on(serve(certificates, address_tx)));
         runtime().block_on(async {
             let address = address.await.expect("told");
             let socket = TcpStream::connect(address).await.expect("it listens");
@@ -64,17 +64,17 @@ pub fn requests(certificates: &Certificates, len: usize, count: u64, at_once: u6
             let asking = || {
                 let client = client.clone();
                 async move {
-                    let (body, mut spans) = (vec![7; len], Vec::new());
-                    for _ in 0..count / at_once {
-                        let since = clock();
+                    let (body, mut latencies) = (vec![7; len], Vec::new());
+                    for _ in 0..count / concurrency {
+                        let since = now_ns();
                         let reply = client.echo(context::current(), body.clone()).await;
                         assert_eq!(reply.expect("a reply").len(), len);
-                        spans.push(clock() - since);
+                        latencies.push(now_ns() - since);
                     }
-                    spans
+                    latencies
                 }
             };
-            side_by_side(at_once, asking).await
+            run_concurrently(concurrency, asking).await
         })
     })
 }

@@ -1,4 +1,4 @@
-//! Our certificates, for whoever takes them as rustls does.
+//! Our certificates as rustls configurations, for quinn and tarpc.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::super::certificates::NodeCertificate;
 
-/// QUIC insists on one.
+/// The ALPN protocol, which QUIC requires.
 const PROTOCOL: &[u8] = b"bench";
 
 fn provider() -> Arc<CryptoProvider> {
@@ -30,7 +30,7 @@ impl NodeCertificate {
         vec![CertificateDer::from_pem_slice(self.certificate.as_bytes()).expect("in order")]
     }
 
-    fn secret(&self) -> PrivateKeyDer<'static> {
+    fn private_key(&self) -> PrivateKeyDer<'static> {
         PrivateKeyDer::from_pem_slice(self.key.as_bytes()).expect("in order")
     }
 
@@ -41,7 +41,7 @@ impl NodeCertificate {
             .with_protocol_versions(&[&TLS13])
             .expect("TLS 1.3")
             .with_client_cert_verifier(verifier.build().expect("an authority"))
-            .with_single_cert(self.chain(), self.secret())
+            .with_single_cert(self.chain(), self.private_key())
             .expect("in order");
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
         Arc::new(config)
@@ -53,7 +53,7 @@ impl NodeCertificate {
             .with_protocol_versions(&[&TLS13])
             .expect("TLS 1.3")
             .with_root_certificates(self.roots())
-            .with_client_auth_cert(self.chain(), self.secret())
+            .with_client_auth_cert(self.chain(), self.private_key())
             .expect("in order");
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
         Arc::new(config)

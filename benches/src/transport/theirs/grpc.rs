@@ -22,15 +22,15 @@ use tonic::{Request, Response, Status, Streaming};
 use tower_service::Service;
 
 use super::super::certificates::{Certificates, NodeCertificate, name};
-use super::super::heard::{BULK_BYTES, Heard, Schedule};
-use super::super::{clock, pacing, runtime};
-use super::side_by_side;
+use super::super::urgent::{BULK_BYTES, ReceiveStats, Schedule};
+use super::super::{now_ns, pacing, runtime};
+use super::run_concurrently;
 
 const ECHO: &str = "/bench.Host/Echo";
 const ECHO_ALL: &str = "/bench.Host/EchoAll";
 const TAKE: &str = "/bench.Host/Take";
 
-/// Messages are bytes.
+/// A codec that passes bytes through unchanged.
 #[derive(Clone, Copy)]
 struct Raw;
 
@@ -70,14 +70,14 @@ impl Decoder for Raw {
 
 /// Echoes requests and takes streams.
 #[derive(Clone)]
-struct Host {
-    heard: Option<Arc<Mutex<Heard>>>,
+struct EchoServer {
+    stats: Option<Arc<Mutex<ReceiveStats>>>,
 }
 
 type Replies = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
-type Soon<T> = Pin<Box<dyn Future<Output = Result<T, Infallible>> + Send>>;
+type BoxedFuture<T> = Pin<Box<dyn Future<Output = Result<T, Infallible>> + Send>>;
 
-impl UnaryService<Bytes> for Host {
+impl UnaryService<Bytes> for EchoServer {
     type Response = Bytes;
     type Future = Ready<Result<Response<Bytes>, Status>>;
 
@@ -86,7 +86,7 @@ impl UnaryService<Bytes> for Host {
     }
 }
 
-impl StreamingService<Bytes> for Host {
+impl StreamingService<Bytes> for EchoServer {
     type Response = Bytes;
     type ResponseStream = Replies;
     type Future = Ready<Result<Response<Replies>, Status>>;
@@ -96,17 +96,17 @@ impl StreamingService<Bytes> for Host {
     }
 }
 
-impl ClientStreamingService<Bytes> for Host {
+impl ClientStreamingService<Bytes> for EchoServer {
     type Response = Bytes;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Bytes>, Status>> + Send>>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
-        let heard = self.heard.clone();
+        let stats = self.stats.clone();
         Box::pin(async move {
             let mut messages = request.into_inner();
             while let Some(message) = messages.message().await? {
-                if let Some(heard) = &heard {
-                    heard.lock().expect("unpoisoned").hear(&message);
+                if let Some(stats) = &stats {
+                    stats.lock().expect("unpoisoned").record(&message);
                 }
             }
             Ok(Response::new(Bytes::new()))
@@ -114,14 +114,14 @@ impl ClientStreamingService<Bytes> for Host {
     }
 }
 
-impl NamedService for Host {
+impl NamedService for EchoServer {
     const NAME: &'static str = "bench.Host";
 }
 
-impl Service<http::Request<Body>> for Host {
+impl Service<http::Request<Body>> for EchoServer {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Soon<Self::Response>;
+    type Future = BoxedFuture<Self::Response>;
 
     fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -146,7 +146,7 @@ fn path(path: &'static str) -> PathAndQuery {
     PathAndQuery::from_static(path)
 }
 
-async fn serve(node: &NodeCertificate, host: Host, told: oneshot::Sender<SocketAddr>) {
+async fn serve(node: &NodeCertificate, host: EchoServer, address_tx: oneshot::Sender<SocketAddr>) {
     let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).expect("a port");
     let incoming = incoming.with_nodelay(Some(true));
     let address = incoming.local_addr().expect("an address");
@@ -154,7 +154,7 @@ async fn serve(node: &NodeCertificate, host: Host, told: oneshot::Sender<SocketA
         .identity(Identity::from_pem(&node.certificate, &node.key))
         .client_ca_root(Certificate::from_pem(&node.ca));
     let server = Server::builder().tls_config(tls).expect("in order");
-    told.send(address).expect("the other end waits");
+    address_tx.send(address).expect("the other end waits");
     let served = { server }.add_service(host).serve_with_incoming(incoming);
     served.await.expect("it serves");
 }
@@ -176,18 +176,18 @@ async fn dial(node: &NodeCertificate, address: SocketAddr, rate: Option<u32>) ->
 /// Both ends, each on its own thread and its own runtime.
 fn both<T: Send>(
     certificates: &Certificates,
-    heard: Option<Arc<Mutex<Heard>>>,
+    stats: Option<Arc<Mutex<ReceiveStats>>>,
     rate: Option<u32>,
     work: impl AsyncFnOnce(Client) -> T + Send,
 ) -> T {
-    let (told, address) = oneshot::channel();
+    let (address_tx, address) = oneshot::channel();
     let (over, is_over) = oneshot::channel::<()>();
-    let host = Host { heard };
+    let host = EchoServer { stats };
     std::thread::scope(|scope| {
         scope.spawn(|| {
             runtime().block_on(async {
                 tokio::select! {
-                    () = serve(&certificates.nodes[1], host, told) => {}
+                    () = serve(&certificates.nodes[1], host, address_tx) => {}
                     _ = is_over => {}
                 }
             });
@@ -212,35 +212,35 @@ pub fn one_way(certificates: &Certificates, len: usize, count: u64) {
     });
 }
 
-/// A call each.
-pub fn unary(certificates: &Certificates, len: usize, count: u64, at_once: u64) -> Vec<u64> {
+/// One unary call per request.
+pub fn unary(certificates: &Certificates, len: usize, count: u64, concurrency: u64) -> Vec<u64> {
     let calls = async |client: Client| {
         let body = Bytes::from(vec![7; len]);
         let asking = || {
             let (mut client, body) = (client.clone(), body.clone());
             async move {
-                let mut spans = Vec::new();
-                for _ in 0..count / at_once {
-                    let since = clock();
+                let mut latencies = Vec::new();
+                for _ in 0..count / concurrency {
+                    let since = now_ns();
                     client.ready().await.expect("it is up");
                     let reply = client.unary(Request::new(body.clone()), path(ECHO), Raw);
                     assert_eq!(reply.await.expect("a reply").into_inner().len(), len);
-                    spans.push(clock() - since);
+                    latencies.push(now_ns() - since);
                 }
-                spans
+                latencies
             }
         };
-        side_by_side(at_once, asking).await
+        run_concurrently(concurrency, asking).await
     };
     both(certificates, None, None, calls)
 }
 
-/// One stream there and one back, so many messages under way.
-pub fn streamed(certificates: &Certificates, len: usize, count: u64, at_once: u64) {
+/// One bidirectional stream with `concurrency` messages in flight.
+pub fn streamed(certificates: &Certificates, len: usize, count: u64, concurrency: u64) {
     both(certificates, None, None, async |mut client| {
         let body = Bytes::from(vec![7; len]);
         let (asking, asked) = async_channel::unbounded();
-        for _ in 0..at_once {
+        for _ in 0..concurrency {
             asking.try_send(body.clone()).expect("open");
         }
         client.ready().await.expect("it is up");
@@ -272,7 +272,7 @@ pub fn urgent(certificates: &Certificates, span: Duration, rate: Option<u32>) ->
             taken.await.map(drop)
         });
         let body = Bytes::from(vec![7; BULK_BYTES]);
-        while schedule.goes_on() {
+        while schedule.is_running() {
             if let Some(body) = schedule.due() {
                 let body = Bytes::copy_from_slice(&body);
                 urgent.try_send(body).expect("open");
@@ -284,8 +284,8 @@ pub fn urgent(certificates: &Certificates, span: Duration, rate: Option<u32>) ->
         few.await.expect("it ran").expect("all arrived");
         many.await.expect("it ran").expect("all arrived");
     };
-    let heard = Arc::new(Mutex::new(Heard::new()));
-    both(certificates, Some(heard.clone()), rate, sending);
-    let heard = Arc::into_inner(heard).expect("the server is gone");
-    heard.into_inner().expect("unpoisoned").account()
+    let stats = Arc::new(Mutex::new(ReceiveStats::new()));
+    both(certificates, Some(stats.clone()), rate, sending);
+    let stats = Arc::into_inner(stats).expect("the server is gone");
+    stats.into_inner().expect("unpoisoned").finish()
 }

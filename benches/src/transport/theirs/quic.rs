@@ -9,9 +9,9 @@ use quinn::{ClientConfig, Connection, Endpoint, RecvStream, ServerConfig};
 use tokio::sync::oneshot;
 
 use super::super::certificates::{Certificates, name};
-use super::super::heard::{BULK_BYTES, Heard, Schedule, URGENT_BYTES};
-use super::super::{clock, runtime};
-use super::side_by_side;
+use super::super::urgent::{BULK_BYTES, ReceiveStats, Schedule, URGENT_BYTES};
+use super::super::{now_ns, runtime};
+use super::run_concurrently;
 
 const HEADER: usize = 16;
 
@@ -25,7 +25,7 @@ fn both<T: Send, U: Send>(
     work: impl AsyncFnOnce(Connection) -> T + Send,
     other: impl AsyncFnOnce(Connection) -> U + Send,
 ) -> (T, U) {
-    let (told, address) = oneshot::channel();
+    let (address_tx, address) = oneshot::channel();
     std::thread::scope(|scope| {
         let other = scope.spawn(|| {
             runtime().block_on(async {
@@ -34,7 +34,7 @@ fn both<T: Send, U: Send>(
                 let config = ServerConfig::with_crypto(Arc::new(tls));
                 let endpoint = Endpoint::server(config, local()).expect("a port");
                 let address = endpoint.local_addr().expect("an address");
-                told.send(address).expect("the other end waits");
+                address_tx.send(address).expect("the other end waits");
                 let incoming = endpoint.accept().await.expect("a connection");
                 let result = other(incoming.await.expect("a connection")).await;
                 endpoint.wait_idle().await;
@@ -88,25 +88,25 @@ pub fn one_way(certificates: &Certificates, len: usize, count: u64) {
 }
 
 /// A stream for each request.
-pub fn requests(certificates: &Certificates, len: usize, count: u64, at_once: u64) -> Vec<u64> {
+pub fn requests(certificates: &Certificates, len: usize, count: u64, concurrency: u64) -> Vec<u64> {
     let asking = async |connection: Connection| {
         let asking = || {
             let connection = connection.clone();
             async move {
-                let (body, mut spans) = (vec![7; len], Vec::new());
-                for _ in 0..count / at_once {
-                    let since = clock();
+                let (body, mut latencies) = (vec![7; len], Vec::new());
+                for _ in 0..count / concurrency {
+                    let since = now_ns();
                     let (mut asking, mut answer) = connection.open_bi().await.expect("a stream");
                     asking.write_all(&body).await.expect("it goes");
                     asking.finish().expect("it ends");
                     let reply = answer.read_to_end(len).await.expect("a reply");
                     assert_eq!(reply.len(), len);
-                    spans.push(clock() - since);
+                    latencies.push(now_ns() - since);
                 }
-                spans
+                latencies
             }
         };
-        side_by_side(at_once, asking).await
+        run_concurrently(concurrency, asking).await
     };
     let answering = async |connection: Connection| {
         while let Ok((mut answer, mut asked)) = connection.accept_bi().await {
@@ -120,12 +120,12 @@ pub fn requests(certificates: &Certificates, len: usize, count: u64, at_once: u6
     both(certificates, asking, answering).0
 }
 
-/// One stream there and one back, framed, so many messages under way.
-pub fn streamed(certificates: &Certificates, len: usize, count: u64, at_once: u64) {
+/// One bidirectional stream with `concurrency` framed messages in flight.
+pub fn streamed(certificates: &Certificates, len: usize, count: u64, concurrency: u64) {
     let asking = async |connection: Connection| {
         let (mut asking, mut answer) = connection.open_bi().await.expect("a stream");
         let (frame, mut reply) = (vec![7; HEADER + len], vec![0; HEADER + len]);
-        for _ in 0..at_once {
+        for _ in 0..concurrency {
             asking.write_all(&frame).await.expect("it goes");
         }
         for _ in 0..count {
@@ -155,7 +155,7 @@ pub fn urgent(certificates: &Certificates, span: Duration) -> (Vec<u64>, f64) {
         let mut bulk = connection.open_uni().await.expect("a stream");
         let (over, is_over) = async_channel::bounded::<()>(1);
         let few = async {
-            while schedule.goes_on() {
+            while schedule.is_running() {
                 if let Some(body) = schedule.due() {
                     let frame = [&[0; HEADER][..], &body].concat();
                     urgent.write_all(&frame).await.expect("it goes");
@@ -178,17 +178,17 @@ pub fn urgent(certificates: &Certificates, span: Duration) -> (Vec<u64>, f64) {
         tokio::join!(few, many);
     };
     let taking = async |connection: Connection| {
-        let heard = std::cell::RefCell::new(Heard::new());
+        let stats = std::cell::RefCell::new(ReceiveStats::new());
         let mut first = connection.accept_uni().await.expect("a stream");
         let mut second = connection.accept_uni().await.expect("a stream");
         let few = take(&mut first, URGENT_BYTES, |body| {
-            heard.borrow_mut().hear(body);
+            stats.borrow_mut().record(body);
         });
         let many = take(&mut second, BULK_BYTES, |body| {
-            heard.borrow_mut().hear(body);
+            stats.borrow_mut().record(body);
         });
         tokio::join!(few, many);
-        heard.into_inner().account()
+        stats.into_inner().finish()
     };
     both(certificates, sending, taking).1
 }

@@ -19,7 +19,7 @@ use openraft::{Config, SnapshotPolicy};
 use tokio::runtime::{Builder, Runtime};
 
 use router::Router;
-use store::{Log, Registers};
+use store::{Log, NullStateMachine};
 
 openraft::declare_raft_types!(
     /// Bytes go in, nothing comes back.
@@ -32,10 +32,10 @@ openraft::declare_raft_types!(
 
 type Raft = openraft::Raft<Types>;
 
-/// Who it is, in the figures.
+/// Its name in the figures.
 pub const NAME: &str = "openraft 0.9";
 
-/// A cluster with a leader whom everybody knows.
+/// A cluster with an elected leader.
 pub struct Cluster {
     runtime: Runtime,
     router: Router,
@@ -46,16 +46,16 @@ impl Cluster {
     /// On a thread per processor.
     pub fn parallel(nodes: usize) -> Cluster {
         let runtime = Builder::new_multi_thread().enable_all().build();
-        Cluster::led(nodes, runtime.expect("a runtime"))
+        Cluster::with_leader(nodes, runtime.expect("a runtime"))
     }
 
     /// On the caller's thread, where its allocations can be counted.
     pub fn on_this_thread(nodes: usize) -> Cluster {
         let runtime = Builder::new_current_thread().enable_all().build();
-        Cluster::led(nodes, runtime.expect("a runtime"))
+        Cluster::with_leader(nodes, runtime.expect("a runtime"))
     }
 
-    fn led(nodes: usize, runtime: Runtime) -> Cluster {
+    fn with_leader(nodes: usize, runtime: Runtime) -> Cluster {
         let router = Router::default();
         let leader = runtime.block_on(start(nodes, &router));
         router.take_calls();
@@ -66,7 +66,7 @@ impl Cluster {
         }
     }
 
-    /// So many proposals of so many clients.
+    /// Makes `count` proposals, spread over `clients` concurrent clients.
     pub fn propose(&self, count: u64, clients: usize, data: &[u8]) {
         let clients = clients as u64;
         let propose = async {
@@ -87,7 +87,7 @@ impl Cluster {
         self.runtime.block_on(propose);
     }
 
-    /// Messages since this was asked last: each call is one, and so is its answer.
+    /// Returns and resets the message count. An RPC counts as two: request and response.
     pub fn take_messages(&self) -> u64 {
         self.router.take_calls() * 2
     }
@@ -98,18 +98,18 @@ impl Drop for Cluster {
         let nodes = self.router.nodes();
         let shut = nodes.iter().map(|node| node.shutdown());
         let shut: Vec<_> = shut.collect();
-        self.runtime.block_on(each(shut));
+        self.runtime.block_on(await_all(shut));
     }
 }
 
-async fn each<T>(futures: Vec<impl Future<Output = T>>) {
+async fn await_all<T>(futures: Vec<impl Future<Output = T>>) {
     for future in futures {
         future.await;
     }
 }
 
 async fn start(nodes: usize, router: &Router) -> Raft {
-    // Election timeouts are those of its benchmark: a machine that is busy elects nobody.
+    // These are the timeouts of openraft's own benchmark, so that a busy CPU causes no election.
     let config = Config {
         election_timeout_min: 200,
         election_timeout_max: 2000,
@@ -118,16 +118,16 @@ async fn start(nodes: usize, router: &Router) -> Raft {
         ..Config::default()
     };
     let config = Arc::new(config.validate().expect("a valid configuration"));
-    let names = 0..nodes as u64;
+    let ids = 0..nodes as u64;
     let mut rafts = Vec::new();
-    for name in names.clone() {
-        let (log, registers) = (Log::default(), Registers::default());
-        let raft = Raft::new(name, config.clone(), router.clone(), log, registers).await;
+    for id in ids.clone() {
+        let (log, state_machine) = (Log::default(), NullStateMachine::default());
+        let raft = Raft::new(id, config.clone(), router.clone(), log, state_machine).await;
         rafts.push(raft.expect("it starts"));
     }
     router.connect(rafts.clone());
     let leader = rafts[0].clone();
-    let members: std::collections::BTreeSet<u64> = names.collect();
+    let members: std::collections::BTreeSet<u64> = ids.collect();
     leader.initialize(members).await.expect("it is new");
     for raft in &rafts {
         let wait = raft.wait(Some(Duration::from_secs(20)));

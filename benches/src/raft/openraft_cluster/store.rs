@@ -1,4 +1,4 @@
-//! A log in memory, done at once, and a state machine that keeps nothing.
+//! An in-memory log whose writes complete immediately, and a state machine that keeps no data.
 
 use std::fmt::Debug;
 use std::io::Cursor;
@@ -13,25 +13,25 @@ use openraft::{
 
 use super::Types;
 
-type Done<T> = Result<T, StorageError<u64>>;
+type StorageResult<T> = Result<T, StorageError<u64>>;
 
 /// Entries from index 0 on.
 #[derive(Clone, Default)]
-pub struct Log(Arc<Mutex<Kept>>);
+pub struct Log(Arc<Mutex<LogData>>);
 
 #[derive(Default)]
-struct Kept {
+struct LogData {
     vote: Option<Vote<u64>>,
     entries: Vec<Entry<Types>>,
 }
 
 impl Log {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn locked(&self) -> MutexGuard<'_, LogData> {
         self.0.lock().expect("nobody panics over a log")
     }
 }
 
-fn place(index: u64) -> usize {
+fn position(index: u64) -> usize {
     usize::try_from(index).expect("a log in memory")
 }
 
@@ -39,30 +39,30 @@ impl RaftLogReader<Types> for Log {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Done<Vec<Entry<Types>>> {
-        let kept = self.kept();
+    ) -> StorageResult<Vec<Entry<Types>>> {
+        let locked = self.locked();
         let from = match range.start_bound() {
-            Bound::Included(first) => place(*first),
-            Bound::Excluded(before) => place(*before) + 1,
+            Bound::Included(first) => position(*first),
+            Bound::Excluded(before) => position(*before) + 1,
             Bound::Unbounded => 0,
         };
         let to = match range.end_bound() {
-            Bound::Included(last) => place(*last) + 1,
-            Bound::Excluded(behind) => place(*behind),
+            Bound::Included(last) => position(*last) + 1,
+            Bound::Excluded(behind) => position(*behind),
             Bound::Unbounded => usize::MAX,
         };
-        let to = to.min(kept.entries.len());
-        Ok(kept.entries.get(from..to).unwrap_or_default().to_vec())
+        let to = to.min(locked.entries.len());
+        Ok(locked.entries.get(from..to).unwrap_or_default().to_vec())
     }
 }
 
 impl RaftLogStorage<Types> for Log {
     type LogReader = Log;
 
-    async fn get_log_state(&mut self) -> Done<LogState<Types>> {
+    async fn get_log_state(&mut self) -> StorageResult<LogState<Types>> {
         Ok(LogState {
             last_purged_log_id: None,
-            last_log_id: self.kept().entries.last().map(|entry| entry.log_id),
+            last_log_id: self.locked().entries.last().map(|entry| entry.log_id),
         })
     }
 
@@ -70,54 +70,54 @@ impl RaftLogStorage<Types> for Log {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Done<()> {
-        self.kept().vote = Some(*vote);
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> StorageResult<()> {
+        self.locked().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Done<Option<Vote<u64>>> {
-        Ok(self.kept().vote)
+    async fn read_vote(&mut self) -> StorageResult<Option<Vote<u64>>> {
+        Ok(self.locked().vote)
     }
 
-    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> Done<()>
+    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> StorageResult<()>
     where
         I: IntoIterator<Item = Entry<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.kept().entries.extend(entries);
+        self.locked().entries.extend(entries);
         flushed.log_io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId<u64>) -> Done<()> {
-        self.kept().entries.truncate(place(from.index));
+    async fn truncate(&mut self, from: LogId<u64>) -> StorageResult<()> {
+        self.locked().entries.truncate(position(from.index));
         Ok(())
     }
 
-    async fn purge(&mut self, _: LogId<u64>) -> Done<()> {
+    async fn purge(&mut self, _: LogId<u64>) -> StorageResult<()> {
         unreachable!("{NO_SNAPSHOTS}")
     }
 }
 
 const NO_SNAPSHOTS: &str = "there are no snapshots";
 
-/// How far entries are applied.
+/// Tracks only the last applied entry and the membership.
 #[derive(Default)]
-pub struct Registers {
+pub struct NullStateMachine {
     applied: Option<LogId<u64>>,
     members: StoredMembership<u64, EmptyNode>,
 }
 
-impl RaftStateMachine<Types> for Registers {
+impl RaftStateMachine<Types> for NullStateMachine {
     type SnapshotBuilder = NoSnapshots;
 
     async fn applied_state(
         &mut self,
-    ) -> Done<(Option<LogId<u64>>, StoredMembership<u64, EmptyNode>)> {
+    ) -> StorageResult<(Option<LogId<u64>>, StoredMembership<u64, EmptyNode>)> {
         Ok((self.applied, self.members.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Done<Vec<()>>
+    async fn apply<I>(&mut self, entries: I) -> StorageResult<Vec<()>>
     where
         I: IntoIterator<Item = Entry<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -141,7 +141,7 @@ impl RaftStateMachine<Types> for Registers {
         NoSnapshots
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Done<Box<Cursor<Vec<u8>>>> {
+    async fn begin_receiving_snapshot(&mut self) -> StorageResult<Box<Cursor<Vec<u8>>>> {
         unreachable!("{NO_SNAPSHOTS}")
     }
 
@@ -149,20 +149,20 @@ impl RaftStateMachine<Types> for Registers {
         &mut self,
         _: &SnapshotMeta<u64, EmptyNode>,
         _: Box<Cursor<Vec<u8>>>,
-    ) -> Done<()> {
+    ) -> StorageResult<()> {
         unreachable!("{NO_SNAPSHOTS}")
     }
 
-    async fn get_current_snapshot(&mut self) -> Done<Option<Snapshot<Types>>> {
+    async fn get_current_snapshot(&mut self) -> StorageResult<Option<Snapshot<Types>>> {
         Ok(None)
     }
 }
 
-/// Builds none.
+/// A snapshot builder that is never called.
 pub struct NoSnapshots;
 
 impl RaftSnapshotBuilder<Types> for NoSnapshots {
-    async fn build_snapshot(&mut self) -> Done<Snapshot<Types>> {
+    async fn build_snapshot(&mut self) -> StorageResult<Snapshot<Types>> {
         unreachable!("{NO_SNAPSHOTS}")
     }
 }

@@ -1,4 +1,4 @@
-//! Calls in place of a network.
+//! Direct function calls that replace openraft's network.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,7 +13,7 @@ use openraft::raft::{
 
 use super::{Raft, Types};
 
-/// Who can be called, and how often somebody was.
+/// Holds the nodes and counts the RPCs to them.
 #[derive(Clone, Default)]
 pub struct Router(Arc<Inner>);
 
@@ -24,53 +24,53 @@ struct Inner {
 }
 
 impl Router {
-    /// From now on these can be called, by their places.
+    /// Registers the nodes. A node's id is its index.
     pub fn connect(&self, nodes: Vec<Raft>) {
         assert!(self.0.nodes.set(nodes).is_ok(), "connected once");
     }
 
-    /// All of them.
+    /// The registered nodes.
     pub fn nodes(&self) -> &[Raft] {
         self.0.nodes.get().map_or(&[], Vec::as_slice)
     }
 
-    /// Calls since this was asked last.
+    /// Returns and resets the RPC count.
     pub fn take_calls(&self) -> u64 {
         self.0.calls.swap(0, Ordering::Relaxed)
     }
 }
 
-/// The way to one node.
-pub struct Way {
+/// The RPC client for one node.
+pub struct Connection {
     router: Router,
     to: u64,
 }
 
-impl Way {
+impl Connection {
     fn call(&self) -> &Raft {
         self.router.0.calls.fetch_add(1, Ordering::Relaxed);
-        let place = usize::try_from(self.to).expect("a small number");
-        &self.router.nodes()[place]
+        let index = usize::try_from(self.to).expect("a small number");
+        &self.router.nodes()[index]
     }
 }
 
 impl RaftNetworkFactory<Types> for Router {
-    type Network = Way;
+    type Network = Connection;
 
-    async fn new_client(&mut self, to: u64, _: &EmptyNode) -> Way {
+    async fn new_client(&mut self, to: u64, _: &EmptyNode) -> Connection {
         let router = self.clone();
-        Way { router, to }
+        Connection { router, to }
     }
 }
 
-type Failed<E> = RPCError<u64, EmptyNode, E>;
+type RpcFailure<E> = RPCError<u64, EmptyNode, E>;
 
-impl RaftNetwork<Types> for Way {
+impl RaftNetwork<Types> for Connection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, Failed<RaftError<u64>>> {
+    ) -> Result<AppendEntriesResponse<u64>, RpcFailure<RaftError<u64>>> {
         let answer = self.call().append_entries(request).await;
         answer.map_err(|error| RemoteError::new(self.to, error).into())
     }
@@ -79,7 +79,8 @@ impl RaftNetwork<Types> for Way {
         &mut self,
         _: InstallSnapshotRequest<Types>,
         _: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failed<RaftError<u64, InstallSnapshotError>>> {
+    ) -> Result<InstallSnapshotResponse<u64>, RpcFailure<RaftError<u64, InstallSnapshotError>>>
+    {
         unreachable!("there are no snapshots")
     }
 
@@ -87,7 +88,7 @@ impl RaftNetwork<Types> for Way {
         &mut self,
         request: VoteRequest<u64>,
         _: RPCOption,
-    ) -> Result<VoteResponse<u64>, Failed<RaftError<u64>>> {
+    ) -> Result<VoteResponse<u64>, RpcFailure<RaftError<u64>>> {
         let answer = self.call().vote(request).await;
         answer.map_err(|error| RemoteError::new(self.to, error).into())
     }

@@ -1,12 +1,12 @@
-//! The same as `lan` with whole nodes in the simulator: membership and connections help, and what
-//! they cost is in it. The peer is raft-rs whose leader dies at any moment.
+//! The `lan` benchmark with full nodes in the simulator, so that it includes the help and the cost
+//! of membership and connections. The peer is raft-rs with its leader crashing at a random moment.
 
 use std::time::Duration;
 
 use quorate_sim::engine::des::{self, Options};
 use quorate_sim::scenario::Scenario;
 
-use super::elections::{self, Death, Sample};
+use super::elections::{self, LeaderCrash, Sample};
 use super::theirs::Theirs;
 use super::{Effort, PEER};
 use crate::comparison::{Figure, Goal, mean, quantile};
@@ -17,7 +17,7 @@ const CRASH_MS: u64 = 4_000;
 /// Three figures when the process dies, and three when its machine is gone with it.
 pub fn run(effort: &Effort, show: &mut dyn FnMut(Figure)) {
     let theirs = Sample::of(effort.seeds, |seed| {
-        elections::leader_dies::<Theirs>(seed, Death::AnyMoment)
+        elections::leader_dies::<Theirs>(seed, LeaderCrash::AnyMoment)
     });
     for (how, manner) in [("killed", ""), ("gone silently", " silently")] {
         let ours = Sample::of(effort.seeds, |seed| crash(seed, manner));
@@ -35,7 +35,7 @@ pub fn run(effort: &Effort, show: &mut dyn FnMut(Figure)) {
     }
 }
 
-/// When a node leads that did not, and a majority follows it; to 10 ms.
+/// Returns the time, to 10 ms, until a majority follows a new leader, and the leader changes.
 fn crash(seed: u64, manner: &str) -> (Duration, u64) {
     let text = format!(
         "scenario \"leader-dies\"\nnodes 3\nnetwork latency 200us..1ms\n\
@@ -47,7 +47,7 @@ fn crash(seed: u64, manner: &str) -> (Duration, u64) {
     let plan = Scenario::parse("leader-dies", &text);
     let plan = plan.and_then(|scenario| scenario.plan(seed));
     let plan = plan.unwrap_or_else(|problems| panic!("{problems}"));
-    let struck = plan.faults[0].at.ns();
+    let crashed_at = plan.faults[0].at.ns();
     let report = des::run(&plan, Options::default());
     let found = &report.expectations[0];
     assert!(
@@ -55,7 +55,7 @@ fn crash(seed: u64, manner: &str) -> (Duration, u64) {
         "seed {seed}: {found}"
     );
     (
-        Duration::from_nanos(found.at_ns - struck),
+        Duration::from_nanos(found.at_ns - crashed_at),
         report.totals.leaders - 1,
     )
 }
