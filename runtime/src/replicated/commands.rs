@@ -115,6 +115,20 @@ impl Waiting {
         Ok(())
     }
 
+    /// Puts refused commands back at the front, as two entries. Repeated, this isolates the command
+    /// that was the reason.
+    pub(crate) fn retry_in_halves(&mut self, data: &[u8], waiters: Vec<CommandWaiter>) {
+        let middle = waiters.len() / 2;
+        let mut halves = [Commands::default(), Commands::default()];
+        for (place, (command, waiter)) in parts(data).zip(waiters).enumerate() {
+            halves[usize::from(place >= middle)].add(command, waiter);
+        }
+        for half in halves.into_iter().rev() {
+            self.bytes += half.data.len();
+            self.entries.push_front(half);
+        }
+    }
+
     /// The commands of the next entry, without those whose callers have given up: they may have
     /// written something newer by another way since.
     pub(crate) fn next(&mut self) -> Option<Commands> {

@@ -240,7 +240,12 @@ impl<S: Runtime> Requests<S> {
                     let _caller_asks_again = state.waiting.add(question, waiter);
                 }
             }
-            commands::answer(waiters, replies);
+            if matches!(replies, Err(Error::OtherType { .. })) && waiters.len() > 1 {
+                // None of them was applied. Only those that the node cannot decode are to fail.
+                self.lock().waiting.retry_in_halves(&data, waiters);
+            } else {
+                commands::answer(waiters, replies);
+            }
             free = number;
         }
     }

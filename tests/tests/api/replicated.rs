@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
+use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -19,6 +20,7 @@ use quorate_runtime::{
 use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{CLUSTER, TestCluster, leader, with_timeout};
 use quorate_tokio::runtime::TokioRuntime;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -305,6 +307,43 @@ impl StateMachine for Counter {
         self.0 += entry.command;
         self.0
     }
+}
+
+/// Counts its commands, of any type.
+#[derive(Default, Serialize, Deserialize)]
+struct Tally<C>(u64, PhantomData<C>);
+
+impl<C: Serialize + DeserializeOwned + Send + Sync + 'static> StateMachine for Tally<C> {
+    type Command = C;
+    type Reply = u64;
+
+    fn apply(&mut self, _: Entry<C>) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+/// On one thread, all calls are queued before the first request leaves, so they share it.
+#[tokio::test]
+async fn undecodable_client_command_fails_without_those_sent_with_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let manager = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let tally = manager.replicated::<Tally<bool>>("tally").await;
+    let tally = tally.expect("it runs");
+    let name = format!("client-billing.{CLUSTER}.quorate");
+    let identity = test_cluster.authority.certificates_for(&[name]).identity();
+    let address = [manager.local_addr().expect("it listens")];
+    let client = Client::<TokioRuntime>::connect(&identity, address).await;
+    let remote = client.expect("connected").replicated::<Tally<u8>>("tally");
+    let remote = remote.expect("a name");
+
+    // The byte 7 is no `bool`.
+    let calls = async { tokio::join!(remote.apply(1), remote.apply(7), remote.apply(0)) };
+    let (first, second, third) = with_timeout(&TokioRuntime::default(), "apply", calls).await;
+    assert!(matches!(second, Err(Error::OtherType { .. })), "{second:?}");
+    assert!(first.is_ok() && third.is_ok(), "{first:?}, {third:?}");
+    assert_eq!(tally.read(|it| it.0).await, Ok(2));
 }
 
 #[tokio::test(flavor = "multi_thread")]
