@@ -510,8 +510,8 @@ impl Raft {
 // * S2. A promise for a lease holds as long as it would without it.
 
 impl Raft {
-    /// Steps down and notifies the other voters. Learners elect nobody, and there may be a thousand
-    /// of them.
+    /// Makes the leader step down, and notifies the other voters. Learners elect nobody, and there
+    /// may be a thousand of them.
     pub(super) fn step_down(&mut self, now: Time, cause: Cause, out: &mut Vec<Output>) {
         let term = self.term;
         for (to, rank) in self.most_up_to_date_first().into_iter().zip(0..) {

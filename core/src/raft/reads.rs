@@ -77,6 +77,7 @@ impl Raft {
         }
     }
 
+    /// Another node asks the leader for a read index.
     pub(super) fn on_read_index(
         &mut self,
         now: Time,
@@ -92,7 +93,7 @@ impl Raft {
         }
     }
 
-    /// Finds out whether this node still leads, and as of which index.
+    /// Finds out whether this node still leads, and determines the read index.
     fn confirm(&mut self, now: Time, reader: Reader, out: &mut Vec<Output>) {
         let is_settled = self.has_committed_in_term();
         let is_hasty = mutant!(ReadsUnconfirmed);

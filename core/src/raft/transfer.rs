@@ -150,6 +150,7 @@ impl Raft {
         report_transfer_end(&transfer, outcome, out);
     }
 
+    /// The transfer target: `to` if it can take over, or the best voter when `to` is `None`.
     fn choose_transfer_target(
         &self,
         now: Time,

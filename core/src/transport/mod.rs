@@ -16,7 +16,7 @@
 //! | Who puts a message together again? | `frame::reassemble` |
 //! | Who retransmits? | `Session::attach`, when the next connection takes over |
 //! | Who connects again? | `runtime/src/link/connecting.rs`, when [`Traffic::tick`] says so |
-//! | Who gives up? | `Traffic::tick`, after `attempts` intervals without an answer |
+//! | Who gives up? | `Session::tick` without an acknowledgement, `Traffic::tick` without room |
 //! | Who tells the sender? | `Traffic`, with an [`Outcome`]; then `runtime/src/link/requests.rs` |
 //! | Who slows a sender down? | `SendWindow` and `ReceiveWindow`, per class and per stream |
 //!

@@ -100,8 +100,8 @@ impl<W> Traffic<W> {
 
     // Sending.
 
-    /// Queues a message, and returns its number. A class that is full takes its time: see
-    /// [`is_stuck`](Self::is_stuck).
+    /// Queues a message, and returns its number. A full class refuses at once, and starts the timer
+    /// of [`is_stuck`](Self::is_stuck).
     ///
     /// # Errors
     /// [`SubmitError`]: nothing was queued.

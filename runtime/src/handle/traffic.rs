@@ -47,8 +47,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`Error::Unreachable`] when there is no connection and none can be made.
     /// [`Error::PeerBusy`] when a long message found no room there. [`Error::Backlog`] when the
     /// other host has taken nothing of this class for `transport.attempts` times
-    /// `transport.retry_interval`; [`Error::Disconnected`] when the other node could not be reached
-    /// again for as long, or started anew: the message may have arrived all the same.
+    /// `transport.retry_interval`: the message was not sent. [`Error::Disconnected`] when nothing
+    /// was acknowledged for as long, or the other node ended the session or started anew: the
+    /// message may have arrived.
     pub async fn send(
         &self,
         target: NodeId,

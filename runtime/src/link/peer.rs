@@ -396,7 +396,7 @@ impl Peer {
         }
     }
 
-    /// Nobody reaches it.
+    /// Ends the session, and fails everything that waits in it.
     pub(super) fn give_up(&self) {
         let mut state = self.lock();
         state.give_up();
