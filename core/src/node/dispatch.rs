@@ -259,6 +259,7 @@ impl Node {
             }
             membership::Output::Rejected { by } => {
                 next.push(Work::Links(links::Input::Rejected { by }));
+                next.push(Work::Raft(raft::Input::RejectedBy { node: by }));
             }
             membership::Output::Joined(end) => {
                 let Some((ticket, seeds)) = self.joining.take() else {

@@ -23,6 +23,8 @@
 //!   own term is further ahead than that takes no part until it is rebuilt (`bootstrap`).
 //! * I6. A node without a vote cannot depose a leader. If its term is slightly higher, it was a
 //!   voter once. Then the leader is elected again, above that term, at most once a minute.
+//! * I7. While voters reject a node, only a voter can confirm another node to it. Honest members
+//!   reject it too, so those that are still connected with it may all be liars.
 //!
 //! Deliberately absent: proofs. A voter that lies can always break Raft.
 
@@ -54,6 +56,8 @@ pub(super) struct Eligibility {
     inquiries: BTreeMap<NodeId, Inquiry>,
     /// The node through which the host joined the cluster.
     introducer: Option<NodeId>,
+    /// The last word of a voter that the log names was a rejection (I7).
+    is_rejected: bool,
     /// When this leader was last elected again for a node without a vote.
     reelected_at: Option<Time>,
 }
@@ -76,6 +80,9 @@ impl Raft {
         term: Term,
         out: &mut Vec<Output>,
     ) -> bool {
+        if self.eligibility.is_rejected {
+            self.set_rejected(node, false);
+        }
         let is_accepted = self.leader == Some(node) && self.term == term;
         if is_accepted || self.is_trusted(node) || self.is_confirmed(node) {
             return true;
@@ -100,7 +107,7 @@ impl Raft {
         self.names_voter(node) || is_new && self.eligibility.introducer == Some(node)
     }
 
-    /// Whether others say that a node votes (I2, I4).
+    /// Whether others say that a node votes (I2, I4, I7).
     fn is_confirmed(&self, node: NodeId) -> bool {
         let Some(Inquiry { answers, .. }) = self.eligibility.inquiries.get(&node) else {
             return false;
@@ -110,7 +117,8 @@ impl Raft {
             return is_new && self.others().next().is_none();
         }
         let agree = || answers.iter().filter(|(_, agrees)| **agrees);
-        agree().any(|(from, _)| self.is_trusted(*from)) || 2 * agree().count() > answers.len()
+        let most_agree = !self.eligibility.is_rejected && 2 * agree().count() > answers.len();
+        most_agree || agree().any(|(from, _)| self.is_trusted(*from))
     }
 
     fn ask_about(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
@@ -149,6 +157,7 @@ impl Raft {
     }
 
     pub(super) fn on_voter_info(&mut self, from: NodeId, info: VoterInfo, out: &mut Vec<Output>) {
+        self.set_rejected(from, false);
         let last_change = self.log.settled_voters_at(self.commit);
         let can_tell = info.last_index >= last_change.max(LogIndex(1));
         let Some(inquiry) = self.eligibility.inquiries.get_mut(&info.node) else {
@@ -163,6 +172,13 @@ impl Raft {
             *agrees = true;
         } else {
             out.push(fault(info.node, PeerFault::NoVoter));
+        }
+    }
+
+    /// `by` has rejected this node, or talks to it again. Only a voter's word counts.
+    pub(super) fn set_rejected(&mut self, by: NodeId, is_rejected: bool) {
+        if by != self.me && self.names_voter(by) {
+            self.eligibility.is_rejected = is_rejected;
         }
     }
 

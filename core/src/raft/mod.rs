@@ -229,6 +229,11 @@ pub enum Input {
         /// The node.
         by: NodeId,
     },
+    /// A member has rejected this node, for example because it was removed from the cluster.
+    RejectedBy {
+        /// The member.
+        node: NodeId,
+    },
     /// A node became reachable: the leader replicates to it, as a learner if it has no vote.
     PeerUp {
         /// The node.
@@ -584,6 +589,7 @@ impl Raft {
             Input::Leaving(is_leaving) => self.on_leaving(now, is_leaving),
             Input::Draining(is_draining) => self.on_draining(now, is_draining),
             Input::Introduced { by } => self.on_introduced(by),
+            Input::RejectedBy { node } => self.set_rejected(node, true),
             Input::PeerUp { node } => self.on_peer_up(node, out),
             Input::PeerKnown { node } => self.on_peer_known(node),
             Input::PeerDown { node, dead } => self.on_peer_down(now, node, dead, out),

@@ -140,6 +140,33 @@ fn candidate_is_obeyed_once_a_known_voter_or_most_others_confirm_it() {
     }
 }
 
+/// The log of n1 names n1, n2 and n3. Only n4 and n5 are connected with it, and n5 confirms n4.
+#[test]
+fn node_that_a_voter_rejects_does_not_believe_those_still_connected() {
+    let is_obeyed_after = |inputs: Vec<Input>| {
+        let mut raft = machine(1, Recovered::default());
+        receive(&mut raft, 1, 2, append(1, (0, 0), 1, &[1]));
+        let connected = [4, 5].map(|it| Input::PeerUp { node: n(it) });
+        for input in connected.into_iter().chain(inputs) {
+            do_step(&mut raft, 2, input);
+        }
+        let forged = || append(9, (1, 1), 2, &[9]);
+        receive(&mut raft, 1_000, 4, forged());
+        receive(&mut raft, 1_001, 5, info(4, true, 70));
+        receive(&mut raft, 1_002, 4, forged());
+        raft.commit() == LogIndex(2)
+    };
+    let rejected_by = |node| Input::RejectedBy { node: n(node) };
+    let heartbeat = Input::Received {
+        from: n(2),
+        message: append(1, (1, 1), 1, &[]),
+    };
+    assert!(!is_obeyed_after([rejected_by(3)].to_vec()));
+    assert!(is_obeyed_after([rejected_by(5)].to_vec()), "no voter");
+    let added_again = [rejected_by(3), heartbeat].to_vec();
+    assert!(is_obeyed_after(added_again));
+}
+
 #[test]
 fn node_without_a_log_follows_the_leader_that_its_introducer_confirms() {
     let leader_after = |introducer: Option<u64>, leader, answer: Option<(u64, Message)>| {
