@@ -533,9 +533,10 @@ impl Membership {
     fn has_forgotten_boot(&mut self, now: Time, from: NodeId) -> bool {
         let span = self.config.probe_interval * LATER_BOOT_PERIODS;
         self.later_boot_told_by.insert(from, now);
-        self.later_boot_told_by.retain(|teller, told_at| {
-            let is_live = (self.table.known(*teller)).is_none_or(|it| it.state.is_live());
-            is_live && !self.removed.contains(teller) && now.since(*told_at) < span
+        self.later_boot_told_by.retain(|sender, at| {
+            let known = self.table.known(*sender);
+            let is_live = known.is_none_or(|it| it.state.is_live());
+            is_live && !self.removed.contains(sender) && now.since(*at) < span
         });
         let needed = (self.table.live().len() / 2 + 1).min(LATER_BOOT_TELLERS_MAX);
         let is_confirmed = self.later_boot_told_by.len() >= needed;

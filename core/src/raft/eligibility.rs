@@ -56,7 +56,7 @@ pub(super) struct Eligibility {
     inquiries: BTreeMap<NodeId, Inquiry>,
     /// The node through which the host joined the cluster.
     introducer: Option<NodeId>,
-    /// The last word of a voter that the log names was a rejection (I7).
+    /// A voter has rejected this node, and no voter has admitted it since (I7).
     is_rejected: bool,
     /// When this leader was last elected again for a node without a vote.
     reelected_at: Option<Time>,
@@ -80,9 +80,7 @@ impl Raft {
         term: Term,
         out: &mut Vec<Output>,
     ) -> bool {
-        if self.eligibility.is_rejected {
-            self.set_rejected(node, false);
-        }
+        self.end_rejection_if_voter(node);
         let is_accepted = self.leader == Some(node) && self.term == term;
         if is_accepted || self.is_trusted(node) || self.is_confirmed(node) {
             return true;
@@ -157,7 +155,7 @@ impl Raft {
     }
 
     pub(super) fn on_voter_info(&mut self, from: NodeId, info: VoterInfo, out: &mut Vec<Output>) {
-        self.set_rejected(from, false);
+        self.end_rejection_if_voter(from);
         let last_change = self.log.settled_voters_at(self.commit);
         let can_tell = info.last_index >= last_change.max(LogIndex(1));
         let Some(inquiry) = self.eligibility.inquiries.get_mut(&info.node) else {
@@ -175,10 +173,14 @@ impl Raft {
         }
     }
 
-    /// `by` has rejected this node, or talks to it again. Only a voter's word counts.
-    pub(super) fn set_rejected(&mut self, by: NodeId, is_rejected: bool) {
-        if by != self.me && self.names_voter(by) {
-            self.eligibility.is_rejected = is_rejected;
+    pub(super) fn on_rejected_by(&mut self, node: NodeId) {
+        self.eligibility.is_rejected |= node != self.me && self.names_voter(node);
+    }
+
+    /// A voter that sends Raft messages to this node has admitted it again.
+    fn end_rejection_if_voter(&mut self, from: NodeId) {
+        if self.eligibility.is_rejected && from != self.me && self.names_voter(from) {
+            self.eligibility.is_rejected = false;
         }
     }
 

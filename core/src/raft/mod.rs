@@ -589,7 +589,7 @@ impl Raft {
             Input::Leaving(is_leaving) => self.on_leaving(now, is_leaving),
             Input::Draining(is_draining) => self.on_draining(now, is_draining),
             Input::Introduced { by } => self.on_introduced(by),
-            Input::RejectedBy { node } => self.set_rejected(node, true),
+            Input::RejectedBy { node } => self.on_rejected_by(node),
             Input::PeerUp { node } => self.on_peer_up(node, out),
             Input::PeerKnown { node } => self.on_peer_known(node),
             Input::PeerDown { node, dead } => self.on_peer_down(now, node, dead, out),

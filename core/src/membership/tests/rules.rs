@@ -355,16 +355,20 @@ fn no_incarnation_is_believed_that_its_node_cannot_have_reached() {
     );
 }
 
+fn connect_node_2(machine: &mut Membership, boot: u64) {
+    let up = Input::LinkUp {
+        peer: peer(2, boot),
+        address: address(2),
+        dialed: false,
+    };
+    step(machine, Time(1), up);
+}
+
 #[test]
 fn connected_member_is_gone_by_its_own_word_or_with_the_connection() {
     let connected = || {
         let mut machine = knowing(&[2, 3]);
-        let up = Input::LinkUp {
-            peer: peer(2, 1),
-            address: address(2),
-            dialed: false,
-        };
-        step(&mut machine, Time(1), up);
+        connect_node_2(&mut machine, 1);
         machine
     };
     let (dead, left) = (believed(2, 1, State::Dead), update(2, 1, State::Left));
@@ -430,7 +434,7 @@ fn one_member_cannot_make_a_node_believe_that_it_has_forgotten_a_boot() {
 }
 
 #[test]
-fn claim_of_a_later_boot_lapses_with_time_and_with_its_teller() {
+fn report_of_a_later_boot_expires_with_time_or_when_its_sender_leaves() {
     let claim = |from| gossip(from, [believed(1, 7, State::Dead)].to_vec());
     let leave = gossip(3, [update(3, 1, State::Left)].to_vec());
     for (between, later) in [(leave, Time(2)), (Input::Tick, Time(1) + SECOND * 60)] {
@@ -447,14 +451,9 @@ fn claim_of_a_later_boot_lapses_with_time_and_with_its_teller() {
 
 /// The first probe may be lost with a connection that is being replaced.
 #[test]
-fn connected_suspect_is_probed_twice_before_the_word_of_others_counts() {
+fn connected_suspect_is_probed_twice_before_it_is_declared_dead() {
     let mut machine = knowing(&[2, 3, 4, 5]);
-    let up = Input::LinkUp {
-        peer: peer(2, 1),
-        address: address(2),
-        dialed: false,
-    };
-    step(&mut machine, Time(1), up);
+    connect_node_2(&mut machine, 1);
     let accuses = |out: Vec<Output>| {
         sent(&out).into_iter().any(|(to, message)| {
             matches!(message, Message::Ping(ping) if to == 2
@@ -476,12 +475,7 @@ fn connected_suspect_is_probed_twice_before_the_word_of_others_counts() {
 #[test]
 fn connected_member_that_answers_survives_the_word_of_a_liar() {
     let mut machine = knowing(&[2, 3, 4, 5]);
-    let up = Input::LinkUp {
-        peer: peer(2, 1),
-        address: address(2),
-        dialed: false,
-    };
-    step(&mut machine, Time(1), up);
+    connect_node_2(&mut machine, 1);
     let state = |machine: &Membership| machine.member(NodeId(2)).map(|it| it.state);
     let answer = |out: &[Output]| {
         let ping_of = |(to, message)| {
@@ -534,12 +528,7 @@ fn death_of_an_earlier_boot_does_not_shorten_a_suspicion() {
         Time(1),
         gossip(2, [believed(2, 2, State::Alive)].to_vec()),
     );
-    let up = Input::LinkUp {
-        peer: peer(2, 2),
-        address: address(2),
-        dialed: false,
-    };
-    step(&mut machine, Time(1), up);
+    connect_node_2(&mut machine, 2);
     let state = |machine: &Membership| machine.member(NodeId(2)).map(|it| it.state);
     step(
         &mut machine,
