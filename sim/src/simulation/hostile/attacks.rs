@@ -265,7 +265,7 @@ fn belief(random: &mut Random, it: &Knowledge) -> Update {
     let incarnation = match random.below(10) {
         0 => Incarnation(u64::MAX - random.below(2)),
         1 => Incarnation::of_boot(known.boot() + random.within(1..=20)),
-        2 => Incarnation(known.0 + random.within(1..=20)),
+        2 => Incarnation(known.0.wrapping_add(random.within(1..=20))),
         _ => known,
     };
     let mut anybody = || NodeId(random.within(1..=it.nodes));
