@@ -127,6 +127,7 @@ async fn three_nodes_agree_and_survive_the_loss_of_one() {
     let (gone, left): (Vec<&Tokio>, Vec<&Tokio>) =
         all.iter().partition(|manager| manager.name().node == first);
     let (mut events, mut deaths) = (left[0].subscribe_to_events(), left[0].subscribe_to_events());
+    let mut grants = left[0].subscribe_to_events();
     gone[0].shutdown().await;
     let next = event::<TokioRuntime, _>(&mut events, "another leader", |event| {
         if let ClusterEvent::LeaderChanged {
@@ -141,6 +142,12 @@ async fn three_nodes_agree_and_survive_the_loss_of_one() {
     assert_ne!(next.await, first);
     event::<TokioRuntime, _>(&mut deaths, "its death", |event| {
         matches!(event, ClusterEvent::Died { peer, .. } if peer.node == first).then_some(())
+    })
+    .await;
+    // Until the role has moved, a write would carry the dead holder's epoch.
+    event::<TokioRuntime, _>(&mut grants, "another holder", |event| {
+        matches!(event, ClusterEvent::RoleChanged { holder: Some(it), .. } if it.node != first)
+            .then_some(())
     })
     .await;
     write(left[0], "city", "Delft").await;
