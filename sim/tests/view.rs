@@ -70,7 +70,7 @@ fn a_page_holds_every_lane_and_every_message_and_is_small() {
     }
     let messages = column(&data, "messages", "at").len();
     assert!(messages > 10_000, "{messages}");
-    for name in ["from", "to", "kind", "folded", "fate", "text"] {
+    for name in ["from", "to", "kind", "folded", "delivery", "text"] {
         assert_eq!(column(&data, "messages", name).len(), messages, "{name}");
     }
     assert_eq!(
@@ -118,7 +118,7 @@ fn messages_are_lost_only_on_cut_links() {
     let (mut at, mut lost) = (0, 0);
     for index in 0..column("at").len() {
         at += column("at")[index].as_u64().expect("a distance");
-        if column("fate")[index] != -1 || at < 1_000_000 {
+        if column("delivery")[index] != -1 || at < 1_000_000 {
             continue;
         }
         // A broken connection also loses what was sent shortly before the cut.

@@ -108,12 +108,12 @@ impl Args {
             let object = json!({ "ok": code == OK, "runs": rows });
             say(&object.to_string());
         } else {
-            let failed = if code == OK {
-                "all went as told"
+            let verdict = if code == OK {
+                "all passed"
             } else {
-                "some did not"
+                "some failed"
             };
-            say(&format!("seeds {}..{}: {failed}", seeds.first, seeds.last));
+            say(&format!("seeds {}..{}: {verdict}", seeds.first, seeds.last));
         }
         Ok(code)
     }

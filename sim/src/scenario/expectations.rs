@@ -127,13 +127,13 @@ impl Draft {
             "converged" => Claim::Converged,
             "route" => {
                 let (from, to) = (self.one_node(clause)?, self.one_node(clause)?);
-                let ways = "direct relayed through";
-                let way = match clause.one_of("a way", ways)? {
+                let kinds = "direct relayed through";
+                let kind = match clause.one_of("a route", kinds)? {
                     "direct" => RouteKind::Direct,
                     "relayed" => RouteKind::Relayed,
                     _ => RouteKind::Through(self.one_node(clause)?),
                 };
-                Claim::Route(from, to, way)
+                Claim::Route(from, to, kind)
             }
             "alive" => self.member_state_claim(State::Alive, clause)?,
             "suspected" => self.member_state_claim(State::Suspect, clause)?,

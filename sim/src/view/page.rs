@@ -202,8 +202,8 @@ fn cuts(view_model: &ViewModel) -> Vec<Value> {
         .collect()
 }
 
-/// Encodes the messages by column. `kind` is an index into `kinds`. `fate` is the latency, -1 for
-/// lost, or -2 for still in flight.
+/// Encodes the messages by column. `kind` is an index into `kinds`. `delivery` is the latency, -1
+/// for lost, or -2 for still in flight.
 fn columns(messages: &[&Sent], kinds: &[(&str, &str)]) -> Value {
     let delivery = |sent: &&Sent| match sent.delivery {
         Delivery::Delivered(us) => json!(us),
@@ -217,7 +217,7 @@ fn columns(messages: &[&Sent], kinds: &[(&str, &str)]) -> Value {
         "to": messages().map(|sent| sent.to).collect::<Vec<_>>(),
         "kind": messages().map(|sent| kinds.binary_search(&sent.kind).ok()).collect::<Vec<_>>(),
         "folded": messages().map(|sent| u8::from(sent.is_folded)).collect::<Vec<_>>(),
-        "fate": messages().map(delivery).collect::<Vec<_>>(),
+        "delivery": messages().map(delivery).collect::<Vec<_>>(),
         "text": messages().map(|sent| &sent.text).collect::<Vec<_>>(),
     })
 }

@@ -16,7 +16,7 @@ function chosenMessages() {
     }
     return !far || m.kind === "Vote" || m.kind === "VoteReply";
   };
-  const ends = (m) => (m.fate >= 0 ? m.at + m.fate : m.at);
+  const ends = (m) => (m.delivery >= 0 ? m.at + m.delivery : m.at);
   const visible = run.messages.filter((m) => m.at <= view.to && ends(m) >= view.from);
   const wanted = visible.filter(isWanted);
   const distance = (m) => Math.abs(m.at - focus);
@@ -48,24 +48,24 @@ function drawMessage(g, m) {
   const offset = (down ? 12 : -12) * box.scale;
   const [y1, y2] = [laneY(m.from) + offset, laneY(m.to) - offset];
   const x1 = xOf(m.at);
-  const arrives = m.fate >= 0;
+  const arrives = m.delivery >= 0;
   const near = cursor.t !== null && cursor.node
     && (m.from === cursor.node ? Math.abs(m.at - cursor.t) < 1
-      : m.to === cursor.node && arrives && Math.abs(m.at + m.fate - cursor.t) < 1);
-  let x2 = arrives ? xOf(m.at + m.fate) : x1 + 7;
+      : m.to === cursor.node && arrives && Math.abs(m.at + m.delivery - cursor.t) < 1);
+  let x2 = arrives ? xOf(m.at + m.delivery) : x1 + 7;
   let end = y2;
-  if (m.fate === -1) end = y1 + (y2 - y1) * Math.min(0.5, 30 / Math.abs(y2 - y1));
-  if (m.fate === -2) end = y1 + (y2 - y1) * 0.75;
-  const classes = ["message", m.folded && "folded", m.fate === -1 && "lost",
-    m.fate === -2 && "underway", near && "near"].filter(Boolean).join(" ");
+  if (m.delivery === -1) end = y1 + (y2 - y1) * Math.min(0.5, 30 / Math.abs(y2 - y1));
+  if (m.delivery === -2) end = y1 + (y2 - y1) * 0.75;
+  const classes = ["message", m.folded && "folded", m.delivery === -1 && "lost",
+    m.delivery === -2 && "underway", near && "near"].filter(Boolean).join(" ");
   const arrow = el(g, "g", { class: m.family });
   const d = `M${x1} ${y1} L${x2} ${end}`;
   const hit = el(arrow, "path", { class: "catch", d, "data-at": m.at, "data-node": m.from });
-  const fate = arrives ? ` after ${(m.fate / 1e3).toFixed(2)} ms`
-    : m.fate === -1 ? ", not delivered" : ", under way at the end";
-  el(hit, "title", {}, `${seconds(m.at, 6)} s  ${nameOf(m.from)} → ${nameOf(m.to)}  ${m.kind} ${m.text}${fate}`);
+  const outcome = arrives ? ` after ${(m.delivery / 1e3).toFixed(2)} ms`
+    : m.delivery === -1 ? ", not delivered" : ", under way at the end";
+  el(hit, "title", {}, `${seconds(m.at, 6)} s  ${nameOf(m.from)} → ${nameOf(m.to)}  ${m.kind} ${m.text}${outcome}`);
   el(arrow, "path", { class: classes, d });
-  if (m.fate === -1) {
+  if (m.delivery === -1) {
     el(arrow, "path", { class: "cross",
       d: `M${x2 - 3} ${end - 3} l6 6 M${x2 + 3} ${end - 3} l-6 6` });
   } else if (arrives) {

@@ -26,7 +26,7 @@ const run = (() => {
   const m = DATA.messages;
   const messages = moments(m.at).map((at, i) => ({
     at, from: m.from[i], to: m.to[i], kind: DATA.kinds[m.kind[i]][0],
-    family: DATA.kinds[m.kind[i]][1], folded: m.folded[i] === 1, fate: m.fate[i],
+    family: DATA.kinds[m.kind[i]][1], folded: m.folded[i] === 1, delivery: m.delivery[i],
     text: m.text[i],
   }));
   return { lanes, events, messages, end: Math.max(DATA.end, 1), nodes: lanes.length };

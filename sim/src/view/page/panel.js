@@ -156,19 +156,19 @@ function eventList(title, events, t, before) {
 }
 
 function messageList(node, t) {
-  const moment = (m) => (m.to === node ? m.at + m.fate : m.at);
+  const moment = (m) => (m.to === node ? m.at + m.delivery : m.at);
   const own = [];
   const reach = 5e6;
   for (let i = lastAt(run.messages.map((m) => m.at), t); i >= 0 && own.length < 40; i--) {
     const m = run.messages[i];
     if (m.at < t - reach) break;
-    if (m.from === node || (m.to === node && m.fate >= 0 && moment(m) <= t)) own.push(m);
+    if (m.from === node || (m.to === node && m.delivery >= 0 && moment(m) <= t)) own.push(m);
   }
   own.sort((a, b) => moment(a) - moment(b));
   listed("Last messages", own.slice(-8), (li, m) => {
     html(li, "time", {}, seconds(moment(m)));
     const way = m.to === node ? `← ${nameOf(m.from)}` : `→ ${nameOf(m.to)}`;
-    const lost = m.fate === -1 ? " (not delivered)" : m.fate === -2 ? " (under way)" : "";
+    const lost = m.delivery === -1 ? " (not delivered)" : m.delivery === -2 ? " (under way)" : "";
     html(li, "span", {}, `${way} ${m.kind} ${m.text}${lost}`);
     li.addEventListener("click", () => select(moment(m), node));
   });

@@ -50,7 +50,7 @@ if (new URLSearchParams(location.search).has("selftest")) {
     check("up_chooses_the_lane_above", cursor.node === Math.max(1, node - 1));
     const folded = (list) => list.filter((m) => m.folded).length;
     press("0");
-    const first = run.messages.find((m) => m.folded && m.fate >= 0);
+    const first = run.messages.find((m) => m.folded && m.delivery >= 0);
     cursor.node = 0;
     check("routine_folds_away", folded(chosenMessages().shown) === 0);
     // A page of a busy hour may hold no routine at all.
