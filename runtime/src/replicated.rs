@@ -35,7 +35,7 @@ use serde::de::DeserializeOwned;
 use self::changes::Changes;
 use self::commands::{COMMANDS_MAX, Reply, parts};
 use self::driving::Call;
-use self::slot::{SharedReplica, Slot};
+use self::slot::{SharedReplica, Slot, Unanswered};
 use self::task::{Storage, Task};
 use crate::error::Error;
 use crate::handle::ClusterNetworkManager;
@@ -224,18 +224,19 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     {
         let replica = Arc::downgrade(&self.replica);
         let answers = move |questions: &[u8]| {
-            let replica = replica.upgrade()?;
+            let replica = replica.upgrade().ok_or(Unanswered::NotServed)?;
             let replica = replica.read().unwrap_or_else(PoisonError::into_inner);
             let mut answers = Vec::new();
             for question in parts(questions) {
-                let question = codec::decode::<Q>(question).ok()?;
+                let question = codec::decode::<Q>(question).map_err(|_| Unanswered::OtherType)?;
                 let answer = answer(replica.state(), question);
-                push_part(&mut answers, |all| codec::try_encode(&answer, all)).ok()?;
+                push_part(&mut answers, |all| codec::try_encode(&answer, all))
+                    .map_err(|_| Unanswered::NotServed)?;
                 if answers.len() >= ANSWERS_FULL {
                     break;
                 }
             }
-            Some(answers)
+            Ok(answers)
         };
         let _first_one_counts = self.slot.answers.set(Box::new(answers));
     }

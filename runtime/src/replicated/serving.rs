@@ -14,7 +14,7 @@ use quorate_core::payload::Payload;
 use serde::{Deserialize, Serialize};
 
 use super::driving::Call;
-use super::slot::Slot;
+use super::slot::{Slot, Unanswered};
 use crate::error::Error;
 use crate::holder::Holder;
 use crate::mailbox::DriverEvent;
@@ -51,7 +51,7 @@ pub(super) enum Outcome {
     NotServed,
     /// The node is stopping: another one may know more.
     Stopped,
-    /// The host cannot read the commands. They are not proposed.
+    /// The host cannot decode one of the commands or questions. No command is proposed.
     OtherType,
 }
 
@@ -137,10 +137,14 @@ impl Request {
     ) -> Result<Outcome, Error> {
         slot.confirm_read(context).await?;
         let _reading = slot.turn_to_read().await;
-        let answers = slot.answers.get().and_then(|answer| answer(&self.parts));
+        let answers = slot.answers.get().map(|answer| answer(&self.parts));
         if let Some(error) = slot.error() {
             return Err(error);
         }
-        Ok(answers.map_or(Outcome::NotServed, |it| Outcome::Replies(it.into())))
+        Ok(match answers {
+            Some(Ok(answers)) => Outcome::Replies(answers.into()),
+            Some(Err(Unanswered::OtherType)) => Outcome::OtherType,
+            Some(Err(Unanswered::NotServed)) | None => Outcome::NotServed,
+        })
     }
 }

@@ -115,8 +115,16 @@ pub(crate) struct Slot {
     pub(super) answers: OnceLock<Answers>,
 }
 
-/// Answers questions, one part each; nothing if it cannot read them.
-pub(super) type Answers = Box<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
+/// Answers questions, one part each.
+pub(super) type Answers = Box<dyn Fn(&[u8]) -> Result<Vec<u8>, Unanswered> + Send + Sync>;
+
+/// Why questions get no answers.
+pub(super) enum Unanswered {
+    /// The host cannot decode one of them.
+    OtherType,
+    /// The host has dropped the state, or cannot encode an answer.
+    NotServed,
+}
 
 /// What the callers of a machine want, until the driver takes it.
 #[derive(Default)]

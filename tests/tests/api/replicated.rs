@@ -325,7 +325,7 @@ impl<C: Serialize + DeserializeOwned + Send + Sync + 'static> StateMachine for T
 
 /// On one thread, all calls are queued before the first request leaves, so they share it.
 #[tokio::test]
-async fn undecodable_client_command_fails_without_those_sent_with_it() {
+async fn undecodable_command_or_question_of_a_client_fails_without_those_sent_with_it() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let manager = test_cluster.started::<TokioRuntime>(1, 1).await;
@@ -344,6 +344,13 @@ async fn undecodable_client_command_fails_without_those_sent_with_it() {
     assert!(matches!(second, Err(Error::OtherType { .. })), "{second:?}");
     assert!(first.is_ok() && third.is_ok(), "{first:?}, {third:?}");
     assert_eq!(tally.read(|it| it.0).await, Ok(2));
+
+    tally.answer(|_, question: bool| !question);
+    let ask = |question: u8| remote.ask::<u8, bool>(question);
+    let calls = async { tokio::join!(ask(1), ask(7), ask(0)) };
+    let (first, second, third) = with_timeout(&TokioRuntime::default(), "ask", calls).await;
+    assert!(matches!(second, Err(Error::OtherType { .. })), "{second:?}");
+    assert_eq!((first, third), (Ok(false), Ok(true)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
