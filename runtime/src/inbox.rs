@@ -136,25 +136,27 @@ impl Due {
 }
 
 impl Held {
-    /// Hands out the first messages, at most `limit` and of one run.
-    fn take(
-        &mut self,
-        room: &SharedRoom,
-        limit: usize,
-        mut each: impl FnMut(Incoming),
-    ) -> Option<Due> {
+    /// Moves the first messages to `buffer`, at most `limit` and of one run.
+    fn take(&mut self, room: &SharedRoom, limit: usize, buffer: &mut Vec<Incoming>) -> Option<Due> {
+        let count = self.runs.front()?.messages.min(limit);
+        let first = buffer.len();
+        buffer.extend(self.messages.drain(..count));
+        self.release(room, &buffer[first..])
+    }
+
+    /// Releases what messages of the first run have held, now that they have left the queue.
+    #[inline]
+    fn release(&mut self, room: &SharedRoom, taken: &[Incoming]) -> Option<Due> {
         let run = self.runs.front_mut()?;
-        let count = run.messages.min(limit);
         let (mut costs, mut shared) = ([0; Priority::ALL.len()], 0);
-        for incoming in self.messages.drain(..count) {
+        for incoming in taken {
             shared += incoming.shared_bytes();
             costs[incoming.priority.index()] += incoming.cost();
-            each(incoming);
         }
         let usage = run.from.as_deref().map_or(&self.own, |from| from.usage());
         usage.subtract(costs.iter().sum());
         room.give_back(usage, shared);
-        run.messages -= count;
+        run.messages -= taken.len();
         let from = if run.messages == 0 {
             self.runs.pop_front()?.from
         } else {
@@ -171,14 +173,16 @@ impl Queue {
 
     /// The first; an error says that none will come.
     fn pop(&self) -> Result<Option<Incoming>, ()> {
-        let (mut popped, mut held) = (None, self.lock());
-        let due = held.take(&self.room, 1, |incoming| popped = Some(incoming));
-        let is_over = held.is_closed && popped.is_none();
+        let mut held = self.lock();
+        let Some(incoming) = held.messages.pop_front() else {
+            return if held.is_closed { Err(()) } else { Ok(None) };
+        };
+        let due = held.release(&self.room, std::slice::from_ref(&incoming));
         drop(held);
         if let Some(due) = due {
             due.give();
         }
-        if is_over { Err(()) } else { Ok(popped) }
+        Ok(Some(incoming))
     }
 
     /// The first ones, appended to `buffer`.
@@ -193,7 +197,7 @@ impl Queue {
         buffer.reserve(count);
         while buffer.len() < all {
             let left = all - buffer.len();
-            dues.extend(held.take(&self.room, left, |incoming| buffer.push(incoming)));
+            dues.extend(held.take(&self.room, left, buffer));
         }
         drop(held);
         dues.into_iter().for_each(Due::give);
@@ -522,13 +526,13 @@ mod tests {
         inbox.put(None, &mut costing(&[0]));
         inbox.put(Some(&b), &mut costing(&[16]));
         let take = |limit| {
-            let mut taken = 0;
+            let mut taken = Vec::new();
             let due = inbox
                 .queue
                 .lock()
-                .take(&inbox.queue.room, limit, |_| taken += 1);
+                .take(&inbox.queue.room, limit, &mut taken);
             (
-                taken,
+                taken.len(),
                 due.map(|due| (due.to.node().0, due.costs[Priority::Normal.index()])),
             )
         };

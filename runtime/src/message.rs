@@ -26,7 +26,7 @@ pub struct Incoming {
     /// Who sent it; `n0` when that is no node.
     pub from: NodeId,
     /// The client that sent it, if it was no node.
-    pub client: Option<Holder>,
+    pub client: Option<Arc<Holder>>,
     /// Its class.
     pub priority: Priority,
     /// Its bytes.
@@ -39,8 +39,8 @@ pub struct Incoming {
     pub(crate) cost: u32,
 }
 
-// Each move of anything larger is a call of `memcpy`, which adds 4 % to a small message.
-const _: () = assert!(size_of::<Incoming>() <= 128);
+// Each message is moved several times and waits in a long queue, so every byte here costs time.
+const _: () = assert!(size_of::<Incoming>() <= 104);
 
 impl Incoming {
     /// Bytes that flow control counts.

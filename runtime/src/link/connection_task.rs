@@ -288,7 +288,7 @@ impl<S: Runtime> ConnectionTask<S> {
                 | ConnectionEvent::Ended(ConnectionEnd::Refused(PeerRefusal::WrongNode { .. }))
         );
         if let Some(external) = peer.external().filter(|_| is_of_member) {
-            let reason = PeerRefusal::not_joining(external.holder.clone());
+            let reason = PeerRefusal::not_joining(Holder::clone(&external.holder));
             return Some(ConnectionEnd::Refused(reason));
         }
         let driver_event = match events {

@@ -65,7 +65,7 @@ pub(crate) type Authorizer = Arc<dyn Fn(&Holder, Operation<'_>) -> bool + Send +
 
 /// An operator or a client at the other end of a connection.
 pub(crate) struct External {
-    pub(crate) holder: Holder,
+    pub(crate) holder: Arc<Holder>,
     /// Why it may not send to our host.
     pub(crate) forbidden: Option<PeerRefusal>,
     /// Commands that are not answered.
@@ -75,7 +75,7 @@ pub(crate) struct External {
 impl External {
     pub(crate) fn new(holder: Holder, forbidden: Option<PeerRefusal>) -> External {
         External {
-            holder,
+            holder: Arc::new(holder),
             forbidden,
             commands: AtomicUsize::new(0),
         }

@@ -14,6 +14,7 @@ use super::peer::streams::StreamId;
 use super::peer::{Peer, PeerState, Woken};
 use super::reassembly::{Chunk, InboundStream, Reassembly};
 use super::requests::Waiter;
+use crate::holder::Holder;
 use crate::inbox::Inbox;
 use crate::inbox::usage::Charge;
 use crate::message::{Incoming, Reply};
@@ -127,11 +128,25 @@ pub(super) struct InboundContext<'a> {
 }
 
 impl InboundContext<'_> {
+    /// Most outputs are messages of a node's host. They take this short path, which is inlined.
+    #[inline]
     pub(super) fn take(&mut self, output: TrafficOutput<'_, Waiter>) {
-        let output = match output {
-            TrafficOutput::Ended(waiter, outcome) => return waiter.end(outcome),
-            TrafficOutput::Link(output) => output,
-        };
+        match output {
+            TrafficOutput::Link(Output::Message {
+                priority,
+                deadline,
+                body,
+                cost,
+                ..
+            }) if self.peer.external().is_none() => {
+                self.deliver(self.incoming(priority, deadline, body, cost));
+            }
+            TrafficOutput::Link(output) => self.on_output(output),
+            TrafficOutput::Ended(waiter, outcome) => waiter.end(outcome),
+        }
+    }
+
+    fn on_output(&mut self, output: Output<'_>) {
         let external = self.peer.external();
         if let Some(reason) = external.and_then(|it| it.forbidden.as_ref())
             && let Output::Message { .. } | Output::Datagram { .. } | Output::StreamOpened { .. } =
@@ -201,7 +216,7 @@ impl InboundContext<'_> {
     /// Passed on under the lock: the machines rely on the order.
     fn on_service(&mut self, body: &[u8]) {
         if let Some(external) = self.peer.external() {
-            let reason = PeerRefusal::not_joining(external.holder.clone());
+            let reason = PeerRefusal::not_joining(Holder::clone(&external.holder));
             let refused = ConnectionEvent::Ended(ConnectionEnd::Refused(reason));
             return self.received.events.push(refused);
         }
@@ -237,6 +252,7 @@ impl InboundContext<'_> {
         }
     }
 
+    #[inline]
     fn incoming(
         &self,
         priority: Priority,
@@ -256,6 +272,7 @@ impl InboundContext<'_> {
         }
     }
 
+    #[inline]
     fn deliver(&mut self, incoming: Incoming) {
         self.received.delivered.push(incoming);
     }

@@ -58,7 +58,7 @@ pub(in crate::link) fn serve<S: Runtime>(
         let _connection_gone = reply.refuse(&Answered::Busy);
         return;
     }
-    let (context_of_task, holder) = (context.clone(), external.holder.clone());
+    let (context_of_task, holder) = (context.clone(), Holder::clone(&external.holder));
     context.spawn(async move {
         if let Some(body) = asked.answer(context_of_task, holder).await {
             let _connection_gone = reply.send(&body);
