@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
@@ -9,6 +10,8 @@ use std::thread;
 pub struct Proxy {
     address: SocketAddr,
     sockets: Arc<Mutex<Vec<TcpStream>>>,
+    /// Bytes to forward before the next cut.
+    until_cut: Arc<AtomicUsize>,
 }
 
 impl Proxy {
@@ -32,7 +35,8 @@ impl Proxy {
     pub fn at(listener: TcpListener, target: SocketAddr) -> Proxy {
         let address = listener.local_addr().expect("an address");
         let sockets = Arc::new(Mutex::new(Vec::new()));
-        let kept = sockets.clone();
+        let until_cut = Arc::new(AtomicUsize::new(usize::MAX));
+        let (kept, left) = (sockets.clone(), until_cut.clone());
         thread::spawn(move || {
             for stream in listener.incoming() {
                 let (Ok(client), Ok(server)) = (stream, TcpStream::connect(target)) else {
@@ -43,19 +47,29 @@ impl Proxy {
                     let (Ok(from), Ok(to)) = (from.try_clone(), to.try_clone()) else {
                         return;
                     };
-                    thread::spawn(move || forward(from, to));
+                    let left = left.clone();
+                    thread::spawn(move || forward(from, to, &left));
                 }
                 let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
                 kept.extend([client, server]);
             }
         });
-        Proxy { address, sockets }
+        Proxy {
+            address,
+            sockets,
+            until_cut,
+        }
     }
 
     /// Where it listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Cuts a connection, once, when the proxy has forwarded this many more bytes.
+    pub fn cut_after(&self, bytes: usize) {
+        self.until_cut.store(bytes, Relaxed);
     }
 
     /// Closes all proxied connections, and returns their number.
@@ -71,10 +85,12 @@ impl Proxy {
 }
 
 /// Copies in small chunks, so that a cut is likely to fall within a message.
-fn forward(mut from: TcpStream, mut to: TcpStream) {
+fn forward(mut from: TcpStream, mut to: TcpStream, until_cut: &AtomicUsize) {
     let mut buffer = [0; 1000];
     while let Ok(count) = from.read(&mut buffer) {
-        if count == 0 || to.write_all(&buffer[..count]).is_err() {
+        // The counter wraps, so that no second cut follows.
+        let is_cut = until_cut.fetch_sub(count, Relaxed) < count;
+        if count == 0 || is_cut || to.write_all(&buffer[..count]).is_err() {
             break;
         }
     }
