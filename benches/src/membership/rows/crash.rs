@@ -1,6 +1,7 @@
 //! A node crashes silently. Measures when the first and the last survivor declare it dead, and when
 //! the first probe of it fails (SWIM §5: 1.58 periods on average).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Effort;
@@ -12,6 +13,8 @@ use crate::membership::ours::Ours;
 use crate::membership::score::less_is_better;
 
 const VICTIM: usize = 7;
+/// A detection that takes longer counts as this long.
+const LIMIT: Duration = Duration::from_secs(120);
 
 struct Detection {
     /// Seconds after the crash; `None` if the machine reports no suspicion.
@@ -66,14 +69,15 @@ fn crash<M: Machine>(size: usize, seed: u64) -> Detection {
     net.run(Duration::from_millis(137 * (seed % 8)));
     net.crash(VICTIM);
     let start = net.now;
-    let known = |net: &Net<M>| {
+    let everyone_knows = |net: &Net<M>| {
         let died = net
             .events
             .iter()
             .filter(|(_, _, event)| *event == Event::Died(VICTIM));
-        died.count() >= size - 1
+        let observers: BTreeSet<_> = died.map(|(_, observer, _)| observer).collect();
+        observers.len() >= size - 1
     };
-    while !known(&net) && net.now.since(start) < Duration::from_secs(120) {
+    while !everyone_knows(&net) && net.now.since(start) < LIMIT {
         net.run(Duration::from_millis(100));
     }
     let after = |wanted: Event| {
@@ -83,9 +87,12 @@ fn crash<M: Machine>(size: usize, seed: u64) -> Detection {
             .filter(move |(_, _, event)| *event == wanted);
         matching.map(|(at, _, _)| at.since(start).as_secs_f64())
     };
+    let first = after(Event::Died(VICTIM)).next();
+    let last = after(Event::Died(VICTIM)).next_back();
+    let everyone = last.filter(|_| everyone_knows(&net));
     Detection {
         suspected: after(Event::Suspected(VICTIM)).next(),
-        first: after(Event::Died(VICTIM)).next().unwrap_or(120.0),
-        everyone: after(Event::Died(VICTIM)).next_back().unwrap_or(120.0),
+        first: first.unwrap_or(LIMIT.as_secs_f64()),
+        everyone: everyone.unwrap_or(LIMIT.as_secs_f64()),
     }
 }
