@@ -341,10 +341,8 @@ impl Inbox {
         let usage = from.map_or(&held.own, |from| from.usage());
         usage.add(cost);
         self.queue.room.take(usage, shared);
-        // Moves them in one piece, and keeps the caller's buffer.
-        let mut all = VecDeque::from(take(incoming));
-        held.messages.append(&mut all);
-        *incoming = Vec::from(all);
+        // One by one: `VecDeque::append`, a single `memcpy`, was measured to be slower.
+        held.messages.extend(incoming.drain(..));
         match held.runs.back_mut() {
             Some(run) if run.is_of(from) => run.messages += count,
             Some(_) | None => held.runs.push_back(Run {
