@@ -1,6 +1,6 @@
 //! Two processes exchange messages over a connection that breaks in the middle of them.
 //!
-//! With the feature `mutants`, the same exchange runs with bugs planted in the connection machine.
+//! With the feature `mutants`, the same exchange runs with mutants of the connection machine.
 //! The simulator catches these mutants too, which shows that it runs the machine that hosts run.
 //!
 //! A mutant is active in one thread, so each process runs its node on a single thread.
