@@ -1,9 +1,21 @@
-"""What several scripts here need: Debian's packages, and a network of namespaces."""
+"""What several scripts here need: our programs, Debian's packages, and a network of namespaces."""
 
 import os
 import signal
 import subprocess
 import time
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def build(program, profile="dev"):
+    """Builds a program and the command `quorate`. Returns their directory."""
+    command = ["program"]
+    if profile != "dev":
+        command = ["build", "-q", "--profile", profile, "--workspace", "--features", "quorate-tokio/cli", "--bin"]
+    subprocess.run([os.environ.get("CARGO", "cargo"), *command, program, "--bin", "quorate"], cwd=ROOT, check=True)
+    return Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / ("debug" if profile == "dev" else profile)
 
 
 def install(*packages):

@@ -5,9 +5,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 unset RUSTFLAGS
 
 program=$1
-# Of the whole workspace, so that the tests' build of everything below these programs is used again.
-build() { cargo build -q --workspace --features quorate-tokio/cli "$@"; }
-build --bin quorate --bin "$program"
+cargo program quorate --bin "$program"
 programs=$(realpath "${CARGO_TARGET_DIR:-target}")/debug
 quorate=$programs/quorate
 

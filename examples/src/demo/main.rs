@@ -7,7 +7,6 @@ mod cluster;
 mod interactive;
 mod kill_loop;
 mod load;
-mod pki;
 mod protocol;
 mod report;
 mod scenario;
@@ -20,6 +19,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use quorate_examples::pki;
 
 use self::client::Client;
 use self::cluster::Cluster;

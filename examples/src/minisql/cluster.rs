@@ -5,10 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_examples::pki;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
-
-use crate::pki;
 
 pub(crate) const NODES: u16 = 5;
 

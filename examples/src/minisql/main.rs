@@ -11,8 +11,6 @@ mod catalog;
 mod cluster;
 mod copies;
 mod database;
-#[path = "../demo/pki.rs"]
-mod pki;
 mod protocol;
 mod session;
 mod table;

@@ -11,8 +11,6 @@ mod http_service;
 mod leader_job;
 mod load_balancer;
 mod nodes;
-#[path = "../demo/pki.rs"]
-mod pki;
 mod rolling_restart;
 mod session_failover;
 

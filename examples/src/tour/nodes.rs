@@ -5,12 +5,11 @@ use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use quorate_examples::pki;
 use quorate_tokio::id::RoleName;
 use quorate_tokio::{ClusterNetworkManager, NodeId, Placement, RestartMethod};
 use tempfile::TempDir;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-
-use crate::pki;
 
 pub(crate) type Done = Result<(), Box<dyn Error + Send + Sync>>;
 
