@@ -2,6 +2,7 @@
 //! pending requests. All of it happens under the peer's lock; none of it waits.
 
 use std::io;
+use std::mem::take;
 use std::sync::Arc;
 
 use quorate_core::payload::Payload;
@@ -107,12 +108,12 @@ impl PeerState {
         }
         let untaken = received.delivered.drain(..).map(ConnectionEvent::Untaken);
         received.events.extend(untaken);
-        let (consumed, refused) = self.reassembly.take_news();
-        for (stream, cost) in consumed {
-            self.traffic.session.consume_stream(now, stream, cost);
-        }
-        for stream in refused {
+        // Refusals first: a stream that has ended and is consumed counts as delivered.
+        for stream in take(&mut self.reassembly.refused) {
             self.traffic.session.refuse_stream(now, stream);
+        }
+        for (stream, cost) in take(&mut self.reassembly.consumed) {
+            self.traffic.session.consume_stream(now, stream, cost);
         }
         self.woken(peer)
     }

@@ -1,7 +1,6 @@
 //! What has arrived in part in one session with a peer. All of it ends with the session.
 
 use std::collections::BTreeMap;
-use std::mem::take;
 
 use quorate_core::payload::Payload;
 use quorate_core::transport::Priority;
@@ -46,11 +45,6 @@ impl Reassembly {
             generation,
             ..Reassembly::default()
         };
-    }
-
-    /// Bytes of streams that nobody has to take, and streams that there is no room for.
-    pub(super) fn take_news(&mut self) -> (Vec<(u16, usize)>, Vec<u16>) {
-        (take(&mut self.consumed), take(&mut self.refused))
     }
 }
 

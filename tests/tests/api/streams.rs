@@ -64,6 +64,27 @@ async fn long_message_without_room_is_reported_as_not_delivered<S: Runtime, T: R
     pair.end().await;
 }
 
+/// The receiver reads its beginning and its end at once.
+async fn message_refused_in_one_read_is_not_reported_as_delivered<S: Runtime, T: Runtime>() {
+    let pair = Pair::<S, T>::adjusted(|config| {
+        config.transport.credit_bytes = 64 * 1024;
+        config.transport.message_bytes_max = 32 * 1024;
+        config.raft.bytes_per_append_max = 16 * 1024;
+    })
+    .await;
+    for _ in 0..2 {
+        let longest = pair.send(MessagePriority::Low, vec![0; 32 * 1024]).await;
+        assert_eq!(longest, Ok(()));
+    }
+    for _ in 0..20 {
+        let refused = pair
+            .send(MessagePriority::Low, vec![7; 16 * 1024 + 1])
+            .await;
+        assert_eq!(refused, Err(Error::PeerBusy { target: B }));
+    }
+    pair.end().await;
+}
+
 async fn stream_is_finished_when_it_is_read<S: Runtime, T: Runtime>() {
     let pair = Pair::<S, T>::new().await;
     let mut writing = pair.open().await.expect("open");
@@ -214,6 +235,7 @@ async fn stale_reply_does_not_answer_another_request<S: Runtime, T: Runtime>() {
 
 quorate_tests::on_all_runtime_pairs! {
     long_message_without_room_is_reported_as_not_delivered,
+    message_refused_in_one_read_is_not_reported_as_delivered,
     stream_is_finished_when_it_is_read,
     finish_fails_when_the_reader_is_gone,
     stale_writer_does_not_write_to_another_stream,
