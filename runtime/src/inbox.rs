@@ -1,9 +1,9 @@
 //! The inbox: what arrives here for the host, in its order.
 //!
 //! Flow control bounds most messages: their sender gets new credit as the host takes them out. Long
-//! messages, datagrams and what this node sends to itself share a room, in which no sender can shut
-//! out the others: each may hold as much as it leaves free. Of 256 MiB one sender holds up to 128,
-//! the next up to 64, and so on. The queue of streams that wait for the host is shared like it.
+//! messages and what this node sends to itself share a room, in which no sender can shut out the
+//! others: each may hold as much as it leaves free. Of 256 MiB one sender holds up to 128, the next
+//! up to 64, and so on. The queue of streams that wait for the host is shared like it.
 //!
 //! A sender is the holder of one certificate: a node, an operator or a client, over all its
 //! connections.

@@ -180,13 +180,8 @@ impl InboundContext<'_> {
                 cost,
             } => self.on_request(priority, id, deadline, body, cost),
             Output::Service { body } => self.on_service(body),
-            Output::Datagram { priority, body } => {
-                let datagram = self.incoming(priority, None, body, 0);
-                // Nobody waits for it; what finds no room is gone.
-                if self.inbox.has_room(self.peer.usage(), body.len()) {
-                    self.deliver(datagram);
-                }
-            }
+            // No host sends any, and no flow control would limit them.
+            Output::Datagram { .. } => {}
             Output::StreamOpened {
                 stream,
                 priority,
