@@ -85,7 +85,7 @@ pub(crate) struct Inbox {
 struct Queue {
     room: Arc<SharedRoom>,
     /// For the [`Usage`] of each sender.
-    bytes_max: usize,
+    config: Config,
     held: Mutex<Held>,
     /// Wakes one waiting host for each message.
     arrived: Event,
@@ -283,7 +283,7 @@ pub(crate) fn inbox(config: &Config) -> (Inbox, Messages) {
     let (opened, streams) = async_channel::bounded(STREAMS_MAX);
     let queue = Arc::new(Queue {
         room: SharedRoom::new(config.message_bytes_max.saturating_mul(SHARED_MESSAGES)),
-        bytes_max: config.unread_bytes_max().saturating_mul(2),
+        config: config.clone(),
         held: Mutex::default(),
         arrived: Event::new(),
         streams_arrived: Event::new(),
@@ -310,7 +310,7 @@ impl Inbox {
         if let Some(usage) = held.usages.get(&sender).and_then(Weak::upgrade) {
             return usage;
         }
-        let usage = Arc::new(Usage::new(self.queue.bytes_max));
+        let usage = Arc::new(Usage::new(&self.queue.config));
         held.usages.insert(sender, Arc::downgrade(&usage));
         usage
     }
@@ -403,7 +403,7 @@ mod tests {
     use quorate_core::payload::Payload;
     use quorate_core::time::Time;
 
-    use super::usage::Charge;
+    use super::usage::{Charge, Quota};
     use super::*;
 
     fn message(len: usize) -> Incoming {
@@ -458,10 +458,10 @@ mod tests {
         let (inbox, messages) = inbox(&config());
         let client = Holder::Client(HolderName::new("billing").expect("a name"));
         let [first, second] = [(); 2].map(|()| inbox.usage(client.clone()));
-        let bytes_max = inbox.queue.bytes_max;
-        let part = Charge::new(first, bytes_max);
+        let bytes_max = 2 * config().unread_bytes_max();
+        let part = Charge::new(&first, Quota::Parts, bytes_max);
         assert!(!second.is_exhausted());
-        let another = Charge::new(second.clone(), 1);
+        let another = Charge::new(&second, Quota::Parts, 1);
         assert!(second.is_exhausted());
         drop((part, another));
         assert!(!second.is_exhausted());

@@ -1,7 +1,13 @@
-//! What this node holds of each sender's messages, and the room that the senders share.
+//! What this node holds of each sender's messages and of its replies to them, and the room that the
+//! senders share.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_core::transport::Config;
+
+/// About what the shortest frame takes while it waits for its acknowledgement.
+pub(crate) const FRAME_BYTES: usize = 64;
 
 /// Bytes that this node holds of the messages of one sender, over all its connections and sessions.
 #[derive(Debug, Default)]
@@ -10,27 +16,55 @@ pub(crate) struct Usage {
     messages: AtomicUsize,
     /// Messages in the shared room, and room reserved for them. Changes under the room's lock only.
     shared: AtomicUsize,
-    /// Unread bytes of streams, and parts of messages.
-    parts: AtomicUsize,
+    /// By [`Quota`].
+    charged: [AtomicUsize; 3],
     /// Streams that wait for the host.
     pub(super) streams: AtomicUsize,
-    /// For `messages` and `parts`: as much as flow control allows two sessions. A sender that
+    /// For `messages` and parts: as much as flow control allows two sessions. A sender that
     /// begins one session after the other gets no more.
     bytes_max: usize,
+    /// For replies, and again for frames: as much, and one of the longest replies.
+    replies_max: usize,
+}
+
+/// What a [`Charge`] counts as.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Quota {
+    /// Unread bytes of streams, and parts of messages.
+    Parts,
+    /// Commands that are being answered, and replies that the sender has not acknowledged.
+    Replies,
+    /// Unacknowledged frames of the sessions in which the sender opens streams.
+    Frames,
 }
 
 impl Usage {
-    pub(super) fn new(bytes_max: usize) -> Usage {
+    pub(super) fn new(config: &Config) -> Usage {
+        let bytes_max = config.unread_bytes_max().saturating_mul(2);
         Usage {
             bytes_max,
+            replies_max: bytes_max.saturating_add(config.message_bytes_max),
             ..Usage::default()
         }
     }
 
+    fn charged(&self, quota: Quota) -> usize {
+        self.charged[quota as usize].load(Ordering::Relaxed)
+    }
+
+    /// By how many bytes the sender's replies exceed `times` their quota.
+    pub(crate) fn replies_beyond(&self, times: usize) -> usize {
+        let bytes_max = self.replies_max.saturating_mul(times);
+        self.charged(Quota::Replies).saturating_sub(bytes_max)
+    }
+
+    pub(crate) fn has_too_many_frames(&self) -> bool {
+        self.charged(Quota::Frames) > self.replies_max
+    }
+
     /// Whether the sender has left no room for more messages and streams.
     pub(crate) fn is_exhausted(&self) -> bool {
-        let parts = self.parts.load(Ordering::Relaxed);
-        self.messages.load(Ordering::Relaxed) + parts > self.bytes_max
+        self.messages.load(Ordering::Relaxed) + self.charged(Quota::Parts) > self.bytes_max
     }
 
     /// With the inbox locked, so that it needs no `fetch_add`, which would cost more.
@@ -46,17 +80,19 @@ impl Usage {
     }
 }
 
-/// Bytes that count as parts of a sender's messages until this is dropped.
+/// Bytes that count against a sender until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Charge {
     usage: Arc<Usage>,
+    quota: Quota,
     len: usize,
 }
 
 impl Charge {
-    pub(crate) fn new(usage: Arc<Usage>, len: usize) -> Charge {
-        usage.parts.fetch_add(len, Ordering::Relaxed);
-        Charge { usage, len }
+    pub(crate) fn new(usage: &Arc<Usage>, quota: Quota, len: usize) -> Charge {
+        usage.charged[quota as usize].fetch_add(len, Ordering::Relaxed);
+        let usage = usage.clone();
+        Charge { usage, quota, len }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -66,7 +102,7 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.usage.parts.fetch_sub(self.len, Ordering::Relaxed);
+        self.usage.charged[self.quota as usize].fetch_sub(self.len, Ordering::Relaxed);
     }
 }
 

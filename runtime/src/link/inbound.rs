@@ -17,7 +17,7 @@ use super::reassembly::{Chunk, InboundStream, Reassembly};
 use super::requests::Waiter;
 use crate::holder::Holder;
 use crate::inbox::Inbox;
-use crate::inbox::usage::Charge;
+use crate::inbox::usage::{Charge, FRAME_BYTES, Quota};
 use crate::message::{Incoming, Reply};
 use crate::peer_refusal::PeerRefusal;
 use crate::stream::IncomingStream;
@@ -28,8 +28,8 @@ pub(crate) enum ConnectionEvent {
     Node(Result<Message, DecodeError>),
     /// A request of an operator or a client that does not go to the host.
     Asked(Incoming),
-    /// What the host does not take any more, because the node stops. It is refused outside the
-    /// locks.
+    /// What the host does not take, because the node stops or the sender is over its quota. It is
+    /// refused outside the locks.
     Untaken(Incoming),
     Ended(ConnectionEnd),
 }
@@ -96,7 +96,7 @@ impl PeerState {
     ) -> Woken<'a> {
         let partial = self.traffic.session.partial_bytes();
         if partial != self.reassembly.partial.as_ref().map_or(0, Charge::len) {
-            self.reassembly.partial = Some(Charge::new(peer.usage().clone(), partial));
+            self.reassembly.partial = Some(Charge::new(peer.usage(), Quota::Parts, partial));
         }
         let brings_any = partial > 0 || !received.delivered.is_empty();
         if brings_any && peer.usage().is_exhausted() {
@@ -115,7 +115,23 @@ impl PeerState {
         for (stream, cost) in take(&mut self.reassembly.consumed) {
             self.traffic.session.consume_stream(now, stream, cost);
         }
+        if self.reassembly.frames.take().is_some() {
+            self.charge_frames(peer);
+        }
         self.woken(peer)
+    }
+
+    /// The session answers each stream with frames that it queues without asking for room. A peer
+    /// that opens stream after stream and acknowledges none of these loses the session.
+    fn charge_frames(&mut self, peer: &Peer) {
+        let frames = usize::try_from(self.traffic.session.owed()).unwrap_or(usize::MAX);
+        if frames > 0 {
+            let len = frames.saturating_mul(FRAME_BYTES);
+            self.reassembly.frames = Some(Charge::new(peer.usage(), Quota::Frames, len));
+            if peer.usage().has_too_many_frames() {
+                self.give_up();
+            }
+        }
     }
 }
 
@@ -240,7 +256,7 @@ impl InboundContext<'_> {
         let mut request = self.incoming(priority, deadline, to_host.unwrap_or(body), cost);
         request.reply = Some(Reply::to_peer(serving, peer, generation, priority, id));
         match to_host {
-            Some(_) if self.inbox.serving().is_over() => {
+            Some(_) if self.inbox.serving().is_over() || self.peer.is_behind(priority) => {
                 self.received.events.push(ConnectionEvent::Untaken(request));
             }
             Some(_) => self.deliver(request),
@@ -274,6 +290,7 @@ impl InboundContext<'_> {
     }
 
     fn open(&mut self, number: u16, priority: Priority, total: u64) {
+        self.reassembly.frames = Some(Charge::new(self.peer.usage(), Quota::Frames, 0));
         let total = usize::try_from(total).unwrap_or(usize::MAX);
         let inbound_stream = if total > 0 {
             self.open_message(priority, total)
@@ -315,7 +332,7 @@ impl InboundContext<'_> {
         match reassembly.streams.get_mut(&stream) {
             Some(InboundStream::Stream(sender)) => {
                 let bytes = Payload::copy_from(body);
-                let charge = Charge::new(self.peer.usage().clone(), cost);
+                let charge = Charge::new(self.peer.usage(), Quota::Parts, cost);
                 if sender.try_send(Chunk::Bytes { bytes, charge }).is_ok() {
                     return;
                 }

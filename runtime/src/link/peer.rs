@@ -28,7 +28,7 @@ use super::external::{External, NO_NODE};
 use super::reassembly::{Reassembly, SessionGeneration};
 use super::requests::{Answered, Waiter};
 use super::secure_link::SecureLink;
-use crate::inbox::usage::Usage;
+use crate::inbox::usage::{Charge, Usage};
 use crate::runtime::Clock;
 use crate::services::Services;
 
@@ -89,6 +89,7 @@ struct Reply {
     generation: SessionGeneration,
     id: u64,
     body: Vec<u8>,
+    charge: Option<Charge>,
 }
 
 impl Reply {

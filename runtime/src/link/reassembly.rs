@@ -23,6 +23,8 @@ pub(super) struct Reassembly {
     pub(super) refused: Vec<u16>,
     /// For parts of messages in the session.
     pub(super) partial: Option<Charge>,
+    /// For the session's unacknowledged frames, from the opening of a stream until there are none.
+    pub(super) frames: Option<Charge>,
 }
 
 /// One of them.

@@ -10,6 +10,7 @@ use quorate_core::payload::Payload;
 use quorate_core::transport::{Outcome, SubmitError};
 
 use crate::error::Error;
+use crate::inbox::usage::Charge;
 
 /// How a request ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,6 +103,8 @@ pub(super) enum Waiter {
     /// For the other host to have read a stream.
     Reader(Sender<Result<(), SubmitError>>),
     Reply(Sender<Answered>),
+    /// For the acknowledgement of a reply, which counts against its requester until then.
+    Acknowledgement(Charge),
 }
 
 impl Waiter {
@@ -118,6 +121,7 @@ impl Waiter {
                 Outcome::Undelivered => waiter.send(Answered::Undelivered).is_err(),
                 Outcome::Delivered | Outcome::Refused | Outcome::Unknown => true,
             },
+            (Waiter::Acknowledgement(charge), _) => return drop(charge),
             (Waiter::Delivery(_) | Waiter::Reader(_), _) => true,
         };
     }

@@ -12,6 +12,7 @@ use quorate_core::wire::codec;
 use super::{Operation, TO_NODE, TO_PAGE, TO_STATE};
 use crate::holder::Holder;
 use crate::http;
+use crate::inbox::usage::{Charge, Quota};
 use crate::link::Connection;
 use crate::link::requests::Answered;
 use crate::message::Incoming;
@@ -22,6 +23,8 @@ use crate::runtime::Runtime;
 
 /// Commands of one connection that may wait for their answers.
 const COMMANDS_MAX: usize = 64;
+/// About what the task of a command takes, beside the command.
+const TASK_BYTES: usize = 4096;
 
 /// Answers a request that is not for the host, or must not reach it.
 pub(in crate::link) fn serve<S: Runtime>(
@@ -53,16 +56,20 @@ pub(in crate::link) fn serve<S: Runtime>(
     let Some(asked) = asked else {
         return;
     };
-    if external.commands.fetch_add(1, Ordering::Relaxed) >= COMMANDS_MAX {
+    let commands = external.commands.fetch_add(1, Ordering::Relaxed);
+    if commands >= COMMANDS_MAX || peer.is_behind(request.priority) {
         external.commands.fetch_sub(1, Ordering::Relaxed);
         let _connection_gone = reply.refuse(&Answered::Busy);
         return;
     }
     let (context_of_task, holder) = (context.clone(), Holder::clone(&external.holder));
+    let len = request.payload.len() + TASK_BYTES;
+    let charge = Charge::new(peer.usage(), Quota::Replies, len);
     context.spawn(async move {
         if let Some(body) = asked.answer(context_of_task, holder).await {
             let _connection_gone = reply.send(&body);
         }
+        drop(charge);
         if let Some(external) = peer.external() {
             external.commands.fetch_sub(1, Ordering::Relaxed);
         }
