@@ -163,7 +163,7 @@ impl<S: Runtime> Client<S> {
     /// [`Error::Disconnected`] also when the node does not allow it.
     pub async fn send(&self, message: impl AsRef<[u8]> + Send + Sync) -> Result<(), Error> {
         let peer = self.connected().await?;
-        send_all(&peer, Priority::default(), &[message]).await
+        send_all(&self.inner.context, &peer, Priority::default(), &[message]).await
     }
 
     /// The status of the node it is connected to. Dropping the future changes nothing.

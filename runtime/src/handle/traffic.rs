@@ -9,7 +9,7 @@ use futures_lite::future::or;
 use quorate_core::id::NodeId;
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
-use quorate_core::transport::Priority;
+use quorate_core::transport::{Priority, SEGMENT_BYTES};
 
 use super::ClusterNetworkManager;
 use crate::error::Error;
@@ -18,6 +18,7 @@ use crate::link::peer::{Call, Peer};
 use crate::link::requests::Answered;
 use crate::message::{Incoming, Reply};
 use crate::metrics::Metrics;
+use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 use crate::stream::OutgoingStream;
 
@@ -25,6 +26,8 @@ use crate::stream::OutgoingStream;
 const REACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// From a message to this node itself that found no room to its next try.
 const OWN_AGAIN: Duration = Duration::from_millis(10);
+/// How long a message may be on its way over a busy connection: 64 MiB at 1 Mbit/s.
+const SEND_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Sends a message to the host of `target`, a member of the cluster. Resolves when it is in the
@@ -49,7 +52,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// other host has taken nothing of this class for `transport.attempts` times
     /// `transport.retry_interval`: the message was not sent. [`Error::Disconnected`] when nothing
     /// was acknowledged for as long, or the other node ended the session or started anew: the
-    /// message may have arrived.
+    /// message may have arrived. [`Error::Timeout`] when the other node stays connected but does
+    /// not confirm the message, for twice as long over an idle connection or for ten minutes over
+    /// a busy one: it may have arrived, too.
     pub async fn send(
         &self,
         target: NodeId,
@@ -91,7 +96,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return self.keep_messages(priority, messages).await;
         }
         let peer = self.connect(target, address.into()).await?;
-        send_all(&peer, priority, messages).await
+        send_all(&self.running()?.context, &peer, priority, messages).await
     }
 
     /// Sends without waiting: not for room, and not for the message to arrive.
@@ -134,14 +139,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let message = Payload::copy_from(message.as_ref());
         let context = &self.running()?.context;
         let (outcome, outcomes) = async_channel::unbounded();
-        let mut told = BTreeMap::new();
+        let mut results = BTreeMap::new();
         for member in self.get_alive_members().await? {
             let (target, address) = (member.node, member.address);
             if target == self.inner.name.node {
                 continue;
             }
             // Until it is known better: a node that stops runs no further task.
-            told.insert(target, Err(Error::Stopped));
+            results.insert(target, Err(Error::Stopped));
             let (manager, message, outcome) = (self.clone(), message.clone(), outcome.clone());
             context.spawn(async move {
                 let sent = manager.send_message(target, address, &*message).await;
@@ -150,9 +155,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
         drop(outcome);
         while let Ok((target, sent)) = outcomes.recv().await {
-            told.insert(target, sent);
+            results.insert(target, sent);
         }
-        Ok(told.into_iter().collect())
+        Ok(results.into_iter().collect())
     }
 
     /// Opens a stream to the host of `target`: bytes in order, at the pace of their reader, beside
@@ -358,7 +363,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 }
 
 /// Sends messages in order, and waits until the last of them has arrived.
-pub(crate) async fn send_all(
+pub(crate) async fn send_all<S: Runtime>(
+    context: &NodeContext<S>,
     peer: &Arc<Peer>,
     priority: Priority,
     messages: &[impl AsRef<[u8]> + Sync],
@@ -378,7 +384,7 @@ pub(crate) async fn send_all(
         let plain = rest.iter().take_while(|message| is_plain(message)).count();
         if plain == 0 {
             let sent = send_long(peer, priority, rest[0].as_ref());
-            sent.await.map_err(in_doubt)?;
+            or(sent, time_out(context, peer)).await.map_err(in_doubt)?;
             rest = &rest[1..];
             continue;
         }
@@ -395,7 +401,32 @@ pub(crate) async fn send_all(
     let Some(confirmed) = confirmed else {
         return Ok(());
     };
-    confirmed.await.map_err(|_| Error::Disconnected { target })
+    let confirmed = async { confirmed.await.map_err(|_| Error::Disconnected { target }) };
+    let late = async {
+        // A timer costs more than a short message, and nearly all are confirmed before this.
+        peer.on_tick().await;
+        time_out(context, peer).await
+    };
+    or(confirmed, late).await
+}
+
+/// Fails when a send has taken too long. The timers of a session only notice a peer that
+/// acknowledges nothing, but a hostile one can acknowledge everything except this message.
+async fn time_out<S: Runtime>(context: &NodeContext<S>, peer: &Peer) -> Result<(), Error> {
+    let (runtime, config) = (&context.runtime, &context.transport);
+    let since = runtime.now();
+    loop {
+        let before = peer.link_stats().bytes_sent;
+        // Long enough to replace the connection. In steps, so that a pause of this process is one.
+        for _ in 0..2 * config.attempts {
+            runtime.sleep(config.retry_interval).await;
+        }
+        let is_idle = peer.link_stats().bytes_sent < before + 2 * SEGMENT_BYTES as u64;
+        let (target, timeout) = (peer.node(), runtime.now().since(since));
+        if is_idle || timeout >= SEND_TIMEOUT {
+            return Err(Error::Timeout { target, timeout });
+        }
+    }
 }
 
 /// A message too long for one piece.

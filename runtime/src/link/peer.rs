@@ -49,6 +49,8 @@ pub(crate) struct Peer {
     room: Event,
     /// The session's timer runs again.
     watched: Event,
+    /// The supervisor has looked at the session, as it does while frames are unacknowledged.
+    ticked: Event,
     taken: [Taken; Priority::ALL.len()],
     taken_step: usize,
 }
@@ -176,6 +178,7 @@ impl Peer {
             writable: Event::new(),
             room: Event::new(),
             watched: Event::new(),
+            ticked: Event::new(),
             taken: Default::default(),
             taken_step: config.credit_bytes / 8,
         })
@@ -318,6 +321,10 @@ impl Peer {
         self.writable.listen()
     }
 
+    pub(crate) fn on_tick(&self) -> EventListener {
+        self.ticked.listen()
+    }
+
     pub(super) fn on_watched(&self) -> EventListener {
         self.watched.listen()
     }
@@ -364,6 +371,7 @@ impl Peer {
             self.make_room();
             self.flush();
         }
+        self.ticked.notify(usize::MAX);
         stall
     }
 
