@@ -27,6 +27,8 @@ use crate::participant::AnyParticipant;
 const RECEIVED_MAX: usize = 16 * 1024;
 /// Bytes of them that may be of one node.
 const RECEIVED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// What the shortest message counts as, so that one node takes at most half of the places.
+const COST_MIN: usize = 2 * RECEIVED_BYTES_MAX / RECEIVED_MAX;
 
 /// What the task receives.
 pub(crate) enum ServiceEvent {
@@ -101,7 +103,7 @@ impl Services {
         let waiting = self.received_bytes.lock();
         let mut waiting = waiting.unwrap_or_else(PoisonError::into_inner);
         let waiting = waiting.entry(from).or_default();
-        let bytes = *waiting + body.len();
+        let bytes = *waiting + body.len().max(COST_MIN);
         let event = ServiceEvent::Received { from, body };
         // What is dropped is repeated by its sender.
         if bytes <= RECEIVED_BYTES_MAX && self.received.try_send(event).is_ok() {
@@ -114,7 +116,7 @@ impl Services {
         let waiting = self.received_bytes.lock();
         let mut waiting = waiting.unwrap_or_else(PoisonError::into_inner);
         if let Some(waiting) = waiting.get_mut(&from) {
-            *waiting -= bytes;
+            *waiting -= bytes.max(COST_MIN);
         }
     }
 
@@ -183,5 +185,17 @@ mod tests {
         services.took(NodeId(1), long.len());
         services.receive(NodeId(1), long);
         assert_eq!(services.received.len(), 6);
+    }
+
+    #[test]
+    fn sender_of_empty_messages_leaves_room_for_others() {
+        let services = Services::new(None);
+        let receive = |node| services.receive(NodeId(node), Payload::copy_from(&[]));
+        (0..RECEIVED_MAX).for_each(|_| receive(1));
+        receive(2);
+        assert_eq!(services.received.len(), RECEIVED_MAX / 2 + 1);
+        services.took(NodeId(1), 0);
+        receive(1);
+        assert_eq!(services.received.len(), RECEIVED_MAX / 2 + 2);
     }
 }

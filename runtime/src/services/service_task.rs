@@ -35,6 +35,8 @@ const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 /// A host that failed to answer about transactions, or to finish one, is asked again after this
 /// long.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// Messages that do not decode are logged at most this often.
+const WARN_AGAIN: Duration = Duration::from_secs(1);
 
 /// First byte of a message: which machine it is for.
 const TRANSACTIONS: u8 = 0;
@@ -59,6 +61,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
         ends: BTreeMap::new(),
         answers: BTreeMap::new(),
         dialled: BTreeMap::new(),
+        next_warning: Time::ZERO,
     };
     let mut timer = ResettableTimer::new(&context.runtime);
     loop {
@@ -161,6 +164,8 @@ struct Task<S: Runtime> {
     answers: BTreeMap<Ticket, Sender<sessions::Answer>>,
     /// When nodes without a connection were dialled last.
     dialled: BTreeMap<NodeId, Time>,
+    /// Until then no further message that does not decode is logged.
+    next_warning: Time,
 }
 
 impl<S: Runtime> Task<S> {
@@ -241,7 +246,11 @@ impl<S: Runtime> Task<S> {
             Some((&STATES, body)) => transfer::receive(&self.context, from, body),
             Some(_) | None => false,
         };
-        if !is_decoded {
+        if !is_decoded
+            && let now = self.context.runtime.now()
+            && now >= self.next_warning
+        {
+            self.next_warning = now + WARN_AGAIN;
             let node = self.context.name.node;
             tracing::warn!(%node, %from, "dropped a message about transactions, sessions or \
                 states that does not decode");
