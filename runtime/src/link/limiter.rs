@@ -147,10 +147,9 @@ impl ConnectionLimiter {
         self.lock().rejected
     }
 
-    /// Whether a node was authenticated at an address.
-    pub(crate) fn is_member(&self, at: IpAddr) -> bool {
-        let at = at.to_canonical();
-        self.lock().members.values().any(|member| *member == at)
+    /// Whether this is the address where a node was last authenticated.
+    pub(crate) fn is_at(&self, node: NodeId, at: IpAddr) -> bool {
+        self.lock().members.get(&node) == Some(&at.to_canonical())
     }
 
     /// A node was authenticated at an address.

@@ -11,7 +11,7 @@
 //! These 13 bytes come before the first TLS record, which begins with another byte. They are a hint
 //! and protect nothing: who is at the other end is known from its certificate alone.
 //!
-//! A relay forwards for hosts where a member has authenticated itself, to live members, at most
+//! A relay forwards for hosts where a live member has authenticated, to live members, at most
 //! [`RELAYED_MAX`] connections at a time, and none while it leaves the cluster. While it drains, it
 //! forwards only for nodes that have no direct way.
 
@@ -133,12 +133,13 @@ pub(super) async fn forward<S: Runtime>(
     let members = view
         .iter()
         .filter(|view| !(view.is_leaving || is_detour && view.is_draining));
-    let mut members = members.flat_map(|view| view.members.iter());
-    let target = members.find(|member| member.node == to && member.state.is_live());
+    let members = members.flat_map(|view| view.members.iter());
+    let mut live = members.filter(|member| member.state.is_live());
+    let target = live.clone().find(|member| member.node == to);
     let (Some(target), Some(_relayed), true) = (
         target.map(|target| target.address),
         Relayed::count(&context.relayed),
-        context.limiter.is_member(from),
+        live.any(|member| context.limiter.is_at(member.node, from)),
     ) else {
         return tracing::debug!(%node, %from, %to, "a connection was not forwarded");
     };
