@@ -246,6 +246,7 @@ impl Connection {
             wire,
             record,
             stage,
+            watched,
         } = &mut *guard;
         if matches!(*stage, Stage::GoodbyeSent | Stage::Cut) {
             return Next::Finish;
@@ -277,6 +278,13 @@ impl Connection {
             self.link.leave(stage, Stage::GoodbyeSent);
             let _alert_is_a_courtesy = tls.close(out);
             return Next::Finish;
+        }
+        // Sending sets the timer of the next keep-alive, which the reader waits for.
+        if let Some(deadline) = link.deadline()
+            && watched.is_none_or(|watched| deadline.at < watched)
+        {
+            *watched = Some(deadline.at);
+            self.link.rearmed.notify(usize::MAX);
         }
         drop(guard);
         if out.is_empty() {

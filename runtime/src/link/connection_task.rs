@@ -173,6 +173,7 @@ enum Woken {
     Read(io::Result<usize>),
     Due,
     Cut,
+    Rearmed,
 }
 
 impl<S: Runtime> ConnectionTask<S> {
@@ -230,6 +231,7 @@ impl<S: Runtime> ConnectionTask<S> {
         let mut timer = ResettableTimer::new(&context.runtime);
         let connection = self.connection.clone();
         let mut cutting = pin!(connection.link.on_cut());
+        let mut rearmed = connection.link.rearmed.listen();
         let mut received = Received::default();
         // The last flight of the handshake may have brought frames along.
         let taken = self.connection.receive(read_buffer.bytes(), &mut received);
@@ -242,7 +244,11 @@ impl<S: Runtime> ConnectionTask<S> {
             }
             let room = read_buffer.room();
             let woken = self.wait(&mut reader, room, &mut timer, cutting.as_mut());
-            match woken.await {
+            let earlier = async {
+                (&mut rearmed).await;
+                Woken::Rearmed
+            };
+            match or(woken, earlier).await {
                 Woken::Read(Ok(0)) => {
                     // A peer that closes says so before.
                     let error = io::ErrorKind::UnexpectedEof;
@@ -256,6 +262,7 @@ impl<S: Runtime> ConnectionTask<S> {
                 Woken::Read(Err(error)) => return ConnectionEnd::Socket(error),
                 Woken::Due => self.connection.tick(&mut received),
                 Woken::Cut => return ConnectionEnd::Local,
+                Woken::Rearmed => rearmed = connection.link.rearmed.listen(),
             }
         }
     }

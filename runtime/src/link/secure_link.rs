@@ -20,6 +20,8 @@ pub(crate) struct SecureLink {
     pub(super) is_open: AtomicBool,
     /// The connection is to end.
     pub(super) ending: Event,
+    /// The link has a timer that is due before [`State::watched`].
+    pub(super) rearmed: Event,
 }
 
 pub(super) struct State {
@@ -30,6 +32,8 @@ pub(super) struct State {
     /// Memory for the record that leaves next.
     pub(super) record: Vec<u8>,
     pub(super) stage: Stage,
+    /// The deadline that the reader waits for.
+    pub(super) watched: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +61,7 @@ impl SecureLink {
             wire: WriteBuffer::default(),
             record: Vec::new(),
             stage: Stage::Open,
+            watched: None,
         };
         Arc::new(SecureLink {
             id,
@@ -64,6 +69,7 @@ impl SecureLink {
             state: Mutex::new(state),
             is_open: AtomicBool::new(true),
             ending: Event::new(),
+            rearmed: Event::new(),
         })
     }
 
@@ -106,8 +112,11 @@ impl SecureLink {
         self.lock().stage
     }
 
+    /// When the reader is to tick, unless `rearmed` is notified before.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.lock().link.deadline().map(|deadline| deadline.at)
+        let mut state = self.lock();
+        state.watched = state.link.deadline().map(|deadline| deadline.at);
+        state.watched
     }
 
     pub(super) fn on_ending(&self) -> EventListener {
