@@ -271,8 +271,11 @@ impl<S: Runtime> Requests<S> {
             let limit = end.since(runtime.now()).min(attempt_timeout);
             let reply = client.ask_state(&body, limit).await;
             let is_repeated = is_sent;
-            is_sent |= reply.as_ref().err().is_none_or(Error::may_have_happened);
-            let error = match self.judge(reply) {
+            let has_arrived = reply.as_ref().err().is_none_or(Error::may_have_happened);
+            let judged = self.judge(reply);
+            // A node whose host does not use the state proposes nothing.
+            is_sent |= has_arrived && !matches!(judged, Err(Error::NotServed { .. }));
+            let error = match judged {
                 // An earlier node may have taken it.
                 Ok(Err(
                     Error::OtherType { .. } | Error::Forbidden { .. } | Error::TooLarge { .. },
@@ -291,7 +294,12 @@ impl<S: Runtime> Requests<S> {
             if forgotten == FORGOTTEN_MAX {
                 return Err(error);
             }
-            if runtime.now() + PAUSE >= end {
+            // A last attempt that the deadline cuts short would replace this error by a timeout.
+            let needed = match matches!(error, Error::NotServed { .. }) {
+                true => ATTEMPT_TIMEOUT,
+                false => PAUSE,
+            };
+            if runtime.now() + needed >= end {
                 return Err(match is_sent && self.is_write {
                     true => Error::Refused(Refusal::Unknown),
                     false => error,

@@ -388,6 +388,23 @@ async fn client_command_that_the_host_cannot_read_halts_no_state_and_keeps_no_lo
     backup.expect("no state is missing from the snapshot");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn client_command_for_a_state_that_nobody_uses_has_certainly_not_happened() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let manager = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    let identity = test_cluster.authority.certificates_for(&names).identity();
+    let client = Client::<TokioRuntime>::connect(&identity, manager.local_addr()).await;
+    let unused = client.expect("connected").replicated::<Counter>("unused");
+    let unused = unused.expect("a name");
+    let applied = with_timeout(&TokioRuntime::default(), "apply", unused.apply(7)).await;
+    assert!(
+        matches!(applied, Err(Error::NotServed { .. })),
+        "{applied:?}"
+    );
+}
+
 /// An external client writes and reads, also after the node that it is connected to has stopped.
 async fn client_uses_the_state<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
