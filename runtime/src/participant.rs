@@ -51,7 +51,7 @@ pub(crate) trait AnyParticipant: Send + Sync {
 impl<P: Participant> AnyParticipant for P {
     fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) -> Boxed<'_, Vote> {
         Box::pin(async move {
-            let vote = Participant::prepare(self, transaction, operations);
+            let vote = async { Participant::prepare(self, transaction, operations).await };
             if let Ok(vote) = AssertUnwindSafe(vote).catch_unwind().await {
                 return vote;
             }
@@ -81,5 +81,44 @@ impl<P: Participant> AnyParticipant for P {
             let in_doubt = async { Participant::in_doubt(self).await };
             AssertUnwindSafe(in_doubt).catch_unwind().await.ok()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{Ready, ready};
+
+    use quorate_core::id::Epoch;
+
+    use super::*;
+
+    /// Panics before it has returned a future.
+    struct Defective;
+
+    impl Participant for Defective {
+        #[allow(refining_impl_trait)]
+        fn prepare(&self, _: TransactionId, _: Vec<Payload>) -> Ready<Vote> {
+            panic!("a defect of the host")
+        }
+
+        fn commit(&self, _: TransactionId) -> impl Future<Output = Result<(), String>> + Send {
+            ready(Ok(()))
+        }
+
+        fn abort(&self, _: TransactionId) -> impl Future<Output = Result<(), String>> + Send {
+            ready(Ok(()))
+        }
+
+        fn in_doubt(&self) -> impl Future<Output = Vec<TransactionId>> + Send {
+            ready(Vec::new())
+        }
+    }
+
+    #[test]
+    fn host_that_panics_when_it_is_called_votes_no() {
+        let (epoch, number) = (Epoch(1), 1);
+        let vote = AnyParticipant::prepare(&Defective, TransactionId { epoch, number }, Vec::new());
+        let vote = futures_lite::future::block_on(vote);
+        assert!(matches!(vote, Vote::No { .. }), "{vote:?}");
     }
 }
