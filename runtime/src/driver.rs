@@ -295,7 +295,7 @@ impl<S: Runtime> Driver<S> {
                 address,
                 is_refused,
             },
-            DriverEvent::Received { link, message } => {
+            DriverEvent::Received { link, message, .. } => {
                 if self.is_unreadable(link, &message) {
                     return None;
                 }

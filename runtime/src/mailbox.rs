@@ -1,9 +1,11 @@
 //! The mailbox of the driver: what the other tasks and the host tell the node.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_channel::Sender;
+use futures_channel::oneshot;
 use quorate_core::health::Relay;
 use quorate_core::id::{LinkId, Lsn, NodeId, Peer};
 use quorate_core::node::{Answer, Command, Refusal};
@@ -14,6 +16,10 @@ use crate::replicated::driving::Call;
 
 /// Events the mailbox holds; further senders wait.
 pub(crate) const MAILBOX: usize = 1024;
+/// A connection has at most twice as many messages in the mailbox, ...
+const WINDOW_MESSAGES: usize = 64;
+/// ... and twice as many bytes, and two of the longest messages.
+const WINDOW_BYTES: usize = 1 << 20;
 
 /// The events that the driver receives.
 pub(crate) enum DriverEvent {
@@ -44,6 +50,8 @@ pub(crate) enum DriverEvent {
     Received {
         link: LinkId,
         message: Message,
+        /// Of the connection's [`Window`].
+        _marker: Option<oneshot::Sender<Infallible>>,
     },
     Persisted(Lsn),
     DiskStalled,
@@ -51,4 +59,53 @@ pub(crate) enum DriverEvent {
         reason: String,
     },
     Shutdown,
+}
+
+/// Limits what one connection has in the mailbox, so that a peer that floods the node neither takes
+/// much memory nor makes the messages of others wait for long.
+///
+/// One message in each window carries a marker, which the driver drops with it. The next marker
+/// waits for that.
+#[derive(Default)]
+pub(crate) struct Window {
+    messages: usize,
+    bytes: usize,
+    last: Option<oneshot::Receiver<Infallible>>,
+}
+
+impl Window {
+    /// Waits until a message of `len` bytes may follow. Returns the marker if it is to carry one.
+    pub(crate) async fn admit(&mut self, len: usize) -> Option<oneshot::Sender<Infallible>> {
+        self.messages += 1;
+        self.bytes += len;
+        if self.messages < WINDOW_MESSAGES && self.bytes < WINDOW_BYTES {
+            return None;
+        }
+        (self.messages, self.bytes) = (0, 0);
+        let (marker, dropped) = oneshot::channel();
+        if let Some(last) = self.last.replace(dropped) {
+            let _taken = last.await;
+        }
+        Some(marker)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::{block_on, poll_once};
+
+    use super::*;
+
+    #[test]
+    fn connection_waits_until_the_driver_has_taken_its_last_window() {
+        for (len, fitting) in [(0, 2 * WINDOW_MESSAGES - 1), (WINDOW_BYTES, 1)] {
+            let mut window = Window::default();
+            let mut admit = || block_on(poll_once(window.admit(len))).expect("there is room");
+            let waiting: Vec<_> = (0..fitting).map(|_| admit()).collect();
+            let mut next = Box::pin(window.admit(len));
+            assert!(block_on(poll_once(&mut next)).is_none());
+            drop(waiting);
+            assert!(block_on(poll_once(&mut next)).is_some());
+        }
+    }
 }

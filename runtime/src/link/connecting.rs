@@ -24,7 +24,7 @@ use super::relay::{self, Preamble};
 use super::resettable_timer::ResettableTimer;
 use crate::certificate_monitor;
 use crate::holder::Holder;
-use crate::mailbox::DriverEvent;
+use crate::mailbox::{DriverEvent, Window};
 use crate::node_context::NodeContext;
 use crate::peer_refusal::PeerRefusal;
 use crate::runtime::{Runtime, Writer};
@@ -244,6 +244,7 @@ async fn live<S: Runtime>(
         address,
         origin,
         peer: None,
+        window: Window::default(),
     };
     let over = serve(&mut task, socket).await;
     task.connection.cut();

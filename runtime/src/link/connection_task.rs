@@ -18,7 +18,7 @@ use super::requests::Answered;
 use super::resettable_timer::ResettableTimer;
 use super::{Connection, Next};
 use crate::holder::{Holder, subject_of};
-use crate::mailbox::DriverEvent;
+use crate::mailbox::{DriverEvent, Window};
 use crate::node_context::NodeContext;
 use crate::peer_refusal::PeerRefusal;
 use crate::runtime::{Reader, Runtime, Writer};
@@ -167,6 +167,7 @@ pub(super) struct ConnectionTask<S: Runtime> {
     pub(super) origin: Origin,
     /// The other end, once it has said hello.
     pub(super) peer: Option<Peer>,
+    pub(super) window: Window,
 }
 
 enum Woken {
@@ -291,7 +292,7 @@ impl<S: Runtime> ConnectionTask<S> {
         let peer = self.connection.peer();
         let is_of_member = matches!(
             events,
-            ConnectionEvent::Node(_)
+            ConnectionEvent::Node(..)
                 | ConnectionEvent::Ended(ConnectionEnd::Refused(PeerRefusal::WrongNode { .. }))
         );
         if let Some(external) = peer.external().filter(|_| is_of_member) {
@@ -324,13 +325,14 @@ impl<S: Runtime> ConnectionTask<S> {
                 serving::serve(&self.context, &self.connection, request);
                 return None;
             }
-            ConnectionEvent::Node(Ok(message)) => DriverEvent::Received {
+            ConnectionEvent::Node(Ok(message), len) => DriverEvent::Received {
                 link: self.connection.id(),
                 message,
+                _marker: self.window.admit(len).await,
             },
             // Of a later version. Who sent it lives without an answer.
-            ConnectionEvent::Node(Err(DecodeError::UnknownType { .. })) => return None,
-            ConnectionEvent::Node(Err(error)) => {
+            ConnectionEvent::Node(Err(DecodeError::UnknownType { .. }), _) => return None,
+            ConnectionEvent::Node(Err(error), _) => {
                 return Some(ConnectionEnd::Refused(PeerRefusal::Undecodable(error)));
             }
             ConnectionEvent::Untaken(incoming) => {

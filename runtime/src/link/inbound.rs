@@ -25,7 +25,8 @@ use crate::stream::IncomingStream;
 /// Events that the reader passes on, outside the locks.
 pub(crate) enum ConnectionEvent {
     Established(Hello),
-    Node(Result<Message, DecodeError>),
+    /// With its length in bytes.
+    Node(Result<Message, DecodeError>, usize),
     /// A request of an operator or a client that does not go to the host.
     Asked(Incoming),
     /// What the host does not take, because the node stops or the sender is over its quota. It is
@@ -179,7 +180,8 @@ impl InboundContext<'_> {
                 .push(ConnectionEvent::Established(hello)),
             Output::Node { code, body } => {
                 let message = Message::decode(code, body);
-                self.received.events.push(ConnectionEvent::Node(message));
+                let event = ConnectionEvent::Node(message, body.len());
+                self.received.events.push(event);
             }
             Output::Message {
                 priority,
