@@ -41,7 +41,7 @@ use crate::replicated::driving::{Asked, Machines};
 use crate::restart::{self, RestartMethod};
 use crate::runtime::Runtime;
 use crate::services::service_task;
-use crate::trace;
+use crate::trace::NoticeLog;
 use crate::wal_writer::Batch;
 
 /// Events stepped before their actions are performed together.
@@ -114,6 +114,7 @@ pub(crate) struct Driver<S: Runtime> {
     view_due: Time,
     /// Why the node has halted.
     halted: Option<String>,
+    log: NoticeLog,
 }
 
 impl<S: Runtime> Driver<S> {
@@ -132,6 +133,7 @@ impl<S: Runtime> Driver<S> {
             last: Lsn::default(),
             view_due: Time::ZERO,
             halted: None,
+            log: NoticeLog::default(),
         }
     }
 
@@ -484,7 +486,8 @@ impl<S: Runtime> Driver<S> {
 
     fn note(&mut self, notice: &Notice) {
         let context = &self.parts.context;
-        trace::notice(context.name.node, notice);
+        self.log
+            .write(context.runtime.now(), context.name.node, notice);
         context.services.note(notice);
         if let Notice::Member(MemberEvent::Died { peer: dead, .. }) = notice
             && let Some(peer) = context.directory.get(dead.node)

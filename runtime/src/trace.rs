@@ -1,14 +1,68 @@
 //! The core's notices as log lines.
 
+use std::time::Duration;
+
 use quorate_core::health::PartitionStatus;
 use quorate_core::id::NodeId;
 use quorate_core::membership::{self, MemberEvent, View};
 use quorate_core::notice::Notice;
 use quorate_core::placement;
 use quorate_core::raft;
+use quorate_core::time::Time;
 
-/// Writes one notice to the log.
-pub(crate) fn notice(node: NodeId, notice: &Notice) {
+/// Lines of one kind that may come at once, as they do when a large cluster starts.
+const BURST: u32 = 2000;
+/// Between two lines of one kind after that.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Writes notices to the log, and limits the kinds that a peer can cause at will.
+#[derive(Default)]
+pub(crate) struct NoticeLog {
+    members: Budget,
+    membership: Budget,
+    faults: Budget,
+}
+
+#[derive(Default)]
+struct Budget {
+    /// When the lines so far would all be written at one for each [`INTERVAL`].
+    spent_until: Time,
+    omitted: u64,
+}
+
+impl Budget {
+    /// If a line may be written: how many were omitted before it.
+    fn take(&mut self, now: Time) -> Option<u64> {
+        if self.spent_until.since(now) >= INTERVAL * BURST {
+            self.omitted += 1;
+            return None;
+        }
+        self.spent_until = self.spent_until.max(now) + INTERVAL;
+        Some(std::mem::take(&mut self.omitted))
+    }
+}
+
+impl NoticeLog {
+    pub(crate) fn write(&mut self, now: Time, node: NodeId, notice: &Notice) {
+        let budget = if let Notice::Member(_) | Notice::View(_) = notice {
+            &mut self.members
+        } else if let Notice::Membership(_) = notice {
+            &mut self.membership
+        } else if let Notice::GossipFault { .. } | Notice::Incompatible { .. } = notice {
+            &mut self.faults
+        } else {
+            return line(node, notice);
+        };
+        if let Some(omitted) = budget.take(now) {
+            if omitted > 0 {
+                tracing::warn!(%node, omitted, "too many lines like the next one");
+            }
+            line(node, notice);
+        }
+    }
+}
+
+fn line(node: NodeId, notice: &Notice) {
     match notice {
         Notice::Started { incarnation } => tracing::info!(%node, %incarnation, "started"),
         Notice::Member(event) => member(node, event),
@@ -155,5 +209,19 @@ fn member(node: NodeId, event: &MemberEvent) {
         MemberEvent::Moved { peer, address } => {
             tracing::info!(%node, member = %peer, %address, "moved");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flood_is_logged_once_a_second_after_a_burst() {
+        let (mut budget, start) = (Budget::default(), Time::from_millis(5));
+        let mut flood = |now| -> Vec<u64> { (0..3000).filter_map(|_| budget.take(now)).collect() };
+        assert_eq!(flood(start).len(), 2000);
+        assert_eq!(flood(start + INTERVAL), [1000]);
+        assert_eq!(flood(start + INTERVAL * 10_000).len(), 2000);
     }
 }

@@ -148,7 +148,7 @@ pub(super) async fn forward<S: Runtime>(
     let Some(Ok(stream)) = context.runtime.within(limit, connecting).await else {
         return tracing::debug!(%node, %from, %to, "a connection was not forwarded: no answer");
     };
-    tracing::info!(%node, %from, %to, "forwards a connection");
+    tracing::debug!(%node, %from, %to, "forwards a connection");
     let (mut their_reader, mut their_writer) = context.runtime.split(stream);
     let there = async {
         their_writer
