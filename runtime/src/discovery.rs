@@ -15,13 +15,12 @@ mod announcement;
 pub(crate) mod known_members;
 mod multicast;
 mod names;
+mod report;
 pub(crate) mod sources;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_core::node::Command;
 use quorate_core::seed::{Seed, Stream};
 
 use self::sources::{Discovery, Resolver};
@@ -58,14 +57,4 @@ pub(crate) fn launch<S: Runtime>(
         let random = seed.part(0).stream(Stream::Discovery);
         context.spawn(multicast::run(context.clone(), settings, random, port));
     }
-}
-
-/// Tells the node what a source knows now; false when the node is over.
-async fn tell<S: Runtime>(
-    context: &NodeContext<S>,
-    source: u32,
-    addresses: Vec<SocketAddr>,
-) -> bool {
-    let command = Command::Discovered { source, addresses };
-    context.command(command).await.is_some()
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use quorate_core::id::NodeId;
 use quorate_core::membership::State;
 
-use super::tell;
+use super::report::report_addresses;
 use crate::event::{ClusterEvent, Lagged, TimestampedEvent};
 use crate::node_context::NodeContext;
 use crate::private;
@@ -33,7 +33,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
     let text = context.runtime.blocking(read).await.unwrap_or_default();
     let addresses = text.lines().filter_map(|line| line.parse().ok());
     let mut kept: Vec<SocketAddr> = addresses.take(ADDRESSES_MAX).collect();
-    if !kept.is_empty() && !tell(&context, SOURCE, kept.clone()).await {
+    if !kept.is_empty() && !report_addresses(&context, SOURCE, kept.clone()).await {
         return;
     }
     let mut is_over = false;
@@ -80,7 +80,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         {
             tracing::warn!(%error, "the addresses of the members could not be kept");
         }
-        is_over = is_over || !tell(&context, SOURCE, known.clone()).await;
+        is_over = is_over || !report_addresses(&context, SOURCE, known.clone()).await;
         kept = known;
     }
 }

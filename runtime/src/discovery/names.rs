@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_lite::FutureExt;
 use quorate_core::seed::Random;
 
+use super::report::report_addresses;
 use super::sources::{Resolver, SeedName};
-use super::tell;
 use crate::event::ClusterEvent;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
@@ -43,7 +43,7 @@ impl<S: Runtime> Look<S> {
                         let (node, name) = (self.context.name.node, &self.name);
                         tracing::info!(%node, %name, ?found, "seed resolved");
                         known = Some(found.clone());
-                        if !tell(&self.context, self.source, found).await {
+                        if !report_addresses(&self.context, self.source, found).await {
                             return;
                         }
                     }

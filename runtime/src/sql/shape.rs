@@ -10,7 +10,7 @@
 //! One pass, linear, without recursion. Where the end of a literal depends on a setting of the
 //! database, there is no shape: text that is data to one would be a statement to another.
 
-use super::{SqlDialect, Unknown};
+use super::analysis::{SqlDialect, Unknown};
 
 /// Longest shape, in bytes.
 const SHAPE_BYTES_MAX: usize = 16 * 1024;

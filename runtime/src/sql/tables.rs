@@ -22,7 +22,7 @@ use sqlparser::ast::{
 };
 use sqlparser::parser::Parser;
 
-use super::{Analysis, SqlDialect, Tables, Unknown};
+use super::analysis::{Analysis, SqlDialect, Tables, Unknown};
 
 /// Functions that change something, lock something, or belong to one session.
 pub(super) const VOLATILE: &[&str] = &[
