@@ -1,21 +1,30 @@
 //! Waiting for changes of a replicated state.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
+use event_listener::EventListener;
+use futures_lite::{Stream, StreamExt};
 use quorate_core::id::LogIndex;
 
 use super::slot::Slot;
 
-/// Tells when a replicated state has changed at this node.
+/// Tells when a replicated state has changed at this node, also as a `Stream`.
 pub struct Changes {
     slot: Arc<Slot>,
     seen: LogIndex,
+    listener: Option<EventListener>,
 }
 
 impl Changes {
     pub(super) fn new(slot: Arc<Slot>) -> Changes {
         let seen = slot.applied();
-        Changes { slot, seen }
+        Changes {
+            slot,
+            seen,
+            listener: None,
+        }
     }
 
     /// Waits until the state holds more than at the last call, and returns the last entry that it
@@ -23,11 +32,33 @@ impl Changes {
     /// the state has halted. If the future is dropped, the next call returns at once what it would
     /// have.
     pub async fn next(&mut self) -> Option<LogIndex> {
-        if !self.slot.wait_for_change(self.seen).await {
-            return None;
+        StreamExt::next(self).await
+    }
+}
+
+impl Stream for Changes {
+    type Item = LogIndex;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<LogIndex>> {
+        let this = self.get_mut();
+        loop {
+            let applied = this.slot.applied();
+            if applied != this.seen {
+                this.seen = applied;
+                return Poll::Ready(Some(applied));
+            }
+            if this.slot.has_ended() {
+                return Poll::Ready(None);
+            }
+            match this.listener.as_mut() {
+                // The next round checks again: a change just before this line notifies nobody.
+                None => this.listener = Some(this.slot.listen()),
+                Some(listener) => {
+                    ready!(Pin::new(listener).poll(cx));
+                    this.listener = None;
+                }
+            }
         }
-        self.seen = self.slot.applied();
-        Some(self.seen)
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use async_channel::{Receiver, Sender};
-use event_listener::Event;
+use event_listener::{Event, EventListener};
 use futures_channel::oneshot;
 use quorate_core::control::{MachineCommand, Order};
 use quorate_core::id::{ClientId, LogIndex, MachineName};
@@ -272,18 +272,14 @@ impl Slot {
         }
     }
 
-    /// Waits until the replica has applied more than `seen`; false when it is over.
-    pub(crate) async fn wait_for_change(&self, seen: LogIndex) -> bool {
-        loop {
-            let changed = self.changed.listen();
-            if self.applied() != seen {
-                return true;
-            }
-            if self.queue.is_closed() || self.halted.get().is_some() {
-                return false;
-            }
-            changed.await;
-        }
+    /// Completes at the next change of `applied` or `has_ended`.
+    pub(super) fn listen(&self) -> EventListener {
+        self.changed.listen()
+    }
+
+    /// Whether the node has stopped or the machine has halted.
+    pub(super) fn has_ended(&self) -> bool {
+        self.queue.is_closed() || self.halted.get().is_some()
     }
 
     /// The machine goes on no more.

@@ -10,6 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures_lite::StreamExt;
 use quorate_runtime::control::{Command, MachineCommand, Order, Refused};
 use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, RequestId, RoleName};
 use quorate_runtime::runtime::Runtime;
@@ -154,6 +155,23 @@ async fn state_is_equal_on_every_node_after_restarts_on_tokio() {
 #[tokio::test(flavor = "multi_thread")]
 async fn state_is_equal_on_every_node_after_restarts_on_smol() {
     state_is_equal_everywhere::<SmolRuntime>().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_are_a_stream_that_ends_when_the_node_stops() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let manager = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let catalog = manager.replicated::<Catalog>("catalog").await;
+    let catalog = catalog.expect("it runs");
+    let collecting = tokio::spawn(catalog.changes().collect::<Vec<LogIndex>>());
+    assert_eq!(apply(&catalog, create("a")).await, Ok(Ok(1)));
+    assert_eq!(apply(&catalog, create("b")).await, Ok(Ok(2)));
+    manager.shutdown().await;
+    let indexes = with_timeout(&TokioRuntime::default(), "its end", collecting).await;
+    let indexes = indexes.expect("no panic");
+    assert!(!indexes.is_empty());
+    assert!(indexes.is_sorted_by(|a, b| a < b), "{indexes:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
