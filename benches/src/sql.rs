@@ -38,10 +38,10 @@ const TYPICAL: &str = "WITH recent AS (SELECT o.id, o.customer_id, o.total FROM 
 
 fn parser(dialect: SqlDialect) -> &'static dyn Dialect {
     match dialect {
-        SqlDialect::Generic => &dialect::GenericDialect {},
         SqlDialect::PostgreSql => &dialect::PostgreSqlDialect {},
         SqlDialect::MySql => &dialect::MySqlDialect {},
         SqlDialect::Sqlite => &dialect::SQLiteDialect {},
+        _ => &dialect::GenericDialect {},
     }
 }
 
@@ -145,15 +145,15 @@ impl Generator {
     fn any_table(&mut self) -> (String, String) {
         let (written, postgres, mysql, sqlite) = self.one_of(&NAMES);
         let name = match self.dialect {
-            SqlDialect::Generic | SqlDialect::PostgreSql => postgres,
             SqlDialect::MySql => mysql,
             SqlDialect::Sqlite => sqlite,
+            _ => postgres,
         };
         let written = match self.dialect {
             _ if written != "QUOTED" => written.to_owned(),
-            SqlDialect::Generic | SqlDialect::PostgreSql => format!("\"{postgres}\""),
             SqlDialect::MySql => format!("`{mysql}`"),
             SqlDialect::Sqlite => format!("[{postgres}]"),
+            _ => format!("\"{postgres}\""),
         };
         (written, name.to_owned())
     }
@@ -334,9 +334,9 @@ impl Generator {
 fn generate(dialect: SqlDialect, seed: usize) -> (String, Tables) {
     let mut generator = Generator::new(dialect, seed);
     let sql = generator.text();
-    let Tables { read, write } = generator.tables;
-    let read = read.difference(&write).cloned().collect();
-    (sql, Tables { read, write })
+    let mut tables = generator.tables;
+    tables.read = &tables.read - &tables.write;
+    (sql, tables)
 }
 
 /// Returns wrong answers and missing answers per 1000 statements, each as (ours, theirs).

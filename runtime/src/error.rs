@@ -472,6 +472,7 @@ impl From<Error> for io::Error {
 /// lost.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the stream from {from} was given up before its end")]
+#[non_exhaustive]
 pub struct StreamAborted {
     /// Who wrote it.
     pub from: NodeId,

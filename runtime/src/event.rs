@@ -297,6 +297,7 @@ impl Stream for Events {
 
 /// A change of what nodes write about themselves.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum StateChange {
     /// A key shows another value.
     Changed {

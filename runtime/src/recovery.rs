@@ -14,6 +14,7 @@ use crate::disk::{self, Disk, DiskError, boot_by_clock};
 
 /// What the log of a stopped node holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Survivor {
     /// The node.
     pub node: NodeId,

@@ -9,6 +9,7 @@ pub const STATEMENT_BYTES_MAX: usize = 256 * 1024;
 
 /// The language of the statements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum SqlDialect {
     /// What most databases understand.
     #[default]
@@ -35,6 +36,7 @@ impl SqlDialect {
 /// The tables of a statement, by their full names as the statement has them. Names without quotes
 /// are in lower case, except in MySQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Tables {
     /// Those that it only reads.
     pub read: BTreeSet<String>,

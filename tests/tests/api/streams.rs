@@ -187,7 +187,7 @@ async fn stale_reader_does_not_refuse_another_stream<S: Runtime, T: Runtime>() {
     drop(unread);
     let (bytes, complete) = with_timeout(&S::default(), "its end", read(stale.1)).await;
     assert!(bytes.is_empty() || bytes == b"bytes");
-    assert_eq!(complete, Err(StreamAborted { from: B }));
+    assert_eq!(complete.map_err(|aborted| aborted.from), Err(B));
     for (writing, stream) in fresh {
         let whole = zip(writing.finish(), read(stream));
         let (finished, (bytes, complete)) = with_timeout(&T::default(), "the end", whole).await;

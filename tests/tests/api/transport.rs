@@ -123,7 +123,10 @@ async fn either_side_ends_a_stream_early<S: Runtime, T: Runtime>() {
     assert_eq!(half.expect("bytes").expect("bytes").to_vec(), b"half");
     drop(given_up);
     let end = with_timeout(&T::default(), "its end", incoming.next()).await;
-    assert_eq!(end, Some(Err(StreamAborted { from: A })));
+    assert!(
+        matches!(end, Some(Err(StreamAborted { from, .. })) if from == A),
+        "{end:?}"
+    );
     let mut unwanted = pair.open().await.expect("open");
     let incoming = with_timeout(&T::default(), "stream", messages.next_stream()).await;
     drop(incoming);
