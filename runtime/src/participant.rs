@@ -14,6 +14,10 @@ use quorate_core::transaction::Vote;
 ///
 /// Which transactions are prepared must survive the process: PostgreSQL does it with `PREPARE
 /// TRANSACTION`, a host with a log of its own writes a record and syncs it.
+///
+/// The node never drops a future of these methods: each runs to its end in a task of its own, also
+/// when its transaction is aborted meanwhile. `shutdown` waits for these tasks only for a limited
+/// time, so a call may outlast it. An async runtime that shuts down drops them with all its tasks.
 pub trait Participant: Send + Sync + 'static {
     /// Checks the operations, locks what they touch, and makes them durable without showing them to
     /// anybody. After [`Vote::Yes`] the host must be able to do either, whatever happens to it:

@@ -75,6 +75,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// The state belongs to the node's log: delete both or none.
     ///
+    /// Unlike there, a future that is dropped before it completes leaves the node without the
+    /// state. `state` is dropped unchanged, perhaps later on another thread, once
+    /// [`applied`](StateOnDisk::applied) has returned. Open the state anew and call again.
+    ///
     /// # Errors
     /// As there; [`Error::StateHalted`] when the state on disk cannot be read.
     pub async fn replicated_on_disk<M: StateOnDisk>(
