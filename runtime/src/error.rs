@@ -124,7 +124,7 @@ pub enum ReloadError {
     WrongName {
         /// Who we are.
         ours: Name,
-        /// Whom it is for.
+        /// The subject of the new certificate.
         found: Subject,
     },
     /// TLS cannot be set up with it.
@@ -192,7 +192,7 @@ pub enum Error {
     },
     /// No node of the cluster votes, so that none can lead or hold a role.
     #[error(
-        "no node votes, so nothing can be decided: name the nodes that found the cluster in \
+        "no node votes, so nothing can be decided: name the nodes that bootstrap the cluster in \
          `voters` of quorate.toml, or join a cluster that exists by `join_cluster`"
     )]
     NoVoters,
@@ -283,7 +283,7 @@ pub enum Error {
         /// The participant.
         target: NodeId,
     },
-    /// There is no such session any more.
+    /// The session no longer exists.
     #[error(
         "session {session} is lost: it has ended, nobody has used it for an hour, or the two nodes \
          that held it died at once. Open another one"
@@ -377,7 +377,7 @@ pub enum Error {
         /// What the node says.
         reason: String,
     },
-    /// The command took effect earlier, and nobody knows its reply any more.
+    /// The command took effect earlier, and its reply is no longer kept.
     #[error("the command took effect with log entry {index}, and its reply is forgotten")]
     ReplyForgotten {
         /// The entry.

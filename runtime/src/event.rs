@@ -101,7 +101,7 @@ pub enum ClusterEvent {
         /// How many.
         count: u64,
     },
-    /// This node drains, and neither leads nor holds a role any more.
+    /// This node drains, and no longer leads or holds a role.
     Drained {
         /// The rolling restart whose turn it is to restart, if that is why.
         restart: Option<LogIndex>,
@@ -188,12 +188,12 @@ pub enum ClusterEvent {
     LinkDegraded(LinkHealth),
     /// The link with a peer is good again.
     LinkRecovered(LinkHealth),
-    /// What the hosts send to a node takes another way: through a member, because that is faster or
-    /// the only way, or directly again.
+    /// What the hosts send to a node takes another route: through a member, because that is faster
+    /// or the only route, or directly again.
     RouteChanged {
         /// The node.
         node: NodeId,
-        /// The member that forwards; `None` for the direct way.
+        /// The member that forwards; `None` for the direct route.
         relay: Option<NodeId>,
     },
     /// A connection to a node is in use.

@@ -169,7 +169,7 @@ fn problems_of_voters(status: &Status, quorum: &Quorum, members: &[Member]) -> V
     }
     if !quorum.has_leader && quorum.shortfalls.is_empty() {
         problems.push(format!(
-            "no leader is heard of, though a majority of the voters {voters} lives: an election \
+            "no leader is known, though a majority of the voters {voters} lives: an election \
              takes less than a second; if this lasts, look whether they reach each other"
         ));
     }

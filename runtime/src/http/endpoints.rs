@@ -245,7 +245,7 @@ fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Who reaches whom and how well, as each says: from, to, quality in hundredths, round trip in
+/// Who reaches whom and how well, as each reports: from, to, quality in hundredths, round trip in
 /// microseconds.
 fn links(view: &PublishedView) -> Vec<[u64; 4]> {
     let me = view.status.me.node;
@@ -280,8 +280,8 @@ fn link(link: &LinkHealth) -> Value {
         "relay": link.relay.map(|relay| relay.0),
         "bytes_per_second": link.bandwidth.map(|bandwidth| bandwidth.bytes_per_second),
         "why": format!(
-            "16 KiB take {latency:.1?} for the way, {jitter:.1?} for its spread, {transfer:.1?} \
-             for the bandwidth and {loss:.1?} for losses; {own:.1?} of it is this node's lateness"
+            "16 KiB take {latency:.1?} for latency, {jitter:.1?} for jitter, {transfer:.1?} for \
+             bandwidth and {loss:.1?} for losses; {own:.1?} of it is this node's lateness"
         ),
     })
 }
@@ -351,7 +351,7 @@ pub(super) fn readiness(now: Time, view: Option<&PublishedView>) -> Check {
     }
     let own = view.members.iter().find(|member| member.node == me);
     if own.is_none_or(|own| own.state != State::Alive) {
-        return Err(format!("{me} is no member of the cluster any more"));
+        return Err(format!("{me} is no longer a member of the cluster"));
     }
     if status.voters.iter().next().is_none() {
         return Err(format!(
@@ -398,7 +398,7 @@ fn follows(view: &PublishedView, max_lag: u64) -> Check {
         return Err(leader(view));
     }
     if !status.has_quorum {
-        return Err("it hears of no leader, so what it has may be old".to_owned());
+        return Err("it reaches no leader, so its data may be stale".to_owned());
     }
     if lag > max_lag {
         return Err(format!("it is {lag} entries behind, max_lag is {max_lag}"));

@@ -1,7 +1,7 @@
 //! `quorate certs`: a certificate authority (CA) for one cluster, and the certificates it signs.
 //!
 //! ```text
-//! certs/ca.pem  ca.key    the CA; whoever has the key can make members of the cluster
+//! certs/ca.pem  ca.key    the CA; its key can add members to the cluster
 //! certs/n1/               what node 1 needs: copy it to its host, name it in QUORATE_HOME
 //!     ca.pem  node.pem  node.key  quorate.toml
 //! certs/operator-anna/    what Anna needs to look after the cluster
@@ -40,7 +40,7 @@ const CA_KEY_FILE: &str = "ca.key";
 const CA: &str = "ca";
 const CA_DAYS: u32 = 3650;
 /// Of more nodes, the others join: more voters make every write slower.
-const FOUNDERS_MAX: u64 = 5;
+const BOOTSTRAP_VOTERS_MAX: u64 = 5;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -61,7 +61,7 @@ enum Command {
         /// The cluster's name: a-z, 0-9 and dashes.
         #[arg(long, value_parser = |text: &str| ClusterId::new(text))]
         cluster: ClusterId,
-        /// How many nodes, numbered from 1. The first five found the cluster.
+        /// How many nodes, numbered from 1. The first five bootstrap the cluster.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=1000))]
         nodes: u64,
         #[command(flatten)]
@@ -84,7 +84,7 @@ enum Command {
         #[command(flatten)]
         validity: Validity,
     },
-    /// Say for whom each certificate is, and until when. Works with a node's own directory, too.
+    /// Show the holder and the expiry of each certificate. Works with a node's own directory, too.
     Show,
 }
 
@@ -134,29 +134,31 @@ fn new(out: &Path, cluster: &ClusterId, nodes: u64, days: u32) -> Result<String>
         true,
     )?;
     create(&out.join(CA_FILE), &authority.pem, false)?;
-    let founders = nodes.iter().take_while(|node| node.0 <= FOUNDERS_MAX);
-    let founders: Vec<String> = founders.map(|founder| founder.0.to_string()).collect();
-    let founds = format!(
-        "# The nodes that found the cluster, equal on all of them. Once it exists, it knows itself \
-         who votes.\nvoters = [{}]\n",
-        founders.join(", ")
+    let voters = nodes
+        .iter()
+        .take_while(|node| node.0 <= BOOTSTRAP_VOTERS_MAX);
+    let voters: Vec<String> = voters.map(|voter| voter.0.to_string()).collect();
+    let bootstraps = format!(
+        "# The nodes that bootstrap the cluster, equal on all of them. After that, the cluster \
+         chooses its voters.\nvoters = [{}]\n",
+        voters.join(", ")
     );
     for node in &nodes {
-        let config = if node.0 <= FOUNDERS_MAX {
-            &founds
+        let config = if node.0 <= BOOTSTRAP_VOTERS_MAX {
+            &bootstraps
         } else {
             JOINS
         };
         make_home(out, &authority, &Holder::Node(*node), config, days)?;
     }
     Ok(format!(
-        "{}: whoever has it can make members of the cluster {cluster}. No node needs it.\n{}",
+        "{}: this key can add members to the cluster {cluster}. No node needs it.\n{}",
         out.join(CA_KEY_FILE).display(),
         what_next(out, &holders)
     ))
 }
 
-const JOINS: &str = "# This node joins a cluster: nobody is named here to found one.\n";
+const JOINS: &str = "# This node joins a cluster: it does not bootstrap one.\n";
 
 fn add(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     let authority = Authority::load(out)?;
