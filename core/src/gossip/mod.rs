@@ -179,7 +179,8 @@ pub enum StateEvent {
 /// A rule that a peer broke.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PeerFault {
-    /// A state that is larger than [`STATE_BYTES_MAX`] or has a malformed key.
+    /// A state that is larger than [`STATE_BYTES_MAX`] or has a malformed key, or a message with
+    /// two updates of one node.
     OutsideBounds,
     /// A version of this node's state that this boot has not written.
     ForgedVersion,
@@ -602,8 +603,14 @@ impl Gossip {
     ) {
         let mut is_new = false;
         let mut behind = Behind::new();
+        let mut owners = BTreeSet::new();
         for mut update in updates.updates {
             let owner = update.state.owner;
+            // Each update costs a copy of its owner's state: thousands would stall this node.
+            if !owners.insert(owner.node) {
+                self.report(from, PeerFault::OutsideBounds, out);
+                break;
+            }
             if owner.node == self.me.node || !members.is_live(owner) {
                 continue;
             }

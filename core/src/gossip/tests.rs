@@ -672,6 +672,17 @@ fn an_update_out_of_bounds_is_refused_whole() {
     }
 }
 
+/// Each update costs a copy of its owner's state, and a message can hold 20 000 of them.
+#[test]
+fn message_is_read_up_to_its_second_update_of_one_node() {
+    let mut cluster = Cluster::of(2);
+    let many = (1..=100).map(|version| update(peer(2, 1), version, "k", "v"));
+    cluster.receive(1, 2, updates(many.collect()));
+    let fault = (NodeId(1), NodeId(2), PeerFault::OutsideBounds);
+    assert_eq!(cluster.faults, [fault]);
+    assert_eq!(cluster.gossip(1).stats.updates_applied, 1);
+}
+
 #[test]
 fn repeated_updates_and_updates_of_non_members_change_nothing() {
     let mut cluster = Cluster::of(3);
