@@ -61,6 +61,9 @@ const COPY_AGAIN: Duration = Duration::from_millis(100);
 const COPIES_MAX: usize = 256;
 /// Changes of one bucket that may be answered before the backup has them.
 const LAG_MAX: usize = 64;
+/// Changes and answers of one bucket that may wait for the backup. Further questions are dropped,
+/// and asked again: a backup that confirms nothing could otherwise fill the owner's memory.
+const UNCONFIRMED_MAX: usize = 256;
 /// How long buckets that are handed over answer nothing.
 const FREEZE: Duration = Duration::from_millis(500);
 /// What hands a bucket over is decided by then; until then no change is answered before the backup
@@ -513,6 +516,11 @@ impl Sessions {
 
     fn on_ask(&mut self, now: Time, by: (NodeId, Ticket), ask: Ask, out: &mut Vec<Output>) {
         let (session, number) = (ask.session, ask.session.bucket());
+        let copies = self.copies.range(SessionId::all_of(number));
+        let unconfirmed = copies.map(|(_, it)| it.changes.len() + it.waiting.len());
+        if unconfirmed.sum::<usize>() >= UNCONFIRMED_MAX {
+            return;
+        }
         let bucket = self.buckets.get(&number).copied();
         let bucket = bucket.filter(|it| it.owner.peer == self.me && !self.frozen.is_set());
         let may_lag = matches!(ask.request, Request::Save { may_lag: true, .. })

@@ -484,3 +484,31 @@ fn idle_sessions_end() {
     assert_eq!(cluster.told(3, holder(3, 2), Request::Resume), Answer::Lost);
     assert_eq!(cluster.nodes[&2].held[&0].records.len(), 0);
 }
+
+#[test]
+fn backup_that_asks_and_confirms_nothing_fills_no_memory() {
+    // The same session again and again, or a new one each time.
+    for step in [0, 1] {
+        let mut cluster = Cluster::new();
+        let since = cluster.log.buckets().get(0).unwrap().owner.since;
+        cluster.cut.insert(2);
+        for nth in 0..2000 {
+            let message = Message::Ask {
+                number: Ticket(1),
+                since,
+                session: SessionId(100 + step * nth),
+                holder: holder(2, 1),
+                request: Request::End,
+            };
+            let from = NodeId(2);
+            cluster.step(1, Input::Received { from, message });
+        }
+        assert!(cluster.nodes[&1].changes_at_risk(0) <= 256);
+        // An honest question waits, and is answered when the backup is replaced.
+        let ticket = cluster.ask(3, holder(3, 1), Request::Open);
+        cluster.place(1, Some(4));
+        cluster.tick(0);
+        cluster.tick(500);
+        assert!(matches!(cluster.answers[&ticket], Answer::Held(_)));
+    }
+}
