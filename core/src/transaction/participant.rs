@@ -138,7 +138,7 @@ impl Participant {
         }
         // Who was cut off for long was believed to be dead.
         self.gone.retain(|peer| *peer != coordinator);
-        let is_full = self.known.len() >= PREPARED_MAX;
+        let is_full = self.is_full_for(coordinator.node);
         let can_commit = self.can_commit(coordinator.node, id.epoch);
         let known = self.known.get_mut(&id);
         if matches!(&known, Some(known) if known.coordinator != Some(coordinator)) {
@@ -182,6 +182,14 @@ impl Participant {
             }
         };
         out.push(voted(coordinator.node, id, vote));
+    }
+
+    /// A coordinator may hold as many places as it leaves free. One that never finishes its
+    /// transactions would otherwise keep all others out for [`STRAY_MAX`].
+    fn is_full_for(&self, coordinator: NodeId) -> bool {
+        let free = PREPARED_MAX.saturating_sub(self.known.len());
+        let is_its = |known: &&Known| known.coordinator.is_some_and(|it| it.node == coordinator);
+        self.known.len() >= free && self.known.values().filter(is_its).count() >= free
     }
 
     /// The host has prepared it, or cannot.

@@ -701,3 +701,25 @@ fn coordinator_learns_from_a_participant_that_its_epoch_is_over() {
     );
     assert!(cluster.hosts.iter().all(|host| host.prepared.is_empty()));
 }
+
+#[test]
+fn coordinator_that_never_finishes_leaves_room_for_others() {
+    let mut cluster = Cluster::new(3);
+    for number in 0..PREPARED_MAX as u64 {
+        let epoch = Epoch(u64::MAX);
+        let message = Message::Prepare {
+            transaction: TransactionId { epoch, number },
+            coordinator: peer(3, u64::MAX),
+            boot: 1,
+            operations: vec![Payload::copy_from(YES)],
+            is_alone: false,
+        };
+        let from = NodeId(3);
+        cluster.step(1, Input::Received { from, message });
+    }
+    assert_eq!(cluster.hosts[1].prepared.len(), PREPARED_MAX / 2);
+    cluster.messages.clear();
+    cluster.begin(1, &[(1, YES), (2, YES)]);
+    cluster.run();
+    assert!(matches!(cluster.outcomes[..], [Outcome::Committed]));
+}
