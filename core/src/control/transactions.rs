@@ -11,7 +11,8 @@
 //! * I1: the first decision in the log about a transaction is the only one.
 //! * I2: a decision is dropped once all participants have acknowledged it, or to make room. A later
 //!   request to commit is told that it is forgotten, never that it is aborted. The last aborted
-//!   ones are remembered: a participant that has refused can be asked again, prepare, and die.
+//!   ones of a node's latest epochs are remembered: a participant that has refused can be asked
+//!   again, prepare, and die.
 //! * I3: no member stops the others by filling the state. The epochs of one node hold a share of
 //!   all decisions. To make room the epoch with the most aborted transactions ends, which implies
 //!   them; then ended epochs are forgotten, the oldest first. For a new epoch, the node with the
@@ -37,6 +38,9 @@ pub const DECISIONS_MAX: usize = 64 * 1024;
 const SHARE_MAX: usize = DECISIONS_MAX / 4;
 /// Acknowledged aborts that the state holds of one coordinator.
 const ABORTED_MAX: usize = 4096;
+/// The latest epochs of one node that keep these. Those of all its epochs would take a third of the
+/// largest snapshot.
+const EPOCHS_WITH_ABORTED: usize = 16;
 /// Transactions that one command names.
 pub const NUMBERS_MAX: usize = 1024;
 
@@ -384,6 +388,13 @@ impl Transactions {
         let held = held.filter(|(number, _)| **number >= before || except.contains(number));
         decisions.extend(held.map(|(number, commits)| (*number, *commits)));
         (coordinator.decisions, coordinator.settled) = (decisions, before);
+        // Both lists may have grown, and a node can have a thousand epochs.
+        let node = coordinator.process.node;
+        let latest_first = self.coordinators.values_mut().rev();
+        let own = latest_first.filter(|it| it.process.node == node);
+        own.skip(EPOCHS_WITH_ABORTED)
+            .for_each(|it| it.aborted.clear());
+        let _full = self.make_room(epoch);
     }
 
     /// Makes room for decisions about an epoch; for how many there is. What is dropped is of the
@@ -639,6 +650,32 @@ mod tests {
         for boot in 0..2 * COORDINATORS_MAX as u64 {
             assert!(state.apply(Epoch(boot + 20), &open(2, boot)).is_ok());
         }
+        assert_eq!(resolve(&mut state, &[0], false), [Decision::Committed]);
+    }
+
+    #[test]
+    fn node_that_settles_many_epochs_stays_within_its_share() {
+        let mut state = opened();
+        commit(&mut state, 0);
+        resolve(&mut state, &[], true);
+        for boot in 0..100 {
+            assert!(state.apply(Epoch(boot + 20), &open(2, boot)).is_ok());
+        }
+        for epoch in (20..120).map(Epoch) {
+            let settle = TransactionCommand::Settle {
+                epoch,
+                before: 10_000,
+                except: (0..NUMBERS_MAX as u64).collect(),
+            };
+            assert!(state.apply(epoch, &settle).is_ok());
+        }
+        let aborted = state.coordinators.values().map(|it| it.aborted.len());
+        assert!(aborted.sum::<usize>() <= 17 * ABORTED_MAX);
+        assert!(state.len() <= SHARE_MAX + NUMBERS_MAX + 1);
+        assert!(state.apply(Epoch(200), &open(3, 1)).is_ok());
+        let (epoch, number) = (Epoch(200), 0);
+        let transaction = TransactionId { epoch, number };
+        decisions(&mut state, &TransactionCommand::Commit { transaction });
         assert_eq!(resolve(&mut state, &[0], false), [Decision::Committed]);
     }
 

@@ -73,6 +73,19 @@ pub(super) struct Saving {
 }
 
 impl Saving {
+    /// Whether `bytes` more fit. No node would load a longer snapshot, not even this one.
+    fn has_room(&self, bytes: usize) -> bool {
+        let len = self.len().saturating_add(bytes) as u64;
+        !self.is_refused && len <= SNAPSHOT_BYTES_MAX - NAMES_BYTES_MAX
+    }
+
+    /// Gives the snapshot up, and tells Raft the first time.
+    fn refuse(&mut self) -> Option<Work> {
+        let is_first = !core::mem::replace(&mut self.is_refused, true);
+        (self.control, self.machines) = Default::default();
+        is_first.then_some(Work::Raft(raft::Input::SnapshotRefused))
+    }
+
     fn len(&self) -> usize {
         let machines = self.machines.values().map(|(bytes, _)| bytes.len());
         machines.fold(self.control.len(), usize::saturating_add)
@@ -100,6 +113,9 @@ impl Node {
             machines: machines.map(|name| (name, (Vec::new(), false))).collect(),
             is_refused: false,
         });
+        if let Some(saving) = self.saving.as_mut().filter(|it| !it.has_room(0)) {
+            return next.extend(saving.refuse());
+        }
         if state.machines().next().is_some() {
             actions.push(Action::Machines(MachineWork::Save { index }));
         }
@@ -119,12 +135,8 @@ impl Node {
             // A leader's snapshot has come first.
             return (Ok(Answer::Noted), None);
         };
-        let len = saving.len().saturating_add(part.len()) as u64;
-        if saving.is_refused || len > SNAPSHOT_BYTES_MAX - NAMES_BYTES_MAX {
-            let is_first = !core::mem::replace(&mut saving.is_refused, true);
-            (saving.control, saving.machines) = Default::default();
-            let work = is_first.then_some(Work::Raft(raft::Input::SnapshotRefused));
-            return (Err(Refusal::Invalid(Refused::Full)), work);
+        if !saving.has_room(part.len()) {
+            return (Err(Refusal::Invalid(Refused::Full)), saving.refuse());
         }
         if let Some((bytes, is_whole)) = saving.machines.get_mut(machine) {
             bytes.extend_from_slice(part);
