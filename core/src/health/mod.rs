@@ -902,7 +902,8 @@ impl PublishedLink {
             }
             let ([quality, latency @ ..], after) = rest.split_first_chunk::<3>()?;
             last = last.checked_add(distance)?;
-            if links.len() == LINKS_MAX || *quality > 100 {
+            let is_repeated = distance == 0 && !links.is_empty();
+            if links.len() == LINKS_MAX || *quality > 100 || is_repeated {
                 return None;
             }
             links.push(PublishedLink {

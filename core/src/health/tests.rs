@@ -506,4 +506,7 @@ fn published_links_survive_their_bytes_whatever_their_ids() {
     let bytes = PublishedLink::encode(&links).unwrap();
     assert_eq!(PublishedLink::decode(&bytes), Some(links.to_vec()));
     assert_eq!(bytes.len(), 6 * 4 + 2 * 8);
+    // The table would keep the second one when that member goes, and point at nobody.
+    let twice = PublishedLink::encode(&[7, 7].map(link)).unwrap();
+    assert_eq!(PublishedLink::decode(&twice), None);
 }
