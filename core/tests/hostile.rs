@@ -4,7 +4,9 @@
 mod harness;
 
 use harness::{Cluster, address, primary};
-use quorate_core::control::{self, Effect, Envelope, Forward, MachineCommand, Order, Refused};
+use quorate_core::control::{
+    self, Effect, Envelope, Forward, MachineCommand, Order, Refused, TransactionCommand,
+};
 use quorate_core::id::{
     ClientId, Epoch, LogIndex, MachineName, NodeId, Peer, RequestId, Term, Ticket,
 };
@@ -246,4 +248,33 @@ fn command_too_large_for_an_append_does_not_block_writes() {
     let (request, command) = (None, control::Command::Barrier);
     let ticket = cluster.command(LEARNER, Command::Propose { request, command });
     assert_eq!(outcome(&mut cluster, ticket), Ok(Effect::Passed));
+}
+
+#[test]
+fn learner_has_few_settle_commands_in_the_log_at_a_time() {
+    let mut cluster = formed_cluster(1);
+    let coordinator = cluster.node(HOSTILE).view().status().me;
+    let command = control::Command::Transactions(TransactionCommand::Open { coordinator });
+    let request = None;
+    cluster.command(HOSTILE, Command::Propose { request, command });
+    cluster.run_for(1_000);
+    let leader = cluster.leader().expect("a leader");
+    let view = cluster.node(leader).view();
+    let opened = view.control().state().transactions().coordinators().next();
+    let ((_, epoch), last) = (opened.expect("it is open"), view.raft().last_index());
+    // Nothing is committed from now on.
+    (1..=VOTERS).for_each(|node| cluster.hang_disk(node));
+    for before in 1..=500 {
+        let except = Vec::new();
+        let settle = TransactionCommand::Settle {
+            epoch,
+            before,
+            except,
+        };
+        let (request, command) = (None, control::Command::Transactions(settle));
+        cluster.command(HOSTILE, Command::Propose { request, command });
+    }
+    cluster.run_for(20);
+    let appended = cluster.node(leader).view().raft().last_index().0 - last.0;
+    assert_eq!(appended, 32);
 }

@@ -12,7 +12,7 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::control::Envelope;
+use crate::control::{Command, Envelope};
 use crate::payload::Payload;
 use crate::raft;
 use crate::time::{Deadline, Time, Wake};
@@ -76,6 +76,10 @@ impl Proposed {
             // It waited in the batch while the leader stepped down.
             None => Envelope::of_entry(data).ok().map(Arc::new),
         }
+    }
+
+    pub(super) fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.0.iter().map(|(_, envelope)| &envelope.command)
     }
 
     pub(super) fn clear(&mut self) {

@@ -10,7 +10,7 @@ use super::dispatch::{Work, send};
 use super::machines::MachineWork;
 use super::rebuild::REBUILD;
 use super::{Action, Answer, Node, Refusal};
-use crate::control::{self, Envelope, ProposalResult, Refused};
+use crate::control::{self, Envelope, ProposalResult, Refused, TransactionCommand};
 use crate::durable;
 use crate::durable::contents::Contents;
 use crate::id::{LogIndex, NodeId, Ticket};
@@ -24,6 +24,10 @@ use crate::{balance, placement, raft};
 
 /// The ticket of the reads that confirm the roles of this node; drivers count theirs from 1.
 pub(super) const OWN_ROLES: Ticket = Ticket(u64::MAX - 1);
+
+/// Uncommitted `Settle` commands of one node. Each can take a millisecond to apply, so thousands
+/// would stall every voter. The coordinator's next one covers one that is refused.
+const SETTLES_MAX: usize = 32;
 
 impl Node {
     pub(super) fn on_read_latest(
@@ -289,6 +293,18 @@ impl Node {
                 && control::may_propose(by, command, state);
         if !is_allowed {
             return Some(Refused::NeedsVoter { leader: me });
+        }
+        let is_own_settle = |command: &control::Command| {
+            let control::Command::Transactions(TransactionCommand::Settle { epoch, .. }) = command
+            else {
+                return false;
+            };
+            let coordinator = state.transactions().coordinator(*epoch);
+            coordinator.is_some_and(|it| it.node == by)
+        };
+        let settles = self.proposed.commands().filter(|it| is_own_settle(it));
+        if is_own_settle(command) && settles.count() >= SETTLES_MAX {
+            return Some(Refused::Backlog);
         }
         match command {
             control::Command::ChangeVoters(change) | control::Command::ForceVoters(change) => {
