@@ -102,6 +102,9 @@ impl Offer {
 
     /// Total: what cannot be read offers nothing in particular.
     pub(super) fn decode(bytes: &[u8]) -> Offer {
+        if bytes.len() > VALUE_BYTES_MAX {
+            return Offer::default();
+        }
         let offer: Offer = codec::decode(bytes).unwrap_or_default();
         Offer {
             capacity: offer.capacity.clamp(1, CAPACITY_MAX),
@@ -145,6 +148,10 @@ mod tests {
         assert_eq!(offer.find("users"), None);
         assert_eq!(Offer::decode(&offer.encode().unwrap()), offer);
         assert_eq!(Offer::decode(b"?"), Offer::default());
+        let tables = [("t".repeat(VALUE_BYTES_MAX), None)].into();
+        let mut too_long = Vec::new();
+        codec::encode(&Offer { tables, ..offer }, &mut too_long);
+        assert_eq!(Offer::decode(&too_long), Offer::default());
     }
 
     #[test]

@@ -465,13 +465,21 @@ impl<H> Routes<H> {
     /// row names.
     fn index_tables(&self) -> BTreeMap<String, Table> {
         let targets = self.snapshot.targets();
-        let names: BTreeSet<&String> = targets
-            .iter()
-            .flat_map(|target| target.offer.tables.keys())
-            .collect();
-        let table = |name: &String| {
-            let having = targets.iter().enumerate().filter_map(|(place, target)| {
-                let role = target.offer.find(name)?;
+        let names = targets.iter().flat_map(|target| target.offer.tables.keys());
+        let mut rows: BTreeMap<&str, BTreeSet<usize>> =
+            names.map(|name| (name.as_str(), BTreeSet::new())).collect();
+        // From the offers to the rows: to ask each offer for each row would take quadratic time.
+        for (place, target) in targets.iter().enumerate() {
+            for name in target.offer.tables.keys() {
+                let first = name.strip_suffix('*').unwrap_or(name);
+                let fitting = rows.range_mut(first..);
+                let fitting = fitting.take_while(|(row, _)| *row == name || is_prefix(name, row));
+                fitting.for_each(|(_, places)| _ = places.insert(place));
+            }
+        }
+        let table = |name: &str, places: BTreeSet<usize>| {
+            let having = places.into_iter().filter_map(|place| {
+                let role = targets[place].offer.find(name)?;
                 Some((place, role))
             });
             let having: Vec<_> = having.collect();
@@ -494,9 +502,8 @@ impl<H> Routes<H> {
                 owner,
             }
         };
-        names
-            .into_iter()
-            .map(|name| (name.clone(), table(name)))
+        rows.into_iter()
+            .map(|(name, places)| (name.into(), table(name, places)))
             .collect()
     }
 

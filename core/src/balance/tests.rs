@@ -426,6 +426,23 @@ fn writes_follow_the_role_and_reads_go_to_the_others() {
 }
 
 #[test]
+fn prefix_covers_the_tables_that_other_nodes_name() {
+    let mut table = Table::of(3);
+    let names: [&[&str]; 3] = [&["log_*"], &["log_", "log_1", "m"], &["lo", "log_1*"]];
+    let offers = (1..).zip(names);
+    table.learn(offers.map(|(node, names)| offered(node, [has(None, names)])));
+    for (name, shares) in [
+        ("lo", [0, 0, 6]),
+        ("log_", [3, 3, 0]),
+        ("log_1", [2, 2, 2]),
+        ("log_12", [3, 0, 3]),
+        ("m", [0, 6, 0]),
+    ] {
+        assert_eq!(table.shares(&Request::read(name), 6, 3), shares, "{name}");
+    }
+}
+
+#[test]
 fn request_for_several_tables_needs_one_node_with_all_of_them() {
     let mut table = Table::of(3);
     table.learn([
