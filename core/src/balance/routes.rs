@@ -904,7 +904,8 @@ impl<H> Node<H> {
     #[cold]
     fn is_warm_enough(&self, asked: &Asked) -> bool {
         let left = self.warm_at.since(asked.now).as_millis();
-        let passed = 1000 - left * 1000 / SLOW_START.as_millis();
+        // The caller may have read its clock before the node joined.
+        let passed = 1000_u128.saturating_sub(left * 1000 / SLOW_START.as_millis());
         u128::from(scramble(!asked.word) % 1000) < passed.max(100)
     }
 }
