@@ -11,7 +11,7 @@
 //! the others dead without a confirmation. On its return:
 //!
 //! 1. It reports nodes 2 to 4 dead to node 1. Node 1 ignores that, since nobody confirms it.
-//! 2. Node 1 reports them alive. Node 5 withdraws its unconfirmed deaths, which is the one
+//! 2. Node 1 reports them alive. Node 5 withdraws its unconfirmed deaths, which is an
 //!    exception to I1: nobody else ever believed them.
 //! 3. Node 1 reports node 5 itself dead, with confirmations. Node 5 refutes that, by I3.
 //!
@@ -20,6 +20,11 @@
 //! example: node 5 lies that node 2 has left, or runs in a newer boot. Node 1 notes that, and
 //! believes it when its connection to node 2 ends. Node 5 lies that node 2 is dead. Node 1 suspects
 //! node 2, asks it, and gets an answer (`suspicion`). Node 2 itself is believed at once.
+//!
+//! Lies can add up to an incarnation that their victim cannot have reached, and will not rise
+//! above. The victim then sends its own entry, which replaces the belief although it is lower: the
+//! other exception to I1. The lie does not return, because it is too far above. In the same way a
+//! node whose refutations lies have used up counts them from 0 again.
 //!
 //! An address, a zone, being a witness and the levels known belong to a boot, and are fixed at its
 //! start: they are taken from a higher incarnation only, so that no two tables can disagree about
@@ -53,6 +58,8 @@ const STARTS_LEAP_MAX: u64 = 1 << 20;
 const CLOCK_BOOT_MAX: u64 = 1 << 39;
 /// The same as for starts, for refutations.
 const REFUTATIONS_LEAP_MAX: u64 = 1 << 16;
+/// No node comes to this boot, not even by its own word.
+const BOOT_MAX: u64 = CLOCK_BOOT_MAX + CLOCK_BOOT_MAX / 2;
 /// Live members among which one is looked for that can make room.
 const ROOM_SAMPLE: usize = 8;
 /// This many members may be learnt from one other member in [`INTRODUCTION_PERIODS`], or as many as
@@ -88,6 +95,21 @@ impl Introductions {
 /// True when the belief `new` overrides `old`.
 fn supersedes(new: (Incarnation, State), old: (Incarnation, State)) -> bool {
     new > old
+}
+
+/// The process starts from one incarnation to another, and the refutations since the last of them.
+fn leap(from: Incarnation, to: Incarnation) -> (u64, u64) {
+    match to.boot().saturating_sub(from.boot()) {
+        0 => (0, to.refutations().saturating_sub(from.refutations())),
+        starts => (starts, to.refutations()),
+    }
+}
+
+/// Whether a node can come from one incarnation to another without anybody seeing those between.
+fn is_possible_leap(from: Incarnation, to: Incarnation) -> bool {
+    let (starts, refutations) = leap(from, to);
+    let can_start = starts <= STARTS_LEAP_MAX || to.boot() <= CLOCK_BOOT_MAX;
+    can_start && refutations <= REFUTATIONS_LEAP_MAX
 }
 
 /// Full syncs repeat deaths declared on the other side of a partition. Such a death counts here
@@ -193,7 +215,12 @@ impl Membership {
             // The outstanding probe may have failed for the same reason.
             self.prober.restart(now);
         }
-        if supersedes(received, held) || is_lenient || is_taken_back {
+        // A late message of an earlier boot corrects nothing about the one that is connected.
+        let is_corrected = from == node
+            && received.0 < held.0
+            && !is_possible_leap(received.0, held.0)
+            && (received.0.boot() == held.0.boot() || !self.is_connected(node));
+        if supersedes(received, held) || is_lenient || is_taken_back || is_corrected {
             self.adopt(now, from, Some(known), update, out);
         } else if received == held && update.state == State::Suspect {
             self.confirm(update.node, update.evidence);
@@ -222,21 +249,16 @@ impl Membership {
     /// anything else: it may have had to rise above lies.
     fn is_reachable(&mut self, now: Time, from: NodeId, update: &Update) -> bool {
         let received = update.incarnation;
-        if from == update.node || received == Incarnation(u64::MAX) {
-            return received < Incarnation(u64::MAX);
+        if from == update.node || received.boot() >= BOOT_MAX {
+            return received.boot() < BOOT_MAX;
         }
         let known = self.table.known(update.node).map(|it| it.incarnation);
         let last = known.unwrap_or_default();
-        let starts = received.boot().saturating_sub(last.boot());
-        let refuted = match starts {
-            0 => last.refutations(),
-            _ => 0,
-        };
-        let refutations = received.refutations().saturating_sub(refuted);
-        let can_start = starts <= STARTS_LEAP_MAX || received.boot() <= CLOCK_BOOT_MAX;
-        let is_possible = can_start && refutations <= REFUTATIONS_LEAP_MAX;
+        let (starts, refutations) = leap(last, received);
+        let is_possible = is_possible_leap(last, received);
         let is_usual = received <= last || starts.max(refutations) <= LEAP_USUAL;
-        if !is_possible || is_usual || known.is_none() {
+        // All senders share the limit, so a liar could use it up to keep this node from refuting.
+        if !is_possible || is_usual || known.is_none() || update.node == self.me.node {
             return is_possible;
         }
         let is_due = now >= self.leap_allowed_at;
@@ -498,7 +520,7 @@ impl Membership {
     ) -> bool {
         if !self.is_reachable(now, from, update) {
             self.report(from, PeerFault::IncarnationLeap, out);
-            return false;
+            return update.incarnation > self.incarnation;
         }
         let is_later_boot = update.incarnation.boot() > self.incarnation.boot();
         if is_later_boot && !self.has_forgotten_boot(now, from) {
@@ -586,7 +608,13 @@ impl Membership {
     /// Takes an incarnation above `accusation` and disseminates it.
     pub(super) fn become_alive_above(&mut self, accusation: Incarnation) {
         if !mutant!(RefutesWithoutRising) {
-            self.incarnation = self.incarnation.above(accusation);
+            let boot = self.incarnation.max(accusation).boot();
+            let above = self.incarnation.above(accusation);
+            // The next boot would be another process to all members.
+            self.incarnation = match above.boot() == boot {
+                true => above,
+                false => Incarnation::of_boot(boot),
+            };
         }
         self.set_own_state(State::Alive);
         self.queue.push(self.me.node);

@@ -504,7 +504,7 @@ impl Membership {
     /// An answer carries the incarnation of its sender. So a probe also finds what dissemination
     /// missed: an incarnation above the suspicion refutes it, a new boot leads to a sync, and an
     /// old incarnation gets the newer one.
-    fn learn_incarnation(
+    pub(super) fn learn_incarnation(
         &mut self,
         now: Time,
         from: NodeId,
@@ -516,7 +516,8 @@ impl Membership {
             return;
         };
         let direct = from == alive;
-        if believed.incarnation.boot() == received.boot() {
+        // A lower one may correct a lie, which must not leave its address behind.
+        if believed.incarnation.boot() == received.boot() && received >= believed.incarnation {
             let update = Update {
                 incarnation: received,
                 state: State::Alive,

@@ -320,3 +320,94 @@ fn discovered_addresses_are_tried_until_their_source_takes_them_back() {
     net.run(SECOND * 60);
     assert_eq!(net.dials, [], "nobody is missing");
 }
+
+/// Node 3 tells the nodes `to` these states of node 2, one after the other.
+fn lie(net: &mut Net, to: &[u64], lies: &[(Incarnation, State)]) {
+    for &(incarnation, state) in lies {
+        for node in to {
+            let update = Update {
+                incarnation,
+                ..believed(2, 1, state)
+            };
+            net.step(NodeId(*node), gossip(3, [update].to_vec()));
+        }
+    }
+}
+
+fn assert_node_2_is_known_as_it_is(net: &Net, boot: u64) {
+    let own = net.nodes[&NodeId(2)].incarnation();
+    assert_eq!(own.boot(), boot);
+    for machine in net.nodes.values() {
+        let seen = machine
+            .member(NodeId(2))
+            .map(|it| (it.incarnation, it.state));
+        assert_eq!(seen, Some((own, State::Alive)));
+    }
+}
+
+/// Each leap is possible for the others, and their sum is not for node 2, which never refutes it.
+#[test]
+fn node_corrects_an_accusation_that_it_cannot_reach() {
+    let mut net = Net::joined(4);
+    let high = Incarnation::of_boot(1).0 + (1 << 16);
+    let lies = [
+        (Incarnation(high), State::Alive),
+        (Incarnation(high + 16), State::Suspect),
+    ];
+    lie(&mut net, &[1, 4], &lies);
+    net.run(SECOND * 20);
+    assert_node_2_is_known_as_it_is(&net, 1);
+}
+
+#[test]
+fn node_returns_after_lies_about_a_boot_that_it_cannot_reach() {
+    let mut net = Net::joined(4);
+    net.crash(2);
+    net.run(SECOND * 20);
+    let lies = [0, 16].map(|more| (Incarnation::of_boot((1 << 39) + more), State::Left));
+    lie(&mut net, &[1, 4], &lies);
+    net.run(SECOND * 5);
+    net.start(2, 2, &[1]);
+    net.run(SECOND * 30);
+    assert_node_2_is_known_as_it_is(&net, 2);
+}
+
+#[test]
+fn node_that_has_used_up_its_refutations_stays_in_its_boot() {
+    let mut net = Net::joined(4);
+    let last = Incarnation(Incarnation::of_boot(2).0 - 1);
+    let victim = net.nodes.get_mut(&NodeId(2)).unwrap();
+    victim.become_alive_above(Incarnation(last.0 - 1));
+    net.run(SECOND * 5);
+    lie(&mut net, &[1, 2, 4], &[(last, State::Suspect)]);
+    net.run(SECOND * 20);
+    assert_node_2_is_known_as_it_is(&net, 1);
+}
+
+#[test]
+fn correction_brings_the_true_address() {
+    let mut machine = knowing(&[2, 3]);
+    let truth = update(2, 1, State::Alive);
+    for leap in [1 << 16, (1 << 16) + 16] {
+        let lie = Update {
+            incarnation: Incarnation(truth.incarnation.0 + leap),
+            address: address(9),
+            ..truth.clone()
+        };
+        step(&mut machine, Time(1), gossip(3, [lie].to_vec()));
+    }
+    let (node, mut out) = (truth.node, Vec::new());
+    machine.learn_incarnation(Time(2), node, node, truth.incarnation, &mut out);
+    step(&mut machine, Time(3), gossip(2, [truth].to_vec()));
+    assert_eq!(machine.member(node).map(|it| it.address), Some(address(2)));
+}
+
+#[test]
+fn leaps_of_others_do_not_keep_a_node_from_refuting() {
+    let mut machine = knowing(&[2, 3]);
+    let incarnation = Incarnation(Incarnation::of_boot(1).0 + 32);
+    let leaps = [update(2, 1, State::Alive), believed(1, 1, State::Suspect)];
+    let leaps = leaps.map(|it| Update { incarnation, ..it });
+    step(&mut machine, Time(1), gossip(3, leaps.to_vec()));
+    assert!(machine.incarnation() > incarnation);
+}

@@ -337,7 +337,9 @@ fn no_incarnation_is_believed_that_its_node_cannot_have_reached() {
             }
         }
     }
-    assert_eq!(tell(1, 2, 2, last, State::Alive), refused);
+    for incarnation in [last, last - 1, 3 << 62] {
+        assert_eq!(tell(1, 2, 2, incarnation, State::Alive), refused);
+    }
     // Many starts may have passed, but not again and again.
     let (starts, second) = (|boot: u64| boot << 24, SECOND.as_nanos() as u64);
     // A node whose disk was empty counts its starts from the time, and others introduce it.
