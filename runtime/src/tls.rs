@@ -30,6 +30,7 @@ pub(crate) use self::verify::NameRefused;
 use self::verify::PeerVerifier;
 pub use self::write_buffer::WriteBuffer;
 use crate::config;
+use crate::holder::Holder;
 use crate::identity::{Identity, Source};
 
 /// Room one record needs beyond its plain text: header, content type, tag, and some to spare.
@@ -162,6 +163,11 @@ impl Settings {
     /// Whether a peer that was accepted before would be accepted now.
     pub(crate) fn recheck(&self, chain: &[CertificateDer<'static>]) -> Result<(), Error> {
         self.verifier.check_chain(chain)
+    }
+
+    /// Whether `identity.allow_only` lets a holder connect.
+    pub(crate) fn allows(&self, holder: &Holder) -> bool {
+        self.verifier.admission.allows(holder)
     }
 
     /// See [`Admission::withheld_by`](crate::identity::Admission::withheld_by).

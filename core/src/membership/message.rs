@@ -154,6 +154,21 @@ impl Message {
             Message::SyncReply(reply) => &reply.updates,
         }
     }
+
+    /// Drops the updates that `keeps` does not accept.
+    pub fn retain_updates(&mut self, keeps: impl FnMut(&Update) -> bool) {
+        match self {
+            Message::Ping(Ping { updates, .. })
+            | Message::Ack(Ack { updates, .. })
+            | Message::PingReq(PingReq { updates, .. })
+            | Message::Join(Join { updates, .. })
+            | Message::JoinReply(JoinReply { updates, .. })
+            | Message::Gossip(Gossip { updates })
+            | Message::Sync(Sync { updates, .. })
+            | Message::SyncReply(SyncReply { updates, .. }) => updates.retain(keeps),
+            Message::Nack(_) | Message::JoinRejected(_) => {}
+        }
+    }
 }
 
 /// A probe.

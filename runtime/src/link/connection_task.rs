@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_lite::future::{or, yield_now};
 use quorate_core::health::Relay;
 use quorate_core::id::{NodeId, Peer};
-use quorate_core::wire::DecodeError;
+use quorate_core::wire::{DecodeError, Message};
 
 use super::external::serving;
 use super::inbound::{ConnectionEnd, ConnectionEvent, Received};
@@ -288,6 +288,20 @@ impl<S: Runtime> ConnectionTask<S> {
         or(read, or(due, cut)).await
     }
 
+    /// A node that may not connect is no member either, whoever says so. Nothing else tells the
+    /// members that a liar invents from real ones.
+    fn without_forbidden_nodes(&self, mut message: Message) -> Message {
+        if let Message::Membership(message) = &mut message
+            && !message.updates().is_empty()
+        {
+            let (settings, me) = (self.context.settings(), self.context.name.node);
+            message.retain_updates(|update| {
+                !update.state.is_live() || update.node == me || settings.allows(&update.node.into())
+            });
+        }
+        message
+    }
+
     async fn pass_on(&mut self, events: ConnectionEvent) -> Option<ConnectionEnd> {
         let peer = self.connection.peer();
         let is_of_member = matches!(
@@ -327,7 +341,7 @@ impl<S: Runtime> ConnectionTask<S> {
             }
             ConnectionEvent::Node(Ok(message), len) => DriverEvent::Received {
                 link: self.connection.id(),
-                message,
+                message: self.without_forbidden_nodes(message),
                 _marker: self.window.admit(len).await,
             },
             // Of a later version. Who sent it lives without an answer.
