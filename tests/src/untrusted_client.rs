@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
 use quorate_runtime::core::time::Time;
-use quorate_runtime::core::transport::{Link, Session};
+use quorate_runtime::core::transport::{Link, Output, Session};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
 use rustls::{
@@ -46,6 +46,18 @@ impl UntrustedClient {
         certificates: Option<&Certificates>,
         meanwhile: impl FnOnce(),
     ) -> io::Result<UntrustedClient> {
+        UntrustedClient::over(TcpStream::connect(address)?, certificates, meanwhile)
+    }
+
+    /// The same over a socket that is connected already.
+    ///
+    /// # Errors
+    /// When the handshake fails.
+    pub fn over(
+        mut socket: TcpStream,
+        certificates: Option<&Certificates>,
+        meanwhile: impl FnOnce(),
+    ) -> io::Result<UntrustedClient> {
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -66,10 +78,10 @@ impl UntrustedClient {
                     .map_err(io::Error::other)?
             }
         };
-        let name = ServerName::try_from("stranger.quorate").map_err(io::Error::other)?;
+        let name = ServerName::try_from("untrusted.quorate").map_err(io::Error::other)?;
         let mut connection =
             ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
-        let mut socket = TcpStream::connect(address)?;
+        socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         connection.write_tls(&mut socket)?;
         connection.read_tls(&mut socket)?;
@@ -92,12 +104,30 @@ impl UntrustedClient {
         self.stream.flush()
     }
 
+    /// Waits for bytes of the node, and passes them to `link`.
+    ///
+    /// # Errors
+    /// When the node closes the connection.
+    pub fn receive(
+        &mut self,
+        link: &mut Link,
+        session: &mut Session,
+        sink: &mut impl FnMut(Output<'_>),
+    ) -> io::Result<()> {
+        let mut received = [0; 4096];
+        let len = self.stream.read(&mut received)?;
+        if len == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        link.receive(Time::ZERO, &received[..len], session, sink);
+        Ok(())
+    }
+
     /// Exchanges hello and resume frames, as a node does, until the link carries the session.
     ///
     /// # Errors
     /// When the node closes the connection.
     pub fn resume(&mut self, link: &mut Link, session: &mut Session) -> io::Result<()> {
-        let mut received = [0; 4096];
         loop {
             let (mut bytes, mut memory) = (Vec::new(), Vec::new());
             while link.transmit(Time::ZERO, session, &mut memory, |it| bytes.extend(it)) > 0 {}
@@ -105,11 +135,7 @@ impl UntrustedClient {
             if link.carries(session) {
                 return Ok(());
             }
-            let len = self.stream.read(&mut received)?;
-            if len == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            link.receive(Time::ZERO, &received[..len], session, &mut |_| {});
+            self.receive(link, session, &mut |_| {})?;
             link.admit(Time::ZERO, session, &mut |_| {});
         }
     }
@@ -119,16 +145,11 @@ impl UntrustedClient {
     /// # Errors
     /// When the node closes the connection before it says hello.
     pub fn process(&mut self, link: &mut Link, session: &mut Session) -> io::Result<u64> {
-        let mut received = [0; 4096];
         loop {
             if let Some(hello) = link.peer() {
                 return Ok(hello.process);
             }
-            let len = self.stream.read(&mut received)?;
-            if len == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            link.receive(Time::ZERO, &received[..len], session, &mut |_| {});
+            self.receive(link, session, &mut |_| {})?;
         }
     }
 

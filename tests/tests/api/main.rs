@@ -32,6 +32,7 @@ mod http;
 mod identities;
 mod levels;
 mod links;
+mod quotas;
 mod rebuild;
 mod recorder;
 mod recovery;

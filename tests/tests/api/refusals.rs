@@ -24,25 +24,27 @@ use quorate_tokio::{
 use tempfile::TempDir;
 
 /// A single-node cluster that untrusted clients connect to.
-struct ProtectedNode {
+pub(crate) struct ProtectedNode {
     _directory: TempDir,
-    test_cluster: TestCluster,
-    node: ClusterNetworkManager,
-    address: SocketAddr,
+    pub(crate) test_cluster: TestCluster,
+    pub(crate) node: ClusterNetworkManager,
+    pub(crate) address: SocketAddr,
 }
 
 impl ProtectedNode {
-    async fn new() -> ProtectedNode {
+    pub(crate) async fn new() -> ProtectedNode {
         ProtectedNode::with_hello_timeout(Duration::from_secs(2)).await
     }
 
     /// Starts a node that waits `hello_timeout` for a client to identify itself.
     async fn with_hello_timeout(hello_timeout: Duration) -> ProtectedNode {
+        ProtectedNode::with(move |config| config.transport.hello_timeout = hello_timeout).await
+    }
+
+    pub(crate) async fn with(adjust: impl FnOnce(&mut Config) + Send + 'static) -> ProtectedNode {
         let directory = tempfile::tempdir().expect("a directory");
         let test_cluster = TestCluster::new(directory.path());
-        let node = test_cluster.node(1, 1).configure(move |config| {
-            config.transport.hello_timeout = hello_timeout;
-        });
+        let node = test_cluster.node(1, 1).configure(adjust);
         let node: ClusterNetworkManager = node.build().await.expect("a node");
         node.start().await.expect("it starts");
         assert_eq!(leader(&node).await, NodeId(1));
@@ -67,7 +69,10 @@ impl ProtectedNode {
     }
 
     /// Runs `act` as an untrusted client, then asserts that the node still commits.
-    async fn survives(&self, act: impl FnOnce(SocketAddr) -> io::Result<()> + Send + 'static) {
+    pub(crate) async fn survives(
+        &self,
+        act: impl FnOnce(SocketAddr) -> io::Result<()> + Send + 'static,
+    ) {
         let address = self.address;
         let acting = tokio::task::spawn_blocking(move || act(address));
         let acted = with_timeout(&TokioRuntime::default(), "the untrusted client", acting).await;
@@ -125,7 +130,11 @@ fn send_raw(
 }
 
 /// A link that introduces itself as `node`, whatever its certificate says.
-fn link_of(node: u64, cluster: &str) -> (Link, Session) {
+pub(crate) fn link_of(node: u64, cluster: &str) -> (Link, Session) {
+    link_with(node, cluster, |_| {})
+}
+
+pub(crate) fn link_with(node: u64, cluster: &str, adjust: fn(&mut Config)) -> (Link, Session) {
     let cluster = ClusterId::new(cluster).expect("a name");
     let address = ([127, 0, 0, 1], 9).into();
     let hello = Hello {
@@ -139,13 +148,15 @@ fn link_of(node: u64, cluster: &str) -> (Link, Session) {
         address,
         generation: None,
     };
-    let config = Config::lan(cluster, NodeId(node), address).transport;
+    let mut config = Config::lan(cluster, NodeId(node), address);
+    adjust(&mut config);
+    let config = config.transport;
     let session = Session::new(config.clone());
     (Link::new(config, hello, None, Time::ZERO), session)
 }
 
 /// All bytes that the link has ready to send.
-fn transmit(link: &mut Link, session: &mut Session) -> Vec<u8> {
+pub(crate) fn transmit(link: &mut Link, session: &mut Session) -> Vec<u8> {
     let (mut bytes, mut memory) = (Vec::new(), Vec::new());
     while link.transmit(Time::ZERO, session, &mut memory, |it| bytes.extend(it)) > 0 {}
     bytes
@@ -175,7 +186,7 @@ fn hello_and_all<const N: usize>(node: u64, frames: [Unnumbered; N]) -> Vec<u8> 
 }
 
 /// The message by which a node joins.
-fn join_of(node: u64) -> Unnumbered {
+pub(crate) fn join_of(node: u64) -> Unnumbered {
     let update = Update {
         node: NodeId(node),
         incarnation: Incarnation::of_boot(1),
@@ -471,7 +482,7 @@ async fn join_cluster_reports_why_a_seed_was_refused() {
 }
 
 /// Connects from a loopback address and sends nothing.
-fn connect_silently(from: [u8; 4], at: SocketAddr) -> io::Result<socket2::Socket> {
+pub(crate) fn connect_silently(from: [u8; 4], at: SocketAddr) -> io::Result<socket2::Socket> {
     use socket2::{Domain, Socket, Type};
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.bind(&SocketAddr::from((from, 0)).into())?;
@@ -601,4 +612,24 @@ async fn announced_messages_of_one_peer_leave_room_for_others() {
         assert_eq!(with_timeout(&runtime, "an answer", sent).await, Ok(()));
     }
     drop(greedy);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keepalives_go_on_while_the_peer_is_silent() {
+    let protected_node = ProtectedNode::with(|config| {
+        config.transport.keepalive_interval = Duration::from_millis(10);
+        config.transport.keepalive_interval_max = Duration::from_millis(10);
+        config.transport.idle_timeout = Duration::from_secs(600);
+    })
+    .await;
+    let names = [format!("client-silent.{CLUSTER}.quorate")];
+    let authority = &protected_node.test_cluster.authority;
+    let certificates = authority.certificates_for(&names);
+    let act = move |at| {
+        let mut client = UntrustedClient::connect(at, Some(&certificates))?;
+        let (mut link, mut session) = link_of(0, CLUSTER);
+        client.resume(&mut link, &mut session)?;
+        (0..10).try_for_each(|_| client.receive(&mut link, &mut session, &mut |_| {}))
+    };
+    protected_node.survives(act).await;
 }
