@@ -205,7 +205,7 @@ impl Identity {
     /// Accepts only these holders, of all that the authorities vouch for: nodes, operators and
     /// clients. The key `allow_only` in `quorate.toml` does the same; with two lists, a holder must
     /// be in both. A node whose identity was restricted in code does not follow changes of its
-    /// files, which would undo that.
+    /// files, which would undo that. Nodes that are not listed also do not become members.
     #[must_use]
     pub fn allow_only<T: Into<Holder>>(mut self, holders: impl IntoIterator<Item = T>) -> Identity {
         self.admission.allowed = Some(holders.into_iter().map(T::into).collect());

@@ -16,9 +16,9 @@ use crate::replicated::driving::Call;
 
 /// Events the mailbox holds; further senders wait.
 pub(crate) const MAILBOX: usize = 1024;
-/// A connection has at most twice as many messages in the mailbox, ...
+/// A [`Window`] ends after this many messages. The mailbox holds two windows of a connection.
 const WINDOW_MESSAGES: usize = 64;
-/// ... and twice as many bytes, and two of the longest messages.
+/// It also ends with the message that reaches this many bytes.
 const WINDOW_BYTES: usize = 1 << 20;
 
 /// The events that the driver receives.
@@ -61,8 +61,8 @@ pub(crate) enum DriverEvent {
     Shutdown,
 }
 
-/// Limits what one connection has in the mailbox, so that a peer that floods the node neither takes
-/// much memory nor makes the messages of others wait for long.
+/// Limits what one connection has in the mailbox. A peer that floods the node then takes little
+/// memory, and delays other peers only briefly.
 ///
 /// One message in each window carries a marker, which the driver drops with it. The next marker
 /// waits for that.

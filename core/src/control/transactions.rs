@@ -38,8 +38,8 @@ pub const DECISIONS_MAX: usize = 64 * 1024;
 const SHARE_MAX: usize = DECISIONS_MAX / 4;
 /// Acknowledged aborts that the state holds of one coordinator.
 const ABORTED_MAX: usize = 4096;
-/// The latest epochs of one node that keep these. Those of all its epochs would take a third of the
-/// largest snapshot.
+/// How many of a node's latest epochs keep their aborts. Without this limit one node could fill a
+/// quarter of the largest snapshot with them.
 const EPOCHS_WITH_ABORTED: usize = 16;
 /// Transactions that one command names.
 pub const NUMBERS_MAX: usize = 1024;

@@ -21,10 +21,10 @@
 //! believes it when its connection to node 2 ends. Node 5 lies that node 2 is dead. Node 1 suspects
 //! node 2, asks it, and gets an answer (`suspicion`). Node 2 itself is believed at once.
 //!
-//! Lies can add up to an incarnation that their victim cannot have reached, and will not rise
-//! above. The victim then sends its own entry, which replaces the belief although it is lower: the
-//! other exception to I1. The lie does not return, because it is too far above. In the same way a
-//! node whose refutations lies have used up counts them from 0 again.
+//! Lies can add up to an incarnation that is too far ahead for their victim to refute. The victim
+//! then sends its own entry, which replaces the belief although it is lower: the other exception to
+//! I1. Members refuse the lie from then on, because it is too far ahead for them, too. A node that
+//! has used up its refutations counts them from 0 again, and corrects the others in the same way.
 //!
 //! An address, a zone, being a witness and the levels known belong to a boot, and are fixed at its
 //! start: they are taken from a higher incarnation only, so that no two tables can disagree about
@@ -58,7 +58,7 @@ const STARTS_LEAP_MAX: u64 = 1 << 20;
 const CLOCK_BOOT_MAX: u64 = 1 << 39;
 /// The same as for starts, for refutations.
 const REFUTATIONS_LEAP_MAX: u64 = 1 << 16;
-/// No node comes to this boot, not even by its own word.
+/// Boots from this one on are refused, even if a node reports one of itself.
 const BOOT_MAX: u64 = CLOCK_BOOT_MAX + CLOCK_BOOT_MAX / 2;
 /// Live members among which one is looked for that can make room.
 const ROOM_SAMPLE: usize = 8;
@@ -97,7 +97,7 @@ fn supersedes(new: (Incarnation, State), old: (Incarnation, State)) -> bool {
     new > old
 }
 
-/// The process starts from one incarnation to another, and the refutations since the last of them.
+/// Counts the process starts between two incarnations, and the refutations since the last start.
 fn leap(from: Incarnation, to: Incarnation) -> (u64, u64) {
     match to.boot().saturating_sub(from.boot()) {
         0 => (0, to.refutations().saturating_sub(from.refutations())),

@@ -516,7 +516,7 @@ impl Membership {
             return;
         };
         let direct = from == alive;
-        // A lower one may correct a lie, which must not leave its address behind.
+        // Only the node's own entry may lower a belief: `believed` may hold a forged address.
         if believed.incarnation.boot() == received.boot() && received >= believed.incarnation {
             let update = Update {
                 incarnation: received,

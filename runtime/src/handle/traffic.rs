@@ -417,7 +417,7 @@ async fn time_out<S: Runtime>(context: &NodeContext<S>, peer: &Peer) -> Result<(
     let since = runtime.now();
     loop {
         let before = peer.link_stats().bytes_sent;
-        // Long enough to replace the connection. In steps, so that a pause of this process is one.
+        // Long enough to replace the connection. A pause of this process ends only one sleep.
         for _ in 0..2 * config.attempts {
             runtime.sleep(config.retry_interval).await;
         }

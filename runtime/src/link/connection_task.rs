@@ -288,8 +288,8 @@ impl<S: Runtime> ConnectionTask<S> {
         or(read, or(due, cut)).await
     }
 
-    /// A node that may not connect is no member either, whoever says so. Nothing else tells the
-    /// members that a liar invents from real ones.
+    /// Drops updates about live nodes that `allow_only` does not list. Only that list distinguishes
+    /// real members from invented ones.
     fn without_forbidden_nodes(&self, mut message: Message) -> Message {
         if let Message::Membership(message) = &mut message
             && !message.updates().is_empty()

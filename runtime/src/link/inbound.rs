@@ -258,7 +258,7 @@ impl InboundContext<'_> {
         let mut request = self.incoming(priority, deadline, to_host.unwrap_or(body), cost);
         request.reply = Some(Reply::to_peer(serving, peer, generation, priority, id));
         match to_host {
-            Some(_) if self.inbox.serving().is_over() || self.peer.is_behind(priority) => {
+            Some(_) if self.inbox.serving().is_over() || self.peer.is_over_quota(priority) => {
                 self.received.events.push(ConnectionEvent::Untaken(request));
             }
             Some(_) => self.deliver(request),

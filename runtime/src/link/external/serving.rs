@@ -57,7 +57,7 @@ pub(in crate::link) fn serve<S: Runtime>(
         return;
     };
     let commands = external.commands.fetch_add(1, Ordering::Relaxed);
-    if commands >= COMMANDS_MAX || peer.is_behind(request.priority) {
+    if commands >= COMMANDS_MAX || peer.is_over_quota(request.priority) {
         external.commands.fetch_sub(1, Ordering::Relaxed);
         let _connection_gone = reply.refuse(&Answered::Busy);
         return;

@@ -23,7 +23,7 @@ impl Peer {
 
     /// Whether a request is to be refused, because the requester leaves too many replies
     /// unacknowledged.
-    pub(crate) fn is_behind(&self, priority: Priority) -> bool {
+    pub(crate) fn is_over_quota(&self, priority: Priority) -> bool {
         self.has_quota(priority) && self.usage.replies_beyond(1) > 0
     }
 
@@ -47,12 +47,12 @@ impl Peer {
                 .then(|| Charge::new(&self.usage, Quota::Replies, body.len() + FRAME_BYTES)),
             body,
         };
-        // Requests that were taken below the quota are answered well beyond it.
+        // Requests that were accepted within the quota get their replies up to twice the quota.
         let is_beyond = |times| has_quota && self.usage.replies_beyond(times) > WAITING_BYTES_MAX;
         if !is_beyond(2) {
             return self.queue_reply(priority, reply(body));
         }
-        // The requester need not wait for its timeout, but that takes memory, too.
+        // Up to three times the quota, a one-byte reply saves the requester its timeout.
         if !is_beyond(3) {
             let short = match body == Answered::Busy.to_body() {
                 true => body,
