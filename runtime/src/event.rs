@@ -69,7 +69,8 @@ pub enum ClusterEvent {
     },
     /// The net change of the member list since the last view: sent when nothing has changed for a
     /// probe period and nobody is suspected, ten periods after the first change at the latest. With
-    /// it a host acts once on ten crashes instead of ten times.
+    /// it a host acts once on ten crashes instead of ten times. After four deaths it waits for two
+    /// periods.
     ViewChanged(View),
     /// Another node leads, or none.
     LeaderChanged {

@@ -5,7 +5,8 @@
 //! the last one. It waits until nothing has changed for one probe period and nobody is suspected,
 //! because where one suspicion has become a death and others still run, more deaths are to come. So
 //! the view of a single crash follows one probe period after the death, and ten simultaneous
-//! crashes share one view.
+//! crashes share one view. After several deaths it waits for two periods, because the probes find
+//! the last of many crashes late.
 //!
 //! Invariants: I1 the views of a node, added up, are its live members at the moment of the last
 //! one. I2 numbers rise by one, and no view is empty. I3 no change waits longer than
@@ -25,6 +26,8 @@ use crate::time::{Deadline, Time, Wake};
 
 /// The longest that a change waits for others to settle, in probe periods.
 const HELD_PERIODS_MAX: u32 = 10;
+/// From this many deaths on, a view expects more.
+const BURST_DEATHS: u32 = 4;
 
 /// The net change of the member list since the last view.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -59,6 +62,8 @@ pub(super) struct Views {
     changes: BTreeMap<NodeId, Change>,
     /// When the first and the last of them happened.
     span: Option<(Time, Time)>,
+    /// How many of them are deaths.
+    deaths: u32,
 }
 
 impl Views {
@@ -71,6 +76,7 @@ impl Views {
             MemberEvent::Died { peer, evidence: _ } => {
                 let change = self.change(now, peer.node, Some(peer.boot));
                 change.has_died |= change.was == Some(peer.boot);
+                self.deaths = self.deaths.saturating_add(1);
             }
             MemberEvent::Left { peer } => {
                 self.change(now, peer.node, Some(peer.boot));
@@ -92,8 +98,9 @@ impl Views {
     fn due(&self, is_calm: bool, period: Duration) -> Option<Time> {
         let (first, last) = self.span?;
         let latest = first + period.saturating_mul(HELD_PERIODS_MAX);
+        let quiet = period * if self.deaths < BURST_DEATHS { 1 } else { 2 };
         Some(if is_calm {
-            (last + period).min(latest)
+            (last + quiet).min(latest)
         } else {
             latest
         })
@@ -102,7 +109,7 @@ impl Views {
     /// The net change, given the members that are live now; `None` if nothing changed.
     fn take(&mut self, live: impl Fn(NodeId) -> Option<Member>) -> Option<View> {
         let mut view = View::default();
-        self.span = None;
+        (self.span, self.deaths) = (None, 0);
         for (node, Change { was, has_died }) in core::mem::take(&mut self.changes) {
             let now = live(node);
             if now.as_ref().map(|member| member.peer().boot) == was {

@@ -191,7 +191,7 @@ fn play(machine: &mut Membership, until: Time) -> Vec<(Time, u64, Message)> {
 /// suspected.
 type Observed = BTreeMap<(NodeId, NodeId), (u64, bool)>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Net {
     now: Time,
     nodes: BTreeMap<NodeId, Membership>,

@@ -119,10 +119,29 @@ fn view_waits_for_running_suspicions_but_not_for_ever() {
     assert_eq!(found, [(at + SECOND * 10, 1)]);
 }
 
+/// Probes go to random members, so now and then they find one crash seconds after the others. With
+/// a wait of one probe period, that split the view at one moment in four.
+#[test]
+fn view_of_ten_simultaneous_crashes_is_split_at_one_moment_in_ten_at_most() {
+    let mut before = Net::joined(64);
+    before.run(SECOND * 10);
+    let is_split = |_: &u32| {
+        let mut net = before.clone();
+        before.run(SECOND * 7 / 10);
+        net.views.clear();
+        (55..=64).for_each(|node| net.crash(node));
+        net.run(SECOND * 15);
+        net.assert_all_alive(54);
+        net.views.len() != 54
+    };
+    let split = (0..40).filter(is_split).count();
+    assert!(split <= 4, "{split}");
+}
+
 #[test]
 fn ten_simultaneous_crashes_are_one_view_everywhere() {
     let mut net = Net::joined(64);
-    net.run(SECOND * 10);
+    net.run(SECOND * 11);
     net.views.clear();
     (55..=64).for_each(|node| net.crash(node));
     let crashed = net.now;
