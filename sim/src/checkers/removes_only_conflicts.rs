@@ -2,19 +2,19 @@
 //! thesis §3.5). A leader only appends. A node's own snapshot keeps the later entries; only a
 //! leader's snapshot replaces the whole log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_core::id::{LogIndex, NodeId, Term};
 use quorate_core::raft::Entry;
 
 use super::Verdict;
 
-/// What a node has written of its log, synced or not.
+/// What a node has written of its log, synced or not, in the order of the indices.
 #[derive(Clone, Debug, Default)]
 struct Log {
-    terms: BTreeMap<LogIndex, Term>,
+    terms: Vec<(LogIndex, Term)>,
     /// The entries themselves, until all checkers have seen them committed.
-    entries: BTreeMap<LogIndex, Entry>,
+    entries: VecDeque<Entry>,
 }
 
 /// The logs of all nodes.
@@ -28,7 +28,7 @@ impl Checker {
     pub fn started(&mut self, node: NodeId, entries: &[Entry]) {
         let log = Log {
             terms: terms(entries).collect(),
-            entries: by_index(entries).collect(),
+            entries: entries.iter().cloned().collect(),
         };
         self.logs.insert(node, log);
     }
@@ -37,7 +37,8 @@ impl Checker {
     /// the node itself may no longer have it.
     #[must_use]
     pub fn entry(&self, node: NodeId, index: LogIndex) -> Option<&Entry> {
-        self.logs.get(&node)?.entries.get(&index)
+        let entries = &self.logs.get(&node)?.entries;
+        entries.get(entries.binary_search_by_key(&index, |it| it.index).ok()?)
     }
 
     /// Drops the entries up to `seen`, which all checkers have seen committed.
@@ -45,8 +46,8 @@ impl Checker {
         let Some(log) = self.logs.get_mut(&node) else {
             return;
         };
-        while let Some(first) = log.entries.first_entry().filter(|it| *it.key() <= seen) {
-            first.remove();
+        while log.entries.front().is_some_and(|it| it.index <= seen) {
+            log.entries.pop_front();
         }
     }
 
@@ -61,7 +62,7 @@ impl Checker {
     /// They differ from the entries it had before.
     pub fn kept(&self, node: NodeId, entries: &[Entry]) -> Verdict {
         let log = self.logs.get(&node);
-        let stands = |(index, term)| log.and_then(|log| log.terms.get(&index)) == Some(&term);
+        let stands = |entry| log.is_some_and(|log| log.terms.binary_search(&entry).is_ok());
         match terms(entries).find(|it| !stands(*it)) {
             None => Ok(()),
             Some((index, _)) => Err(format!(
@@ -80,15 +81,16 @@ impl Checker {
         };
         let log = self.logs.entry(node).or_default();
         let mut over = None;
-        let last = log.terms.last_key_value();
-        if last.is_some_and(|(last, _)| *last >= first.index) {
-            over = log.terms.split_off(&first.index).remove(&first.index);
-            log.entries.split_off(&first.index);
+        while let Some(last) = log.terms.pop_if(|(index, _)| *index >= first.index) {
+            over = Some(last);
+        }
+        while log.entries.back().is_some_and(|it| it.index >= first.index) {
+            log.entries.pop_back();
         }
         log.terms.extend(terms(entries));
-        log.entries.extend(by_index(entries));
+        log.entries.extend(entries.iter().cloned());
         must!(
-            over != Some(first.term),
+            over != Some((first.index, first.term)),
             "{node} cuts its log at {}, where it already held the entry of term {}",
             first.index,
             first.term
@@ -98,10 +100,6 @@ impl Checker {
 
 fn terms(entries: &[Entry]) -> impl Iterator<Item = (LogIndex, Term)> {
     entries.iter().map(|entry| (entry.index, entry.term))
-}
-
-fn by_index(entries: &[Entry]) -> impl Iterator<Item = (LogIndex, Entry)> {
-    entries.iter().map(|entry| (entry.index, entry.clone()))
 }
 
 #[cfg(test)]
