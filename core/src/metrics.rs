@@ -208,6 +208,8 @@ const TABLE: &[Definition<Metrics>] = &[
         "Messages received that spread what nodes know of each other."),
     counter(Topology, "topology_changes", |m| m.membership.changes,
         "Changes of the member list."),
+    counter(Topology, "hearsay_ignored", |m| m.membership.hearsay_ignored,
+        "Reports of members ignored because too many have never been in contact with this node."),
     counter(Topology, "partition_detections", |m| m.health.partition_detections,
         "Times a whole cluster was found to be partitioned."),
     counter(Topology, "partition_heals", |m| m.health.partition_heals,

@@ -173,6 +173,8 @@ mod list {
         BelievesOneWord => "believes-one-word",
         /// A member that answers is declared dead because others say so.
         BelievesOthersOverAnswers => "believes-others-over-answers",
+        /// A node takes any number of members that have never been in contact with it.
+        TakesAllHearsay => "takes-all-hearsay",
         /// A suspect who does not refute is never declared dead.
         SuspicionNeverExpires => "suspicion-never-expires",
         /// A suspect is declared dead at once.

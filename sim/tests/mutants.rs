@@ -14,14 +14,15 @@ use quorate_sim::{mutants, shrink, swarm};
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// These take hundreds of seeds; `sim soak --mutants` finds them in an optimised build. The second
-/// needs a hostile peer, and the scenario `hostile-peers` catches it. `suspicion-never-expires` has
-/// its own test.
-const RARE: [&str; 7] = [
+/// needs a hostile peer, and the scenario `hostile-peers` catches it. `suspicion-never-expires` and
+/// `takes-all-hearsay` have their own tests.
+const RARE: [&str; 8] = [
     "rejoin-reaches-nobody",
     "believes-others-over-answers",
     "saves-for-former-holder",
     "saves-without-backup",
     "suspicion-never-expires",
+    "takes-all-hearsay",
     "unreachable-never-published",
     "witness-keeps-leadership",
 ];
@@ -60,6 +61,23 @@ fn suspicion_that_never_expires_is_caught() {
     plan.mutant = Some("suspicion-never-expires".to_string());
     let violation = des::run(&plan, Options::default()).violation;
     assert_eq!(violation.map(|it| it.checker), Some("crash_is_noticed"));
+}
+
+#[test]
+fn node_that_takes_all_invented_members_is_caught() {
+    let text = r#"
+        scenario "invented"
+        nodes 4
+        voters 3
+        attack invented-members
+        at 5s hostile n4 for 5s
+        end at 12s
+    "#;
+    let mut plan = Plan::from_text("the test", text).expect("a plan");
+    assert_eq!(des::run(&plan, Options::default()).violation, None);
+    plan.mutant = Some("takes-all-hearsay".to_string());
+    let violation = des::run(&plan, Options::default()).violation;
+    assert_eq!(violation.map(|it| it.checker), Some("hostile_peer"));
 }
 
 #[test]

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use quorate_core::id::{ClusterId, Incarnation, NodeId, Peer};
 use quorate_core::level::LevelRange;
 use quorate_core::membership::{
-    self, Input, JoinReply, Lifeguard, Me, MemberEvent, Membership, Message, Output, Ping, State,
-    UPDATES_MAX, Update,
+    self, Gossip, Input, JoinReply, Lifeguard, Me, MemberEvent, Membership, Message, Output, Ping,
+    State, UPDATES_MAX, Update,
 };
 use quorate_core::node::Config;
 use quorate_core::seed::{Seed, Stream};
@@ -163,12 +163,19 @@ impl Machine for Ours {
         self.step(now, Input::Started, out);
         let me = number(self.machine.members().next().expect("itself").node);
         let seed_node = usize::from(me == 0);
+        let address = address(seed_node);
+        self.step(now, Input::Seek { address }, out);
         self.link_up(now, seed_node, true, out);
         let updates: Vec<Update> = (0..size).map(alive).collect();
         for page in updates.chunks(UPDATES_MAX) {
             let (updates, more) = (page.to_vec(), true);
             let message = Message::JoinReply(JoinReply { updates, more });
             let from = node_id(seed_node);
+            self.step(now, Input::Received { from, message }, out);
+        }
+        // A real node is in contact with all members of a cluster this small.
+        for from in (0..size).filter(|_| size <= 64).map(node_id) {
+            let message = Message::Gossip(Gossip { updates: vec![] });
             self.step(now, Input::Received { from, message }, out);
         }
         out.sends.clear();

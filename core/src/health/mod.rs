@@ -791,16 +791,12 @@ impl Health {
         if mutant!(UnreachableNeverPublished) {
             return;
         }
-        let list: BTreeSet<NodeId> = self
-            .unreachable
-            .iter()
-            .copied()
-            .take(UNREACHABLE_MAX)
-            .collect();
-        let is_kept = mutant!(UnreachableNeverWithdrawn) && list.is_empty();
-        if list == self.published || is_kept {
+        let list = || self.unreachable.iter().take(UNREACHABLE_MAX);
+        let is_kept = mutant!(UnreachableNeverWithdrawn) && self.unreachable.is_empty();
+        if list().eq(&self.published) || is_kept {
             return;
         }
+        let list: BTreeSet<NodeId> = list().copied().collect();
         self.stats.lists_published += 1;
         out.push(Output::Publish(encode(&list)));
         self.published = list;

@@ -67,6 +67,7 @@ impl Membership {
         }
         self.rejoin.links.up(peer, address);
         self.prober.on_link_up(peer);
+        self.on_contact(now, peer.node);
         if dialed {
             self.rejoin.learn_alias(address, peer.node);
             let live = self

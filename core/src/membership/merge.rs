@@ -30,9 +30,7 @@
 //! start: they are taken from a higher incarnation only, so that no two tables can disagree about
 //! them for good.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::time::Duration;
 
 use super::health::WRONGLY_ACCUSED;
 use super::message::{Evidence, State, Update};
@@ -62,35 +60,9 @@ const REFUTATIONS_LEAP_MAX: u64 = 1 << 16;
 const BOOT_MAX: u64 = CLOCK_BOOT_MAX + CLOCK_BOOT_MAX / 2;
 /// Live members among which one is looked for that can make room.
 const ROOM_SAMPLE: usize = 8;
-/// This many members may be learnt from one other member in [`INTRODUCTION_PERIODS`], or as many as
-/// are known from elsewhere: a cluster that starts grows from several sides.
-const INTRODUCED_MAX: usize = 256;
-/// In probe periods.
-const INTRODUCTION_PERIODS: u32 = 60;
 /// The connection to a boot that is over ends within as many probe periods. What was said earlier
 /// was no news but a lie.
 const POSTPONED_PERIODS: u32 = 30;
-
-/// How many members were learnt from each other member lately.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Introductions {
-    counts: BTreeMap<NodeId, usize>,
-    since: Time,
-}
-
-impl Introductions {
-    /// Counts one more learnt from `from`; false when those were too many for now.
-    fn count(&mut self, now: Time, from: NodeId, size: usize, span: Duration) -> bool {
-        if now.since(self.since) >= span {
-            self.counts.clear();
-            self.since = now;
-        }
-        let count = self.counts.entry(from).or_default();
-        let is_allowed = *count < size.saturating_sub(*count).max(INTRODUCED_MAX);
-        *count += usize::from(is_allowed);
-        is_allowed
-    }
-}
 
 /// True when the belief `new` overrides `old`.
 fn supersedes(new: (Incarnation, State), old: (Incarnation, State)) -> bool {
@@ -195,12 +167,15 @@ impl Membership {
         let Some(known) = self.table.known(update.node) else {
             if from == update.node && !self.table.has_room(from) {
                 self.make_room(now, out);
-            } else if !self.may_introduce(now, from, node) {
+            } else if !self.admit_hearsay(now, from, &update, out) {
                 return true;
             }
             let room = self.table.has_room(update.node);
             if room {
                 self.adopt(now, from, None, update, out);
+                if self.rejoin.links.contains(node) {
+                    self.on_contact(now, node);
+                }
             }
             return room;
         };
@@ -221,7 +196,9 @@ impl Membership {
             && !is_possible_leap(received.0, held.0)
             && (received.0.boot() == held.0.boot() || !self.is_connected(node));
         if supersedes(received, held) || is_lenient || is_taken_back || is_corrected {
-            self.adopt(now, from, Some(known), update, out);
+            if known.state.is_live() || self.admit_hearsay(now, from, &update, out) {
+                self.adopt(now, from, Some(known), update, out);
+            }
         } else if received == held && update.state == State::Suspect {
             self.confirm(update.node, update.evidence);
         } else if received == held {
@@ -231,17 +208,6 @@ impl Membership {
             self.suspicions.on_declared_dead(node);
         }
         true
-    }
-
-    /// Whether one more member that is unknown here may be learnt from `from`. The members that a
-    /// liar invents take the probes from those that exist.
-    fn may_introduce(&mut self, now: Time, from: NodeId, node: NodeId) -> bool {
-        if from == node || self.joining_through == Some(from) {
-            return true;
-        }
-        let size = usize::try_from(self.table.size()).unwrap_or(usize::MAX);
-        let span = self.config.probe_interval * INTRODUCTION_PERIODS;
-        self.introductions.count(now, from, size, span)
     }
 
     /// Whether a node can have come to an incarnation since it was last heard of. Otherwise one lie
@@ -388,8 +354,7 @@ impl Membership {
     /// if the member turns out to be alive.
     #[must_use]
     pub fn is_unconfirmed(&self, node: NodeId) -> bool {
-        let believed = self.table.update(node);
-        let evidence = believed.and_then(|update| update.evidence);
+        let evidence = self.table.evidence(node);
         evidence.is_some_and(|it| it.names().eq([self.me.node]))
     }
 
@@ -523,6 +488,11 @@ impl Membership {
             return update.incarnation > self.incarnation;
         }
         let is_later_boot = update.incarnation.boot() > self.incarnation.boot();
+        let told_at = self.later_boot_told_by.get(&from).filter(|_| is_later_boot);
+        if told_at.is_some_and(|at| now.since(*at) < self.config.probe_timeout) {
+            // The sender repeats its belief in reply to each correction.
+            return false;
+        }
         if is_later_boot && !self.has_forgotten_boot(now, from) {
             return true;
         }

@@ -20,6 +20,7 @@ mod event;
 mod exchange;
 mod flap_damping;
 mod health;
+mod hearsay;
 mod indirect_probe;
 mod lifecycle;
 mod merge;
@@ -53,9 +54,9 @@ use serde::{Deserialize, Serialize};
 use exchange::Early;
 use flap_damping::FlapDamping;
 use health::Health;
+use hearsay::Hearsay;
 use indirect_probe::Relays;
 use lifecycle::Lifecycle;
-use merge::Introductions;
 use probe::Prober;
 pub use rejoin::DISCOVERED_MAX;
 use rejoin::Rejoin;
@@ -290,6 +291,8 @@ pub struct Stats {
     pub syncs: u64,
     /// Member events reported.
     pub changes: u64,
+    /// Updates ignored because too many members were known only by hearsay.
+    pub hearsay_ignored: u64,
 }
 
 /// The membership machine of one node.
@@ -324,7 +327,7 @@ pub struct Membership {
     postponed: BTreeMap<NodeId, (Time, NodeId, Update)>,
     /// Members whose last connection has just ended, and until when they count as connected.
     lost_links: Timers<NodeId>,
-    introductions: Introductions,
+    hearsay: Hearsay,
     /// Who says that this node has run in a later boot, and when it last did.
     later_boot_told_by: BTreeMap<NodeId, Time>,
     /// No large leap of an incarnation is believed before.
@@ -370,7 +373,7 @@ impl Membership {
             unknown_peer_allowed_at: Time::ZERO,
             postponed: BTreeMap::new(),
             lost_links: Timers::default(),
-            introductions: Introductions::default(),
+            hearsay: Hearsay::default(),
             later_boot_told_by: BTreeMap::new(),
             leap_allowed_at: Time::ZERO,
             removed: BTreeSet::new(),
@@ -477,7 +480,9 @@ impl Membership {
     /// Puts a member into the list, for the tests of those who read it.
     #[cfg(test)]
     pub(crate) fn set_member(&mut self, member: Member) {
+        let node = member.node;
         self.table.set(member, None);
+        self.table.end_hearsay(node);
     }
 
     /// What is believed of one node.
@@ -538,7 +543,10 @@ impl Membership {
             .on_contact(now, self.config.probe_interval);
         match self.lifecycle {
             Lifecycle::Waiting => {}
-            Lifecycle::Running => self.on_message(now, from, message, out),
+            Lifecycle::Running => {
+                self.on_message(now, from, message, out);
+                self.on_contact(now, from);
+            }
             Lifecycle::Leaving | Lifecycle::Gone => {
                 self.on_received_after_leave(from, &message, out);
             }

@@ -236,9 +236,16 @@ impl Membership {
         }
         probe.nacks.push(from);
         self.stats.nacks += 1;
-        if probe.nacks.len() == probe.relays.len() {
-            self.conclude(now, out);
+        if probe.nacks.len() < probe.relays.len() {
+            return;
         }
+        let target = probe.target;
+        if self.may_be_invented(target) {
+            // Otherwise such probes would keep this node from those that can improve its health.
+            self.health.improve();
+            self.prober.period.set(now);
+        }
+        self.conclude(now, out);
     }
 
     /// The last connection to a node broke: probe it next, at once when no probe is outstanding.
@@ -308,17 +315,7 @@ impl Membership {
             .probe_interval
             .saturating_sub(self.config.probe_timeout);
         self.prober.period.set(now + self.pace(now, rest));
-        let count = self.config.indirect_relays;
-        // Twice as many are drawn, so that enough are left without those who are suspect
-        // themselves.
-        let drawn = self
-            .table
-            .live()
-            .sample(count * 2, Some(target), &mut self.random);
-        let well = drawn.into_iter().filter(|relay| {
-            !self.suspicions.is_held(*relay) && self.lost_links.moment(relay).is_none()
-        });
-        let relays: Vec<NodeId> = well.take(count).collect();
+        let relays = self.draw_relays(target);
         for relay in &relays {
             let first = self.accusation(*relay);
             let updates = self.piggyback(first);
@@ -332,6 +329,21 @@ impl Membership {
         if let Some(probe) = self.prober.outstanding.as_mut() {
             probe.relays = relays;
         }
+    }
+
+    /// Draws relays that are not suspect. Those that may be invented are the last resort.
+    fn draw_relays(&mut self, target: NodeId) -> Vec<NodeId> {
+        let count = self.config.indirect_relays;
+        // More are drawn, so that enough are left.
+        let drawn = count * 2 + self.possibly_invented();
+        let live = self.table.live();
+        let mut relays = live.sample(drawn, Some(target), &mut self.random);
+        relays.retain(|it| !self.suspicions.is_held(*it) && self.lost_links.moment(it).is_none());
+        if !relays.iter().all(|it| self.may_be_invented(*it)) {
+            relays.retain(|it| !self.may_be_invented(*it));
+        }
+        relays.truncate(count);
+        relays
     }
 
     /// The end of a probe period: concludes the last probe, starts the next.
@@ -439,7 +451,12 @@ impl Membership {
             is_refused,
         });
         let (timeout, interval) = (self.config.probe_timeout, self.config.probe_interval);
-        self.prober.probe_timeout.set(now + self.pace(now, timeout));
+        // The relays judge a member that may be invented, whatever this node's health.
+        let timeout = match self.may_be_invented(target) {
+            true => timeout,
+            false => self.pace(now, timeout),
+        };
+        self.prober.probe_timeout.set(now + timeout);
         self.prober.period.set(now + self.pace(now, interval));
         self.stats.pings += 1;
         let first = self.accusation(target);

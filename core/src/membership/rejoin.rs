@@ -48,6 +48,16 @@ impl Links {
         end.is_some_and(|(boot, _)| *boot == peer.boot)
     }
 
+    /// Whether a connection to any boot of a node is up.
+    pub(super) fn contains(&self, node: NodeId) -> bool {
+        self.ends.contains_key(&node)
+    }
+
+    /// How many peers are connected.
+    pub(super) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
     /// The last connection to `node` is gone.
     pub(super) fn down(&mut self, node: NodeId) {
         if let Some((_, address)) = self.ends.remove(&node)
@@ -74,7 +84,10 @@ pub(super) struct Rejoin {
     pub(super) links: Links,
     seeds: Vec<Seed>,
     next_seed: usize,
-    last_dead: NodeId,
+    /// The dead member dialled last, of those that have been in contact and of those known by
+    /// hearsay. The two groups take turns, so that invented members do not delay a healing.
+    last_dead: [NodeId; 2],
+    is_turn_of_hearsay: bool,
     timer: Timer,
     /// The pause after the next firing.
     pause: Option<Duration>,
@@ -89,7 +102,8 @@ impl Rejoin {
             links: Links::default(),
             seeds: Vec::new(),
             next_seed: 0,
-            last_dead: NodeId(0),
+            last_dead: [NodeId(0); 2],
+            is_turn_of_hearsay: false,
             timer: Timer::stopped(),
             pause: None,
             looked_at: None,
@@ -136,6 +150,11 @@ impl Rejoin {
             seed.node = Some(node);
             self.looked_at = None;
         }
+    }
+
+    /// Whether a node has answered at the address of a seed.
+    pub(super) fn is_seed(&self, node: NodeId) -> bool {
+        self.seeds.iter().any(|seed| seed.node == Some(node))
     }
 
     /// Its addresses are no longer seeds.
@@ -315,8 +334,13 @@ impl Membership {
     /// a live member.
     fn next_dead(&mut self, chosen: &[SocketAddr]) -> Option<SocketAddr> {
         for _ in 0..self.table.dead().len().min(LOOKED_AT_MAX) {
-            let node = self.table.dead_after(self.rejoin.last_dead)?;
-            self.rejoin.last_dead = node;
+            let turn = self.rejoin.is_turn_of_hearsay;
+            self.rejoin.is_turn_of_hearsay = !turn;
+            let node = [turn, !turn].into_iter().find_map(|is_hearsay| {
+                let last = &mut self.rejoin.last_dead[usize::from(is_hearsay)];
+                *last = self.table.dead_after(*last, is_hearsay)?;
+                Some(*last)
+            })?;
             let address = self.table.known(node)?.address;
             let taken = self.table.is_live_at(address) || address == self.me.address;
             if !taken && !chosen.contains(&address) {

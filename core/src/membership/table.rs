@@ -80,6 +80,8 @@ struct Entry {
     /// Its place in the probe order.
     slot: Option<u16>,
     state: State,
+    /// Only others have reported it: see [`hearsay`](super::hearsay).
+    is_hearsay: bool,
 }
 
 /// What is believed of a member, without its zone.
@@ -102,6 +104,10 @@ impl Known {
 }
 
 impl Entry {
+    fn written(&self) -> u64 {
+        self.rare.as_ref().map_or(0, |rare| rare.written)
+    }
+
     fn known(&self, node: NodeId) -> Known {
         Known {
             node,
@@ -162,6 +168,8 @@ pub(super) struct Table {
     addresses: BTreeMap<u64, u32>,
     dead: BTreeSet<NodeId>,
     tombstones: BTreeSet<(u64, NodeId)>,
+    /// How many live members are known only by hearsay.
+    hearsay_live: usize,
     changes: u64,
 }
 
@@ -177,6 +185,7 @@ impl Table {
             addresses: BTreeMap::new(),
             dead: BTreeSet::new(),
             tombstones: BTreeSet::new(),
+            hearsay_live: 0,
             changes: 0,
         };
         table.set(me, None);
@@ -235,10 +244,31 @@ impl Table {
         &self.dead
     }
 
-    /// The dead member after `cursor`, round robin.
-    pub(super) fn dead_after(&self, cursor: NodeId) -> Option<NodeId> {
-        let rest = (Bound::Excluded(cursor), Bound::Unbounded);
-        self.dead.range(rest).next().or(self.dead.first()).copied()
+    /// The dead member after `cursor`, round robin among those known by hearsay, or among the rest.
+    pub(super) fn dead_after(&self, cursor: NodeId, is_hearsay: bool) -> Option<NodeId> {
+        let rest = self.dead.range((Bound::Excluded(cursor), Bound::Unbounded));
+        let mut all = rest.chain(self.dead.range(..=cursor)).copied();
+        all.find(|node| self.is_hearsay(*node) == is_hearsay)
+    }
+
+    /// Whether a member is known only by hearsay.
+    pub(super) fn is_hearsay(&self, node: NodeId) -> bool {
+        self.entries.get(&node).is_some_and(|it| it.is_hearsay)
+    }
+
+    /// How many live members are known only by hearsay.
+    pub(super) fn hearsay_live(&self) -> usize {
+        self.hearsay_live
+    }
+
+    /// Notes that a member exists. True if it was known only by hearsay until now.
+    pub(super) fn end_hearsay(&mut self, node: NodeId) -> bool {
+        let Some(entry) = self.entries.get_mut(&node).filter(|it| it.is_hearsay) else {
+            return false;
+        };
+        entry.is_hearsay = false;
+        self.hearsay_live -= usize::from(entry.state.is_live());
+        true
     }
 
     /// Grows with every change.
@@ -266,6 +296,11 @@ impl Table {
             .map(|(node, entry)| entry.to_update(*node))
     }
 
+    /// The evidence against a member that is suspect or dead.
+    pub(super) fn evidence(&self, node: NodeId) -> Option<&Evidence> {
+        self.entries.get(&node)?.rare.as_ref()?.evidence.as_ref()
+    }
+
     /// Replaces the evidence against a member.
     pub(super) fn set_evidence(&mut self, node: NodeId, evidence: Evidence) {
         let rare = self
@@ -277,12 +312,15 @@ impl Table {
         }
     }
 
-    /// Replaces what is believed of `member.node`.
+    /// Replaces what is believed of `member.node`. A new member is known by hearsay at first.
     pub(super) fn set(&mut self, member: Member, evidence: Option<Evidence>) {
         let node = member.node;
         self.changes += 1;
+        let old = self.entries.get(&node);
+        let is_hearsay = old.map_or(node != self.me, |it| it.is_hearsay);
+        let is_new = old.is_none();
         let slot = self.unindex(node);
-        if !self.entries.contains_key(&node) && self.entries.len() >= MEMBERS_MAX {
+        if is_new && self.entries.len() >= MEMBERS_MAX {
             self.forget_oldest();
         }
         let written = if member.state.is_live() {
@@ -300,6 +338,7 @@ impl Table {
             rare: (!is_plain).then(|| Box::new(Rare { evidence, written })),
             slot,
             state: member.state,
+            is_hearsay,
         };
         self.entries.insert(node, entry);
         self.index(node);
@@ -323,11 +362,11 @@ impl Table {
                 .addresses
                 .entry(number_of(entry.address.get()))
                 .or_insert(0) += 1;
+            self.hearsay_live += usize::from(entry.is_hearsay);
             self.live.insert(node, &mut self.entries);
             return;
         }
-        let written = entry.rare.as_ref().map_or(0, |rare| rare.written);
-        self.tombstones.insert((written, node));
+        self.tombstones.insert((entry.written(), node));
         if entry.state == State::Dead {
             self.dead.insert(node);
         }
@@ -345,6 +384,7 @@ impl Table {
             return None;
         }
         if entry.state.is_live() {
+            self.hearsay_live -= usize::from(entry.is_hearsay);
             let number = number_of(entry.address.get());
             if let Some(count) = self.addresses.get_mut(&number) {
                 *count -= 1;
@@ -353,8 +393,7 @@ impl Table {
                 }
             }
         } else {
-            let written = entry.rare.as_ref().map_or(0, |rare| rare.written);
-            self.tombstones.remove(&(written, node));
+            self.tombstones.remove(&(entry.written(), node));
             self.dead.remove(&node);
         }
         entry.slot
@@ -424,7 +463,7 @@ mod tests {
         let mut table = Table::new(member(0, State::Alive), 2);
         (1..=3).for_each(|n| table.set(member(n, State::Dead), None));
         assert_eq!(table.member(NodeId(1)), None);
-        assert_eq!(table.dead_after(NodeId(2)), Some(NodeId(3)));
-        assert_eq!(table.dead_after(NodeId(3)), Some(NodeId(2)));
+        assert_eq!(table.dead_after(NodeId(2), true), Some(NodeId(3)));
+        assert_eq!(table.dead_after(NodeId(3), true), Some(NodeId(2)));
     }
 }

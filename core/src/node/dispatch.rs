@@ -492,6 +492,10 @@ impl Node {
                 if self.is_admitted(peer.node) {
                     next.push(Work::Raft(raft::Input::PeerUp { node: peer.node }));
                 }
+                if self.membership.is_hearsay(node) {
+                    // From now on it may get sessions and a vote.
+                    next.push(Work::Placement(placement::Input::Changed));
+                }
             }
             links::Output::Down { peer } => {
                 actions.push(Action::Notify(Notice::LinkDown { peer }));

@@ -56,7 +56,11 @@ impl SessionPlacement {
             return self.review.set(at + RETRY);
         }
         let is_acquainted = now >= since + ACQUAINTANCE;
-        let members = cluster.membership.members().map(|it| (it.node, it));
+        // A member that may be invented gets nothing. It keeps what an earlier leader gave it.
+        let holds = |node| buckets.holders().keys().any(|it| it.node == node);
+        let counts = |it: &Member| !cluster.membership.is_hearsay(it.node) || holds(it.node);
+        let members = cluster.membership.members().filter(counts);
+        let members = members.map(|it| (it.node, it));
         let members: BTreeMap<NodeId, Member> = members.collect();
         let mut plan = Plan::new(&members, buckets, is_acquainted);
         let placement = cluster.state.placement();

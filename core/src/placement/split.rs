@@ -16,7 +16,8 @@
 //!
 //! * I1. Two sides that each see the other as lost, with the same members, are never both advised
 //!   to go on.
-//! * I2. Nothing is advised while things change; if they do for too long, everybody stops.
+//! * I2. Nothing is advised while things change; if they do for too long, everybody stops. For
+//!   [`Strategy::LogBacked`] only what happens to voters counts as a change.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -111,6 +112,8 @@ pub(super) struct Advisor {
     strategy: Strategy,
     view: View,
     reachable: BTreeSet<NodeId>,
+    /// This node had a quorum at the last look.
+    had_quorum: bool,
     advised: Verdict,
     look: Timer,
 }
@@ -126,6 +129,7 @@ impl Advisor {
                 unstable: Time::ZERO,
             },
             reachable: BTreeSet::new(),
+            had_quorum: false,
             advised: Verdict::GoOn,
             look: Timer::stopped(),
         }
@@ -139,8 +143,13 @@ impl Advisor {
         // Without a lost member there is nothing to advise, and the sets need not be made.
         let has_suspects = cluster.membership.has_suspects();
         let has_lost = cluster.membership.lost() > 0 || has_suspects && !cluster.has_quorum;
+        // Strategies that count nodes need every member (I1). The quorum depends on voters alone,
+        // so no other member can stop everybody by coming and going, or by inventing ones that do.
+        let counts_nodes = self.strategy != Strategy::LogBacked;
+        let matters = |node: &NodeId| counts_nodes || cluster.voters.contains(*node);
         if !has_lost && self.advised == Verdict::GoOn {
-            if !self.reachable.is_empty() {
+            let was_any_lost = || self.view.members.difference(&self.reachable).any(matters);
+            if !self.reachable.is_empty() && (counts_nodes || was_any_lost()) {
                 // All are back, which is a change as well.
                 self.view.changed = now;
                 self.reachable.clear();
@@ -160,20 +169,26 @@ impl Advisor {
             members.filter(|it| it.state != State::Left && !removed.contains_key(&it.node));
         let (mut all, mut reachable) = (BTreeSet::new(), BTreeSet::new());
         for member in members {
-            all.insert(member.node);
-            if member.state == State::Alive || member.state.is_live() && cluster.has_quorum {
-                reachable.insert(member.node);
+            if matters(&member.node) || !cluster.membership.is_hearsay(member.node) {
+                all.insert(member.node);
+                if member.state == State::Alive || member.state.is_live() && cluster.has_quorum {
+                    reachable.insert(member.node);
+                }
             }
         }
-        if (&all, &reachable) != (&self.view.members, &self.reachable) {
+        let has_changed = all.symmetric_difference(&self.view.members).any(matters)
+            || reachable.symmetric_difference(&self.reachable).any(matters);
+        if has_changed {
             let is_first = self.view.members.is_empty();
             if is_first || now.since(self.view.changed) >= STABLE_AFTER {
                 self.view.unstable = now;
             }
             self.view.changed = now;
-            (self.view.members, self.reachable) = (all, reachable);
         }
-        self.view.has_quorum = cluster.has_quorum;
+        (self.view.members, self.reachable) = (all, reachable);
+        // One look that falls into an election does not lose the quorum.
+        let had_quorum = core::mem::replace(&mut self.had_quorum, cluster.has_quorum);
+        self.view.has_quorum = cluster.has_quorum || had_quorum;
         self.look.set(now + LOOK);
         let verdict = decide(&self.view, &self.reachable, self.strategy, now);
         if verdict != self.advised && verdict != Verdict::Wait {

@@ -981,6 +981,41 @@ fn split_brain_advice_waits_anew_after_each_loss_of_the_majority() {
     }
 }
 
+#[test]
+fn learner_that_comes_and_goes_stops_everybody_only_if_nodes_are_counted() {
+    for (strategy, third, stops) in [
+        (Strategy::LogBacked, MemberState::Alive, false),
+        (Strategy::LogBacked, MemberState::Dead, false),
+        (Strategy::KeepMajority, MemberState::Dead, true),
+    ] {
+        let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
+        fixture.placer.advisor = Advisor::new(strategy);
+        for (node, state) in [(2, MemberState::Alive), (3, third)] {
+            fixture.set_member(peer(node, 1), state, |_| {});
+        }
+        let states = [MemberState::Alive, MemberState::Dead].into_iter().cycle();
+        let mut out = (0..30)
+            .zip(states)
+            .flat_map(|(secs, state)| outputs(&mut fixture, secs * 1000, ended(peer(4, 1), state)));
+        let is_advice = |it| matches!(it, Output::Notify(Notice::Advice { .. }));
+        assert_eq!(out.any(is_advice), stops, "{strategy:?}, {third:?}");
+    }
+}
+
+#[test]
+fn quorum_must_be_missing_at_two_looks_before_a_node_is_advised_to_stop() {
+    let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
+    fixture.set_member(peer(3, 1), MemberState::Dead, |_| {});
+    let mut advisor = Advisor::new(Strategy::LogBacked);
+    let advised_at = (0..30).filter(|secs| {
+        let (mut cluster, mut out) = (fixture.cluster(), Vec::new());
+        cluster.has_quorum = *secs != 15 && *secs < 20;
+        advisor.review(Time::from_millis(secs * 1000), &cluster, &mut out);
+        !out.is_empty()
+    });
+    assert_eq!(advised_at.collect::<Vec<_>>(), [21]);
+}
+
 mod restarts {
     use super::*;
     use crate::control::{RestartEnd, RestartOrder};

@@ -267,7 +267,9 @@ impl VoterManagement {
         }
         let learners = cluster.live().filter(|it| {
             let is_voter = cluster.voters.contains(it.node);
-            !is_voter && !cluster.is_unwanted(it.node) && !self.not_ready.contains_key(&it.node)
+            let is_ready =
+                !self.not_ready.contains_key(&it.node) && !cluster.membership.is_hearsay(it.node);
+            !is_voter && !cluster.is_unwanted(it.node) && is_ready
         });
         learners.collect()
     }

@@ -4,6 +4,7 @@
 //! The file is a hint. It is replaced whole and never synced: one that is missing or damaged costs
 //! nothing but what its lines would have found.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -50,8 +51,14 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         let Some(view) = context.view() else {
             continue;
         };
-        let (left, there): (Vec<_>, Vec<_>) =
+        let (left, mut there): (Vec<_>, Vec<_>) =
             view.members.iter().partition(|it| it.state == State::Left);
+        if there.len() > ADDRESSES_MAX {
+            // Members that have answered come first: the others may be invented.
+            let measured = view.links.iter().filter(|it| it.latency.samples > 0);
+            let measured: BTreeSet<NodeId> = measured.map(|it| it.node).collect();
+            there.sort_by_key(|it| !measured.contains(&it.node));
+        }
         let me = context.name.node;
         let others = there.iter().filter(|it| it.node != me);
         let mut known: Vec<SocketAddr> = others.map(|it| it.address).collect();

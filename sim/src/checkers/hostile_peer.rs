@@ -1,10 +1,12 @@
 //! A hostile peer without a vote does no harm. While it is the only fault, honest nodes see each
 //! other as live, the voters stay the same, it never gets the clients' role, writes are decided,
-//! and memory stays bounded.
+//! and memory stays bounded. The members that it invents get no sessions, and no honest node is
+//! advised to stop.
 
 use std::collections::BTreeSet;
 
 use quorate_core::id::{NodeId, Peer};
+use quorate_core::placement::split::{Strategy, Verdict as Advice};
 use quorate_core::voters::Voters;
 
 use super::Verdict;
@@ -85,6 +87,28 @@ impl Checker {
     }
 }
 
+/// `by` sees these holders of session buckets, in a cluster of `nodes` real nodes.
+///
+/// # Errors
+/// An invented member holds a bucket.
+pub fn check_holders(by: Peer, mut holders: impl Iterator<Item = Peer>, nodes: u64) -> Verdict {
+    match holders.find(|it| it.node.0 > nodes) {
+        None => Ok(()),
+        Some(holder) => Err(format!("{by} sees sessions on the invented {holder}")),
+    }
+}
+
+/// An honest node gets advice. A liar can mislead the strategies that count nodes.
+///
+/// # Errors
+/// The default strategy advises it to stop.
+pub fn advised(node: NodeId, strategy: Strategy, advice: Advice) -> Verdict {
+    must!(
+        (strategy, advice) != (Strategy::LogBacked, Advice::Stop),
+        "{node} is advised to stop"
+    )
+}
+
 /// A node holds this many bytes.
 ///
 /// # Errors
@@ -127,6 +151,10 @@ mod tests {
                 .is_err()
         );
         assert!(checker.check_primary(one, Some(two)).is_err());
+        assert!(check_holders(one, [one, two].into_iter(), 2).is_ok());
+        assert!(check_holders(one, [one, peer(3)].into_iter(), 2).is_err());
+        assert!(advised(one.node, Strategy::LogBacked, Advice::GoOn).is_ok());
+        assert!(advised(one.node, Strategy::LogBacked, Advice::Stop).is_err());
         assert!(holds(one, HELD_BYTES_MAX + 1).is_err());
     }
 }

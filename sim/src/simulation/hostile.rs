@@ -39,7 +39,8 @@ use crate::scenario;
 const PAUSE_NS: u64 = 10_000_000;
 /// The share of the node's messages that are replaced with forged ones, in thousandths.
 const ALTERED_PERMILLE: u16 = 200;
-/// The first id and the number of the nonexistent nodes that hostile peers invent.
+/// The first id of the nonexistent nodes that hostile peers invent, and how many of them they go on
+/// lying about.
 const INVENTED: u64 = 5_000;
 const INVENTED_MAX: u64 = 20;
 /// A node that probes one member a second has probed all invented nodes after this long.
@@ -316,11 +317,15 @@ impl Simulation {
         Some((attack, knowledge))
     }
 
+    /// Whether hostile peers are active in a plan that has no other faults.
+    pub(super) fn has_only_hostile_faults(&self) -> bool {
+        let mut faults = self.plan.faults.iter();
+        !self.hostile_peers.is_empty() && faults.all(|it| matches!(it.fault, Fault::Hostile(..)))
+    }
+
     /// Checks that hostile peers do no harm. Applies only to plans without other faults.
     pub(super) fn check_hostile(&mut self) {
-        let is_hostile = |fault: &Fault| matches!(fault, Fault::Hostile(..));
-        let mut faults = self.plan.faults.iter();
-        if self.hostile_peers.is_empty() || !faults.all(|it| is_hostile(&it.fault)) {
+        if !self.has_only_hostile_faults() {
             return;
         }
         let honest = |index: &usize| !self.is_hostile(*index) && self.hosts[*index].is_up();
@@ -348,7 +353,9 @@ impl Simulation {
             let holder = role.and_then(|role| role.holder);
             let holds =
                 checker.check_primary(me, holder.filter(|it| self.is_ever_hostile(it.node)));
-            verdict = verdict.and(stays).and(votes).and(holds);
+            let holders = view.control().state().buckets().holders().keys().copied();
+            let exist = hostile_peer::check_holders(me, holders, self.hosts.len() as u64);
+            verdict = verdict.and(stays).and(votes).and(holds).and(exist);
             if self.now.is_multiple_of(MEMORY_CHECK_NS) {
                 verdict = verdict.and(hostile_peer::holds(me, self.held_by(index)));
             }

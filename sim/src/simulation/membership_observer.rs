@@ -91,7 +91,7 @@ impl Simulation {
         let mut risen = Ok(());
         for member in members.members() {
             // After a restart a node may learn of its own accusation from others.
-            if members.is_unconfirmed(member.node) {
+            if member.state != State::Alive && members.is_unconfirmed(member.node) {
                 rise.concluded(believer, member.node, true);
             }
             risen = risen.and(rise.believes(believer, member.node, held(&member)));

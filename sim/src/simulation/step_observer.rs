@@ -14,6 +14,7 @@ use quorate_core::id::{LinkId, Lsn, NodeId, Ticket};
 use quorate_core::membership::{self, MemberEvent};
 use quorate_core::node::{Action, Refusal};
 use quorate_core::notice::Notice;
+use quorate_core::placement;
 use quorate_core::raft::{self, AppendOutcome, Cause, Role};
 use quorate_core::wire::Message;
 
@@ -220,6 +221,11 @@ impl Simulation {
                 self.checkers.relay_answers.excused(id, Some(peer.node));
             }
             Notice::Raft(notice) => self.observe_raft_notice(id, notice),
+            Notice::Placement(placement::Notice::Advice {
+                verdict, strategy, ..
+            }) if self.has_only_hostile_faults() && !self.is_hostile(index) => {
+                verify!(self: hostile_peer::advised(id, *strategy, *verdict));
+            }
             Notice::OutboxDropped { .. } => self.marks.hit(Mark::OutboxDropped),
             Notice::Partition(PartitionStatus::Split { .. }) => self.marks.hit(Mark::SplitSeen),
             Notice::Partition(PartitionStatus::OneWay { .. } | PartitionStatus::Bridged { .. }) => {

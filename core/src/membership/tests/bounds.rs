@@ -1,5 +1,7 @@
 //! Bounds on what a peer can cause.
 
+use core::ops::Range;
+
 use super::*;
 
 #[test]
@@ -82,18 +84,16 @@ fn the_queue_and_the_table_stay_bounded_under_churn() {
 #[test]
 fn more_members_than_the_maximum_are_a_fault() {
     let mut machine = knowing(&[2, 3]);
+    // Only a cluster that grows fast has room for that many.
+    meet(&mut machine, Time(1), 20_000..20_600);
     let ids: Vec<u64> = (10..10 + MEMBERS_MAX as u64).collect();
     let mut faults = 0;
-    for (teller, ids) in (100_000..).zip(ids.chunks(UPDATES_MAX)) {
-        let updates = ids.iter().map(|n| {
-            let mut update = update(0, 1, State::Alive);
-            update.node = NodeId(*n);
-            update
-        });
-        let out = step(&mut machine, Time(1), gossip(teller, updates.collect()));
+    for ids in ids.chunks(UPDATES_MAX) {
+        let updates = ids.iter().map(|n| update(*n, 1, State::Alive));
+        let out = step(&mut machine, Time(1), gossip(3, updates.collect()));
         faults += usize::from(fault(&out) == Some(PeerFault::TooManyMembers));
     }
-    assert_eq!((machine.members().count(), faults), (MEMBERS_MAX, 1));
+    assert_eq!((machine.members().count(), faults), (MEMBERS_MAX, 3));
     // Whether the others exist or not: a node that speaks for itself is let in.
     let joining_node = update(8, 1, State::Alive);
     let out = step(
@@ -127,18 +127,11 @@ fn more_members_than_the_maximum_are_a_fault() {
 
 #[test]
 fn full_sync_is_paged_and_an_unknown_peer_is_asked_once_per_period() {
-    let others: Vec<u64> = (2..=60).collect();
-    let mut machine = knowing(&others);
-    step(
-        &mut machine,
-        Time(0),
-        gossip(4, (61..=300).map(|n| update(n, 1, State::Alive)).collect()),
-    );
-    step(
-        &mut machine,
-        Time(0),
-        gossip(3, (301..=500).map(|n| update(n, 1, State::Left)).collect()),
-    );
+    let mut machine = knowing(&[2]);
+    meet(&mut machine, Time(0), 3..61);
+    report(&mut machine, Time(0), 4, 61..301, State::Alive);
+    meet(&mut machine, Time(0), 301..501);
+    report(&mut machine, Time(0), 3, 301..501, State::Left);
     let join = Message::Join(Join {
         updates: [update(900, 1, State::Alive)].to_vec(),
         more: false,
@@ -177,26 +170,177 @@ fn full_sync_is_paged_and_an_unknown_peer_is_asked_once_per_period() {
     }
 }
 
-/// Each one that a liar invents takes probes from those that exist.
+/// Each node introduces itself.
+fn meet(machine: &mut Membership, now: Time, nodes: Range<u64>) {
+    for node in nodes {
+        report(machine, now, node, node..node + 1, State::Alive);
+    }
+}
+
+/// `from` reports the nodes in this state.
+fn report(machine: &mut Membership, now: Time, from: u64, nodes: Range<u64>, state: State) {
+    for node in nodes {
+        let updates = [believed(node, 1, state)].to_vec();
+        step(machine, now, gossip(from, updates));
+    }
+}
+
+/// Honest members pass on what a liar invents, so the sender must not matter.
 #[test]
-fn one_member_introduces_a_few_hundred_others_a_minute() {
-    let mut machine = knowing(&[2, 3]);
-    let mut tell = |now, from, ids: core::ops::Range<u64>| {
-        for node in ids {
-            let invented = update(node, 1, State::Alive);
-            step(&mut machine, now, gossip(from, [invented].to_vec()));
+fn invented_members_are_bounded_over_all_senders_and_all_time() {
+    let mut machine = knowing(&[2]);
+    meet(&mut machine, Time(0), 3..5);
+    for (minute, from) in (0..30).zip([2, 3, 4].into_iter().cycle()) {
+        let (now, first) = (Time(1) + SECOND * 60 * minute, u64::from(minute + 1) * 100);
+        report(&mut machine, now, from, first..first + 100, State::Alive);
+        let live = machine.live_addresses().filter(|(node, _)| node.0 >= 100);
+        let live: Vec<_> = live.collect();
+        assert_eq!(live.len(), if minute < 2 { 8 } else { 0 });
+        for (node, _) in live {
+            report(&mut machine, now, from, node.0..node.0 + 1, State::Left);
         }
-        machine.live_others()
+    }
+    assert_eq!(machine.members().count(), 4 + 16);
+    assert!(machine.stats().hearsay_ignored > 2_000);
+}
+
+#[test]
+fn revived_and_dead_invented_members_are_bounded() {
+    let mut machine = knowing(&[2]);
+    report(&mut machine, Time(1), 2, 100..1_100, State::Dead);
+    assert_eq!(machine.lost(), 64);
+    let revived = (100..164).map(|node| update(node, 2, State::Alive));
+    step(&mut machine, Time(1), gossip(2, revived.collect()));
+    assert_eq!(machine.live_others(), 1 + 8);
+}
+
+#[test]
+fn real_member_joins_a_table_full_of_invented_ones_and_allows_more_ids() {
+    let mut machine = knowing(&[2]);
+    for node in 100..116 {
+        report(&mut machine, Time(1), 2, node..node + 1, State::Alive);
+        report(&mut machine, Time(1), 2, node..node + 1, State::Left);
+    }
+    report(&mut machine, Time(1), 2, 8..10, State::Alive);
+    assert_eq!(machine.live_others(), 1);
+    meet(&mut machine, Time(1), 8..9);
+    report(&mut machine, Time(1), 2, 9..20, State::Alive);
+    let live: Vec<u64> = machine.live_addresses().map(|it| it.0.0).collect();
+    assert_eq!(live, [2, 8, 9, 10, 11, 12]);
+}
+
+#[test]
+fn room_for_hearsay_grows_with_first_contacts_for_a_minute() {
+    let hearsay_taken_after = |wait| {
+        let mut machine = knowing(&[2]);
+        meet(&mut machine, Time(0), 3..42);
+        report(&mut machine, Time(0) + wait, 2, 100..2_100, State::Alive);
+        let members = machine.members();
+        members.filter(|it| machine.is_hearsay(it.node)).count()
     };
-    assert_eq!(tell(Time(1), 3, 1_000..3_000), 2 + 256);
-    assert!(
-        tell(Time(1), 2, 5_000..7_000) < 600,
-        "as many as are known otherwise"
-    );
-    assert!(
-        tell(Time(1) + SECOND * 61, 3, 8_000..8_100) > 600,
-        "a minute later"
-    );
+    assert_eq!(hearsay_taken_after(SECOND * 59), 8 + 32 * (40 - 24));
+    assert_eq!(hearsay_taken_after(SECOND * 60), 8);
+}
+
+#[test]
+fn node_without_room_pings_the_members_that_it_has_taken_once() {
+    let mut machine = knowing(&[2]);
+    let mut pinged = |nodes: Range<u64>| {
+        let updates = nodes.map(|node| update(node, 1, State::Alive)).collect();
+        let messages = sent(&step(&mut machine, Time(1), gossip(2, updates)));
+        let pings = messages
+            .iter()
+            .filter(|it| matches!(it.1, Message::Ping(_)));
+        pings.map(|it| it.0).collect::<Vec<_>>()
+    };
+    assert_eq!(pinged(100..108), []);
+    assert_eq!(pinged(108..120), (100..108).collect::<Vec<_>>());
+    assert_eq!(pinged(120..130), []);
+}
+
+/// A node that has got a list of this many members from node 2, its seed.
+fn joined(dialed: bool, listed: u64) -> Membership {
+    let mut machine = machine(1, 1);
+    let (peer, address) = (peer(2, 1), address(2));
+    let seeds = [address].to_vec();
+    let up = Input::LinkUp {
+        peer,
+        address,
+        dialed,
+    };
+    let updates = (2..2 + listed).map(|node| update(node, 1, State::Alive));
+    let (updates, more) = (updates.collect(), false);
+    let list = received(2, Message::JoinReply(JoinReply { updates, more }));
+    let unknown_peer = gossip(2, Vec::new());
+    let join = Input::Join { seeds };
+    for input in [Input::Started, join, up, unknown_peer, list] {
+        step(&mut machine, Time(0), input);
+    }
+    machine
+}
+
+#[test]
+fn joining_node_takes_a_whole_list_only_from_a_seed_that_it_dialled() {
+    assert_eq!(joined(true, 200).live_others(), 200);
+    assert_eq!(joined(false, 200).live_others(), 1 + 8 + 1);
+}
+
+/// Otherwise each restart would add to the invented members.
+#[test]
+fn seed_of_a_small_cluster_adds_limited_room_for_hearsay() {
+    for (listed, room) in [(40, 9), (100, 0), (200, 9)] {
+        let mut machine = joined(true, listed);
+        play(&mut machine, Time(0) + SECOND);
+        report(&mut machine, Time(0) + SECOND, 2, 500..600, State::Alive);
+        let taken = machine.members().filter(|it| it.node.0 >= 500);
+        assert_eq!(taken.count(), room, "{listed} members");
+        assert!(machine.is_hearsay(NodeId(3)));
+    }
+}
+
+#[test]
+fn invented_members_are_no_relays_and_do_not_delay_dials_of_real_dead_ones() {
+    let mut machine = knowing(&[2]);
+    meet(&mut machine, Time(0), 3..9);
+    report(&mut machine, Time(0), 2, 100..108, State::Alive);
+    report(&mut machine, Time(0), 2, 200..264, State::Dead);
+    report(&mut machine, Time(0), 2, 8..9, State::Dead);
+    let (mut relays, mut dials) = (Vec::new(), Vec::new());
+    while let Some(due) = machine.deadline().filter(|it| it.at < Time(0) + SECOND * 2) {
+        let out = step(&mut machine, due.at, Input::Tick);
+        let asked = sent(&out).into_iter();
+        relays.extend(asked.filter_map(|(to, it)| matches!(it, Message::PingReq(_)).then_some(to)));
+        dials.extend(
+            out.into_iter()
+                .filter(|it| matches!(it, Output::Dial { .. })),
+        );
+    }
+    assert!(relays.len() >= 3 && relays.iter().all(|it| *it < 8));
+    let address = address(8);
+    assert!(dials.contains(&Output::Dial { address }), "{dials:?}");
+}
+
+#[test]
+fn unhealthy_node_finds_invented_members_as_fast_as_a_healthy_one() {
+    let mut net = Net::joined(3);
+    let invented = (100..108).map(|node| update(node, 1, State::Alive));
+    net.step(NodeId(1), gossip(2, invented.collect()));
+    net.nodes.values_mut().for_each(|it| it.health.worsen(8));
+    net.run(SECOND * 25);
+    net.assert_all_alive(3);
+}
+
+/// Otherwise the two nodes answer each other without a pause.
+#[test]
+fn repeated_report_of_a_death_in_a_later_boot_is_answered_once_per_probe_timeout() {
+    let mut machine = knowing(&[2, 3, 4]);
+    let mut answers = |millis| {
+        let lie = gossip(2, [believed(1, 5, State::Dead)].to_vec());
+        let out = step(&mut machine, Time::from_millis(millis), lie);
+        let is_answer = |it: &(u64, Message)| matches!(it, (2, Message::Gossip(_)));
+        sent(&out).into_iter().filter(is_answer).count()
+    };
+    assert_eq!([1, 2, 3, 501, 502].map(&mut answers), [1, 0, 0, 1, 0]);
 }
 
 /// Whatever peers say in whatever order: no panic, facts that alternate, and nothing left undone.

@@ -121,13 +121,16 @@ fn member_events(out: &[Output]) -> Vec<MemberEvent> {
     out.iter().filter_map(event).collect()
 }
 
-/// A started machine 1 that knows the given nodes, all in their first boot, and has nothing to
-/// tell.
+/// A started machine 1 that has been in contact with the given nodes, all in their first boot, and
+/// has nothing to tell.
 pub(super) fn knowing(others: &[u64]) -> Membership {
     let mut machine = machine(1, 1);
     step(&mut machine, Time(0), Input::Started);
     let updates = others.iter().map(|n| update(*n, 1, State::Alive)).collect();
     step(&mut machine, Time(0), gossip(others[0], updates));
+    for node in others {
+        machine.table.end_hearsay(NodeId(*node));
+    }
     machine.queue.clear();
     step(&mut machine, Time(0), Input::Tick);
     machine

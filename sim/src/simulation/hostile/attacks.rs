@@ -24,6 +24,8 @@ use quorate_core::transaction::{self, Vote};
 use quorate_core::voters::{VoterChange, Voters};
 use quorate_core::wire::Message;
 
+use super::{INVENTED, INVENTED_MAX};
+use crate::scenario;
 use crate::simulation::services::{self, KnownSession};
 
 /// A generator of forged input.
@@ -51,6 +53,7 @@ pub(super) const ATTACKS: &[(&str, Attack)] = &[
     ("voter-answers", NodeMessage(voter_answers)),
     // Membership: false claims that members are suspect, dead, left, restarted, removed or new.
     ("false-beliefs", NodeMessage(false_beliefs)),
+    ("invented-members", NodeMessage(invented_members)),
     ("false-acks", NodeMessage(false_acks)),
     ("nacks", NodeMessage(nacks)),
     ("joins", NodeMessage(joins)),
@@ -289,6 +292,27 @@ fn false_beliefs(random: &mut Random, it: &Knowledge) -> Message {
         true => membership::Message::Ping(membership::Ping { probe, updates }),
         false => membership::Message::Gossip(membership::Gossip { updates }),
     })
+}
+
+/// A few live members that do not exist, or occasionally as many as a message holds. Some are those
+/// that other attacks lie about; the ids of the rest would fill a member list twice.
+fn invented_members(random: &mut Random, it: &Knowledge) -> Message {
+    let count = match random.chance(20) {
+        true => membership::UPDATES_MAX,
+        false => 1 + random.index(4),
+    };
+    let invent = |_| {
+        let ids = one_of(random, [INVENTED_MAX, 2 * membership::MEMBERS_MAX as u64]);
+        let node = INVENTED + random.below(ids);
+        Update {
+            node: NodeId(node),
+            address: scenario::address(node, 0),
+            is_witness: random.chance(500),
+            ..it.victim.clone()
+        }
+    };
+    let updates = (0..count).map(invent).collect();
+    Message::Membership(membership::Message::Gossip(membership::Gossip { updates }))
 }
 
 fn false_acks(random: &mut Random, it: &Knowledge) -> Message {
