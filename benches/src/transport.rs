@@ -9,6 +9,7 @@
 
 pub mod api;
 mod bare;
+mod buffered;
 mod certificates;
 mod end;
 mod link;

@@ -12,8 +12,9 @@ use super::urgent::{BULK_BYTES, ReceiveStats, Schedule, URGENT_BYTES};
 use super::{now_ns, pacing};
 
 const HEADER: usize = 16;
-const RECORD: usize = 16 * 1024;
-const WRITE: usize = 64 * 1024;
+pub const RECORD: usize = 16 * 1024;
+pub const WRITE: usize = 64 * 1024;
+pub const READ: usize = 256 * 1024;
 
 struct Pipe {
     socket: TcpStream,
@@ -30,7 +31,7 @@ impl Pipe {
             socket,
             tls,
             out: WriteBuffer::default(),
-            read_buffer: vec![0; 2 * 128 * 1024],
+            read_buffer: vec![0; READ],
             len: 0,
         };
         loop {
@@ -93,15 +94,21 @@ fn ends<T: Send>(
     })
 }
 
-/// Puts a frame into a record; seals the record when it is full. A long body takes several.
 fn push(pipe: &mut Pipe, record: &mut Vec<u8>, body: &[u8]) {
+    frame(record, body, |full| {
+        pipe.tls.seal(full, &mut pipe.out).expect("open");
+        if pipe.out.len() >= WRITE {
+            pipe.flush();
+        }
+    });
+}
+
+/// Puts a frame into a record; seals the record when it is full. A long body takes several.
+pub fn frame(record: &mut Vec<u8>, body: &[u8], mut seal: impl FnMut(&[u8])) {
     for part in body.chunks(RECORD - HEADER) {
         if record.len() + HEADER + part.len() > RECORD {
-            pipe.tls.seal(record, &mut pipe.out).expect("open");
+            seal(record);
             record.clear();
-            if pipe.out.len() >= WRITE {
-                pipe.flush();
-            }
         }
         let mut header = [0; HEADER];
         header[..8].copy_from_slice(&(part.len() as u64).to_le_bytes());
@@ -116,7 +123,7 @@ fn finish(pipe: &mut Pipe, record: &[u8]) {
 }
 
 /// The frames of a record.
-fn frames(mut record: &[u8], mut each: impl FnMut(&[u8])) {
+pub fn frames(mut record: &[u8], mut each: impl FnMut(&[u8])) {
     while let Some((len, _)) = record.split_first_chunk() {
         let len = usize::try_from(u64::from_le_bytes(*len)).expect("short");
         each(&record[HEADER..HEADER + len]);

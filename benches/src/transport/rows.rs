@@ -8,7 +8,7 @@ use quorate_tokio::TokioRuntime;
 
 use super::certificates::Certificates;
 use super::theirs::{calls, grpc, quic};
-use super::{Stopwatch, api, bare, link};
+use super::{Stopwatch, api, bare, buffered, link};
 use crate::comparison::{Contender, Figure, Measure, Results, run_interleaved};
 
 const fn less(what: &'static str) -> Measure {
@@ -274,10 +274,16 @@ impl Runner<'_> {
             self.calibrated("api on smol", first, |n| {
                 api::one_way::<SmolRuntime>(certificates, len, n)
             }),
+            self.timed("rustls, Connection", first, |n| {
+                buffered::one_way(certificates, len, n)
+            }),
         ];
         let contenders = contenders.into_iter().map(|one| in_bytes(one, len));
         let results = self.run_all(contenders.collect());
-        with_api(&results, row, &BYTES, (2, 3))
+        let mut figures = with_api(&results, row, &BYTES, (2, 3));
+        let case = format!("{}, rustls, framed", row.name());
+        figures.extend(results.compare("transport", &case, &BYTES, (1, 4)));
+        figures
     }
 }
 

@@ -1,4 +1,4 @@
-//! Our certificates as rustls configurations, for quinn and tarpc.
+//! Our certificates as rustls configurations, for quinn, tarpc and rustls itself.
 
 use std::sync::Arc;
 
