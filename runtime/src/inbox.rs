@@ -14,7 +14,7 @@
 pub(crate) mod usage;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::mem::take;
+use std::mem::{replace, take};
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -341,8 +341,15 @@ impl Inbox {
         let usage = from.map_or(&held.own, |from| from.usage());
         usage.add(cost);
         self.queue.room.take(usage, shared);
-        // One by one: `VecDeque::append`, a single `memcpy`, was measured to be slower.
-        held.messages.extend(incoming.drain(..));
+        // A host that keeps up leaves the queue empty, and then the two buffers change places. A
+        // connection must not keep a buffer that is much longer than what it brings.
+        if held.messages.is_empty() && held.messages.capacity() <= 4 * count {
+            let empty = replace(&mut held.messages, take(incoming).into());
+            *incoming = empty.into();
+        } else {
+            // One by one: `VecDeque::append`, a single `memcpy`, was measured to be slower.
+            held.messages.extend(incoming.drain(..));
+        }
         match held.runs.back_mut() {
             Some(run) if run.is_of(from) => run.messages += count,
             Some(_) | None => held.runs.push_back(Run {
