@@ -29,22 +29,22 @@ use super::{Membership, Output};
 use crate::id::NodeId;
 use crate::time::Time;
 
-/// Live members known by hearsay, beside one for each connection.
+/// At most this many live members are known by hearsay, plus one for each connection.
 const LIVE_MAX: usize = 8;
-/// Ids taken by hearsay, beside one for each connection. Live, dead and left members count apart,
-/// so that the tombstones of an old cluster do not keep new members out.
+/// A node takes at most this many ids of live, dead and left members by hearsay, plus one for each
+/// connection. They count apart, so that an old cluster's tombstones do not keep new members out.
 const IDS_MAX: [usize; 3] = [16, 64, 64];
-/// More than one, because some real members end before they have been in contact.
+/// Each first contact allows this many more ids: some real members end before any contact.
 const IDS_PER_CONTACT: usize = 4;
-/// The bounds of a cluster up to this size never grow.
+/// This many recent first contacts do not raise the bounds.
 const SMALL_CLUSTER: usize = 24;
 /// Each first contact beyond [`SMALL_CLUSTER`] raises both bounds by this much.
 const GROWTH_PER_CONTACT: usize = 32;
-/// For how many probe periods it does.
+/// A first contact is recent for this many probe periods.
 const GROWTH_PERIODS: u32 = 60;
-/// The most live members that a small cluster knows by hearsay.
+/// With more live members known by hearsay, a node takes its cluster to be large.
 const FEW: usize = LIVE_MAX + SMALL_CLUSTER;
-/// Members pinged at once, so that their answers make room.
+/// A node without room pings this many members at once, so that their answers make room.
 const VERIFIED_AT_ONCE: usize = 32;
 /// A seed that lists more live members belongs to a large cluster.
 const LARGE_LIST: usize = 128;
@@ -75,8 +75,9 @@ impl Hearsay {
         self.first_contacts.len().saturating_sub(SMALL_CLUSTER) * GROWTH_PER_CONTACT
     }
 
-    /// The list of the seed takes no room. But it may hold invented members, which must not add up
-    /// over restarts: the list of a small cluster never grows beyond [`LARGE_LIST`].
+    /// How much the seed's list raises the bound on live members. The list may hold invented
+    /// members, which must not add up over restarts. So a small cluster gets only as much as keeps
+    /// its live members within [`LARGE_LIST`].
     fn room_for_seed_list(&self) -> usize {
         match self.from_seed > LARGE_LIST {
             true => self.from_seed,
@@ -104,7 +105,8 @@ impl Membership {
         }
     }
 
-    /// Whether a member is one of those. It is no relay, and its probe ends early.
+    /// Whether a member counts in [`Self::possibly_invented`]. Then it is a relay only as a last
+    /// resort, and the local health score does not delay its indirect probe.
     pub(super) fn may_be_invented(&self, node: NodeId) -> bool {
         self.possibly_invented() > 0 && self.table.is_hearsay(node)
     }

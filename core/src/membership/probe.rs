@@ -241,7 +241,8 @@ impl Membership {
         }
         let target = probe.target;
         if self.may_be_invented(target) {
-            // Otherwise such probes would keep this node from those that can improve its health.
+            // All relays have answered, so this node is healthy. Otherwise its score would hardly
+            // fall while most of its probes go to invented members.
             self.health.improve();
             self.prober.period.set(now);
         }
@@ -334,7 +335,7 @@ impl Membership {
     /// Draws relays that are not suspect. Those that may be invented are the last resort.
     fn draw_relays(&mut self, target: NodeId) -> Vec<NodeId> {
         let count = self.config.indirect_relays;
-        // More are drawn, so that enough are left.
+        // Draw more than needed, so that enough are left after both filters.
         let drawn = count * 2 + self.possibly_invented();
         let live = self.table.live();
         let mut relays = live.sample(drawn, Some(target), &mut self.random);
