@@ -326,7 +326,7 @@ fn a_browser_can_use_the_page() {
     assert!(dom.contains("&lt;b&gt;n2&lt;/b&gt; and n4 lead term 2"));
     let mut many = Plan::quiet("many", 1, 40);
     (many.heal, many.end) = (Some(Span::from_ms(1_000)), Span::from_ms(2_500));
-    let (dom, result) = dump("many", &page(&many), "?selftest");
+    let (dom, result) = dump("many", &page(&many), "?selftest#t=2.4");
     assert!(result.starts_with("selftest passed"), "{result}");
     assert!(dom.contains("39 nodes alive"), "the panel counts");
     // The selftest can fail: a key that does nothing, a page whose program does not run.
