@@ -2,10 +2,10 @@
 //! its bytes.
 //!
 //! A sender passes its message to the [`Peer`], whose session outlives connections, and returns;
-//! the writer seals what the link transmits. The reader opens what arrives where it lies and passes
-//! on what the link tells. I1: no lock is held across an await, no user code runs under one, and a
-//! connection's lock is taken before its peer's. I2: bytes leave in the order in which TLS made
-//! them, because they are made under the lock. I3: a message of a peer's host is in the inbox
+//! the writer encrypts what the link transmits. The reader decrypts incoming bytes in place and
+//! passes on the link's outputs. I1: no lock is held across an await, no user code runs under one,
+//! and a connection's lock is taken before its peer's. I2: bytes leave in the order in which TLS
+//! made them, because they are made under the lock. I3: a message of a peer's host is in the inbox
 //! before its acknowledgement can be transmitted.
 
 pub(crate) mod connecting;
@@ -99,7 +99,7 @@ impl Connection {
         self.address
     }
 
-    /// What the other end showed in the handshake.
+    /// The certificates that the other end presented in the handshake.
     pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
         &self.certificates
     }
@@ -161,13 +161,14 @@ impl Connection {
         self.peer.cut(&self.link);
     }
 
-    /// The node is over, and everything with it.
+    /// Cuts the connection and fails everything that waits for its peer, because the node has
+    /// ended.
     pub(crate) fn cut_with_peer(&self) {
         self.cut();
         self.peer.fail();
     }
 
-    /// Opens bytes of the socket where they lie, and says how many it took.
+    /// Decrypts bytes from the socket in place, and returns how many it consumed.
     fn receive(&self, bytes: &mut [u8], received: &mut Received) -> usize {
         let now = self.peer.now();
         let mut guard = self.link.lock();
@@ -264,7 +265,7 @@ impl Connection {
                 sealed = tls.seal(plain, out);
             });
             if sealed.is_err() {
-                // The session cannot encrypt any more; the reader learns why.
+                // The TLS session can no longer encrypt; the reader learns why.
                 self.link.leave(stage, Stage::Cut);
                 return Next::Finish;
             }
@@ -284,7 +285,7 @@ impl Connection {
             && watched.is_none_or(|watched| deadline.at < watched)
         {
             *watched = Some(deadline.at);
-            self.link.rearmed.notify(usize::MAX);
+            self.link.changed.notify(usize::MAX);
         }
         drop(guard);
         if out.is_empty() {

@@ -2,7 +2,8 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -173,8 +174,7 @@ pub(super) struct ConnectionTask<S: Runtime> {
 enum Woken {
     Read(io::Result<usize>),
     Due,
-    Cut,
-    Rearmed,
+    Changed,
 }
 
 impl<S: Runtime> ConnectionTask<S> {
@@ -212,7 +212,7 @@ impl<S: Runtime> ConnectionTask<S> {
                 let last = context.runtime.within(GOODBYE_TIMEOUT, reading).await;
                 return last.unwrap_or(ConnectionEnd::Socket(error));
             }
-            // Nobody reads there any more, and the next connection must not wait.
+            // The peer has stopped reading, and the next connection must not wait.
             Err(over @ ConnectionEnd::Socket(_)) => return over,
             Err(over) => over,
         };
@@ -231,8 +231,7 @@ impl<S: Runtime> ConnectionTask<S> {
         let context = self.context.clone();
         let mut timer = ResettableTimer::new(&context.runtime);
         let connection = self.connection.clone();
-        let mut cutting = pin!(connection.link.on_cut());
-        let mut rearmed = connection.link.rearmed.listen();
+        let mut changed = connection.link.changed.listen();
         let mut received = Received::default();
         // The last flight of the handshake may have brought frames along.
         let taken = self.connection.receive(read_buffer.bytes(), &mut received);
@@ -243,13 +242,19 @@ impl<S: Runtime> ConnectionTask<S> {
                     return over;
                 }
             }
-            let room = read_buffer.room();
-            let woken = self.wait(&mut reader, room, &mut timer, cutting.as_mut());
-            let earlier = async {
-                (&mut rearmed).await;
-                Woken::Rearmed
+            let ControlFlow::Continue(deadline) = connection.link.deadline_unless_cut() else {
+                return ConnectionEnd::Local;
             };
-            match or(woken, earlier).await {
+            let read = async { Woken::Read(reader.read(read_buffer.room()).await) };
+            let due = async {
+                timer.until(deadline).await;
+                Woken::Due
+            };
+            let notified = async {
+                (&mut changed).await;
+                Woken::Changed
+            };
+            match or(read, or(due, notified)).await {
                 Woken::Read(Ok(0)) => {
                     // A peer that closes says so before.
                     let error = io::ErrorKind::UnexpectedEof;
@@ -262,30 +267,9 @@ impl<S: Runtime> ConnectionTask<S> {
                 }
                 Woken::Read(Err(error)) => return ConnectionEnd::Socket(error),
                 Woken::Due => self.connection.tick(&mut received),
-                Woken::Cut => return ConnectionEnd::Local,
-                Woken::Rearmed => rearmed = connection.link.rearmed.listen(),
+                Woken::Changed => changed = connection.link.changed.listen(),
             }
         }
-    }
-
-    async fn wait(
-        &self,
-        reader: &mut S::Reader,
-        buffer: &mut [u8],
-        timer: &mut ResettableTimer<'_, S>,
-        cutting: Pin<&mut (impl Future<Output = ()> + Send)>,
-    ) -> Woken {
-        let deadline = self.connection.link.deadline();
-        let read = async { Woken::Read(reader.read(buffer).await) };
-        let due = async {
-            timer.until(deadline).await;
-            Woken::Due
-        };
-        let cut = async {
-            cutting.await;
-            Woken::Cut
-        };
-        or(read, or(due, cut)).await
     }
 
     /// Drops updates about live nodes that `allow_only` does not list. Only that list distinguishes
@@ -376,19 +360,21 @@ impl<S: Runtime> ConnectionTask<S> {
 async fn write_until_closed<W: Writer>(connection: &Connection, mut writer: W) -> io::Result<()> {
     let mut out = WriteBuffer::default();
     let mut has_lingered = false;
+    // A listener costs an allocation. The pass after a wake-up nearly always finds work and needs
+    // none; a pass that ends in waiting must have had one from its start.
+    let mut writable = None;
     loop {
-        let writable = connection.peer().on_writable();
         let next = connection.transmit(&mut out, has_lingered);
         has_lingered = next == Next::Linger;
         if !out.is_empty() {
             writer.write_all(out.bytes()).await?;
             out.clear();
         }
-        match next {
-            Next::Write => {}
-            Next::Linger => yield_now().await,
-            Next::Wait => writable.await,
-            Next::Finish => return writer.shutdown().await,
+        match (next, writable.take()) {
+            (Next::Wait, Some(listener)) => listener.await,
+            (Next::Wait | Next::Write, _) => writable = Some(connection.peer().on_writable()),
+            (Next::Linger, _) => yield_now().await,
+            (Next::Finish, _) => return writer.shutdown().await,
         }
     }
 }

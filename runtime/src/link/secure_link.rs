@@ -1,5 +1,6 @@
 //! TLS and the core's link machine of one connection, behind one short lock.
 
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -20,8 +21,8 @@ pub(crate) struct SecureLink {
     pub(super) is_open: AtomicBool,
     /// The connection is to end.
     pub(super) ending: Event,
-    /// The link has a timer that is due before [`State::watched`].
-    pub(super) rearmed: Event,
+    /// Wakes the reader: the stage has changed, or a timer is due before [`State::watched`].
+    pub(super) changed: Event,
 }
 
 pub(super) struct State {
@@ -69,7 +70,7 @@ impl SecureLink {
             state: Mutex::new(state),
             is_open: AtomicBool::new(true),
             ending: Event::new(),
-            rearmed: Event::new(),
+            changed: Event::new(),
         })
     }
 
@@ -105,32 +106,20 @@ impl SecureLink {
     }
 
     pub(super) fn has_sent_goodbye(&self) -> bool {
-        self.stage() == Stage::GoodbyeSent
+        self.lock().stage == Stage::GoodbyeSent
     }
 
-    fn stage(&self) -> Stage {
-        self.lock().stage
-    }
-
-    /// When the reader is to tick, unless `rearmed` is notified before.
-    pub(super) fn deadline(&self) -> Option<Time> {
+    /// When the reader ticks next, unless `changed` is notified before. It ends after a cut.
+    pub(super) fn deadline_unless_cut(&self) -> ControlFlow<(), Option<Time>> {
         let mut state = self.lock();
+        if state.stage == Stage::Cut {
+            return ControlFlow::Break(());
+        }
         state.watched = state.link.deadline().map(|deadline| deadline.at);
-        state.watched
+        ControlFlow::Continue(state.watched)
     }
 
     pub(super) fn on_ending(&self) -> EventListener {
         self.ending.listen()
-    }
-
-    /// Completes when nothing goes out.
-    pub(super) async fn on_cut(&self) {
-        loop {
-            let ending = self.on_ending();
-            if self.stage() == Stage::Cut {
-                return;
-            }
-            ending.await;
-        }
     }
 }

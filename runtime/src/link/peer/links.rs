@@ -29,7 +29,7 @@ impl Peer {
         self.make_room();
     }
 
-    /// A connection is over, and this node did not end it if it `is_lost`.
+    /// Removes an ended connection. `is_lost` means that this node did not close it.
     pub(crate) fn remove(&self, link: LinkId, is_lost: bool) {
         let mut links = self.links();
         let Some(at) = links.open.iter().position(|open| open.id() == link) else {
@@ -93,6 +93,7 @@ impl Peer {
             others.find(|other| other.id() != ending.id() && self.move_to(other));
         }
         ending.ending.notify(usize::MAX);
+        ending.changed.notify(usize::MAX);
         self.flush();
     }
 
