@@ -1,4 +1,4 @@
-//! What operators and clients hold: [`Client`], a connection to a cluster without being a member.
+//! [`Client`]: a connection to a cluster for operators and clients, which are not members.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -35,13 +35,15 @@ use crate::runtime::Runtime;
 use crate::services::Services;
 use crate::tls::{self, Settings};
 
-/// How often a backup begins anew because the snapshot that it is read from was replaced.
+/// The maximum number of attempts at a backup. An attempt fails if the node replaces its snapshot
+/// meanwhile.
 const BACKUP_ATTEMPTS: usize = 5;
 /// How long a node may take to answer a command.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The connection of an operator or a client to a cluster. It is no member: it does not vote, holds
-/// no role and nobody looks after it. What it may do is in `docs/security.md`.
+/// A connection to a cluster for an operator or a client program. It is not a member: it does not
+/// vote, holds no role, and no failure detector watches it. `docs/security.md` lists what it may
+/// do.
 ///
 /// It is connected to one node at a time, the first of its addresses that answers. When the
 /// connection breaks, calls under way fail, and the next call connects again. Clones share the
@@ -53,8 +55,8 @@ pub struct Client<S: Runtime> {
 struct Inner<S: Runtime> {
     context: Arc<NodeContext<S>>,
     addresses: Vec<SocketAddr>,
-    /// Full while somebody connects. A node begins a session with each connection, so there must
-    /// not be two of them.
+    /// A lock that is held while connecting. A node starts a new session for each connection, so a
+    /// client must not open two.
     connecting: (Sender<()>, Receiver<()>),
 }
 
@@ -80,8 +82,8 @@ impl<S: Runtime> Client<S> {
     /// connection.
     ///
     /// # Errors
-    /// [`Error::NotConnected`] says why, for each address; [`Error::Forbidden`] when the identity
-    /// is that of a node.
+    /// [`Error::NotConnected`] gives the reason for each address; [`Error::Forbidden`] when the
+    /// identity is that of a node.
     pub async fn connect(
         identity: &Identity,
         addresses: impl IntoIterator<Item = SocketAddr>,
@@ -143,8 +145,8 @@ impl<S: Runtime> Client<S> {
         }
     }
 
-    /// Asks the host of the node it is connected to, and awaits the reply. If the future is
-    /// dropped, the request may be done all the same.
+    /// Sends a request to the host of the connected node and waits for the reply. If the future is
+    /// dropped, the request may still be done.
     ///
     /// # Errors
     /// [`Error`]: not connected, forbidden, busy, unanswered, or no reply within `timeout`.
@@ -156,17 +158,18 @@ impl<S: Runtime> Client<S> {
         self.exchange(TO_HOST, payload.as_ref(), timeout).await
     }
 
-    /// Sends bytes to the host of the node it is connected to. Resolves when they are in its inbox.
-    /// If the future is dropped, the message may arrive all the same.
+    /// Sends a message to the host of the connected node. Returns when it is in that host's inbox.
+    /// If the future is dropped, the message may still arrive.
     ///
     /// # Errors
-    /// [`Error::Disconnected`] also when the node does not allow it.
+    /// [`Error`] when delivery fails. A node that forbids this client to send causes
+    /// [`Error::Disconnected`].
     pub async fn send(&self, message: impl AsRef<[u8]> + Send + Sync) -> Result<(), Error> {
         let peer = self.connected().await?;
         send_all(&self.inner.context, &peer, Priority::default(), &[message]).await
     }
 
-    /// The status of the node it is connected to. Dropping the future changes nothing.
+    /// Returns the status of the connected node. Dropping the future changes nothing.
     ///
     /// # Errors
     /// As [`ask`](Self::ask).
@@ -177,7 +180,8 @@ impl<S: Runtime> Client<S> {
         Ok(status)
     }
 
-    /// Every node that this node knows of, the dead included. Dropping the future changes nothing.
+    /// Returns every member that the connected node knows of, including dead members. Dropping the
+    /// future changes nothing.
     ///
     /// # Errors
     /// As [`ask`](Self::ask).
@@ -188,12 +192,12 @@ impl<S: Runtime> Client<S> {
         Ok(members)
     }
 
-    /// Puts a command through the control log, whichever node leads. If the future is dropped, the
-    /// command may take effect all the same.
+    /// Proposes a command to the control log. The connected node need not be the leader. If the
+    /// future is dropped, the command may still take effect.
     ///
     /// # Errors
     /// As [`ask`](Self::ask). After [`Error::Disconnected`], [`Error::Timeout`] and
-    /// `Refusal::Unknown` it may have taken effect, or may do so yet.
+    /// `Refusal::Unknown` the command may have taken effect, or may still do so.
     pub async fn propose(&self, command: control::Command) -> Result<Applied, Error> {
         let applied = self.propose_here(command.clone()).await?;
         let Err(Refused::NeedsVoter { leader }) = applied.outcome else {
@@ -214,7 +218,7 @@ impl<S: Runtime> Client<S> {
     }
 
     /// Transfers leadership to the given voter, or to the most up-to-date one. Connects to the
-    /// present leader for that. If the future is dropped, leadership may move all the same.
+    /// present leader for that. If the future is dropped, leadership may still move.
     ///
     /// # Errors
     /// As [`ask`](Self::ask).
@@ -231,16 +235,16 @@ impl<S: Runtime> Client<S> {
         Ok(to)
     }
 
-    /// The replicated state of the cluster, with everything that was acknowledged before this was
-    /// asked: roles, registers, and the states that hosts have by
-    /// [`replicated`](crate::ClusterNetworkManager::replicated). What only lives in memory, such as
-    /// sessions, is not in there. Dropping the future changes nothing.
+    /// Takes a backup of the cluster's replicated state: roles, registers, and the hosts'
+    /// [`replicated`](crate::ClusterNetworkManager::replicated) states. It includes everything
+    /// acknowledged before this call. It excludes data that lives only in memory, such as sessions.
+    /// Dropping the future changes nothing.
     ///
     /// # Errors
     /// As [`ask`](Self::ask). [`Error::Timeout`] also when the host of that node does not run one
     /// of the replicated states: ask another node. `Refusal::Busy` when the cluster writes faster
     /// than the backup is read. [`Error::TooLargeForBackup`] when a state has more than 16 MiB on
-    /// disk: it is in no backup.
+    /// disk, which a backup cannot hold.
     pub async fn backup(&self) -> Result<Backup, Error> {
         self.ask(Command::ConfirmRead).await?;
         for _ in 0..BACKUP_ATTEMPTS {
@@ -251,7 +255,7 @@ impl<S: Runtime> Client<S> {
                 if assembly.is_whole() {
                     let cluster = self.inner.context.name.cluster.clone();
                     let snapshot = assembly.finish().ok_or(Error::WrongAnswer)?;
-                    // One of a later version is judged when it is restored.
+                    // A snapshot of a later version is checked when it is restored.
                     let states = durable::read(&snapshot).map(|it| it.machines);
                     for (name, state) in states.unwrap_or_default() {
                         if let Some(KeptApart { len: bytes, .. }) = kept_apart(&state) {
@@ -273,11 +277,12 @@ impl<S: Runtime> Client<S> {
         Ok(part)
     }
 
-    /// Gives the node it is connected to any command. If the future is dropped, the node may do it
-    /// all the same.
+    /// Sends any command to the connected node and returns its answer. If the future is dropped,
+    /// the node may still execute the command.
     ///
     /// # Errors
-    /// [`Error::Forbidden`] names the rule; [`Error::Refused`] when the node cannot do it.
+    /// [`Error::Forbidden`] names the rule that forbids the command; [`Error::Refused`] when the
+    /// node cannot execute it.
     pub async fn ask(&self, command: Command) -> Result<Answer, Error> {
         let mut body = Vec::new();
         codec::encode(&command, &mut body);
@@ -286,9 +291,10 @@ impl<S: Runtime> Client<S> {
         Ok(result.map_err(|_malformed| Error::WrongAnswer)??)
     }
 
-    /// What the node answers over HTTP at a path such as `/cluster` or `/metrics`, over this
-    /// connection instead; it need not serve HTTP. Operators also get `/recordings`, the names and
-    /// lengths of its recordings, and with `/NAME/OFFSET` behind it the next piece of one. Dropping
+    /// Fetches one of the node's HTTP paths, such as `/cluster` or `/metrics`, over this
+    /// connection. This works even if the node serves no HTTP. Operators can also fetch
+    /// `/recordings`, which lists the names and lengths of the node's recordings, and
+    /// `/recordings/NAME/OFFSET`, which returns the piece of a recording at that offset. Dropping
     /// the future changes nothing.
     ///
     /// # Errors
@@ -314,8 +320,8 @@ impl<S: Runtime> Client<S> {
         &self.inner.context.runtime
     }
 
-    /// The same identity, connected to the leader if there is one, or else to the first of the same
-    /// addresses that answers.
+    /// Returns a client that tries the leader first, if one is known, and then this client's
+    /// addresses.
     pub(crate) async fn near_leader(&self) -> Self {
         let found = async {
             let (status, members) = (self.status().await?, self.members().await?);
@@ -336,7 +342,7 @@ impl<S: Runtime> Client<S> {
         Arc::ptr_eq(&self.inner, &other.inner)
     }
 
-    /// The same identity and addresses, beginning with the next one.
+    /// Returns a client that tries the same addresses, starting with the next one.
     pub(crate) fn of_next_node(&self) -> Self {
         let mut addresses = self.inner.addresses.clone();
         let step = addresses.len().min(1);
@@ -344,14 +350,14 @@ impl<S: Runtime> Client<S> {
         self.with_addresses(addresses)
     }
 
-    /// The same identity and clock, and other nodes.
+    /// Returns a client with the same identity and clock for other addresses.
     fn with_addresses(&self, addresses: Vec<SocketAddr>) -> Self {
         let context = &self.inner.context;
         let (runtime, cluster) = (context.runtime.clone(), context.name.cluster.clone());
         Client::new(runtime, context.settings(), cluster, addresses)
     }
 
-    /// The same identity, connected to another member.
+    /// Returns a client with the same identity for the member `node`.
     async fn connected_to(&self, node: NodeId) -> Result<Self, Error> {
         let members = self.members().await?;
         let addresses = members.iter().filter(|member| member.node == node);
@@ -366,7 +372,7 @@ impl<S: Runtime> Client<S> {
         let sent = async {
             let peer = self.connected().await?;
             let target = peer.node();
-            let send = || peer.send_request(priority, deadline, &request);
+            let send = || peer.send_request(runtime.now(), priority, deadline, &request);
             let sent = peer.when_taken(priority, send).await;
             let call = sent.map_err(|error| Error::of_submit(error, target))?;
             Ok::<_, Error>((target, call))
@@ -389,7 +395,7 @@ impl<S: Runtime> Client<S> {
         answered.into_result(target, timeout)
     }
 
-    /// The node it is connected to, after connecting if it is to none.
+    /// Returns the connected node. Connects first if necessary.
     async fn connected(&self) -> Result<Arc<Peer>, Error> {
         let context = &self.inner.context;
         if let Some(peer) = context.directory.any_connected() {
@@ -445,7 +451,7 @@ async fn connect<S: Runtime>(
     Err(Error::NotConnected { tried })
 }
 
-/// Notes which connections there are, until the client is dropped.
+/// Registers connections as they open and close, until the client is dropped.
 async fn register_connections<S: Runtime>(
     context: Arc<NodeContext<S>>,
     driver_events: Receiver<DriverEvent>,

@@ -1,4 +1,4 @@
-//! Load distribution: which node does a request, and what this node offers to the others.
+//! Load balancing: which node serves a request, and what this node offers to the others.
 
 use std::sync::Arc;
 
@@ -18,17 +18,17 @@ use crate::router::{RequestOutcome, RoutedTarget};
 use crate::runtime::Runtime;
 use crate::sql::Analysis;
 
-/// How often a request is sent at most.
+/// The maximum number of attempts for one request.
 const TRIES: u32 = 3;
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Chooses the node for a query by the tables it names: what changes them, and what cannot be
-    /// analysed, goes to their owner, and what only reads to one of the nodes that have them
-    /// ([`serve_tables`](Self::serve_tables)). A busy node gets only urgent queries.
+    /// Chooses the node for an SQL query by the tables that it names. A write, or a query that
+    /// cannot be analysed, goes to the owner of the tables. A read goes to one of the nodes that
+    /// serve them ([`serve_tables`](Self::serve_tables)). A busy node gets only urgent queries.
     ///
-    /// The choice does not count as in flight: see [`pick`](Self::pick) for one that does, and
-    /// [`request_for`](Self::request_for) for the request of a query. Dropping the future changes
-    /// nothing.
+    /// The query does not count as in flight on the chosen node. To have it counted, pass the
+    /// result of [`request_for`](Self::request_for) to [`pick`](Self::pick). Dropping the future
+    /// changes nothing.
     ///
     /// # Errors
     /// As [`pick`](Self::pick).
@@ -43,19 +43,20 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
     }
 
-    /// What a query asks of a node, for [`pick`](Self::pick) and [`request_to`](Self::request_to).
+    /// Builds the [`Request`] that describes an SQL query, for [`pick`](Self::pick) and
+    /// [`request_to`](Self::request_to).
     #[must_use]
     pub fn request_for(&self, sql: &str) -> Request {
         self.inner.analyser.request(sql)
     }
 
-    /// The tables that a query reads and changes, or why they are unknown.
+    /// Returns the tables that a query reads and changes, or why they are unknown.
     #[must_use]
     pub fn analyse_query(&self, sql: &str) -> Arc<Analysis> {
         self.inner.analyser.analyse(sql)
     }
 
-    /// Chooses the node for a request, which does not count as in flight.
+    /// Chooses the node for a request without counting the request as in flight.
     ///
     /// # Errors
     /// As [`pick`](Self::pick).
@@ -63,9 +64,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         self.pick(request).map(RoutedTarget::forget)
     }
 
-    /// Chooses the node for a request, with all that a guarded use needs: its boot, its address,
-    /// and for what only one node may do the epoch that it must still hold its role under. The
-    /// request counts as in flight until the target is finished or dropped.
+    /// Chooses the node for a request and returns its id, boot number and address. If only a role's
+    /// holder may serve the request, the target also has the epoch under which that node must still
+    /// hold the role. The request counts as in flight until the target is finished or dropped.
     ///
     /// ```
     /// # use quorate_runtime::{ClusterNetworkManager, Error, Request, RequestOutcome};
@@ -80,7 +81,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// ```
     ///
     /// # Errors
-    /// [`Error::NoTarget`] says why no node may do it, [`Error::NoVoters`] that none ever can.
+    /// [`Error::NoTarget`] when no node can serve the request, with the reason. [`Error::NoVoters`]
+    /// when the request needs a role's holder and the cluster has no voters to choose one.
     pub fn pick(&self, request: &Request) -> Result<RoutedTarget, Error> {
         self.pick_another(request, None)
     }
@@ -106,11 +108,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         })
     }
 
-    /// Chooses a node for a request, asks its host, and awaits the reply. If the request was
-    /// certainly not done, because there was no connection, or the node stopped or had no room for
-    /// it, another node is asked. It is never sent again when it may have been done.
+    /// Chooses a node for a request, sends `payload` to its host, and waits for the reply. If the
+    /// request was certainly not executed, because there was no connection or the node was stopping
+    /// or had no room, this tries another node, up to three attempts in all while the retry budget
+    /// lasts. It never resends a request that may have been executed.
     ///
-    /// If this future is dropped, the request may be done all the same, and counts no longer.
+    /// If this future is dropped, the request may still be executed, but no longer counts as in
+    /// flight.
     ///
     /// # Errors
     /// As [`pick`](Self::pick) and [`request`](Self::request).
@@ -160,7 +164,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 error,
                 Error::PeerBusy { .. } | Error::Backlog { .. } | Error::Unreachable { .. }
             );
-            if !is_undone || left == 0 || !router.may_retry() {
+            if !is_undone || left == 0 || self.now() >= until || !router.may_retry() {
                 return Err(error);
             }
             tried = Some(node);
@@ -168,7 +172,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Err(Error::NoTarget(NoTarget::NoNode))
     }
 
-    /// Without a quorum nobody is given a role: then that is why nobody holds it.
+    /// Turns `NoHolder` into `NoQuorum` if there is no quorum, since no role can be granted then.
     async fn or_no_quorum(&self, error: Error) -> Error {
         if let Error::NoTarget(NoTarget::NoHolder { role }) = &error
             && matches!(self.has_quorum().await, Ok(false))
@@ -179,9 +183,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         error
     }
 
-    /// Distributes this node's requests in another way from now on; with `None` as the cluster
-    /// does. [`set_cluster_routing_strategy`](Self::set_cluster_routing_strategy) changes it for
-    /// all nodes.
+    /// Sets the routing strategy for this node's requests; `None` returns to the cluster's
+    /// strategy. [`set_cluster_routing_strategy`](Self::set_cluster_routing_strategy) changes it
+    /// for all nodes.
     ///
     /// # Errors
     /// [`Error::NotStarted`].
@@ -190,8 +194,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(())
     }
 
-    /// Distributes requests in another way on every node that has not chosen one for itself: by an
-    /// entry of the control log. If the future is dropped, the strategy may change all the same.
+    /// Sets the cluster's routing strategy through the control log. It applies to every node that
+    /// has not set its own. If the future is dropped, the strategy may still change.
     ///
     /// # Errors
     /// As [`propose`](Self::propose); [`Error::NotDecided`] when this node does not vote.
@@ -201,7 +205,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         applied.outcome.map(drop).map_err(Error::NotDecided)
     }
 
-    /// How this node distributes its requests.
+    /// Returns the routing strategy that this node uses.
     ///
     /// # Errors
     /// [`Error::NotStarted`].
@@ -209,10 +213,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(self.running()?.context.router.strategy())
     }
 
-    /// Tells all nodes which tables this one has, in place of those it had under the same role.
-    /// The role's holder owns them: writes go there, under the epoch of the role, and reads to
-    /// the others. Without a role nobody may write them. Names are as statements write them, and
-    /// one that ends in `*` stands for all that begin so.
+    /// Announces the tables that this node serves, replacing its earlier list for the same role.
+    /// The role's holder owns the tables: writes go to it, under the role's epoch, and reads go to
+    /// the other nodes. Tables without a role are read-only. Spell the names as queries do. A
+    /// trailing `*` matches every name with that prefix.
     ///
     /// ```
     /// # use quorate_runtime::{ClusterNetworkManager, Error, id::RoleName, runtime::Runtime};
@@ -223,8 +227,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # }
     /// ```
     ///
-    /// The others know it within a second or two. A restarted node begins with nothing. If the
-    /// future is dropped, the others may learn it all the same.
+    /// The other nodes learn the list within a second or two. A restarted node must announce it
+    /// again. If the future is dropped, the others may still learn it.
     ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::State` when the names are too long for gossip: use `*`.
@@ -234,8 +238,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         self.offer(Change::Tables { role, names }).await
     }
 
-    /// Tells all nodes how many requests this one can do, beside one that says 100, the default.
-    /// From 1 to 1000. If the future is dropped, the others may learn it all the same.
+    /// Announces this node's relative capacity for requests: a node with 200 can serve twice as
+    /// many as one with the default of 100. The value is clamped to 1 to 1000, so 0 counts as 1 and
+    /// does not stop requests. Use [`set_draining`](Self::set_draining) for that. If the future is
+    /// dropped, the others may still learn it.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -243,8 +249,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         self.offer(Change::Capacity(capacity)).await
     }
 
-    /// Tells all nodes whether to send this one no further requests, except those for roles that it
-    /// still holds. If the future is dropped, the others may learn it all the same.
+    /// Asks all nodes to stop (`true`) or resume (`false`) routing requests to this node. Requests
+    /// for roles that it still holds keep coming. If the future is dropped, the others may still
+    /// learn it.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -252,9 +259,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         self.offer(Change::Draining(is_draining)).await
     }
 
-    /// Says how busy this node's host is, such as its processors or its disk: from 0 to 1000
-    /// permille. It goes out with each reply, and costs no message. From 850 on, the others send
-    /// nothing of the class `Low`, from 950 on nothing `Normal`, from 975 on nothing `High`.
+    /// Reports the load of this node's host, such as CPU or disk utilisation, from 0 to 1000
+    /// permille. The value travels with each reply, so it costs no extra message. Other nodes stop
+    /// routing requests of priority `Low` here at 850, `Normal` at 950, and `High` at 975.
     pub fn report_busy(&self, permille: u16) {
         self.inner.inbox.serving().set_busy(Permille::new(permille));
     }
@@ -266,7 +273,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(())
     }
 
-    /// The facts that requests are distributed by.
+    /// Returns a snapshot of the data that routing uses, such as the live nodes and their tables.
     ///
     /// # Errors
     /// [`Error::NotStarted`].

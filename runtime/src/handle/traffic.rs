@@ -49,7 +49,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error::Unreachable`] when there is no connection and none can be made.
     /// [`Error::PeerBusy`] when a long message found no room there. [`Error::Backlog`] when the
-    /// other host has taken nothing of this class for `transport.attempts` times
+    /// other host has taken nothing of this priority for `transport.attempts` times
     /// `transport.retry_interval`: the message was not sent. [`Error::Disconnected`] when nothing
     /// was acknowledged for as long, or the other node ended the session or started anew: the
     /// message may have arrived. [`Error::Timeout`] when the other node stays connected but does
@@ -64,8 +64,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             .await
     }
 
-    /// The same to a node that need not be a member: if there is no connection yet, it is looked
-    /// for at `address` too. If the future is dropped, the message may arrive all the same.
+    /// Sends a message to a node that need not be a member. Without a connection to it, this node
+    /// also dials `address`. If the future is dropped, the message may arrive all the same.
     ///
     /// # Errors
     /// As [`send`](Self::send).
@@ -79,9 +79,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             .await
     }
 
-    /// Sends many messages of any class in order, at less cost than one by one. A member needs no
-    /// `address`: `None`. Resolves when the last of them is in the other host's inbox. If the
-    /// future is dropped, the first of them may arrive, or all.
+    /// Sends many messages of one priority in order, at less cost than one by one. For a member,
+    /// `address` may be `None`. Resolves when the last of them is in the other host's inbox. If
+    /// the future is dropped, the first of them may arrive, or all.
     ///
     /// # Errors
     /// As [`send`](Self::send): any of them may have arrived.
@@ -125,10 +125,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             .map_err(|error| Error::of_submit(error, target))
     }
 
-    /// Sends bytes to the host of every other member that is believed to be alive, and says what
-    /// became of each. A host that takes nothing holds it up as long as it does a
-    /// [`send`](Self::send), and the next broadcast not at all. If the future is dropped, the
-    /// message goes out all the same.
+    /// Sends a message to the host of every other live member, and returns the result for each. A
+    /// host that reads nothing delays the first broadcast as long as it delays a
+    /// [`send`](Self::send); later ones fail for it at once. If the future is dropped, the message
+    /// goes out all the same.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -191,8 +191,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// done all the same.
     ///
     /// # Errors
-    /// [`Error`]: unreachable, busy, unanswered, or no reply within `timeout`.
-    /// [`Error::Disconnected`] as soon as `target` is declared dead.
+    /// The request was not done after [`Error::Unreachable`] (no connection within `timeout`),
+    /// [`Error::Backlog`] (no room to send it) and [`Error::PeerBusy`]. It may have been done after
+    /// [`Error::Timeout`], [`Error::Unanswered`] and [`Error::Disconnected`], which comes as soon
+    /// as `target` is declared dead.
     pub async fn request(
         &self,
         target: NodeId,
@@ -213,14 +215,18 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         timeout: Duration,
     ) -> Result<Answered, Error> {
         let runtime = &self.inner.runtime;
-        let deadline = runtime.now() + timeout;
-        let late = || Error::Timeout { target, timeout };
+        let now = runtime.now();
+        let deadline = now + timeout;
         if target == self.inner.name.node {
-            let asked = self.call_self(priority, deadline, payload);
-            return runtime.within(timeout, asked).await.ok_or_else(late)?;
+            let asked = runtime.within(timeout, self.call_self(priority, deadline, payload));
+            return asked.await.ok_or(Error::Timeout { target, timeout })?;
         }
-        let asked = self.call(target, priority, deadline, payload);
-        let mut call = runtime.within(timeout, asked).await.ok_or_else(late)??;
+        // Nearly every request finds a connection and room, and needs no timer of its own.
+        let peer = self.running()?.context.directory.connected(target);
+        let mut call = match peer.map(|peer| peer.send_request(now, priority, deadline, payload)) {
+            Some(Ok(call)) => call,
+            Some(Err(_)) | None => Box::pin(self.call(target, priority, deadline, payload)).await?,
+        };
         let answered = call.answer().await;
         answered.ok_or(Error::Disconnected { target })
     }
@@ -244,6 +250,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         answered.recv().await.map_err(|_| self.stop_reason())
     }
 
+    /// Waits for a connection and for room, and queues a request.
     async fn call(
         &self,
         target: NodeId,
@@ -251,9 +258,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         deadline: Time,
         payload: &[u8],
     ) -> Result<Call, Error> {
-        let peer = self.connect(target, None).await?;
-        let send = || peer.send_request(priority, deadline, payload);
-        let sent = peer.when_taken(priority, send).await;
+        let runtime = &self.inner.runtime;
+        let left = || deadline.since(runtime.now());
+        let connected = runtime.within(left(), self.connect(target, None)).await;
+        let address = None;
+        let peer = connected.ok_or(Error::Unreachable { target, address })??;
+        let send = || peer.send_request(runtime.now(), priority, deadline, payload);
+        let sent = runtime.within(left(), peer.when_taken(priority, send));
+        let sent = sent.await.ok_or(Error::Backlog { target })?;
         sent.map_err(|error| Error::of_submit(error, target))
     }
 

@@ -32,10 +32,10 @@ use crate::inbox::usage::{Charge, Usage};
 use crate::runtime::Clock;
 use crate::services::Services;
 
-/// Another node.
+/// The state that all connections to one peer share.
 pub(crate) struct Peer {
     node: NodeId,
-    /// Set if it is no node.
+    /// Set if the peer is an operator or a client.
     external: Option<External>,
     clock: Clock,
     services: Arc<Services>,
@@ -61,7 +61,7 @@ struct Links {
     open: Vec<Arc<SecureLink>>,
     /// Where the peer was reached last.
     address: Option<SocketAddr>,
-    /// Of those that have ended.
+    /// The statistics of connections that have ended.
     past: Stats,
 }
 
@@ -70,7 +70,7 @@ struct Links {
 struct Taken(AtomicUsize);
 
 impl Taken {
-    /// Adds some; all of them, once that is worth telling.
+    /// Adds `cost`. Once the total reaches `step`, takes and returns it.
     fn add(&self, cost: usize, step: usize) -> Option<usize> {
         let before = self.0.fetch_add(cost, Ordering::Relaxed);
         (before + cost >= step).then(|| self.0.swap(0, Ordering::Relaxed))
@@ -81,7 +81,7 @@ impl Taken {
 #[derive(Default)]
 struct WaitingReplies {
     by_class: [VecDeque<Reply>; Priority::ALL.len()],
-    /// What they take.
+    /// The memory that they use, in bytes.
     bytes: usize,
 }
 
@@ -107,7 +107,7 @@ pub(crate) struct PeerState {
     /// When the supervisor checks next.
     watched: Option<Time>,
     pub(super) has_room: bool,
-    /// The node is over: nothing is taken.
+    /// The node has ended, so nothing is accepted.
     is_over: bool,
 }
 
@@ -188,7 +188,7 @@ impl Peer {
         self.node
     }
 
-    /// The operator or client that it is, if it is no node.
+    /// Returns the operator or client, if the peer is not a node.
     pub(crate) fn external(&self) -> Option<&External> {
         self.external.as_ref()
     }
@@ -201,14 +201,14 @@ impl Peer {
         &self.services
     }
 
-    /// What this node holds of its messages.
+    /// The memory that this node uses for the peer's messages.
     pub(crate) fn usage(&self) -> &Arc<Usage> {
         &self.usage
     }
 
-    /// Queues messages of the host, as many as there is room for; how many that were, and what
-    /// tells when the last of them is in the other host's inbox. An error there means that it is
-    /// unknown whether they arrived.
+    /// Queues as many of the host's messages as fit. Returns their number, and a receiver that
+    /// completes when the last of them is in the other host's inbox. An error there means that it
+    /// is unknown whether they arrived.
     pub(crate) fn send_messages(
         &self,
         priority: Priority,
@@ -238,11 +238,11 @@ impl Peer {
     /// Queues a request of the host; after `deadline` nobody waits for the reply.
     pub(crate) fn send_request(
         self: &Arc<Self>,
+        now: Time,
         priority: Priority,
         deadline: Time,
         body: &[u8],
     ) -> Result<Call, SubmitError> {
-        let now = self.now();
         let mut state = self.lock_open()?;
         let (sender, receiver) = channel();
         let waiter = Waiter::Reply(sender);
@@ -260,7 +260,7 @@ impl Peer {
         })
     }
 
-    /// Queues a message to the machines beside the other node, which repeat what is lost.
+    /// Queues a message for the other node's services. Services resend lost messages.
     pub(crate) fn send_service(&self, priority: Priority, body: &[u8]) -> Result<(), SubmitError> {
         let mut state = self.lock_open()?;
         let message = Outgoing::Service { body };
@@ -286,7 +286,7 @@ impl Peer {
         }
     }
 
-    /// A class refused a message: the time of those who wait for room may begin.
+    /// A send queue refused a message, which may start the timeout of senders that wait for room.
     fn refused(&self, mut state: MutexGuard<'_, PeerState>, error: SubmitError) -> SubmitError {
         self.watch(&mut state);
         error
@@ -311,7 +311,7 @@ impl Peer {
         self.writable.notify(usize::MAX);
     }
 
-    /// Lets those try again who were refused.
+    /// Wakes the senders that found no room.
     pub(super) fn make_room(&self) {
         self.send_waiting_replies();
         self.room.notify(usize::MAX);
@@ -333,7 +333,7 @@ impl Peer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same, unless the node is over.
+    /// Locks the state, or fails if the node has ended.
     fn lock_open(&self) -> Result<MutexGuard<'_, PeerState>, SubmitError> {
         let state = self.lock();
         if state.is_over {
@@ -342,7 +342,7 @@ impl Peer {
         Ok(state)
     }
 
-    /// The same, unless the session of that generation is over.
+    /// Locks the state, or fails if the session of that generation has ended.
     fn lock_of(
         &self,
         generation: SessionGeneration,
@@ -354,14 +354,14 @@ impl Peer {
         Ok(state)
     }
 
-    /// When the session or a request wants to be looked at.
+    /// The next deadline of the session or of a request.
     pub(super) fn deadline(&self) -> Option<Time> {
         let mut state = self.lock();
         state.watched = state.traffic.deadline();
         state.watched
     }
 
-    /// Lets the time of the session and of requests pass.
+    /// Runs the timers of the session and of requests.
     pub(super) fn tick(&self) -> Option<Stall> {
         let mut state = self.lock();
         let stall = state.tick(self.now());
@@ -382,14 +382,15 @@ impl Peer {
         self.submitted(state);
     }
 
-    /// The last connection has ended, and this node did not end it if it `is_lost`.
+    /// The last connection has ended. `is_lost` means that this node did not close it.
     fn on_disconnected(&self, is_lost: bool) {
         let mut state = self.lock();
         state.traffic.on_disconnected(self.now(), is_lost);
         self.submitted(state);
     }
 
-    /// A boot of it is declared dead: requests that have left end, unless a later boot has them.
+    /// A boot of the peer is declared dead. Fails the requests already sent, unless a later boot
+    /// has them.
     pub(crate) fn on_dead(&self, boot: u64) {
         let is_later = |link: &Arc<SecureLink>| {
             let state = link.lock();
@@ -413,10 +414,10 @@ impl Peer {
         self.make_room();
     }
 
-    /// Hands a message over as soon as there is room for it in its class.
+    /// Hands a message over as soon as there is room for it in the queue of its priority.
     ///
     /// # Errors
-    /// [`SubmitError::Full`] when the class has taken nothing for `transport.attempts` times
+    /// [`SubmitError::Full`] when that queue has taken nothing for `transport.attempts` times
     /// `transport.retry_interval`.
     pub(crate) async fn when_taken<T>(
         self: &Arc<Self>,
@@ -444,7 +445,7 @@ impl Peer {
         poll_fn(|cx| self.poll_when_room(cx, &mut room, &mut submit)).await
     }
 
-    /// The same for a caller that polls, and keeps `room` from one call to the next.
+    /// The polling form of `when_room`. The caller keeps `room` between calls.
     pub(crate) fn poll_when_room<T>(
         self: &Arc<Self>,
         cx: &mut Context<'_>,
@@ -460,7 +461,7 @@ impl Peer {
                 }
             }
             match room {
-                // It is tried once more while it is listened: room may have been made in between.
+                // Try once more with the listener registered: room may have appeared in between.
                 None => *room = Some(self.room.listen()),
                 Some(listener) => {
                     ready!(Pin::new(listener).poll(cx));

@@ -274,6 +274,31 @@ async fn request_ends_when_its_node_is_declared_dead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn request_that_times_out_before_it_is_sent_has_not_happened() {
+    let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
+    let (class, timeout) = (MessagePriority::Normal, Duration::from_millis(20));
+    let (target, address) = (NodeId(9), None);
+    let unconnected = pair.a.request(target, "?", class, timeout).await;
+    assert_eq!(unconnected, Err(Error::Unreachable { target, address }));
+
+    // The other host reads nothing, so its credit and then the queue run out.
+    assert_eq!(pair.send(class, text(1)).await, Ok(()));
+    let body = text(64 << 10);
+    let until_full = async {
+        loop {
+            while pair.a.try_send_message(B, &body, class).is_ok() {}
+            match pair.a.request(B, &body, class, timeout).await {
+                Err(Error::Timeout { .. }) => {}
+                other => return other,
+            }
+        }
+    };
+    let full = with_timeout(&TokioRuntime::default(), "a full queue", until_full).await;
+    assert_eq!(full, Err(Error::Backlog { target: B }));
+    pair.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn broadcast_reports_the_outcome_for_each_member() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
