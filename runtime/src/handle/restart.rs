@@ -14,15 +14,16 @@ use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
 use crate::services::service_task;
 
-/// What a rolling restart does; `Restart::default()` restarts every live member.
+/// The options of a rolling restart. `Restart::default()` restarts every live member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restart {
     /// The nodes to restart; `None` for all live members.
     pub nodes: Option<Vec<NodeId>>,
-    /// How long a restarted node must be well before the next one's turn: 30 s.
+    /// How long a restarted node must stay healthy before the next one restarts. Default: 30 s.
     pub verify: Duration,
-    /// How long a node may take to hand over, restart and be well again, and how long the cluster
-    /// may take to spare it: 2 minutes. Then the restart stops, and says why.
+    /// How long a node may take to hand over its work, restart and become healthy, and how long to
+    /// wait until the cluster can do without it. After this time the rolling restart stops and
+    /// reports why. Default: 2 minutes.
     pub timeout: Duration,
 }
 
@@ -37,20 +38,27 @@ impl Default for Restart {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Prepares this node to be stopped: it hands over leadership, its roles and its sessions,
-    /// requests avoid it, and those that its host has taken are answered. It stays a member and a
-    /// voter; its next start takes part again. [`end_drain`](Self::end_drain) takes it back. If the
-    /// future is dropped, the node goes on draining, but may keep sessions: call it again.
+    /// Prepares this node to be stopped. It hands over leadership, roles and sessions, routing
+    /// avoids it, and the call waits until the host has answered its pending requests. The node
+    /// stays a member and keeps its vote. A restart or [`end_drain`](Self::end_drain) ends the
+    /// drain. If the future is dropped, the node keeps draining but may keep its sessions: call it
+    /// again.
     ///
     /// # Errors
-    /// [`Error::NotDrained`] says what was left when the time was over; the node goes on draining.
+    /// [`Error::NotDrained`] reports what was left when `timeout` expired; the node keeps draining.
     /// [`Error::NoDecision`] without a quorum.
     pub async fn drain(&self, timeout: Duration) -> Result<(), Error> {
         let end = self.now() + timeout;
         let mut events = self.subscribe_to_events();
         let peer = self.me();
         let drain = PlacementCommand::Drain { peer };
-        self.decide(control::Command::Placement(drain)).await?;
+        let (runtime, serving) = (&self.inner.runtime, self.inner.inbox.serving());
+        let decided = self.decide(control::Command::Placement(drain));
+        let Some(decided) = runtime.within(timeout, decided).await else {
+            let problems = self.health_check().await.problems;
+            return Err(Error::NoDecision { problems });
+        };
+        decided?;
         let context = &self.running()?.context;
         // A node that has drained already sends no further event.
         let has_nothing = |view: &PublishedView| {
@@ -69,7 +77,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             }
             false
         };
-        let (runtime, serving) = (&self.inner.runtime, self.inner.inbox.serving());
         let left = |end: quorate_core::time::Time| end.since(self.now());
         let has_handed_over = runtime.within(left(end), handed_over).await == Some(true);
         let sessions = service_task::hand_over(context, |_| {});
@@ -85,11 +92,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         })
     }
 
-    /// Lets this node lead and hold roles again. If the future is dropped, this may take effect all
-    /// the same.
+    /// Ends a drain, so that this node may lead and hold roles again. If the future is dropped,
+    /// this may still take effect.
     ///
     /// # Errors
-    /// As [`drain`](Self::drain).
+    /// [`Error::NoDecision`] without a quorum.
     pub async fn end_drain(&self) -> Result<(), Error> {
         let peer = self.me();
         let end = PlacementCommand::EndDrain { peer };
@@ -97,20 +104,22 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(())
     }
 
-    /// Restarts node after node, as each one's [`RestartMethod`](crate::RestartMethod) says, while
-    /// the others serve. Returns the log entry that holds the plan once that is decided; any leader
-    /// goes on with it, also when this node restarts. [`ClusterEvent::Restart`] tells the progress
-    /// and the end.
+    /// Restarts the nodes one at a time, each by its own [`RestartMethod`](crate::RestartMethod),
+    /// while the others keep serving. Returns the log index of the plan once the plan is committed.
+    /// Every later leader continues the plan, even when this node restarts.
+    /// [`ClusterEvent::Restart`] reports progress and the result.
     ///
-    /// A node hands over leadership, roles and sessions before it restarts, and answers the
-    /// requests that it has taken; the leader is the last. The next one follows when the last is
-    /// back and has been well for `verify`, and the cluster can spare it: a majority of the voters
-    /// is well without it, with one to spare in a cluster of five or more. Nodes that are unwell
-    /// already count. If the future is dropped, the restart may begin all the same.
+    /// Before a node restarts, it hands over leadership, roles and sessions, and answers its
+    /// pending requests. The leader restarts last. The next node follows when the previous one has
+    /// been healthy for `verify` and the cluster can do without the next one: a majority of the
+    /// voters must be healthy without it, plus one more in a cluster of five or more. Nodes that
+    /// are already unhealthy count as missing. If the future is dropped, the restart may still
+    /// begin.
     ///
     /// # Errors
-    /// [`Error::NotDecided`] when another rolling restart runs; [`Error::Refused`] without a
-    /// quorum: it may still begin.
+    /// [`Error::NotDecided`] when another rolling restart is running. [`Error::Unreachable`] when a
+    /// node in `restart.nodes` is not a live member. [`Error::Refused`] without a quorum: the
+    /// restart may still begin.
     pub async fn rolling_restart(&self, restart: Restart) -> Result<LogIndex, Error> {
         let members = self.get_alive_members().await?;
         let chosen = |member: &&Member| {
@@ -134,12 +143,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(applied.index)
     }
 
-    /// Ends a rolling restart before the next node's turn. A node whose turn has come restarts all
-    /// the same, unless it still hands over or answers requests. If the future is dropped, the
-    /// restart may end all the same.
+    /// Cancels a rolling restart before the next node's turn. A node whose turn has begun still
+    /// restarts, unless it is still handing over its work or answering requests. If the future is
+    /// dropped, the restart may still end.
     ///
     /// # Errors
-    /// [`Error::NotDecided`] when it is over; [`Error::NoDecision`] without a quorum.
+    /// [`Error::NotDecided`] when the restart has already ended; [`Error::NoDecision`] without a
+    /// quorum.
     pub async fn cancel_restart(&self, plan: LogIndex) -> Result<(), Error> {
         let end = RestartEnd::Cancelled;
         let cancel = PlacementCommand::EndRestart { plan, end };

@@ -10,11 +10,14 @@ use quorate_runtime::{
     ClusterEvent, ClusterNetworkManager, Error, Events, MessagePriority, Placement, Request,
     Restart, RestartMethod,
 };
-use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status, with_timeout};
+use quorate_tests::cluster::{
+    TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
+};
 
 on_both_runtimes!(
     rolling_restart_restarts_each_node_once_and_the_leader_last,
     drained_leader_has_handed_over_and_answered_its_requests,
+    drain_without_a_quorum_ends_at_its_timeout,
     restarted_node_does_not_count_earlier_rolling_restarts,
     node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it,
 );
@@ -179,6 +182,23 @@ async fn drained_leader_has_handed_over_and_answered_its_requests<S: Runtime>() 
         let resumed = with_timeout(&runtime, "resume", sessions.resume(id)).await;
         assert_eq!(resumed.expect("none is lost").id(), id);
     }
+}
+
+async fn drain_without_a_quorum_ends_at_its_timeout<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    // One of three voters, whose proposals wait longer than the test does.
+    let builder = test_cluster.node::<S>(1, 3);
+    let builder = builder.configure(|config| config.control.proposal_timeout = 2 * TIMEOUT);
+    let alone = builder.build().await.expect("a node");
+    alone.start().await.expect("it starts");
+    let drained = alone.drain(Duration::from_millis(50));
+    let drained = with_timeout(&S::default(), "the drain", drained).await;
+    assert!(
+        matches!(drained, Err(Error::NoDecision { .. })),
+        "{drained:?}"
+    );
+    alone.shutdown().await;
 }
 
 async fn restarted_node_does_not_count_earlier_rolling_restarts<S: Runtime>() {
