@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use futures_lite::future::{or, yield_now};
+use quorate_core::control::{self, Refused};
 use quorate_core::durable::segments::Writer;
 use quorate_core::id::{Generation, LinkId, Lsn, NodeId, Peer, Ticket};
 use quorate_core::membership::MemberEvent;
@@ -46,8 +47,7 @@ use crate::wal_writer::Batch;
 
 /// Events stepped before their actions are performed together.
 const ROUND: usize = 256;
-/// A node that has nothing to do is stepped all the same after this time, so that the view that it
-/// publishes stays fresh.
+/// An idle node is still stepped after this time, so that the view that it publishes stays fresh.
 pub(crate) const VIEW_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// How long connections may take to say goodbye, and the recorder to write what it has.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,7 +90,7 @@ pub(crate) struct DriverParts<S: Runtime> {
     pub(crate) recorder_over: Receiver<Infallible>,
     /// Waits here until the node has started.
     pub(crate) listener: Option<S::Listener>,
-    /// The same for the endpoints.
+    /// The HTTP listeners, which also wait here until the node has started.
     pub(crate) http: Option<HttpListeners<S::Listener>>,
     /// Closes when the node has started.
     pub(crate) started: Sender<()>,
@@ -118,7 +118,7 @@ pub(crate) struct Driver<S: Runtime> {
 }
 
 impl<S: Runtime> Driver<S> {
-    /// Writes on behind the log that `records` was made for.
+    /// Creates a driver that appends to the log that `records` was made for.
     pub(crate) fn new(parts: DriverParts<S>, records: Writer) -> Driver<S> {
         Driver {
             parts,
@@ -178,8 +178,8 @@ impl<S: Runtime> Driver<S> {
             false => self.parts.node.deadline().map(|deadline| deadline.at),
         };
         if deadline.is_some_and(|at| at <= self.parts.context.runtime.now()) {
-            // DriverEvent goes first, so that a burst of it cannot look like silence; others may
-            // run before that.
+            // Queued events go before timers, so that a backlog cannot look like a silent peer.
+            // Other tasks may run first.
             yield_now().await;
         }
         let driver_event = async {
@@ -228,7 +228,7 @@ impl<S: Runtime> Driver<S> {
         None
     }
 
-    /// Passes on what the callers of the host's state machines want by now.
+    /// Submits the waiting commands and reads of the host's state machines.
     fn serve_callers(&mut self) {
         while let Some((command, asked)) = self.machines.next() {
             let event = self.command(command, Waiting::Machine(asked));
@@ -312,7 +312,7 @@ impl<S: Runtime> Driver<S> {
         None
     }
 
-    /// Whether a node without a vote wants a command in the log that the hosts cannot read.
+    /// Whether a non-voter proposes a command that the hosts cannot decode.
     fn is_unreadable(&self, link: LinkId, message: &Message) -> bool {
         let Message::Control(message) = message else {
             return false;
@@ -442,6 +442,13 @@ impl<S: Runtime> Driver<S> {
         let Some(connection) = self.connections.get(&link) else {
             return;
         };
+        if let Message::Control(control::Message::Answer(answer)) = message
+            && let Err(Refused::NeedsVoter { .. }) = answer.outcome
+        {
+            let node = connection.node();
+            let reason = PeerRefusal::NeedsVoter { node };
+            self.parts.context.refuse(connection.address(), reason);
+        }
         let mut body = Vec::new();
         let code = message.encode(&mut body);
         let frame = Unnumbered::Node {

@@ -1,4 +1,4 @@
-//! What a node has counted since it started: its machines, and its connections summed over all
+//! A node's metrics since its start: those of its protocols, and of its connections summed over all
 //! peers.
 
 use std::sync::atomic::Ordering;
@@ -13,25 +13,25 @@ use crate::node_context::NodeContext;
 use crate::router::RoutingMetrics;
 use crate::runtime::Runtime;
 
-/// Numbers of one node. `docs/metrics.md` lists them all.
+/// The metrics of one node. `docs/metrics.md` lists them all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// Of the machines, each under its name.
+    /// The metrics of the core protocols, such as membership and Raft.
     pub node: NodeMetrics,
-    /// Of the choices of nodes for requests.
+    /// The metrics of request routing.
     pub routing: RoutingMetrics,
-    /// Messages, requests, replies and pieces of streams that left.
+    /// Messages, requests, replies and pieces of streams sent.
     pub messages_sent: u64,
-    /// Such that arrived.
+    /// Messages, requests, replies and pieces of streams received.
     pub messages_received: u64,
-    /// Bytes that left, before encryption.
+    /// Bytes sent, before encryption.
     pub bytes_sent: u64,
-    /// Bytes that arrived, after decryption.
+    /// Bytes received, after decryption.
     pub bytes_received: u64,
-    /// Sent again over another connection.
+    /// Frames sent again over another connection.
     pub retries: u64,
-    /// Given up: it is unknown whether they arrived.
+    /// Frames given up: it is unknown whether they arrived.
     pub dropped: u64,
     /// Streams open now, in both directions.
     pub active_streams: u64,
@@ -39,23 +39,25 @@ pub struct Metrics {
     pub connections: u64,
     /// Accepted connections that were closed because there were too many.
     pub connections_rejected: u64,
-    /// Connections that were refused, for whatever reason.
+    /// Refusals of peers: of their connections, and of what they may not do.
     pub refused: u64,
-    /// Times the host, or a request to an endpoint, asked how this node or the cluster is.
+    /// Health checks requested by the host or through an HTTP endpoint.
     pub health_checks: u64,
-    /// Of those, the ones that found something wrong.
+    /// Health checks that found a problem.
     pub failed_checks: u64,
-    /// How long this node's own certificate is valid still.
+    /// The time until this node's certificate expires.
     pub certificate_left: Option<Duration>,
-    /// Sessions that have come to this node because another one was gone or has handed them over.
+    /// Sessions that this node took over from a node that was gone or handed them over.
     pub sessions_migrated: u64,
-    /// Transactions that this node had to ask the log about, because their coordinator was silent.
+    /// Transactions whose outcome this node had to get from the log, because their coordinator was
+    /// silent.
     pub transactions_recovered: u64,
-    /// How long the oldest transaction that this host has prepared has waited for its end. More
-    /// than some seconds mean that there is no quorum, or that somebody must decide: see
+    /// How long the oldest transaction that this host has prepared has waited for its outcome. More
+    /// than a few seconds means that there is no quorum, or that an operator must decide: see
     /// `docs/transactions.md`.
     pub oldest_in_doubt: Option<Duration>,
-    /// Per class, from Critical to Low: how long messages waited here before they left.
+    /// For each priority, from `Critical` to `Low`: how long messages were queued before they were
+    /// sent.
     pub queue_delay: [Histogram; Priority::ALL.len()],
 }
 
@@ -77,7 +79,7 @@ const TABLE: &[Definition<Metrics>] = &[
     counter(Communication, "connections_rejected", |m| m.connections_rejected,
         "Accepted connections closed because there were too many."),
     counter(Communication, "connections_refused", |m| m.refused,
-        "Connections refused, for whatever reason."),
+        "Refusals of peers: of their connections, and of what they may not do."),
     counter(Balance, "queries_routed", |m| m.routing.queries_routed,
         "Choices of a node for a request."),
     counter(Balance, "routing_failures", |m| m.routing.routing_failures,
@@ -113,7 +115,7 @@ const TABLE: &[Definition<Metrics>] = &[
 ];
 
 impl Metrics {
-    /// Every number with its name.
+    /// Returns every metric with its name.
     #[must_use]
     pub fn all(&self) -> Vec<Metric> {
         let own = TABLE.iter().map(|row| row.of(self));
@@ -122,7 +124,7 @@ impl Metrics {
         all
     }
 
-    /// The number of that name.
+    /// Returns the value of the metric called `name`, if there is one.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<u64> {
         let all = self.all().into_iter();
@@ -130,7 +132,7 @@ impl Metrics {
         named.next().map(|metric| metric.value)
     }
 
-    /// The numbers of a node as they are now.
+    /// Collects a node's current metrics.
     pub(crate) fn of<S: Runtime>(context: &NodeContext<S>) -> Metrics {
         let mut sum = Metrics {
             node: context.metrics(),

@@ -1,4 +1,4 @@
-//! Why a connection with a peer does not come about, or ends.
+//! Why a node refuses a peer: its connection, or something that it asks for.
 
 use std::time::Duration;
 
@@ -30,9 +30,9 @@ pub enum PeerRefusal {
     /// It belongs to another cluster.
     #[error("cluster id mismatch (ours \"{ours}\", theirs \"{theirs}\"). Reused address?")]
     WrongCluster {
-        /// Ours.
+        /// The cluster of this node.
         ours: ClusterId,
-        /// Theirs.
+        /// The cluster of the peer.
         theirs: ClusterId,
     },
     /// It is not on the list of accepted holders.
@@ -55,6 +55,13 @@ pub enum PeerRefusal {
         /// What took the right away, if the table of rights gives it.
         withheld_by: Option<&'static str>,
     },
+    /// A member without a vote proposed a command that only voters may propose. Its connection
+    /// stays open.
+    #[error("{node} has no vote, and proposed a command that only voters may propose")]
+    NeedsVoter {
+        /// The member.
+        node: NodeId,
+    },
     /// Its certificate is revoked.
     #[error("the certificate of {holder} with serial number {serial} is revoked (identity.revoke)")]
     Revoked {
@@ -76,15 +83,15 @@ pub enum PeerRefusal {
         "it is {node}, which is this node: a seed that is ourselves, or a certificate used twice"
     )]
     OurOwnId {
-        /// The id.
+        /// The id of this node.
         node: NodeId,
     },
     /// The cluster was recovered, and one of the two still has a log from before.
     #[error("{}", CloseReason::WrongGeneration { ours: *ours, theirs: *theirs })]
     WrongGeneration {
-        /// Ours.
+        /// The generation of this node's log.
         ours: Generation,
-        /// Its.
+        /// The generation of the peer's log.
         theirs: Generation,
     },
     /// It refused our certificate, or our handshake.

@@ -29,12 +29,14 @@ struct State {
     recent: Vec<Recent>,
 }
 
-/// What is reported once: refusals alike, of what an operator or a client may not do each right.
+/// Refusals of one kind share a report. Those about rights differ by holder and by right.
 type Kind = (Discriminant<PeerRefusal>, Option<(Holder, Right)>);
 
 fn kind_of(reason: &PeerRefusal) -> Kind {
     let forbidden = if let PeerRefusal::Forbidden { holder, right, .. } = reason {
         Some((holder.clone(), *right))
+    } else if let PeerRefusal::NeedsVoter { node } = reason {
+        Some((Holder::Node(*node), Right::Administer))
     } else {
         None
     };
@@ -98,14 +100,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn storm_is_counted_and_reported_once_a_second() {
+    fn burst_is_counted_and_reported_once_a_second() {
         let refusals = Refusals::default();
         let (one, other) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let (late, silent) = (PeerRefusal::NoCertificate, PeerRefusal::NoHello);
         let now = Time::from_millis(5);
         assert_eq!(refusals.add(now, one, &late), Some(0));
-        let storm = (0..10_000).filter_map(|_| refusals.add(now, one, &late));
-        assert_eq!(storm.count(), 0);
+        let burst = (0..10_000).filter_map(|_| refusals.add(now, one, &late));
+        assert_eq!(burst.count(), 0);
         // It hides neither another reason nor another address.
         assert_eq!(refusals.add(now, one, &silent), Some(0));
         assert_eq!(refusals.add(now, other, &late), Some(0));

@@ -2,20 +2,27 @@
 //! runtimes.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use quorate_runtime::control::Refused;
+use quorate_runtime::core::raft;
 use quorate_runtime::core::time::Time;
 use quorate_runtime::core::transport::{Hello, Link, Outgoing, Session, VersionRange};
-use quorate_runtime::id::ClusterId;
+use quorate_runtime::core::wire::Message;
+use quorate_runtime::id::{ClientId, ClusterId, LogIndex, RequestId, Term};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     ClusterEvent, ClusterNetworkManager, Config, Error, Events, MessagePriority, NodeId, Peer,
-    Reason, Refusal, State, control,
+    PeerRefusal, Reason, Refusal, State, control,
 };
 use quorate_smol::SmolRuntime;
-use quorate_tests::cluster::{CLUSTER, TestCluster, event, leader, members, with_timeout};
+use quorate_tests::cluster::{
+    CLUSTER, TestCluster, event, leader, members, wait_for_status, with_timeout,
+};
 use quorate_tests::untrusted_client::UntrustedClient;
 use quorate_tokio::runtime::TokioRuntime;
+
+use crate::refusals::{frame_of, hello_and_all, refused};
 
 async fn joined<S: Runtime>(
     test_cluster: &TestCluster,
@@ -89,7 +96,7 @@ async fn members_are_added_and_removed<S: Runtime>() {
         Some(reason)
     };
     assert_eq!(
-        event::<S, _>(&mut third_events, "turned away", join_rejected).await,
+        event::<S, _>(&mut third_events, "the rejection", join_rejected).await,
         reason
     );
     let view = |event| {
@@ -127,6 +134,57 @@ async fn members_are_added_and_removed<S: Runtime>() {
     for manager in [third, second, first] {
         manager.shutdown().await;
     }
+}
+
+async fn leader_reports_a_member_that_proposes_what_only_voters_may<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (mut events, [first, second, third]) = three::<S>(&test_cluster).await;
+    let removal = second.remove_node(NodeId(3));
+    let removal = with_timeout(&S::default(), "a refusal", removal).await;
+    assert!(matches!(removal, Err(Error::NotDecided(_))), "{removal:?}");
+    let reason = event::<S, _>(&mut events, "the report", refused).await;
+    assert_eq!(reason, PeerRefusal::NeedsVoter { node: NodeId(2) });
+    assert!(first.get_all_metrics().refused > 0);
+    deliver(&second, &first, "it stays a member").await;
+    for manager in [third, second, first] {
+        manager.shutdown().await;
+    }
+}
+
+/// n3 has a valid certificate, but does not join.
+async fn node_that_has_not_joined_is_not_obeyed<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let first = test_cluster.started::<S>(1, 1).await;
+    let term = wait_for_status(&first, |status| status.leader.map(|_| status.term)).await;
+    let address = first.local_addr().expect("it listens");
+    let append = raft::Message::Append(raft::Append {
+        term: term.next(),
+        round: 1,
+        prev_index: LogIndex(0),
+        prev_term: Term(0),
+        commit: LogIndex(0),
+        entries: Vec::new(),
+    });
+    let envelope = Arc::new(control::Envelope {
+        client: ClientId(1),
+        request: RequestId(1),
+        command: control::Command::Barrier,
+    });
+    let forward = control::Message::Forward(control::Forward { envelope });
+    let frames = [Message::Raft(append), Message::Control(forward)].map(frame_of);
+    let _connected = connect_as_third(&test_cluster, address, &hello_and_all(3, frames));
+    let faults = || first.get_all_metrics().node.peer_faults;
+    wait_for_status(&first, |_| (faults() == 2).then_some(())).await;
+    let status = first.status().await.expect("it runs");
+    assert_eq!((status.term, status.leader), (term, Some(NodeId(1))));
+
+    let nowhere = ([127, 0, 0, 1], 9).into();
+    let mut sender = connect_as_third(&test_cluster, address, &hello_and_message(nowhere));
+    assert!(sender.is_disconnected());
+    deliver(&first, &first, "the host received nothing before").await;
+    first.shutdown().await;
 }
 
 /// Sends `text`, and asserts that it is the next message that `to` receives.
@@ -314,6 +372,11 @@ async fn duplicate_node_id_is_rejected<S: Runtime>() {
         manager.shutdown().await;
     }
 }
+
+on_both_runtimes!(
+    leader_reports_a_member_that_proposes_what_only_voters_may,
+    node_that_has_not_joined_is_not_obeyed,
+);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_are_added_and_removed_on_tokio() {

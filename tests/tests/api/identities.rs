@@ -10,13 +10,15 @@ use quorate_runtime::core::voters::VoterChange;
 use quorate_runtime::id::{Epoch, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    CONFIG_FILE, Client, ClusterEvent, ClusterNetworkManager, Error, Identity, NodeId, Operation,
-    PeerRefusal, StartError,
+    CONFIG_FILE, Client, ClusterNetworkManager, Error, Identity, NodeId, Operation, PeerRefusal,
+    StartError,
 };
 use quorate_tests::cluster::{
     CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
 use quorate_tokio::Certificate;
+
+use crate::refusals::refused;
 
 fn identity(test_cluster: &TestCluster, holder: &str) -> Identity {
     let names = [format!("{holder}.{CLUSTER}.quorate")];
@@ -190,17 +192,36 @@ async fn revoked_client_is_cut_off_without_a_restart<S: Runtime>() {
     let mut events = node.subscribe_to_events();
     let revoke = format!("[identity]\nrevoke = [\"{}\"]\n", serial.serial);
     fs::write(home.join(CONFIG_FILE), revoke).expect("there is room");
-    let refused = |event| {
-        if let ClusterEvent::PeerRefused { reason, .. } = event {
-            return Some(reason);
-        }
-        None
-    };
     let reason = event::<S, _>(&mut events, "a refusal", refused).await;
     assert!(matches!(reason, PeerRefusal::Revoked { .. }), "{reason}");
     assert!(reason.to_string().contains("client-billing"), "{reason}");
     let again = Client::<S>::connect(&certificates.identity(), node.local_addr()).await;
     assert!(matches!(again, Err(Error::NotConnected { .. })));
+    node.shutdown().await;
+}
+
+async fn allow_only_and_operators_may_take_effect_without_a_restart<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let home = test_cluster.home(1);
+    let certificates = test_cluster.authority.certificates(1, CLUSTER);
+    certificates.write(&home).expect("there is room");
+    let builder = ClusterNetworkManager::<S>::builder(([127, 0, 0, 1], 0).into()).home(&home);
+    let node = builder.voters([NodeId(1)]).build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let anna = connect(&test_cluster, "operator-anna", &node).await;
+    let _ben = connect(&test_cluster, "operator-ben", &node).await;
+    anna.backup().await.expect("allowed");
+
+    let mut events = node.subscribe_to_events();
+    let keys = "allow_only = [\"n1\", \"operator-anna\"]\noperators_may = [\"read\"]";
+    fs::write(home.join(CONFIG_FILE), format!("[identity]\n{keys}\n")).expect("there is room");
+    let reason = event::<S, _>(&mut events, "a refusal", refused).await;
+    assert!(matches!(reason, PeerRefusal::NotAllowed { .. }), "{reason}");
+    assert!(reason.to_string().contains("operator-ben"), "{reason}");
+    anna.status().await.expect("still allowed");
+    let reason = forbidden(anna.backup().await);
+    assert!(reason.contains("identity.operators_may"), "{reason}");
     node.shutdown().await;
 }
 
@@ -232,5 +253,6 @@ on_both_runtimes!(
     client_cannot_join_vote_or_change_the_cluster,
     operator_changes_voters_and_the_leader,
     revoked_client_is_cut_off_without_a_restart,
+    allow_only_and_operators_may_take_effect_without_a_restart,
     configuration_and_host_restrict_client_rights,
 );

@@ -86,7 +86,7 @@ impl ProtectedNode {
     }
 }
 
-fn refused(event: ClusterEvent) -> Option<PeerRefusal> {
+pub(crate) fn refused(event: ClusterEvent) -> Option<PeerRefusal> {
     if let ClusterEvent::PeerRefused { reason, .. } = event {
         Some(reason)
     } else {
@@ -172,7 +172,7 @@ fn hello_and(node: u64, frame: Unnumbered) -> Vec<u8> {
     hello_and_all(node, [frame])
 }
 
-fn hello_and_all<const N: usize>(node: u64, frames: [Unnumbered; N]) -> Vec<u8> {
+pub(crate) fn hello_and_all<const N: usize>(node: u64, frames: [Unnumbered; N]) -> Vec<u8> {
     let (mut here, mut session) = link_of(node, CLUSTER);
     let mut bytes = transmit(&mut here, &mut session);
     let answer = hello_of(1, CLUSTER);
@@ -198,9 +198,13 @@ pub(crate) fn join_of(node: u64) -> Unnumbered {
         evidence: None,
     };
     let (updates, more) = (vec![update], false);
-    let mut body = Vec::new();
     let join = membership::Message::Join(Join { updates, more });
-    let code = Message::Membership(join).encode(&mut body);
+    frame_of(Message::Membership(join))
+}
+
+pub(crate) fn frame_of(message: Message) -> Unnumbered {
+    let mut body = Vec::new();
+    let code = message.encode(&mut body);
     let body = body.into();
     Unnumbered::Node { code, body }
 }
