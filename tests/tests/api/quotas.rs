@@ -43,7 +43,11 @@ struct HostilePeer {
 impl HostilePeer {
     /// Node 0 is a client.
     fn connect(at: SocketAddr, certificates: &Certificates, node: u64) -> io::Result<HostilePeer> {
-        let mut socket = UntrustedClient::connect(at, Some(certificates))?;
+        HostilePeer::over(TcpStream::connect(at)?, certificates, node)
+    }
+
+    fn over(socket: TcpStream, certificates: &Certificates, node: u64) -> io::Result<HostilePeer> {
+        let mut socket = UntrustedClient::over(socket, Some(certificates), || {})?;
         let (mut link, mut session) = link_with(node, CLUSTER, small_and_patient);
         if node != 0 {
             let join = link.submit(MessagePriority::Normal, join_of(node));
@@ -253,6 +257,35 @@ async fn messages_to_a_member_that_never_confirms_them_time_out() {
     }
     node.shutdown().await;
     liar.await.expect("no panic").expect_err("the node stopped");
+}
+
+/// A full receive buffer stalls the node's socket as packet loss would. The node's own timers
+/// outlast the test, so only `TCP_USER_TIMEOUT` can end the connection (docs/decisions/018).
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_ends_when_its_socket_makes_no_progress() {
+    use quorate_tests::cluster::wait_for_status;
+    use socket2::{Domain, Socket, Type};
+    let protected_node = ProtectedNode::with(|config| {
+        small_and_patient(config);
+        config.transport.idle_timeout = TIMEOUT + Duration::from_secs(5);
+    })
+    .await;
+    let (at, certificates) = (protected_node.address, node_7(&protected_node));
+    let reads_nothing = tokio::task::spawn_blocking(move || {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.set_recv_buffer_size(4096)?;
+        socket.connect(&at.into())?;
+        HostilePeer::over(socket.into(), &certificates, 7)
+    });
+    let _open = reads_nothing.await.expect("no panic").expect("it joins");
+    let node = &protected_node.node;
+    let send = || node.try_send_message(NodeId(7), [0; 4096], MessagePriority::Critical);
+    wait_for_status(node, |_| send().ok()).await;
+    while send().is_ok() {}
+    let connections = || node.get_all_metrics().connections;
+    assert_eq!(connections(), 1);
+    wait_for_status(node, |_| (connections() == 0).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
