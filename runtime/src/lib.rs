@@ -1,10 +1,11 @@
-//! What every adapter of Quorate shares, written once: the handle, the driver of the state machine,
-//! connections over TLS, the disk, configuration and identity. It is generic over one small trait,
-//! [`runtime::Runtime`], and names no async runtime, thread or clock, so that it runs on tokio, on
-//! smol and inside a simulation.
+//! The runtime-independent part of Quorate: the node handle, the driver of the state machine, TLS
+//! connections, the disk, configuration and identity. It is generic over one small trait,
+//! [`runtime::Runtime`], and depends on no particular async runtime, thread or clock, so it runs on
+//! tokio, on smol and inside a simulation.
 //!
-//! Hosts use an adapter (`quorate-tokio`, `quorate-smol`), which re-exports all of this with its
-//! own runtime. A library that leaves the choice to its user names only this crate:
+//! These docs call the application that embeds a node its *host*. A host uses an adapter
+//! (`quorate-tokio` or `quorate-smol`), which re-exports this crate with its own runtime. A library
+//! that lets its user choose the runtime depends only on this crate:
 //!
 //! ```
 //! use quorate_runtime::runtime::Runtime;
@@ -18,12 +19,12 @@
 //! | look at | for |
 //! |---|---|
 //! | [`ClusterNetworkManager`] | everything that a node does for its host |
-//! | [`Builder`] | the parts of a node, and the repair of its log |
-//! | [`Client`], [`RemoteState`] | a program that is no node |
-//! | [`ClusterEvent`], [`HealthCheckResult`], [`Metrics`] | what a node tells |
+//! | [`Builder`] | configuring a node, and repairing its log |
+//! | [`Client`], [`RemoteState`] | programs that are not nodes |
+//! | [`ClusterEvent`], [`HealthCheckResult`], [`Metrics`] | what a node reports |
 //! | [`Error`], [`StartError`] | what can go wrong |
 //! | [`runtime`] | what an adapter implements |
-//! | [`core`](mod@core) | the state machine behind all of it, and its vocabulary |
+//! | [`core`](mod@core) | the state machine behind all of it, and its types |
 
 pub mod runtime;
 
@@ -87,7 +88,7 @@ pub use message::{Incoming, Reply};
 pub use metrics::Metrics;
 pub use participant::Participant;
 pub use peer_refusal::PeerRefusal;
-/// The state machine and its vocabulary.
+/// The protocol state machine and its types.
 pub use quorate_core as core;
 pub use quorate_core::balance::{HotSpot, NoTarget, Request, Snapshot};
 pub use quorate_core::control::TransactionId;
@@ -99,7 +100,7 @@ pub use quorate_core::health::{
     Bandwidth, Delays, Latency, LinkHealth, LinkState, Loss, PartitionStatus, Unreachable,
 };
 pub use quorate_core::histogram::Histogram;
-pub use quorate_core::id::{self, NodeId, Peer};
+pub use quorate_core::id::{self, Epoch, LogIndex, NodeId, Peer, RoleName};
 pub use quorate_core::level::{Level, LevelRange};
 pub use quorate_core::membership::{Member, Reason, State, View};
 pub use quorate_core::metrics::{Area, Kind as MetricKind, Metric, Metrics as NodeMetrics};
@@ -111,6 +112,7 @@ pub use quorate_core::quorum::Shortfall;
 pub use quorate_core::raft::{Role, Waiting};
 pub use quorate_core::replicated::{Entry, StateMachine};
 pub use quorate_core::sessions::{SessionId, Turn};
+pub use quorate_core::time::Time;
 pub use quorate_core::transaction::{Abort, Vote};
 pub use quorate_core::transport::Priority as MessagePriority;
 pub use quorate_core::voters::Voters;
