@@ -18,9 +18,9 @@
 //! }
 //! ```
 //!
-//! The names are those of `quorate-tokio`, whose front page is their map. All begins with
-//! [`ClusterNetworkManager`]; what is not on this page is in [`quorate_runtime`], and can be named
-//! here, too.
+//! The API is the same as that of `quorate-tokio`, whose front page gives an overview. Start with
+//! [`ClusterNetworkManager`]. Types that are not on this page come from [`quorate_runtime`], and
+//! can be imported from here, too.
 //!
 //! Tasks run on smol's global executor, which has one thread unless the environment variable
 //! `SMOL_THREADS` asks for more: with two, a busy connection is read and written at once.
@@ -50,5 +50,5 @@ pub type Replicated<M> = quorate_runtime::Replicated<SmolRuntime, M>;
 pub type Sessions = quorate_runtime::Sessions<SmolRuntime>;
 /// A session that outlives its node, on smol.
 pub type Session = quorate_runtime::Session<SmolRuntime>;
-/// Chooses the parts of a node, on smol.
+/// Configures a node before it starts, on smol.
 pub type Builder = quorate_runtime::Builder<SmolRuntime>;

@@ -108,8 +108,8 @@ impl Runtime for SmolRuntime {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        // A task of smol hands a panic on to whoever awaits it; here it becomes an error, as on
-        // other runtimes.
+        // A smol task propagates a panic to the task that awaits it. Here it becomes an error, as
+        // on other runtimes.
         let done = AssertUnwindSafe(smol::unblock(work)).catch_unwind().await;
         done.map_err(|_| io::Error::other("blocking work panicked"))
     }

@@ -19,14 +19,14 @@
 //!
 //! `new` reads the node's certificate, its key and `quorate.toml` from `$QUORATE_HOME` or
 //! `./quorate`. The command `quorate certs new` makes them; this crate builds that command with its
-//! feature `cli`. The README has a complete program. All calls must be made inside a
-//! tokio runtime with its I/O and time drivers enabled.
+//! feature `cli`. The README has a complete program. These docs call the program that embeds a node
+//! its *host*. All calls must be made inside a tokio runtime with its I/O and time drivers enabled.
 //!
 //! # Map
 //!
 //! * **Run a node:** [`ClusterNetworkManager`], put together by its [`Builder`]. Each node has a
 //!   [`NodeId`].
-//! * **See how the cluster is:** [`health_check`](ClusterNetworkManager::health_check) gives a
+//! * **Monitor the cluster:** [`health_check`](ClusterNetworkManager::health_check) gives a
 //!   [`HealthCheckResult`], [`subscribe_to_events`](ClusterNetworkManager::subscribe_to_events)
 //!   every [`ClusterEvent`].
 //! * **Let one node act, and another one when it dies:** [`role`](ClusterNetworkManager::role)
@@ -35,15 +35,15 @@
 //!   [`Replicated`] value of your [`StateMachine`].
 //! * **Talk to your program on other nodes:** [`send`](ClusterNetworkManager::send),
 //!   [`request`](ClusterNetworkManager::request) and
-//!   [`open_stream`](ClusterNetworkManager::open_stream), each in a [`MessagePriority`]. The
+//!   [`open_stream`](ClusterNetworkManager::open_stream), each with a [`MessagePriority`]. The
 //!   other node receives them from [`messages`](ClusterNetworkManager::messages), each as an
 //!   [`Incoming`] or an [`IncomingStream`].
 //! * **Find the node for a query:** [`route_query`](ClusterNetworkManager::route_query), or
 //!   [`request_to`](ClusterNetworkManager::request_to) for any [`Request`].
 //! * **Change something on several nodes or on none:**
 //!   [`transact`](ClusterNetworkManager::transact), with a [`Participant`] on each.
-//! * **Go on with the clients of a dead node:** [`sessions`](ClusterNetworkManager::sessions); each
-//!   [`Session`] outlives its node.
+//! * **Keep serving the clients of a dead node:** [`sessions`](ClusterNetworkManager::sessions);
+//!   each [`Session`] outlives its node.
 //! * **Operate a cluster from outside:** [`Client`].
 //! * **Handle errors:** [`Error::may_have_happened`] tells "perhaps done" from "certainly not".
 //!
@@ -51,9 +51,9 @@
 //!
 //! # Streams, readers and writers
 //!
-//! Whatever a program loops over is also a `Stream` of the crate `futures`. An [`IncomingStream`]
-//! is its `AsyncRead` and an [`OutgoingStream`] its `AsyncWrite`; `tokio_util::compat` makes them
-//! tokio's.
+//! Every subscription and receiver also implements `Stream` of the `futures` crate. An
+//! [`IncomingStream`] implements that crate's `AsyncRead`, and an [`OutgoingStream`] its
+//! `AsyncWrite`. `tokio_util::compat` adapts them to tokio's traits.
 
 pub mod runtime;
 
@@ -80,7 +80,7 @@ pub type Replicated<M> = quorate_runtime::Replicated<TokioRuntime, M>;
 pub type Sessions = quorate_runtime::Sessions<TokioRuntime>;
 /// A session that outlives its node, on tokio.
 pub type Session = quorate_runtime::Session<TokioRuntime>;
-/// Chooses the parts of a node, on tokio.
+/// Configures a node before it starts, on tokio.
 pub type Builder = quorate_runtime::Builder<TokioRuntime>;
 
 /// The program of the front page must compile too.

@@ -39,7 +39,8 @@ pub const DATA_DIRECTORY: &str = "data";
 
 type Adjustment = Box<dyn FnOnce(&mut Config) + Send>;
 
-/// Chooses the parts of a node. Everything has a default: the files of the home directory.
+/// Configures a node before it starts. Every option has a default, mostly read from the files in
+/// the home directory.
 pub struct Builder<S: Runtime> {
     runtime: S,
     home: Option<PathBuf>,
@@ -98,23 +99,25 @@ impl<S: Runtime> Builder<S> {
         }
     }
 
-    /// The directory with the identity, `quorate.toml` and the data. Default: `$QUORATE_HOME`, or
-    /// `./quorate`.
+    /// Sets the home directory, which holds the identity, `quorate.toml` and the data. Default:
+    /// `$QUORATE_HOME`, or `./quorate`.
     #[must_use]
     pub fn home(mut self, directory: impl Into<PathBuf>) -> Self {
         self.home = Some(directory.into());
         self
     }
 
-    /// Where the other nodes reach this one. Default: `address` of `quorate.toml`, or where it
-    /// listens; if that is every interface, the one that leads out of this host.
+    /// Sets the address at which other nodes reach this one. Default: `address` in `quorate.toml`,
+    /// or else the listening address. For a wildcard address, the node uses that of the machine's
+    /// outbound interface.
     #[must_use]
     pub fn advertise(mut self, address: SocketAddr) -> Self {
         self.advertise = Some(address);
         self
     }
 
-    /// Who this node is. Default: the files of the home directory.
+    /// Sets this node's certificate, key and trusted authorities. Default: the files in the home
+    /// directory.
     #[must_use]
     pub fn identity(mut self, identity: Identity) -> Self {
         self.identity = Some(identity);
@@ -130,88 +133,89 @@ impl<S: Runtime> Builder<S> {
         self
     }
 
-    /// The nodes that vote; equal on all nodes.
+    /// Sets the voters that bootstrap the cluster. Use the same list on all nodes.
     #[must_use]
     pub fn voters(self, voters: impl IntoIterator<Item = NodeId>) -> Self {
         let voters: Vec<NodeId> = voters.into_iter().collect();
         self.configure(move |config| config.voters = voters)
     }
 
-    /// A role that the cluster keeps placed.
+    /// Adds a role, which the cluster keeps assigned to a node according to `placement`.
     #[must_use]
     pub fn role(self, name: RoleName, placement: Placement) -> Self {
         self.configure(move |config| config.roles.push(RoleSpec::new(name, placement)))
     }
 
-    /// This node's failure domain.
+    /// Sets this node's zone, which is its failure domain.
     #[must_use]
     pub fn zone(self, zone: Zone) -> Self {
         self.configure(move |config| config.zone = Some(zone))
     }
 
-    /// This node keeps the control log and votes, and holds no data: no role and no request goes
-    /// there, and it leads only where nobody else could.
+    /// Makes this node a witness: it stores the control log and votes, but holds no data. It gets
+    /// no roles and no routed requests, and leads only when no other node can.
     #[must_use]
     pub fn witness(self) -> Self {
         self.configure(|config| config.witness = true)
     }
 
-    /// Where the write-ahead log lives. Default: `data` in the home directory.
+    /// Sets the directory of the write-ahead log. Default: `data` in the home directory.
     #[must_use]
     pub fn data_dir(mut self, directory: impl Into<PathBuf>) -> Self {
         self.data = Some(directory.into());
         self
     }
 
-    /// Another place for the write-ahead log than a file.
+    /// Stores the write-ahead log on a custom [`Disk`] instead of in files.
     #[must_use]
     pub fn disk(mut self, disk: Box<dyn Disk>) -> Self {
         self.disk = Some(disk);
         self
     }
 
-    /// What the node's randomness comes from. Default: new at each start. A simulation gives its
-    /// own.
+    /// Sets the seed of the node's random numbers, as a simulation needs to. Default: a new seed at
+    /// each start.
     #[must_use]
     pub fn seed(mut self, seed: Seed) -> Self {
         self.seed = Some(seed);
         self
     }
 
-    /// Records the node, so that it can be replayed offline. Default: `recorder` of `quorate.toml`;
-    /// without that, nothing is recorded.
+    /// Records the node's inputs, so that its run can be replayed offline. Default: `recorder` of
+    /// `quorate.toml`; without that, nothing is recorded.
     #[must_use]
     pub fn record(mut self, recording: Recording) -> Self {
         self.recording = Some(recording);
         self
     }
 
-    /// Where other members may be found. Default: `discovery` of `quorate.toml`; without that,
-    /// nowhere but where `join_cluster` and `add_node` say.
+    /// Sets where the node looks for other members. Default: `discovery` of `quorate.toml`. Without
+    /// that, the node uses only the addresses passed to `join_cluster` and `add_node`, and those of
+    /// members that it remembers from its last run.
     #[must_use]
     pub fn discover(mut self, discovery: Discovery) -> Self {
         self.discovery = Some(discovery);
         self
     }
 
-    /// Where this node answers load balancers, Prometheus and browsers. Default: `http` of
-    /// `quorate.toml`; without that, nowhere.
+    /// Sets the addresses at which this node answers load balancers, Prometheus and browsers.
+    /// Default: `http` of `quorate.toml`; without that, the node serves no HTTP.
     #[must_use]
     pub fn http(mut self, http: HttpConfig) -> Self {
         self.http = Some(http);
         self
     }
 
-    /// How this node restarts when it is its turn in a rolling restart. Default: the process exits,
-    /// for its supervisor to start it again.
+    /// Sets how this node restarts during a rolling restart. Default: the process exits, for its
+    /// supervisor to start it again.
     #[must_use]
     pub fn restart_by(mut self, method: RestartMethod) -> Self {
         self.restart_method = method;
         self
     }
 
-    /// Another resolver of the names of seeds than the operating system's, such as a client of a
-    /// service registry. It may block.
+    /// Replaces the operating system's resolver for seed names, for example with a client of a
+    /// service registry. `resolve` may block.
     #[must_use]
     pub fn resolver(
         mut self,
@@ -221,24 +225,24 @@ impl<S: Runtime> Builder<S> {
         self
     }
 
-    /// Another implementation of cryptography than ring's. It is used for this node's connections
-    /// only.
+    /// Replaces ring, the default rustls crypto provider. This affects only this node's
+    /// connections.
     #[must_use]
     pub fn crypto(mut self, provider: Arc<CryptoProvider>) -> Self {
         self.provider = Some(provider);
         self
     }
 
-    /// The language of the queries that `route_query` gets. Default: what most databases
-    /// understand.
+    /// Sets the SQL dialect of the queries passed to `route_query`. Default:
+    /// [`SqlDialect::Generic`].
     #[must_use]
     pub fn sql_dialect(mut self, dialect: SqlDialect) -> Self {
         self.sql_dialect = dialect;
         self
     }
 
-    /// Functions of the host's database that change something: a query that calls one goes to the
-    /// owner. Those that every database has, such as `nextval`, are known.
+    /// Adds SQL functions that have side effects. A query that calls one is routed to the owner,
+    /// like a write. Common ones, such as `nextval`, are built in.
     #[must_use]
     pub fn volatile_functions<'a>(mut self, names: impl IntoIterator<Item = &'a str>) -> Self {
         let names = names.into_iter().map(str::to_owned);
@@ -246,9 +250,9 @@ impl<S: Runtime> Builder<S> {
         self
     }
 
-    /// Narrows what operators and clients may do at this node: of all that the table of rights
-    /// allows them (`docs/security.md`), only that for which `authorize` returns true. It is called
-    /// on the node's own tasks and must not block.
+    /// Restricts what operators and clients may do on this node. An operation must be allowed by
+    /// the table of rights (`docs/security.md`), and `authorize` must return true for it.
+    /// `authorize` runs on the node's own tasks and must not block.
     ///
     /// ```
     /// # use quorate_runtime::{Builder, Operation, control, core::node::Command, runtime::Runtime};
@@ -272,29 +276,29 @@ impl<S: Runtime> Builder<S> {
         self
     }
 
-    /// This host takes part in transactions. Without a participant, a transaction with operations
-    /// for it is aborted.
+    /// Lets this host take part in transactions. Without a participant, every transaction with
+    /// operations for this node aborts.
     #[must_use]
     pub fn participant(mut self, participant: impl Participant) -> Self {
         self.participant = Some(Arc::new(participant));
         self
     }
 
-    /// Gives up a damaged or lost log: the node is rebuilt from its peers when it is started next,
-    /// by `build` and `start`, as always, and then by `join_cluster`. Somebody must ask for it,
-    /// once, when a disk was replaced or a start has failed with
-    /// [`DiskError::Corrupt`](crate::DiskError::Corrupt); it is no part of an ordinary start.
+    /// Abandons a damaged or lost log, so that the node is rebuilt from its peers at its next
+    /// start. Afterwards call `build`, `start` and `join_cluster` as usual. Call this once,
+    /// deliberately, after a disk was replaced or a start failed with
+    /// [`DiskError::Corrupt`](crate::DiskError::Corrupt). Never make it part of an ordinary start.
     ///
-    /// Such a node takes no part in decisions before a majority of the other voters has demoted it,
-    /// so it breaks no promise that it has forgotten. Where no such majority is left, it waits for
-    /// ever. The damaged segments stay in the data directory, in `quarantine-1` and so on.
-    /// `docs/wal.md` tells more. If the future is dropped, call it again: the node may not start
-    /// before.
+    /// The node takes no part in decisions until a majority of the other voters has demoted it, so
+    /// it cannot contradict a vote or acknowledgement that it has forgotten. Without such a
+    /// majority it waits indefinitely. The damaged segments stay in the data directory, in
+    /// `quarantine-1` and so on. See `docs/wal.md`. If the future is dropped, call it again: until
+    /// then the node may fail to start.
     ///
     /// # Errors
     /// [`StartError`]; [`DiskError::Whole`](crate::DiskError::Whole) when there is nothing to
-    /// rebuild, also after an earlier rebuild. When a write fails, the node does not start until
-    /// this has succeeded.
+    /// rebuild, which includes a log that was already rebuilt. If a write fails, the node does not
+    /// start until a later call succeeds.
     pub async fn rebuild(self) -> Result<(), StartError> {
         let runtime = self.runtime.clone();
         let home = self.home.unwrap_or_else(default_home);
@@ -307,8 +311,8 @@ impl<S: Runtime> Builder<S> {
         Ok(crate::disk::rebuild(disk.as_mut(), token).await?)
     }
 
-    /// What the log of this node holds, to find out from which survivor a cluster is to be
-    /// recovered. The node must be stopped. Nothing is changed. Dropping the future does no harm.
+    /// Summarises this node's log, so that you can choose the survivor to recover a cluster from.
+    /// The node must be stopped. This changes nothing, and neither does dropping the future.
     ///
     /// # Errors
     /// [`StartError`].
@@ -317,34 +321,36 @@ impl<S: Runtime> Builder<S> {
         Ok(recovery::examine(log.as_mut(), node).await?)
     }
 
-    /// Makes this node the only voter of another generation of its cluster, which begins with
-    /// everything that its log holds. For clusters that have lost a majority of their voters for
-    /// good: take the most advanced survivor, since what only the others have is lost.
-    /// `docs/recovery.md` is the runbook.
+    /// Makes this node the only voter of a new generation of its cluster, which starts with
+    /// everything in this node's log. Use it when a majority of the voters is permanently lost.
+    /// Choose the most advanced survivor, because entries that only other nodes have are lost.
+    /// Returns the summary of the log before the recovery. `docs/recovery.md` is the runbook.
     ///
-    /// The node must be stopped. It leads when it is started next. All other nodes are refused
-    /// until they come with empty data directories. If the future is dropped, it may be done or
-    /// not: [`examine`](Self::examine) tells by the generation.
+    /// The node must be stopped, and becomes the leader at its next start. It refuses all other
+    /// nodes until they return with empty data directories. If the future is dropped, the recovery
+    /// may or may not have happened: check the generation with [`examine`](Self::examine).
     ///
     /// # Errors
-    /// [`StartError`]; then nothing is changed.
+    /// [`StartError`]. The recovery has not happened then, unless a write failed partway: check
+    /// with [`examine`](Self::examine).
     pub async fn recover(self) -> Result<Survivor, StartError> {
         let (node, mut log) = self.stopped().await?;
         Ok(recovery::recover(log.as_mut(), node).await?)
     }
 
-    /// Makes this node, which must have no log, the only voter of another generation, which begins
-    /// with a backup. If the future is dropped, it may be done or not: [`examine`](Self::examine)
-    /// tells.
+    /// Restores a backup: this node becomes the only voter of a new generation of the cluster,
+    /// which starts with the backup's state. The node must have no log. If the future is dropped,
+    /// the restore may or may not have happened: check with [`examine`](Self::examine).
     ///
     /// # Errors
-    /// [`StartError`]; [`DiskError::InTheWay`](crate::DiskError::InTheWay) when it has a log.
+    /// [`StartError`]; [`DiskError::InTheWay`](crate::DiskError::InTheWay) when the node already
+    /// has a log.
     pub async fn restore(self, backup: &Backup) -> Result<(), StartError> {
         let (node, mut log) = self.stopped().await?;
         Ok(recovery::restore(log.as_mut(), node, backup).await?)
     }
 
-    /// Who this node is, and its log.
+    /// Returns the id and the log of the stopped node.
     async fn stopped(self) -> Result<(NodeId, Box<dyn Disk>), StartError> {
         let home = self.home.unwrap_or_else(default_home);
         let data = self.data.unwrap_or_else(|| home.join(DATA_DIRECTORY));
@@ -357,8 +363,8 @@ impl<S: Runtime> Builder<S> {
         Ok((name.node, log))
     }
 
-    /// Reads what has to be read and checks it; nothing is bound or written yet. Dropping the
-    /// future changes nothing.
+    /// Reads and checks the identity and the configuration, and returns a node that has not
+    /// started. It binds no socket and writes no file. Dropping the future changes nothing.
     ///
     /// # Errors
     /// [`StartError`].
@@ -430,30 +436,30 @@ impl<S: Runtime> Builder<S> {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// A node that will listen on `listen`, with its identity (`ca.pem`, `node.pem`, `node.key`),
-    /// its configuration (`quorate.toml`, optional) and its data in the directory that
-    /// `QUORATE_HOME` names, or in `./quorate`. Dropping the future changes nothing.
+    /// Creates a node that will listen on `listen`. Its identity (`ca.pem`, `node.pem`,
+    /// `node.key`), its optional configuration (`quorate.toml`) and its data are in
+    /// `$QUORATE_HOME`, or in `./quorate`. Dropping the future changes nothing.
     ///
     /// # Errors
-    /// [`StartError`]; without an identity it names the command that makes one.
+    /// [`StartError`]; if the identity is missing, the message names the command that creates one.
     pub async fn new(listen: SocketAddr) -> Result<Self, StartError> {
         Self::builder(listen).build().await
     }
 
-    /// A node that will listen on `listen`, with its other parts chosen one by one. Port 0 lets the
-    /// system choose.
+    /// Returns a [`Builder`] for a node that will listen on `listen`. Port 0 lets the system choose
+    /// the port.
     #[must_use]
     pub fn builder(listen: SocketAddr) -> Builder<S> {
         Builder::new(S::default(), listen)
     }
 }
 
-/// The settings of the node with this home directory, as its `quorate.toml` could state them,
-/// without `[identity]`, `[http]`, `[discovery]` and `[recorder]`. Reads the directory like a
-/// start, and blocks.
+/// Returns the effective settings of the node in `home` as `quorate.toml` text, without
+/// `[identity]`, `[http]`, `[discovery]` and `[recorder]`. Reads the directory as a start does, and
+/// blocks.
 ///
 /// # Errors
-/// What a start would say of the certificate and the configuration.
+/// The [`StartError`] that a start would report for the certificate or the configuration.
 pub fn effective_config(home: impl Into<PathBuf>) -> Result<String, StartError> {
     let (_, from_file) = read_files(home.into(), None, ([127, 0, 0, 1], 7000).into())?;
     let recording = from_file.recording.as_ref();

@@ -37,7 +37,7 @@ pub(crate) fn disconnect_untrusted<S: Runtime>(context: &NodeContext<S>) {
     }
 }
 
-/// The same for one connection.
+/// Closes one connection if its peer is no longer trusted.
 pub(crate) fn disconnect_if_untrusted<S: Runtime>(
     context: &NodeContext<S>,
     settings: &Settings,
@@ -45,7 +45,7 @@ pub(crate) fn disconnect_if_untrusted<S: Runtime>(
 ) {
     let checked = settings.recheck(connection.certificates());
     let mut refused = checked.err().map(|error| PeerRefusal::of_tls(&error));
-    // Whether it may send to the host was asked when it came.
+    // Its right to send to the host was checked only when it connected.
     if let Some(external) = connection.peer().external()
         && external.forbidden.is_none()
     {
@@ -58,7 +58,7 @@ pub(crate) fn disconnect_if_untrusted<S: Runtime>(
     }
 }
 
-/// Takes another identity of the same node into force, and ends the connections that it refuses.
+/// Installs a new identity for the same node, and closes the connections that it rejects.
 pub(crate) fn reload<S: Runtime>(
     context: &NodeContext<S>,
     identity: &Identity,
@@ -66,7 +66,8 @@ pub(crate) fn reload<S: Runtime>(
     replace(context, identity, None).map(drop)
 }
 
-/// The same, but only if `known` is still in force, where that is said; false if it is not.
+/// Like [`reload`], but returns false and does nothing if `known` is given and is no longer in
+/// force.
 fn replace<S: Runtime>(
     context: &NodeContext<S>,
     identity: &Identity,
@@ -88,8 +89,8 @@ fn replace<S: Runtime>(
     Ok(true)
 }
 
-/// Reloads the identity when one of its files has changed. Until they are in order, the one in
-/// force stays.
+/// Reloads the identity when one of its files has changed. The current identity stays until the
+/// files are valid.
 pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
     let node = context.name.node;
     let mut refused = None;
@@ -120,8 +121,7 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
             }
             // The host has reloaded it meanwhile.
             Ok(false) => {}
-            // They may be taken later as they are, such as when others cannot read the key any
-            // more.
+            // The same contents may be accepted later, for example once the key's mode is fixed.
             Err(error) if refused.as_ref() != Some(&error) => {
                 tracing::warn!(%node, %error, "the files of the identity have changed: not taken");
                 refused = Some(error);

@@ -2,9 +2,9 @@
 //!
 //! A file states only what differs. Times are texts with a unit (`"500ms"`, `"2s"`), or the table
 //! `{ secs, nanos }`. `cluster` and `node` come from the certificate; a file that says otherwise is
-//! refused, not obeyed. The core knows nothing of four tables: `[recorder]` sets a flight recorder
-//! going, `[discovery]` says where other members may be found, `[identity]` says who is let in and
-//! what they may do, `[http]` gives the health endpoints an address.
+//! refused, not obeyed. Four tables belong to the runtime, not the core: `[recorder]` enables the
+//! flight recorder, `[discovery]` says where to find other members, `[identity]` says who is
+//! admitted and what they may do, and `[http]` gives the health endpoints an address.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -33,40 +33,40 @@ pub const CONFIG_FILE: &str = "quorate.toml";
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigFileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read {}: {error}", file.display())]
     Unreadable {
-        /// The file.
+        /// The path of the configuration file.
         file: PathBuf,
-        /// Why.
+        /// The error from the operating system.
         #[source]
         error: io::Error,
     },
-    /// It is not TOML, or does not have the shape of a configuration.
+    /// The file is not valid TOML, or has an unknown key or a value of the wrong type.
     #[error("{}: {what}", file.display())]
     Malformed {
-        /// The file.
+        /// The path of the configuration file.
         file: PathBuf,
-        /// Where and what.
+        /// The problem and its location in the file.
         what: String,
     },
-    /// It contradicts the certificate.
+    /// The file contradicts the certificate.
     #[error("{}: `{key}` says {file_says}, the certificate says {certificate_says}; \
         remove the key from the file",
         file.display())]
     Contradiction {
-        /// The file.
+        /// The path of the configuration file.
         file: PathBuf,
-        /// The key.
+        /// The conflicting key: `node` or `cluster`.
         key: &'static str,
-        /// Its value.
+        /// The value in the file.
         file_says: String,
-        /// The certificate's.
+        /// The value in the certificate.
         certificate_says: String,
     },
 }
 
-/// What a configuration file, or its absence, amounts to.
+/// The settings from a configuration file, or the defaults if there is none.
 #[derive(Debug)]
 pub(crate) struct FromFile {
     pub(crate) config: Config,
@@ -117,19 +117,20 @@ impl Default for DiscoveryTable {
     }
 }
 
-/// Where a node answers over HTTP. By default nowhere.
+/// The addresses of a node's HTTP endpoints and agent check. Both are off by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct HttpConfig {
-    /// Health endpoints, metrics and the page. Port 0 lets the system choose.
+    /// The address for health endpoints, metrics and the status page. Port 0 lets the system
+    /// choose.
     pub listen: Option<SocketAddr>,
-    /// HAProxy's agent check.
+    /// The address for HAProxy's agent check.
     pub agent_listen: Option<SocketAddr>,
 }
 
 impl HttpConfig {
-    /// Endpoints at `listen`, and no agent check.
+    /// Serves the HTTP endpoints at `listen`, without an agent check.
     #[must_use]
     pub fn at(listen: SocketAddr) -> HttpConfig {
         HttpConfig {
@@ -138,7 +139,7 @@ impl HttpConfig {
         }
     }
 
-    /// The same with the agent check at `agent_listen`.
+    /// Also serves the agent check, at `agent_listen`.
     #[must_use]
     pub fn agent_at(self, agent_listen: SocketAddr) -> HttpConfig {
         HttpConfig {
@@ -148,7 +149,7 @@ impl HttpConfig {
     }
 }
 
-/// The table `[recorder]`; its presence sets the recorder going.
+/// The table `[recorder]`; its presence enables the recorder.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RecorderTable {
@@ -175,7 +176,7 @@ impl RecorderTable {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct IdentityTable {
-    /// A private key that others can read is used all the same, with a warning.
+    /// A private key that others can read is still used, with a warning.
     pub(crate) allow_exposed_key: bool,
     /// The accepted holders; all of the cluster if it is absent.
     #[serde(deserialize_with = "holders")]
@@ -186,7 +187,7 @@ pub(crate) struct IdentityTable {
     /// Rights that operators keep; all that they have if it is absent.
     #[serde(deserialize_with = "rights")]
     pub(crate) operators_may: Option<BTreeSet<Right>>,
-    /// The same for clients.
+    /// Rights that clients keep; all that they have if it is absent.
     #[serde(deserialize_with = "rights")]
     pub(crate) clients_may: Option<BTreeSet<Right>>,
 }
@@ -200,7 +201,7 @@ fn holders<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<Holder>>, D:
     texts.iter().map(holder).collect::<Result<_, _>>().map(Some)
 }
 
-/// One in another form would match no certificate, and nobody would notice.
+/// Rejects malformed serial numbers, which would silently match no certificate.
 fn serials<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     let texts = Vec::<String>::deserialize(from)?;
     let is_digit = |c: char| c.is_ascii_hexdigit() || c == ':';
@@ -342,9 +343,9 @@ fn section<T: DeserializeOwned>(stated: &mut Table, name: &str) -> Result<Option
     table.map_err(|error| format!("{name}: {}", explain(&error, &Table::new())))
 }
 
-/// The message of an error. Of a key that does not exist, serde says which ones do; this adds the
-/// sections that only the runtime knows, and which key was meant: one that is spelt alike, or the
-/// same one of another section of `preset`.
+/// Formats an error. For an unknown key, serde lists the known ones. This adds the sections that
+/// only the runtime knows, and suggests a key with a similar spelling, or the section of `preset`
+/// where the key belongs.
 fn explain(error: &toml::de::Error, preset: &Table) -> String {
     let (message, whole) = (error.message(), error.to_string());
     let mut quoted = message.split('`').skip(1).step_by(2);
@@ -377,7 +378,7 @@ fn explain(error: &toml::de::Error, preset: &Table) -> String {
     format!("unknown key `{wrong}`{place}{meant}\nknown keys: {known}")
 }
 
-/// How many letters are wrong in `typed` for it to be `key` or how `key` begins (Levenshtein).
+/// The Levenshtein distance from `typed` to the closest prefix of `key`.
 fn distance(typed: &str, key: &str) -> usize {
     let mut row: Vec<usize> = (0..=key.len()).collect();
     for (typed_before, a) in typed.bytes().enumerate() {
@@ -482,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_states_only_what_differs() {
+    fn config_file_overrides_only_the_keys_it_sets() {
         let config = read(
             "voters = [1, 2, 3]\nzone = \"rack-7\"\n[membership]\nprobe_interval = \"250ms\"\n\
              [[roles]]\nname = \"primary\"\nplacement = \"leader\"\n[raft]\nuncommitted_max = 99\n",
@@ -511,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_sets_the_recorder_going() {
+    fn recorder_table_enables_recording() {
         let recording = |text| read_file(text).map(|from_file| from_file.recording);
         assert_eq!(recording("voters = [1]"), Ok(None));
         let default = Recording::new("home/recordings");
@@ -526,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_says_where_members_may_be_found() {
+    fn discovery_table_sets_seeds_and_multicast() {
         let discovery = |text| read_file(text).map(|from_file| from_file.discovery);
         assert_eq!(discovery("voters = [1]"), Ok(Discovery::default()));
         let text = "[discovery]\nseeds = [\"db.example.org:7000\", \"[::1]:7\"]\nrefresh = \"5s\"\n\
@@ -546,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_gives_the_endpoints_an_address() {
+    fn http_table_sets_the_listen_addresses() {
         let http = |text| read_file(text).map(|from_file| from_file.http);
         assert_eq!(http("voters = [1]"), Ok(HttpConfig::default()));
         let text = "[http]\nlisten = \"127.0.0.1:7080\"\nagent_listen = \"127.0.0.1:7081\"";
@@ -555,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn invalid_config_error_names_the_key_or_value() {
         for (text, part) in [
             (
                 "[membership]\nprobe_interval = \"soon\"",

@@ -1,10 +1,10 @@
-//! Finding a cluster without knowing an address: names that are resolved again and again, what the
-//! node knew when it stopped, and announcements on a LAN.
+//! Finds a cluster without a fixed address: through names that are resolved periodically, the
+//! members remembered from the last run, and announcements on a LAN.
 //!
 //! Each name is a source of addresses under a number of its own. What it resolves to now replaces
 //! what it resolved to before, and the core dials that as it dials any seed: for ever and with
-//! backoff. An announcement is dialled once. Both with mutual TLS, so that a wrong or forged
-//! address costs a refused dial.
+//! backoff. An announcement is dialled once. Both use mutual TLS, so a wrong or forged address
+//! costs a refused dial.
 //!
 //! * I1: a name that does not resolve, or an interface that is not there, stops nothing: it is
 //!   tried again for ever.
@@ -27,8 +27,8 @@ use self::sources::{Discovery, Resolver};
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 
-/// Sets the sources going. `port` is where this node listens, `known_members` the file in which it
-/// keeps the addresses of the others.
+/// Starts the discovery tasks. `port` is where this node listens, `known_members` the file in which
+/// it keeps the addresses of the others.
 pub(crate) fn launch<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     discovery: Discovery,

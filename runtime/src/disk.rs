@@ -1,7 +1,7 @@
-//! Durable bytes: the segments of a log, which a driver loads once and then only writes on.
+//! Durable bytes: the segments of a log, which a driver loads once and then only appends to.
 //!
-//! The core judges and folds the log; a [`Disk`] just keeps bytes, so a simulator can replace it by
-//! one that forgets, tears and stalls.
+//! The core validates and replays the log; a [`Disk`] just keeps bytes, so a simulator can replace
+//! it by one that forgets, tears and stalls.
 //!
 //! * I1: `write` completes only when what it did survives a crash.
 //! * I2: after a failure of `write` the disk is not used again: what a failed sync left behind is
@@ -30,8 +30,8 @@ use crate::runtime::Runtime;
 /// The file that a running node locks in its data directory.
 pub const LOCK_FILE: &str = "quorate.lock";
 
-/// The directory in which a rebuilt node keeps its damaged segments, in its data directory: with a
-/// number behind it.
+/// The name prefix of the directories in which a rebuilt node keeps its damaged segments. They are
+/// in the data directory, and a number follows the prefix.
 pub const QUARANTINE_PREFIX: &str = "quarantine-";
 
 /// The file of the next segment, in the data directory, until it gets the segment's name.
@@ -43,31 +43,31 @@ const REOPEN_INTERVAL: Duration = Duration::from_millis(100);
 /// growth of a file durable beside its bytes.
 const AHEAD_BYTES: u64 = 1 << 20;
 
-/// Work of a [`Disk`] under way.
+/// The future that a [`Disk`] operation returns.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
-/// The segments of a log. `docs/wal.md` says what stands in them.
+/// Storage for the segments of the write-ahead log. `docs/wal.md` describes their contents.
 pub trait Disk: Send + 'static {
-    /// What to call it in messages, such as the path of a directory.
+    /// Returns the name to use in error messages, such as the path of a directory.
     fn name(&self) -> PathBuf;
 
     /// Reads all segments, in the order of their first records.
     fn load(&mut self) -> Pending<'_, Vec<Segment>>;
 
-    /// Goes on writing the last segment at `len`; what stands behind is cut off, durably.
+    /// Durably truncates the last segment to `len` bytes. Later appends continue from there.
     fn resume(&mut self, len: u64) -> Pending<'_, ()>;
 
-    /// Does what the core asks for, durably.
+    /// Performs `write`, and completes only when it is durable.
     fn write(&mut self, write: Write) -> Pending<'_, ()>;
 
-    /// Quarantines the segments before this one, which a rebuilt node must not use: takes them out
-    /// of the log, durably and the oldest first. By default they are removed.
+    /// Takes the segments before `before` out of the log, durably and oldest first, because a
+    /// rebuilt node must not use them. The default implementation deletes them.
     fn quarantine(&mut self, before: Lsn) -> Pending<'_, ()> {
         self.write(Write::Forget { before })
     }
 
-    /// The log is not used for now, so that another process may open it. By default nothing
-    /// happens.
+    /// Releases the log, so that another process may open it. The default implementation does
+    /// nothing.
     fn release(&mut self) {}
 }
 
@@ -75,69 +75,69 @@ pub trait Disk: Send + 'static {
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum DiskError {
-    /// The log is damaged in its middle.
+    /// The log is damaged somewhere other than at its end.
     #[error("{}: {corrupt}", file.display())]
     Corrupt {
-        /// Where the log is.
+        /// The location of the log.
         file: PathBuf,
-        /// Where.
+        /// The position and kind of the damage.
         corrupt: Corrupt,
     },
-    /// It begins with a state that this version cannot read.
+    /// The log begins with a snapshot that this version cannot read.
     #[error("{}: {error}", file.display())]
     Unreadable {
-        /// The log.
+        /// The location of the log.
         file: PathBuf,
-        /// Why.
+        /// Why the snapshot cannot be decoded.
         error: SnapshotError,
     },
     /// The log is intact, so the node need not be rebuilt.
     #[error("{} holds a whole log: there is nothing to rebuild, start the node", file.display())]
     Whole {
-        /// The log.
+        /// The location of the log.
         file: PathBuf,
     },
-    /// It holds nothing that a cluster could go on with.
+    /// No cluster can be recovered from the log: it is empty, or its node was being rebuilt.
     #[error(
         "{} holds no complete log: its node is new, or was being rebuilt; take another survivor",
         file.display()
     )]
     Incomplete {
-        /// The log.
+        /// The location of the log.
         file: PathBuf,
     },
-    /// A backup would replace it.
+    /// A log already exists, and restoring a backup would replace it.
     #[error("{} holds a log already: restore the backup into an empty directory", file.display())]
     InTheWay {
-        /// The log.
+        /// The location of the log.
         file: PathBuf,
     },
-    /// Another process uses it.
+    /// Another process is using the log.
     #[error("{} is in use by another process", file.display())]
     InUse {
-        /// The log.
+        /// The location of the log.
         file: PathBuf,
     },
-    /// The operating system says no.
+    /// An I/O operation on the log failed.
     #[error("{}: {error}", file.display())]
     Io {
-        /// The log.
+        /// The location of the log.
         file: PathBuf,
-        /// Why.
+        /// The error from the operating system.
         #[source]
         error: io::Error,
     },
 }
 
-/// Above the number of every start that this node has had with any disk, if none came sooner than
-/// 10 ms after another: they count on from such a number.
+/// A boot number derived from the wall clock. It exceeds every earlier boot number of this node, on
+/// any disk, provided that starts were at least 10 ms apart.
 pub(crate) fn boot_by_clock() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let since = since.map_or(0, |since| since.as_millis() / 10);
     u64::try_from(since).unwrap_or(0)
 }
 
-/// Loads a log: judges and folds it, and changes nothing.
+/// Loads, validates and replays a log without changing it.
 pub(crate) async fn read(disk: &mut dyn Disk) -> Result<Loaded, DiskError> {
     let file = disk.name();
     let all = disk.load().await;
@@ -152,7 +152,7 @@ pub(crate) async fn read(disk: &mut dyn Disk) -> Result<Loaded, DiskError> {
     }
 }
 
-/// The same, and cuts off a torn tail, so that it can be written on.
+/// Loads a log like [`read`], and truncates a torn tail so that appends can continue.
 pub(crate) async fn recover(disk: &mut dyn Disk) -> Result<Loaded, DiskError> {
     let mut loaded = read(disk).await?;
     loaded.count_boots_from(boot_by_clock());
@@ -163,7 +163,7 @@ pub(crate) async fn recover(disk: &mut dyn Disk) -> Result<Loaded, DiskError> {
     Ok(loaded)
 }
 
-/// Writes on behind a log that was recovered.
+/// Appends to a recovered log.
 pub(crate) async fn write(disk: &mut dyn Disk, writes: Vec<Write>) -> Result<(), DiskError> {
     for write in writes {
         let written = disk.write(write).await;
@@ -180,8 +180,8 @@ fn failed(disk: &dyn Disk, error: io::Error) -> DiskError {
     }
 }
 
-/// Puts a log that makes its node be rebuilt from its peers in the place of a damaged or lost one.
-/// A log that is whole stays.
+/// Replaces a damaged or lost log with one that makes the node rebuild from its peers. An intact
+/// log is left alone.
 pub(crate) async fn rebuild(disk: &mut dyn Disk, token: u64) -> Result<(), DiskError> {
     let (file, boot) = (disk.name(), boot_by_clock());
     match recover(disk).await {
@@ -203,7 +203,8 @@ pub(crate) async fn rebuild(disk: &mut dyn Disk, token: u64) -> Result<(), DiskE
     Ok(())
 }
 
-/// A log in files of a directory, with its system calls on the runtime's blocking threads.
+/// A [`Disk`] that stores the log as files in a directory. Its system calls run on the runtime's
+/// blocking threads.
 #[derive(Debug)]
 pub struct FileDisk<S> {
     runtime: S,
@@ -212,7 +213,7 @@ pub struct FileDisk<S> {
 }
 
 impl<S: Runtime> FileDisk<S> {
-    /// The log of a data directory; nothing is touched before it is loaded.
+    /// Creates the disk for a data directory. It touches no file until the log is loaded.
     #[must_use]
     pub fn new(runtime: S, directory: PathBuf) -> FileDisk<S> {
         FileDisk {
@@ -312,8 +313,8 @@ impl<S: Runtime> Disk for FileDisk<S> {
     }
 }
 
-/// An open log. What it needs to go on is open already: a process that runs out of file descriptors
-/// can still write, begin one segment and remove old ones.
+/// An open log. It opens the files that it needs in advance, so a process that runs out of file
+/// descriptors can still write, begin one segment and remove old ones.
 #[derive(Debug)]
 struct Files {
     directory: PathBuf,
@@ -441,7 +442,7 @@ impl Files {
         sync(self.entries.as_ref())
     }
 
-    /// A new directory for segments that are no part of the log any more.
+    /// Creates a new directory for segments that are taken out of the log.
     fn make_quarantine(&self) -> io::Result<PathBuf> {
         let mut all = (1_u32..).map(|nth| self.directory.join(format!("{QUARANTINE_PREFIX}{nth}")));
         loop {

@@ -1,11 +1,11 @@
-//! Times as `quorate.toml` has them.
+//! Durations in the format of `quorate.toml`.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
 
-/// Reads a time as `quorate.toml` has it: a whole number and one of `ns`, `us`, `ms`, `s`, `m`,
-/// `h`.
+/// Parses a duration in the format of `quorate.toml`: a whole number and one of `ns`, `us`, `ms`,
+/// `s`, `m`, `h`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -21,7 +21,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     }
 }
 
-/// What [`parse_duration`] reads, in the largest unit that loses nothing.
+/// Formats a duration for [`parse_duration`], in the largest unit that loses nothing.
 pub(crate) fn duration_text(duration: Duration) -> String {
     let micros = duration.as_micros();
     match () {
@@ -31,7 +31,7 @@ pub(crate) fn duration_text(duration: Duration) -> String {
     }
 }
 
-/// A time as files write it.
+/// Deserializes a duration such as `"500ms"`.
 pub(crate) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     let text = String::deserialize(deserializer)?;
     let malformed = || format!("\"{text}\" is no time; write it like \"500ms\" or \"2s\"");

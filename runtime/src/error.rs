@@ -1,4 +1,4 @@
-//! What can go wrong at the API: at the start, at a connection, in a call.
+//! The errors of the public API.
 
 use std::fmt;
 use std::io;
@@ -67,14 +67,13 @@ pub enum StartError {
     /// The address cannot be listened on.
     #[error("cannot listen on {address}: {error}")]
     Listen {
-        /// The address.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// Why.
+        /// The error from the operating system.
         #[source]
         error: io::Error,
     },
-    /// The node would listen on every interface and not know which of its addresses to tell the
-    /// others.
+    /// The node listens on a wildcard address and cannot determine which address to advertise.
     #[error(
         "listening on {address} does not say where the other nodes reach this one, and no route \
          leads out of this host: set `address` in quorate.toml, or `advertise` in the builder"
@@ -92,8 +91,8 @@ pub enum StartError {
     /// `start` was called before.
     #[error("the node was started before; make a new manager to start again")]
     AlreadyStarted,
-    /// The disk failed while the node started, or the node's build does not know the feature level
-    /// in force.
+    /// The disk failed while the node started, or this build does not support the feature level in
+    /// force.
     #[error("the node halted while it started: {reason}")]
     Halted {
         /// What failed.
@@ -112,22 +111,22 @@ impl StartError {
     }
 }
 
-/// Why a new identity was not taken; the one in force stays.
+/// Why a new identity was rejected. The node keeps its current one.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ReloadError {
     /// The node is not running.
     #[error("the node is not started")]
     NotStarted,
-    /// It is the identity of another node.
+    /// The new certificate is not for this node.
     #[error("the new certificate is for {found}, this node is {ours}")]
     WrongName {
-        /// Who we are.
+        /// This node's name.
         ours: Name,
         /// The subject of the new certificate.
         found: Subject,
     },
-    /// TLS cannot be set up with it.
+    /// TLS cannot be set up with the new identity.
     #[error("TLS: {0}")]
     Tls(#[from] rustls::Error),
 }
@@ -142,145 +141,146 @@ pub enum Error {
     /// The node was shut down.
     #[error("the node is stopped")]
     Stopped,
-    /// The node halted because its disk failed, or because its build does not know the feature
-    /// level in force; it will never acknowledge anything again.
+    /// The node halted because its disk failed, or because its build does not support the feature
+    /// level in force. It will never acknowledge anything again.
     #[error("the node halted: {reason}")]
     Halted {
         /// What failed.
         reason: String,
     },
-    /// The cluster refused, or did not answer.
+    /// The node or the cluster refused the call, or did not answer in time.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// A node holds an exclusive role, and its epoch does not fence it.
+    /// The role is exclusive and its holder may still be working. A new epoch would not fence that
+    /// holder, so the role cannot be moved.
     #[error("{role} is exclusive: let its holder end its work, and release it or hand it over")]
     Exclusive {
-        /// The role.
+        /// The name of the role.
         role: String,
     },
-    /// The node was not ready to be stopped in time; it goes on draining.
+    /// The drain did not finish in time. The node keeps draining.
     #[error(
         "not drained in time: {}, and {unanswered} requests are unanswered",
         if *has_handed_over { "roles and leadership are handed over" }
         else { "it still leads or holds a role" }
     )]
     NotDrained {
-        /// It neither leads nor holds a role, and answers for no session.
+        /// Whether the node has handed over leadership, all roles and all sessions.
         has_handed_over: bool,
-        /// Requests that its host has not answered.
+        /// The number of requests that the host has not answered.
         unanswered: usize,
     },
-    /// The control log decided that the command changes nothing.
+    /// The control log refused the command, so it changed nothing.
     #[error("not done: {0}")]
     NotDecided(control::Refused),
-    /// There were answers under the addresses, and no connection came of them. The node goes on
-    /// trying.
+    /// Peers answered at the addresses, but every connection was refused. The node keeps trying.
     #[error("not connected yet, still trying{}", lines(refusals.iter().map(answered)))]
     PeersRefused {
-        /// Where, and what stood in the way.
+        /// Each address, with the reason for the refusal.
         refusals: Vec<(SocketAddr, PeerRefusal)>,
     },
-    /// The control log did not decide in time, and may do so yet. Calling again does no harm.
+    /// The control log did not commit the command in time, but may still do so. It is safe to
+    /// retry.
     #[error(
         "not decided in time; it may be yet, and calling again does no harm{}",
         lines(problems.iter())
     )]
     NoDecision {
-        /// What is not well with the cluster, as
+        /// The cluster's problems, as in
         /// [`HealthCheckResult::problems`](crate::HealthCheckResult::problems).
         problems: Vec<String>,
     },
-    /// No node of the cluster votes, so that none can lead or hold a role.
+    /// No node of the cluster votes, so none can lead or hold a role.
     #[error(
         "no node votes, so nothing can be decided: name the nodes that bootstrap the cluster in \
          `voters` of quorate.toml, or join a cluster that exists by `join_cluster`"
     )]
     NoVoters,
-    /// No node may do a request.
+    /// No node can serve the request.
     #[error(transparent)]
     NoTarget(#[from] NoTarget),
-    /// Nobody holds the role that a request needs, and nobody can be given it.
+    /// No node holds the role that the request needs, and without a quorum none can be granted it.
     #[error(
         "nobody holds the role `{role}`, and without a quorum nobody can be given it: \
          `health_check` says what is missing"
     )]
     NoQuorum {
-        /// The role.
+        /// The name of the role.
         role: RoleName,
     },
     /// There is no connection to a node, and none could be made in time.
     #[error("{target} cannot be reached{}", at_address(*address))]
     Unreachable {
-        /// The node.
+        /// The node that could not be reached.
         target: NodeId,
-        /// Where it was tried.
+        /// The address that was tried, if any.
         address: Option<SocketAddr>,
     },
-    /// The connection broke for too long, or the other node started anew: it is unknown whether the
+    /// The connection was down for too long, or the other node restarted. It is unknown whether the
     /// message arrived.
     #[error(
         "the connection to {target} broke before it confirmed the message; it may have arrived"
     )]
     Disconnected {
-        /// The node.
+        /// The node that the message was for.
         target: NodeId,
     },
-    /// Too many bytes to this node wait already.
+    /// The send queue to the target is full.
     #[error("too much is waiting to be sent to {target}; slow down")]
     Backlog {
-        /// The node.
+        /// The node that the queued data is for.
         target: NodeId,
     },
-    /// The message or the request is too long. A stream may have any length.
+    /// A message, request, session state or transaction is too long. A stream may have any length.
     #[error(
         "a message of {len} bytes is too long, at most {max} are allowed \
          (transport.message_bytes_max; a request may have a quarter of transport.credit_bytes)"
     )]
     TooLarge {
-        /// Its length.
+        /// The actual length, in bytes.
         len: usize,
-        /// The limit.
+        /// The maximum length, in bytes.
         max: usize,
     },
-    /// This many streams are open already.
+    /// Too many streams to the target are open.
     #[error("{max} streams to {target} are open already (transport.streams_max)")]
     TooManyStreams {
-        /// The node.
+        /// The node that the streams go to.
         target: NodeId,
-        /// The limit.
+        /// The maximum number of open streams.
         max: usize,
     },
-    /// The other host wants no more of a stream, or has no room for it.
+    /// The other host dropped the stream before its end, or has no room for it.
     #[error("{target} refused the stream")]
     StreamRefused {
-        /// The node.
+        /// The node that refused the stream.
         target: NodeId,
     },
-    /// No reply in time.
+    /// The target did not reply in time.
     #[error("{target} did not reply within {timeout:?}")]
     Timeout {
-        /// The node.
+        /// The node that did not reply.
         target: NodeId,
-        /// The time given.
+        /// How long the call waited.
         timeout: Duration,
     },
     /// The other host has too many messages waiting.
     #[error("{target} is too busy to take the message")]
     PeerBusy {
-        /// The node.
+        /// The node whose host is busy.
         target: NodeId,
     },
     /// The other host dropped the request without a reply.
     #[error("{target} did not answer the request")]
     Unanswered {
-        /// The node.
+        /// The node whose host dropped the request.
         target: NodeId,
     },
     /// The only participant of a transaction died, or lost its connection for too long, before it
-    /// said how the transaction ended.
+    /// reported the outcome.
     #[error("{target} is gone, and may have committed the transaction or not: look there")]
     OutcomeUnknown {
-        /// The participant.
+        /// The participant, which may or may not have committed.
         target: NodeId,
     },
     /// The session no longer exists.
@@ -289,108 +289,108 @@ pub enum Error {
          that held it died at once. Open another one"
     )]
     SessionLost {
-        /// Which.
+        /// The id of the lost session.
         session: SessionId,
     },
-    /// The client has gone on elsewhere.
+    /// The session was resumed elsewhere, so this handle can no longer change it.
     #[error("session {session} was resumed elsewhere: nothing was saved, and nobody waits")]
     SessionMoved {
-        /// Which.
+        /// The id of the session that moved.
         session: SessionId,
     },
-    /// A node does not allow it.
+    /// The caller's certificate does not permit the operation.
     #[error("not allowed: {reason}")]
     Forbidden {
         /// Who may not do what, and which rule says so.
         reason: String,
     },
-    /// No node could be connected to.
+    /// The client could not connect to any node.
     #[error("no connection to the cluster{}", lines(tried.iter().map(attempt)))]
     NotConnected {
-        /// The addresses, and why the nodes there refused, if they answered.
+        /// Each address tried, with the reason for the refusal if a node answered there.
         tried: Vec<(SocketAddr, Option<PeerRefusal>)>,
     },
     /// The name of a replicated state, or another name, is malformed.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// This node uses the name for a replicated state of another type.
+    /// This node already uses the name for a replicated state of another type.
     #[error("the replicated state `{name}` has another type at this node")]
     OtherType {
-        /// The name.
+        /// The name of the replicated state.
         name: MachineName,
     },
-    /// The type of a command or a state has no encoding. Serde's `flatten`, `tag`, `untagged` and
-    /// `skip_serializing_if` have none here.
+    /// A command or a state cannot be encoded and decoded again. The encoding does not support
+    /// serde's `flatten`, `tag`, `untagged` and `skip_serializing_if`.
     #[error("the value cannot be encoded and read again: {reason}")]
     NotEncodable {
-        /// What serde says.
+        /// The error message from serde.
         reason: String,
     },
     /// The command is too long for an entry of the log.
     #[error("a command of {len} bytes is too long, at most {max} are allowed")]
     CommandTooLarge {
-        /// Its length.
+        /// The length of the encoded command, in bytes.
         len: usize,
-        /// The limit.
+        /// The maximum length, in bytes.
         max: usize,
     },
-    /// A replicated state cannot go on at this node; the node itself does.
+    /// A replicated state has halted on this node. The node itself keeps running.
     #[error("the replicated state `{name}` has halted at this node: {reason}")]
     StateHalted {
-        /// The state.
+        /// The name of the replicated state.
         name: MachineName,
         /// What went wrong.
         reason: String,
     },
-    /// A backup of the cluster cannot hold a replicated state that is kept on disk and is large.
+    /// A replicated state on disk is too large for a backup of the cluster.
     #[error(
         "no backup: the replicated state `{name}` has {} MiB on the disks of the nodes, which is \
          too much for a backup of the cluster. Back up its database by its own means",
         bytes >> 20
     )]
     TooLargeForBackup {
-        /// The state.
+        /// The name of the replicated state.
         name: MachineName,
-        /// Its length.
+        /// The size of the state, in bytes.
         bytes: u64,
     },
-    /// A node with a replicated state on disk does not leave, since another one neither has the
-    /// state nor fetches it.
+    /// This node cannot leave, because another member lacks one of its replicated states on disk
+    /// and is not fetching it.
     #[error("{node} does not have the replicated state `{name}` that this node would take away")]
     StateMissing {
-        /// The state.
+        /// The name of the replicated state.
         name: MachineName,
-        /// The other node.
+        /// The member that lacks the state.
         node: NodeId,
     },
     /// The host of the node does not use the replicated state, or answers no questions about it.
     #[error("the host does not serve the replicated state `{name}`")]
     NotServed {
-        /// The state.
+        /// The name of the replicated state.
         name: MachineName,
     },
     /// The node has no such page, or cannot answer it now.
     #[error("{path}: {reason}")]
     NoPage {
-        /// Which.
+        /// The requested path.
         path: String,
-        /// What the node says.
+        /// The reason that the node gave.
         reason: String,
     },
     /// The command took effect earlier, and its reply is no longer kept.
     #[error("the command took effect with log entry {index}, and its reply is forgotten")]
     ReplyForgotten {
-        /// The entry.
+        /// The log index at which the command took effect.
         index: LogIndex,
     },
-    /// The core answered another question: a defect of this library.
+    /// The node returned the wrong kind of answer. This is a bug in this library.
     #[error("the node gave an answer to another question; please report this")]
     WrongAnswer,
 }
 
 impl Error {
-    /// Whether a call that failed so may have taken effect, or may do so yet. If not, nothing has
-    /// happened, and calling again is safe.
+    /// Returns whether the failed call may have taken effect, or may still do so. If `false`,
+    /// nothing has happened and it is safe to retry.
     #[must_use]
     pub fn may_have_happened(&self) -> bool {
         match self {
@@ -453,8 +453,8 @@ impl Error {
     }
 }
 
-/// For hosts that read and write streams: a reader that wants no more is a broken pipe, and a lost
-/// session a reset connection.
+/// Maps a refused stream to `BrokenPipe`, a lost session to `ConnectionReset`, and all else to
+/// `Other`.
 impl From<Error> for io::Error {
     fn from(error: Error) -> io::Error {
         let kind = if matches!(error, Error::StreamRefused { .. }) {
@@ -468,17 +468,17 @@ impl From<Error> for io::Error {
     }
 }
 
-/// A stream ended before it was complete: its writer gave up, or the session with its node was
+/// A stream ended before it was complete: its writer aborted it, or the session with its node was
 /// lost.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the stream from {from} was given up before its end")]
 #[non_exhaustive]
 pub struct StreamAborted {
-    /// Who wrote it.
+    /// The node that wrote the stream.
     pub from: NodeId,
 }
 
-/// A stream that ended early is a reset connection.
+/// Maps an aborted stream to `ConnectionReset`.
 impl From<StreamAborted> for io::Error {
     fn from(aborted: StreamAborted) -> io::Error {
         io::Error::new(io::ErrorKind::ConnectionReset, aborted)
@@ -496,7 +496,7 @@ fn attempt((address, refusal): &(SocketAddr, Option<PeerRefusal>)) -> String {
     }
 }
 
-/// A list below a message.
+/// Formats items as indented lines below an error message.
 fn lines(items: impl Iterator<Item = impl fmt::Display>) -> String {
     items.map(|item| format!("\n  {item}")).collect()
 }

@@ -30,169 +30,170 @@ use crate::peer_refusal::PeerRefusal;
 /// Events a subscriber may fall behind before it misses some.
 const BACKLOG: usize = 1024;
 
-/// Something happened.
+/// A change in the cluster or in this node, as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClusterEvent {
     /// A node is now a live member.
     Joined(Member),
-    /// It is suspected.
+    /// A member is suspected of having failed.
     Suspected {
-        /// Who.
+        /// The suspected member.
         peer: Peer,
         /// The accuser, the confirmations, and the accuser's local health score.
         evidence: Evidence,
     },
-    /// It is alive after all.
+    /// A suspected member has proved to be alive.
     Refuted {
-        /// Who.
+        /// The member that refuted the suspicion.
         peer: Peer,
     },
-    /// It is declared dead.
+    /// A member is declared dead.
     Died {
-        /// Who.
+        /// The dead member.
         peer: Peer,
         /// The accuser, the confirmations, and the accuser's local health score.
         evidence: Evidence,
     },
-    /// It left, or a newer boot of it was seen.
+    /// A member left, or a newer boot of it was seen.
     Left {
-        /// Who.
+        /// The boot of the node that left.
         peer: Peer,
     },
-    /// It listens elsewhere now.
+    /// A member has a new address.
     Moved {
-        /// Who.
+        /// The member that moved.
         peer: Peer,
-        /// Where.
+        /// The new address.
         address: SocketAddr,
     },
-    /// The net change of the member list since the last view: sent when nothing has changed for a
-    /// probe period and nobody is suspected, ten periods after the first change at the latest. With
-    /// it a host acts once on ten crashes instead of ten times. After four deaths it waits for two
-    /// periods.
+    /// The net change of the member list since the last view, so that a host can react once to ten
+    /// crashes instead of ten times. It is sent when nothing has changed for one probe period (two
+    /// after four or more deaths) and no member is suspected, and at the latest ten periods after
+    /// the first change.
     ViewChanged(View),
-    /// Another node leads, or none.
+    /// The leader changed, or no leader is known now.
     LeaderChanged {
-        /// In which term.
+        /// The current Raft term.
         term: Term,
-        /// Who, if known.
+        /// The new leader, if this node knows one.
         leader: Option<NodeId>,
     },
     /// This node takes no part in decisions yet, because not all nodes that bootstrap the cluster
     /// have been reached, or because its disk was lost. `Display` says what to do.
     Waiting(Waiting),
-    /// Other voters are in force, as of the end of this node's log: one set, or during a change
-    /// two.
+    /// The voters changed, according to the latest entry in this node's log. During a
+    /// joint-consensus change there are two sets.
     VotersChanged(Voters),
     /// A role changed hands.
     RoleChanged {
-        /// The role.
+        /// The name of the role.
         role: RoleName,
-        /// Its new holder.
+        /// The new holder; `None` if no node holds the role.
         holder: Option<Peer>,
         /// The epoch in force.
         epoch: Epoch,
     },
-    /// Another node leads, and holds the roles of the leader: how long each step took.
+    /// A failover finished: a new leader holds the roles placed on the leader. Reports how long
+    /// each step took.
     FailedOver(Failover),
-    /// This node answers for sessions that another one answered for, because that one was gone or
-    /// has handed them over.
+    /// This node took over sessions from a node that is gone or handed them over.
     SessionsMigrated {
-        /// How many.
+        /// The number of sessions taken over.
         count: u64,
     },
-    /// This node drains, and no longer leads or holds a role.
+    /// This node is draining, and no longer leads or holds a role.
     Drained {
-        /// The rolling restart whose turn it is to restart, if that is why.
+        /// The log index of the rolling restart that caused the drain, if one did.
         restart: Option<LogIndex>,
     },
-    /// A rolling restart went on, or ended.
+    /// A rolling restart made progress, or ended.
     Restart(RestartPlan),
-    /// What a host that would go on without a quorum is advised to do with this node, and why. See
-    /// `split_brain` in the configuration.
+    /// Advice on whether this node should keep serving during a partition, for hosts that would
+    /// continue without a quorum. See `split_brain` in the configuration.
     SplitBrain {
-        /// With this node.
+        /// Whether this node should continue, wait or stop.
         verdict: Verdict,
-        /// By which rule.
+        /// The strategy that produced the verdict.
         strategy: Strategy,
-        /// The members that count.
+        /// The members that the strategy counts.
         members: BTreeSet<NodeId>,
-        /// Those that this node reaches.
+        /// The members that this node reaches.
         reachable: BTreeSet<NodeId>,
-        /// This node has a quorum in the control log.
+        /// Whether this node has a quorum in the control log.
         has_quorum: bool,
     },
-    /// How the cluster hangs together, as this node sees it, changed.
+    /// The partition status changed, as this node sees it.
     PartitionChanged(PartitionStatus),
-    /// A key that a node wrote about itself shows another value.
+    /// A key in a node's gossip state was written or deleted.
     StateChanged {
-        /// Whose key.
+        /// The node that owns the key.
         owner: Peer,
-        /// Which.
+        /// The key that changed.
         key: String,
         /// The owner's version of the change.
         version: u64,
         /// The value; `None` when the key is deleted.
         value: Option<Payload>,
     },
-    /// All keys of one boot of a node are dropped: it is gone for long enough, or the node has
-    /// restarted.
+    /// All keys of one boot of a node are dropped, because the node has restarted or has been gone
+    /// for too long.
     StateForgotten {
-        /// Whose state.
+        /// The node and boot that owned the keys.
         owner: Peer,
     },
     /// The control log has removed a node, perhaps this one.
     Removed {
-        /// Which.
+        /// The removed node.
         node: NodeId,
-        /// The entry that removed it.
+        /// The log index of the removal.
         at: LogIndex,
     },
-    /// A feature level is in force, as far as this node has applied the control log: raised, or
-    /// learnt of with what came before this node.
+    /// This node has applied a new feature level. Either the level was just raised, or the node is
+    /// catching up with an earlier raise.
     LevelRaised {
-        /// Which.
+        /// The new feature level.
         level: Level,
     },
-    /// A node is rejected: its build does not know the feature level in force.
+    /// A node is rejected because its build does not support the feature level in force.
     Incompatible {
-        /// Which.
+        /// The rejected node.
         node: NodeId,
-        /// Why.
+        /// The mismatch between the node's build and the feature level.
         incompatible: Incompatible,
     },
     /// A member rejects this node, which keeps trying.
     JoinRejected {
-        /// Which member.
+        /// The member that rejected this node.
         by: NodeId,
-        /// Why not.
+        /// The reason for the rejection.
         reason: Reason,
     },
-    /// A replicated state of the host cannot go on at this node; the node and the other nodes do.
+    /// A replicated state has halted on this node. The node itself and the other nodes keep
+    /// running.
     StateHalted {
-        /// Which.
+        /// The name of the replicated state.
         name: MachineName,
         /// What went wrong.
         reason: String,
     },
-    /// The name of a seed does not resolve; it is tried for ever. Reported once until it has
-    /// resolved.
+    /// The name of a seed does not resolve; the node keeps retrying. This is reported again only
+    /// after the name has resolved in between.
     SeedUnresolved {
-        /// Which.
+        /// The seed that failed to resolve.
         name: SeedName,
-        /// What the resolver said.
+        /// The resolver's error message.
         reason: String,
     },
-    /// The link with a peer is degraded or bad: slower than it was, or it loses something. Bad at
-    /// once when the peer is dead or cannot be reached.
+    /// The link to a peer is degraded or bad: it has become slower, or loses packets. It is bad at
+    /// once when the peer is dead or unreachable.
     LinkDegraded(LinkHealth),
     /// The link with a peer is good again.
     LinkRecovered(LinkHealth),
-    /// What the hosts send to a node takes another route: through a member, because that is faster
-    /// or the only route, or directly again.
+    /// Host traffic to a node takes a new route: through a relay, because that is faster or the
+    /// only route, or directly again.
     RouteChanged {
-        /// The node.
+        /// The destination of the route.
         node: NodeId,
         /// The member that forwards; `None` for the direct route.
         relay: Option<NodeId>,
@@ -207,28 +208,28 @@ pub enum ClusterEvent {
         /// The other end.
         peer: Peer,
     },
-    /// A peer was refused, refused this node, or broke the protocol. Of one reason and address, one
-    /// such event comes in a second; `get_all_metrics().refused` counts them all.
+    /// A peer was refused, refused this node, or broke the protocol. At most one event per second
+    /// is sent for each reason and address; `get_all_metrics().refused` counts them all.
     PeerRefused {
-        /// Its address.
+        /// The peer's address.
         address: SocketAddr,
-        /// Why.
+        /// The reason for the refusal.
         reason: PeerRefusal,
-        /// How many like it were refused since the last such event.
+        /// The number of identical refusals since the last such event.
         repeats: u64,
     },
-    /// Too many requests ask for a table or a key, or no longer do: see [`HotSpot`]. Counted are
-    /// the requests that this node distributes.
+    /// A table or a key became hot, or cooled down: see [`HotSpot`]. Only the requests that this
+    /// node routes are counted.
     HotSpot(HotSpot),
-    /// This node's own certificate ends soon, or has ended.
+    /// This node's own certificate expires soon, or has expired.
     CertificateEnds {
-        /// After so long.
+        /// The time until it expires; zero if it has expired.
         left: Duration,
     },
     /// The disk has not confirmed a write for too long.
     DiskStalled,
-    /// This node is stopped for good: its disk failed, or its build does not know the feature level
-    /// in force.
+    /// This node has halted permanently: its disk failed, or its build does not support the feature
+    /// level in force.
     Halted {
         /// What failed.
         reason: String,
@@ -239,13 +240,13 @@ pub enum ClusterEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TimestampedEvent {
-    /// When.
+    /// The time of the event, on the clock of [`now`](crate::ClusterNetworkManager::now).
     pub at: Time,
-    /// What.
+    /// The event itself.
     pub event: ClusterEvent,
 }
 
-/// The subscriber was too slow.
+/// A subscriber fell behind and missed events.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{count} events were missed; read the current state instead")]
 pub struct Lagged {
@@ -253,23 +254,24 @@ pub struct Lagged {
     pub count: u64,
 }
 
-/// A subscription, also as a `Stream`.
+/// A subscription to cluster events. Also implements `Stream`.
 #[derive(Debug)]
 pub struct Events {
     receiver: Receiver<TimestampedEvent>,
 }
 
 impl Events {
-    /// The next event, `None` once the node is stopped. If the future is dropped, none is lost.
+    /// Waits for the next event. Returns `None` once the node has stopped. If the future is
+    /// dropped, no event is lost.
     ///
     /// # Errors
-    /// [`Lagged`] when this subscriber fell too far behind; the next call goes on with the oldest
+    /// [`Lagged`] when this subscriber fell too far behind; the next call continues with the oldest
     /// event kept.
     pub async fn next(&mut self) -> Option<Result<TimestampedEvent, Lagged>> {
         StreamExt::next(self).await
     }
 
-    /// Those that have happened already, as far as they are kept.
+    /// Takes the buffered events without waiting.
     pub(crate) fn so_far(&mut self) -> impl Iterator<Item = ClusterEvent> {
         std::iter::from_fn(|| {
             loop {
@@ -296,29 +298,29 @@ impl Stream for Events {
     }
 }
 
-/// A change of what nodes write about themselves.
+/// A change in a node's gossip state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StateChange {
-    /// A key shows another value.
+    /// A key was written or deleted.
     Changed {
-        /// Whose key.
+        /// The node that owns the key.
         owner: Peer,
-        /// Which.
+        /// The key that changed.
         key: String,
         /// The owner's version of the change.
         version: u64,
         /// The value; `None` when the key is deleted.
         value: Option<Payload>,
     },
-    /// All keys of a boot are dropped.
+    /// All keys of one boot of a node are dropped.
     Forgotten {
-        /// Whose.
+        /// The node and boot that owned the keys.
         owner: Peer,
     },
 }
 
-/// A watch over the keys that begin with a prefix, also as a `Stream`.
+/// Watches the gossip keys that start with a prefix. Also implements `Stream`.
 #[derive(Debug)]
 pub struct StateWatch {
     events: Events,
@@ -330,11 +332,12 @@ impl StateWatch {
         StateWatch { events, prefix }
     }
 
-    /// The next change, `None` once the node is stopped. If the future is dropped, none is lost.
+    /// Waits for the next change. Returns `None` once the node has stopped. If the future is
+    /// dropped, no change is lost.
     ///
     /// # Errors
-    /// [`Lagged`] when this watcher fell too far behind: read the state anew. What was missed may
-    /// or may not have been changes of these keys.
+    /// [`Lagged`] when this watcher fell too far behind: read the state again. The missed events
+    /// may or may not have concerned these keys.
     pub async fn next(&mut self) -> Option<Result<StateChange, Lagged>> {
         StreamExt::next(self).await
     }
@@ -410,7 +413,7 @@ impl EventBus {
     }
 }
 
-/// What a notice of the core means to a subscriber.
+/// Converts a notice of the core to an event, if subscribers receive it.
 pub(crate) fn of_notice(notice: &Notice) -> Option<ClusterEvent> {
     match notice {
         Notice::Member(event) => Some(of_member_event(event)),

@@ -1,7 +1,7 @@
-//! What a host holds: [`ClusterNetworkManager`].
+//! The host's handle to its node: [`ClusterNetworkManager`].
 //!
-//! A method that concerns the cluster is one command to the node and one line here. The host's own
-//! messages go from here to a connection without passing through the node.
+//! Each method that concerns the cluster sends one command to the node. The host's own messages go
+//! from here to a connection without passing through the node.
 
 mod launch;
 mod level;
@@ -48,20 +48,20 @@ use crate::runtime::Runtime;
 use crate::sql::Analyser;
 use crate::tls::Settings;
 
-/// One node of a cluster: the handle of its host. Clones are handles of the same node; when the
-/// last one is dropped, the node stops.
+/// The handle through which the host (your application) runs one node of a cluster. Clones refer to
+/// the same node. The node stops when the last one is dropped.
 pub struct ClusterNetworkManager<S: Runtime> {
     inner: Arc<Inner<S>>,
 }
 
-/// A command of the control log and its outcome.
+/// The result of a command that went through the control log, the cluster's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "`outcome` says whether the command changed anything"]
 #[non_exhaustive]
 pub struct Applied {
-    /// Its place in the log.
+    /// The index of the command's log entry.
     pub index: LogIndex,
-    /// What it did, equal on every node.
+    /// The effect of the command, or why it had none. Every node computes the same outcome.
     pub outcome: Outcome,
 }
 
@@ -72,13 +72,13 @@ struct Inner<S: Runtime> {
     inbox: Inbox,
     messages: Messages,
     setup: Mutex<Option<Setup>>,
-    /// `shutdown` was called while `start` had the setup. Changes under its lock only.
+    /// `shutdown` was called while `start` held the setup. Changes only under the lock of `setup`.
     is_stopped: AtomicBool,
     running: OnceLock<Running<S>>,
     analyser: Analyser,
 }
 
-/// What is needed to start, and given up by starting.
+/// Everything that `start` needs. A successful start consumes it.
 pub(crate) struct Setup {
     pub(crate) config: Config,
     pub(crate) listen: SocketAddr,
@@ -144,8 +144,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
     }
 
-    /// The status of the node: term, role, leader, quorum, log. Dropping the future changes
-    /// nothing.
+    /// Returns the node's status: term, Raft role, leader, quorum and log. Dropping the future
+    /// changes nothing.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -153,8 +153,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(self.view().await?.status.clone())
     }
 
-    /// What a register holds, as far as this node has applied the log; `None` when it was never
-    /// written. Dropping the future changes nothing.
+    /// Reads a register from the part of the log that this node has applied, so the value may be
+    /// stale. Returns `None` if the register was never written. Dropping the future changes
+    /// nothing.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -170,16 +171,16 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(register)
     }
 
-    /// What a register holds, with everything that was acknowledged anywhere before this call;
-    /// `None` when it was never written. Any node can tell that knows a leader and is connected
-    /// with it. At the leader it costs one round trip to a majority; elsewhere also one to the
-    /// leader, and the wait until this node has applied what the leader had committed. Dropping the
-    /// future changes nothing.
+    /// Reads a register linearizably: the value includes every write acknowledged on any node
+    /// before this call. Returns `None` if the register was never written. Works on any node that
+    /// knows the leader and is connected to it. On the leader it costs one round trip to a
+    /// majority. Another node adds a round trip to the leader, and waits until it has applied what
+    /// the leader had committed. Dropping the future changes nothing.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `Refusal::NotConfirmed` says why not: no leader is known, it
-    /// changed, the connection to it broke, it took too long or too many reads wait. Nothing has
-    /// happened: ask again.
+    /// [`Error::Refused`] with `Refusal::NotConfirmed` when no leader is known, the leader changed,
+    /// the connection to it broke, the read timed out, or too many reads are waiting. It is safe to
+    /// retry.
     pub async fn read_latest(&self, key: &str) -> Result<Option<Register>, Error> {
         let key = key.to_owned();
         let Answer::Register(register) = self.ask(Command::ReadLatest { key }).await? else {
@@ -188,12 +189,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(register)
     }
 
-    /// Puts a command through the control log. It takes effect at most once. If the future is
-    /// dropped, the command may take effect all the same.
+    /// Proposes a command to the control log and returns its outcome. The command takes effect at
+    /// most once. If the future is dropped, the command may still take effect.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `Refusal::Unknown` when there was no answer in time: it may or may
-    /// not take effect. Use [`propose_as`](Self::propose_as) to be able to repeat it.
+    /// [`Error::Refused`] with `Refusal::Unknown` when no answer came in time: the command may or
+    /// may not take effect. Use [`propose_as`](Self::propose_as) if you need to retry safely.
     pub async fn propose(&self, command: control::Command) -> Result<Applied, Error> {
         self.apply(Command::Propose {
             request: None,
@@ -202,10 +203,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         .await
     }
 
-    /// Puts a command through the control log under the host's own number: repeated with the same
-    /// client and request, it takes effect once. After `Refused::StaleEpoch`, repeat it with the
-    /// same numbers under the epoch in force. If the future is dropped, the command may take effect
-    /// all the same.
+    /// Proposes a command with a client id and request id that you choose, so that retries are
+    /// safe. Repeated with the same ids, the command takes effect once. After
+    /// `Refused::StaleEpoch`, retry with the same ids and the current epoch. If the future is
+    /// dropped, the command may still take effect.
     ///
     /// # Errors
     /// As [`propose`](Self::propose).
@@ -215,7 +216,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         request: RequestId,
         command: control::Command,
     ) -> Result<Applied, Error> {
-        // Any number may be a host's, also one that a node takes by itself.
+        // A host may choose any id, including one that a node uses for its own proposals.
         let client = outside_client("host", client.0);
         self.apply(Command::Propose {
             request: Some((client, request)),
@@ -225,11 +226,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Transfers leadership to the given voter, or to the most up-to-date one. Returns the new
-    /// leader once it campaigns with this node's vote. Only the leader can. If the future is
-    /// dropped, leadership may move all the same.
+    /// leader once it campaigns with this node's vote. Call it on the leader. If the future is
+    /// dropped, leadership may still move.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `Refusal::Transfer` says why not; this node then leads on if it did.
+    /// [`Error::Refused`] with `Refusal::Transfer` gives the reason. If this node was the leader,
+    /// it remains the leader.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, Error> {
         let Answer::Transferred { to } = self.ask(Command::TransferLeadership { to }).await? else {
             return Err(Error::WrongAnswer);
@@ -237,36 +239,37 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(to)
     }
 
-    /// Takes another certificate, key, authorities or lists into force, without a restart: from now
-    /// on for new connections, and at once against those that are open. Connections whose other end
-    /// is no longer trusted are closed. To change authorities, first give every node both the old
-    /// and the new, then new certificates, then take the old authority away.
+    /// Replaces the certificate, key, trusted authorities (CAs) and admission lists without a
+    /// restart. New connections use the new identity. Open connections are checked at once, and
+    /// closed if the peer is no longer trusted. To rotate a CA, first give every node both the old
+    /// and the new CA, then install new certificates, then remove the old CA.
     ///
-    /// The table `[identity]` of `quorate.toml` is read anew, too.
+    /// This also rereads the `[identity]` table of `quorate.toml`.
     ///
     /// # Errors
-    /// [`ReloadError`]: everything stays as it was.
+    /// [`ReloadError`]. The node then keeps its current identity.
     pub fn reload_identity(&self, identity: &Identity) -> Result<(), ReloadError> {
         let running = self.running().map_err(|_| ReloadError::NotStarted)?;
         certificate_monitor::reload(&running.context, identity)
     }
 
-    /// What other hosts send to this one. All receivers share one queue.
+    /// Returns a receiver for the messages, requests and streams sent to this host. All receivers
+    /// share one queue.
     #[must_use]
     pub fn messages(&self) -> Messages {
         self.inner.messages.clone()
     }
 
-    /// What happens in the cluster from now on.
+    /// Subscribes to cluster events. The subscription receives only events after this call.
     #[must_use]
     pub fn subscribe_to_events(&self) -> Events {
         self.inner.event_bus.subscribe()
     }
 
-    /// Stops the node: says goodbye on every connection and lets the disk finish. Calling it again,
-    /// or at once from several tasks, waits for the same end; on a node that was never started it
-    /// does nothing. If the future is dropped, the node may still run, or stop later: call it again
-    /// to be certain.
+    /// Stops the node: closes every connection gracefully and lets pending disk writes finish.
+    /// Repeated and concurrent calls wait for the same shutdown. On a node that was never started
+    /// it does nothing. If the future is dropped, the node may still run, or stop later: call it
+    /// again to be certain.
     pub async fn shutdown(&self) {
         let Some(running) = self.running_or_stopped() else {
             return;
@@ -275,33 +278,36 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let _closed = running.over.recv().await;
     }
 
-    /// The time on this node's clock, on which [`Incoming::deadline`](crate::Incoming::deadline)
-    /// and [`TimestampedEvent::at`](crate::TimestampedEvent::at) are.
+    /// Returns the time on this node's monotonic clock.
+    /// [`Incoming::deadline`](crate::Incoming::deadline) and
+    /// [`TimestampedEvent::at`](crate::TimestampedEvent::at) use the same clock.
     #[must_use]
     pub fn now(&self) -> Time {
         self.inner.runtime.now()
     }
 
-    /// Where the node listens, once it is started.
+    /// Returns the address that the node listens on, or `None` before it has started.
     #[must_use]
     pub fn local_addr(&self) -> Option<SocketAddr> {
         self.inner.running.get().map(|running| running.listens_on)
     }
 
-    /// Where the health endpoints, the metrics and the page are, if `http` gave them an address and
-    /// the node is started. `http://` and this address lead to the page.
+    /// Returns the address of the HTTP server for health endpoints, metrics and the status page,
+    /// which is at `/`. `None` if `http` configures no address or the node has not started.
     #[must_use]
     pub fn http_addr(&self) -> Option<SocketAddr> {
         self.inner.running.get()?.http.listen
     }
 
-    /// Where HAProxy's agent check is answered, likewise.
+    /// Returns the address that answers HAProxy's agent check. `None` if `http` configures no such
+    /// address or the node has not started.
     #[must_use]
     pub fn agent_addr(&self) -> Option<SocketAddr> {
         self.inner.running.get()?.http.agent_listen
     }
 
-    /// The node and its boot. The boot is 0 until the node has started.
+    /// Returns this node's id and its boot number, which identifies this start of the node. The
+    /// boot number is 0 until the node has started.
     #[must_use]
     pub fn me(&self) -> Peer {
         let hello = self
@@ -316,7 +322,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         hello.map_or(unborn, |hello| hello.peer)
     }
 
-    /// Who this node is, as its certificate says.
+    /// Returns the node id and cluster id from this node's certificate.
     #[must_use]
     pub fn name(&self) -> &Name {
         &self.inner.name
@@ -331,7 +337,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The running node. One that is about to run will not.
+    /// Returns the running node. If `start` is still in progress, makes it fail with `Stopped`.
     fn running_or_stopped(&self) -> Option<&Running<S>> {
         let setup = self.lock_setup();
         let running = self.inner.running.get();
@@ -361,8 +367,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         self.inner.running.get()?.context.halted.get().cloned()
     }
 
-    /// What the node knew after its last round of steps; of a node that is starting, after its
-    /// start. The driver is not woken.
+    /// Returns the last published view without waking the driver. If the node is still starting,
+    /// waits until it has started.
     async fn view(&self) -> Result<Arc<PublishedView>, Error> {
         let context = &self.running()?.context;
         if context.hello.get().is_none() {

@@ -1,5 +1,5 @@
-//! Whether a cluster is well, for a person or a health endpoint: [`HealthCheckResult`], and how it
-//! follows from what the node knows.
+//! [`HealthCheckResult`]: the cluster's health for a person or a health endpoint, derived from the
+//! node's view.
 //!
 //! Of three nodes n3 was killed. Seconds later `health_check` on n1 says `Degraded`, who leads, and
 //! "dead: n3 (10.0.0.3:7000). Start them again, or take them out of the cluster by `remove_node`".
@@ -18,16 +18,16 @@ use quorate_core::quorum::Shortfall;
 use crate::error::Error;
 use crate::published_view::PublishedView;
 
-/// Links that a result names.
+/// The maximum number of links in [`HealthCheckResult::worst_links`].
 pub const WORST_LINKS_MAX: usize = 5;
-/// A certificate that ends sooner is announced, each time.
+/// Every check warns of a certificate that expires within this time.
 pub(crate) const WARNED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// How the cluster is, as one node sees it. `Display` prints it for a person.
+/// The cluster's health, as one node sees it. `Display` prints it for a person.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HealthCheckResult {
-    /// In one word.
+    /// The overall verdict.
     pub status: HealthStatus,
     /// Whether the cluster can decide anything, such as who holds a role, and what is missing.
     pub quorum: Quorum,
@@ -35,11 +35,11 @@ pub struct HealthCheckResult {
     pub leader: Option<NodeId>,
     /// The roles that this node holds.
     pub roles: Vec<RoleName>,
-    /// The members by what this node believes of them, itself among them.
+    /// The members, including this node, grouped by their state as this node sees it.
     pub members: BTreeMap<State, Vec<NodeId>>,
     /// The links of this node that are not good, the worst first; at most [`WORST_LINKS_MAX`].
     pub worst_links: Vec<LinkHealth>,
-    /// For everything that is not well, a sentence that says what is and what to do about it.
+    /// One entry for each problem, which describes it and says what to do.
     pub problems: Vec<String>,
 }
 
@@ -48,9 +48,9 @@ pub struct HealthCheckResult {
 pub enum HealthStatus {
     /// Nothing is known to be wrong.
     Healthy,
-    /// The cluster serves, and something is wrong.
+    /// The cluster serves, but something is wrong.
     Degraded,
-    /// There is no quorum, or this node does not run.
+    /// There is no quorum, or this node is not running.
     Unavailable,
 }
 
@@ -75,7 +75,7 @@ impl fmt::Display for HealthCheckResult {
 }
 
 impl HealthCheckResult {
-    /// Of a node that does not run.
+    /// The result for a node that is not running.
     pub(crate) fn down(error: &Error) -> HealthCheckResult {
         HealthCheckResult {
             status: HealthStatus::Unavailable,
@@ -88,7 +88,7 @@ impl HealthCheckResult {
         }
     }
 
-    /// What follows from what a node knows. Its certificate is valid for `certificate_left` still.
+    /// Derives the result from a view. The node's certificate expires in `certificate_left`.
     pub(crate) fn of(
         view: &PublishedView,
         certificate_left: Option<Duration>,
@@ -130,7 +130,7 @@ impl HealthCheckResult {
     }
 }
 
-/// How often somebody asked whether all is well.
+/// Counters of health checks.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     pub(crate) all: AtomicU64,
@@ -201,7 +201,8 @@ fn problems_of_members(members: &[Member]) -> impl Iterator<Item = String> {
     dead.into_iter().chain(suspected)
 }
 
-/// A link that carries something. That a member is dead or unreachable is said already.
+/// Describes a link that works but is degraded. Dead and unreachable members are reported
+/// elsewhere.
 fn problem_of_link(link: &LinkHealth) -> Option<String> {
     let (node, delays) = (link.node, link.delays);
     let parts = [

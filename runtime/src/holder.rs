@@ -10,7 +10,7 @@ use quorate_core::id::{ClusterId, HolderName, NodeId};
 use quorate_core::node::access::Kind;
 use rustls_pki_types::CertificateDer;
 
-/// Who holds a certificate.
+/// The node, operator or client that a certificate was issued to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Holder {
     /// A node, such as `n1`.
@@ -22,7 +22,7 @@ pub enum Holder {
 }
 
 impl Holder {
-    /// Of which kind it is.
+    /// Returns whether this is a node, an operator or a client.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
@@ -49,7 +49,7 @@ impl fmt::Display for Holder {
     }
 }
 
-/// A text is not the name of a certificate's holder.
+/// The text is not a valid name of a certificate's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write a node like n4, an operator like operator-anna, a client like client-billing")]
 pub struct HolderError;
@@ -76,7 +76,7 @@ impl FromStr for Holder {
 /// What a certificate says about its holder.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Subject {
-    /// Who it is.
+    /// The node, operator or client that holds the certificate.
     pub holder: Holder,
     /// The cluster that it belongs to.
     pub cluster: ClusterId,
@@ -91,9 +91,9 @@ impl fmt::Display for Subject {
 /// The name of a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
-    /// Its cluster.
+    /// The id of the node's cluster.
     pub cluster: ClusterId,
 }
 
@@ -107,7 +107,7 @@ impl fmt::Display for Name {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameProblem {
-    /// It does not parse.
+    /// The certificate cannot be parsed.
     #[error("the certificate does not parse: {0}")]
     Malformed(String),
     /// No subject alternative name ends in `.quorate`.
@@ -115,28 +115,28 @@ pub enum NameProblem {
         "no DNS name `<holder>.<cluster>.quorate` among its subject alternative names {found:?}"
     )]
     Missing {
-        /// The DNS names there are.
+        /// The DNS names in the certificate.
         found: Vec<String>,
     },
     /// Several names end in `.quorate`.
     #[error("several names end in `.quorate`, so it is ambiguous who it is for: {found:?}")]
     Ambiguous {
-        /// The names.
+        /// The names that end in `.quorate`.
         found: Vec<String>,
     },
-    /// The name has another form.
+    /// The name is not of the form `<holder>.<cluster>.quorate`.
     #[error(
         "`{found}` is not of the form `<holder>.<cluster>.quorate`, with a holder like n1, \
          operator-anna or client-billing"
     )]
     Form {
-        /// The name.
+        /// The DNS name in the certificate.
         found: String,
     },
     /// The cluster part is not a cluster id.
     #[error("`{found}`: {error}")]
     Cluster {
-        /// The name.
+        /// The DNS name in the certificate.
         found: String,
         /// What is wrong with it.
         error: NameError,

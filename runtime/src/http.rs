@@ -1,10 +1,10 @@
-//! Health endpoints, metrics and the page of a node, over plain HTTP on an address of their own;
-//! and HAProxy's agent check on another.
+//! Health endpoints, metrics and the status page of a node, over plain HTTP on an address of their
+//! own; and HAProxy's agent check on another.
 //!
 //! They only read, and they are off until `[http]` of `quorate.toml` or [`HttpConfig`] gives them
 //! an address. Everything is answered from the node's published view: a request never reaches the
-//! state machine. Bind them where only operators, load balancers and Prometheus get to: who may
-//! read is not checked.
+//! state machine. Bind them where only operators, load balancers and Prometheus can reach them:
+//! there is no authentication.
 //!
 //! Whatever clients do, the node pays a bounded price:
 //!
@@ -56,7 +56,8 @@ pub(crate) struct HttpListeners<L> {
     pub(crate) addresses: HttpConfig,
 }
 
-/// What GET answers at `path`, for operators who ask over their own connection; else the reason.
+/// Returns the body of a GET for `path`, or the reason for an error. For operators who ask over
+/// their own connection.
 pub(crate) async fn page<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     path: &str,
@@ -80,7 +81,7 @@ pub(crate) async fn page<S: Runtime>(
         .into_body()
 }
 
-/// Begins to answer.
+/// Starts the HTTP and agent-check tasks.
 pub(crate) fn launch<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     listeners: HttpListeners<S::Listener>,
@@ -99,7 +100,7 @@ pub(crate) fn launch<S: Runtime>(
 async fn follow_events<S: Runtime>(context: &NodeContext<S>) {
     let history = &context.history;
     let mut events = context.event_bus.subscribe();
-    // What came before: the cluster as it is.
+    // Start the history with the current leader.
     if let Some(view) = context.view() {
         let (term, leader) = (view.status.term, view.status.leader);
         let event = ClusterEvent::LeaderChanged { term, leader };

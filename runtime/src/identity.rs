@@ -1,7 +1,8 @@
-//! Who somebody is: a CA bundle, a certificate chain and a key, read from PEM.
+//! The identity of a node, operator or client: a CA bundle, a certificate chain and a key, read
+//! from PEM.
 //!
-//! The certificate is the only source of that. So an id cannot be mistyped into a configuration,
-//! and a process without the key cannot take it.
+//! The id comes only from the certificate. So it cannot be mistyped in a configuration, and a
+//! process without the key cannot claim it.
 
 mod files;
 
@@ -27,7 +28,7 @@ pub const CERTIFICATE_FILE: &str = "node.pem";
 /// The file with this node's private key.
 pub const KEY_FILE: &str = "node.key";
 
-/// The proof of who a node, an operator or a client is.
+/// The certificate, private key and trusted authorities (CAs) of a node, an operator or a client.
 pub struct Identity {
     subject: Subject,
     pub(crate) roots: Arc<RootCertStore>,
@@ -79,7 +80,7 @@ impl Admission {
             .is_none_or(|list| list.contains(holder))
     }
 
-    /// The key of the configuration that takes a right from holders of a kind.
+    /// Returns the configuration key that withholds `right` from holders of `kind`, if any.
     pub(crate) fn withheld_by(&self, kind: Kind, right: Right) -> Option<&'static str> {
         let (list, key) = match kind {
             Kind::Node => return None,
@@ -118,7 +119,7 @@ impl Admission {
     }
 }
 
-/// What two lists allow, where there are two.
+/// Intersects two allow lists. A missing list allows everything.
 fn in_both<T: Ord>(one: Option<BTreeSet<T>>, other: Option<BTreeSet<T>>) -> Option<BTreeSet<T>> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.into_iter().filter(|it| other.contains(it)).collect()),
@@ -130,24 +131,24 @@ fn in_both<T: Ord>(one: Option<BTreeSet<T>>, other: Option<BTreeSet<T>>) -> Opti
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {
-    /// Files are not there.
+    /// Required files are missing.
     #[error("{}", explain_missing(directory, missing))]
     Missing {
-        /// Where they should be.
+        /// The directory that was searched.
         directory: PathBuf,
-        /// Their names.
+        /// The names of the missing files.
         missing: Vec<&'static str>,
     },
     /// A file cannot be read.
     #[error("cannot read {}: {error}", file.display())]
     Unreadable {
-        /// Which.
+        /// The file that cannot be read.
         file: PathBuf,
-        /// Why.
+        /// The error from the operating system.
         #[source]
         error: io::Error,
     },
-    /// Others than its owner can read the private key, or write it.
+    /// Users other than its owner can read or write the private key.
     #[error(
         "{0}: the private key is open to others (mode {mode:04o}); run `chmod 600 {0}`, or set \
          `allow_exposed_key = true` under [identity] in {CONFIG_FILE} beside it",
@@ -156,15 +157,15 @@ pub enum IdentityError {
     Exposed {
         /// The key's file.
         file: PathBuf,
-        /// Its mode.
+        /// The file's Unix permission bits.
         mode: u32,
     },
-    /// A file is not PEM, or lacks what it is for.
+    /// A file is not PEM, or lacks the expected certificate or key.
     #[error("{}: no usable {what}: {error}", file.display())]
     Pem {
-        /// Which.
+        /// The malformed file.
         file: PathBuf,
-        /// What it should hold.
+        /// The kind of item that the file should contain.
         what: &'static str,
         /// What is wrong.
         error: pem::Error,
@@ -172,7 +173,7 @@ pub enum IdentityError {
     /// A certificate of the CA bundle cannot be a trust anchor.
     #[error("{}: not a CA certificate: {error}", file.display())]
     Authority {
-        /// The file.
+        /// The file with the CA bundle.
         file: PathBuf,
         /// What is wrong.
         error: rustls::Error,
@@ -183,7 +184,7 @@ pub enum IdentityError {
     /// The certificate does not say who holds it.
     #[error("{}: {problem}", file.display())]
     Name {
-        /// The file.
+        /// The certificate's file.
         file: PathBuf,
         /// What is wrong.
         problem: NameProblem,
@@ -202,10 +203,10 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Accepts only these holders, of all that the authorities vouch for: nodes, operators and
-    /// clients. The key `allow_only` in `quorate.toml` does the same; with two lists, a holder must
-    /// be in both. A node whose identity was restricted in code does not follow changes of its
-    /// files, which would undo that. Nodes that are not listed also do not become members.
+    /// Accepts only the listed nodes, operators and clients, even if the authorities signed other
+    /// certificates. Unlisted nodes cannot become members either. `allow_only` in `quorate.toml`
+    /// does the same; if both lists are set, a holder must be in both. After this call the node
+    /// does not reload the identity when its files change, because that would undo the restriction.
     #[must_use]
     pub fn allow_only<T: Into<Holder>>(mut self, holders: impl IntoIterator<Item = T>) -> Identity {
         self.admission.allowed = Some(holders.into_iter().map(T::into).collect());
@@ -213,9 +214,9 @@ impl Identity {
         self
     }
 
-    /// Lets nobody in with a certificate of one of these serial numbers: hex, colons between the
-    /// bytes or not. The key `revoke` in `quorate.toml` does the same. For changes of the files,
-    /// see [`allow_only`](Self::allow_only).
+    /// Rejects the certificates with these serial numbers, written in hex with or without colons.
+    /// `revoke` in `quorate.toml` does the same. Like [`allow_only`](Self::allow_only), this turns
+    /// off reloading when the files change.
     #[must_use]
     pub fn revoke<T: AsRef<str>>(mut self, serials: impl IntoIterator<Item = T>) -> Identity {
         self.admission.revoke(serials);
@@ -223,7 +224,7 @@ impl Identity {
         self
     }
 
-    /// Who the certificate is for.
+    /// Returns the holder and the cluster that the certificate names.
     #[must_use]
     pub fn subject(&self) -> &Subject {
         &self.subject

@@ -1,4 +1,4 @@
-//! The inbox: what arrives here for the host, in its order.
+//! The inbox: the messages that have arrived for the host, in order.
 //!
 //! Flow control bounds most messages: their sender gets new credit as the host takes them out. Long
 //! messages and what this node sends to itself share a room, in which no sender can shut out the
@@ -36,8 +36,8 @@ const SHARED_MESSAGES: usize = 4;
 /// Streams that may wait for the host.
 const STREAMS_MAX: usize = 1024;
 
-/// What arrives at this node's host, also as a `Stream`. Clones share one queue: each message
-/// goes to one of them.
+/// Receives the messages, requests and streams sent to this node's host. Also implements `Stream`,
+/// for messages and requests. Clones share one queue: each message goes to one of them.
 #[derive(Debug)]
 pub struct Messages {
     all: Arc<Receivers>,
@@ -58,7 +58,7 @@ struct Receivers {
     streams: Receiver<IncomingStream>,
 }
 
-/// Nobody can take what is left, and it holds its senders.
+/// Drops the unread messages: no receiver is left, and they keep their senders alive.
 impl Drop for Receivers {
     fn drop(&mut self) {
         self.streams.close();
@@ -96,7 +96,7 @@ struct Queue {
 #[derive(Debug, Default)]
 struct Held {
     messages: VecDeque<Incoming>,
-    /// Whose credit they take; together they say so of each message.
+    /// Whose credit the messages use. The runs cover all messages, in order.
     runs: VecDeque<Run>,
     /// Of senders that are connected or have messages here.
     usages: BTreeMap<Holder, Weak<Usage>>,
@@ -105,7 +105,7 @@ struct Held {
     is_closed: bool,
 }
 
-/// This many messages in a row.
+/// Consecutive messages from one sender.
 #[derive(Debug)]
 struct Run {
     from: Option<Arc<Peer>>,
@@ -171,7 +171,7 @@ impl Queue {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first; an error says that none will come.
+    /// Takes the first message. An error means that none will come.
     fn pop(&self) -> Result<Option<Incoming>, ()> {
         let mut held = self.lock();
         let Some(incoming) = held.messages.pop_front() else {
@@ -185,7 +185,7 @@ impl Queue {
         Ok(Some(incoming))
     }
 
-    /// The first ones, appended to `buffer`.
+    /// Moves the first messages to `buffer`.
     fn pop_many(&self, buffer: &mut Vec<Incoming>, limit: usize) -> Result<Option<usize>, ()> {
         let mut held = self.lock();
         let count = held.messages.len().min(limit);
@@ -204,7 +204,7 @@ impl Queue {
         Ok(Some(count))
     }
 
-    /// What a look finds, as soon as it finds something; none when nothing will come.
+    /// Waits until `look` returns a value. Returns `None` when nothing more will arrive.
     async fn wait<T>(&self, mut look: impl FnMut(&Queue) -> Result<Option<T>, ()>) -> Option<T> {
         loop {
             if let Some(found) = look(self).ok()? {
@@ -220,16 +220,15 @@ impl Queue {
 }
 
 impl Messages {
-    /// The next message, `None` once the node is stopped and all are taken. If the future is
-    /// dropped, no message is lost.
+    /// Waits for the next message or request. Returns `None` once the node has stopped and the
+    /// queue is empty. If the future is dropped, no message is lost.
     pub async fn next(&self) -> Option<Incoming> {
         self.all.queue.wait(Queue::pop).await
     }
 
-    /// Waits for messages and appends those that are here to `buffer`, at most `limit`. The answer
-    /// is how many: 0 once the node is stopped and all are taken, or if `limit` is 0. Where many
-    /// arrive, this costs less than taking them one by one. If the future is dropped, no message is
-    /// lost.
+    /// Waits for messages, appends up to `limit` of them to `buffer`, and returns how many. Returns
+    /// 0 once the node has stopped and the queue is empty, or if `limit` is 0. Under load this is
+    /// cheaper than taking messages one by one. If the future is dropped, no message is lost.
     pub async fn next_many(&self, buffer: &mut Vec<Incoming>, limit: usize) -> usize {
         if limit == 0 {
             return 0;
@@ -238,19 +237,20 @@ impl Messages {
         self.all.queue.wait(look).await.unwrap_or(0)
     }
 
-    /// The next message, if one is here.
+    /// Returns the next message if one is queued, without waiting.
     #[must_use]
     pub fn try_next(&self) -> Option<Incoming> {
         self.all.queue.pop().ok().flatten()
     }
 
-    /// The next stream that another host opens, `None` once the node is stopped. If the future is
-    /// dropped, no stream is lost.
+    /// Waits for the next stream that another host opens. Returns `None` once the node has stopped.
+    /// If the future is dropped, no stream is lost.
     pub async fn next_stream(&self) -> Option<IncomingStream> {
         self.streams().next().await
     }
 
-    /// All streams that other hosts open, until the node is stopped. Each goes to one receiver.
+    /// Yields the streams that other hosts open, until the node is stopped. Each goes to one
+    /// receiver.
     pub fn streams(&self) -> impl Stream<Item = IncomingStream> + Send + Sync + Unpin + use<> {
         let all = self.all.clone();
         Box::pin(all.streams.clone()).inspect(move |stream| {
@@ -298,12 +298,12 @@ pub(crate) fn inbox(config: &Config) -> (Inbox, Messages) {
 }
 
 impl Inbox {
-    /// What the host does for others.
+    /// The host's load: its pending requests and how busy it is.
     pub(crate) fn serving(&self) -> &Arc<Serving> {
         &self.serving
     }
 
-    /// What is held of a sender's messages.
+    /// Returns the memory accounting of a sender.
     pub(crate) fn usage(&self, sender: Holder) -> Arc<Usage> {
         let mut held = self.queue.lock();
         held.usages.retain(|_, usage| usage.strong_count() > 0);
@@ -385,7 +385,7 @@ impl Inbox {
         }
     }
 
-    /// Whether the shared room has so much left for a sender.
+    /// Whether the shared room has `len` bytes left for a sender.
     pub(crate) fn has_room(&self, usage: &Usage, len: usize) -> bool {
         self.queue.room.has(usage, len)
     }

@@ -1,8 +1,8 @@
 //! Passes what connections measure by themselves on to the node, which judges the links by it.
 //!
-//! Each acknowledgement of the host's traffic measures a round trip. One a second and connection is
-//! taken, and the node gets them together: a busy link costs as much as any other, and one without
-//! traffic nothing. The node probes that one by itself.
+//! Each acknowledgement of the host's traffic measures a round trip. The task samples one per
+//! second and connection, and passes the samples to the node in batches. So a busy link costs no
+//! more than any other, and an idle one nothing. The node probes idle links itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::mailbox::DriverEvent;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 
-/// From one round trip of a connection that is taken to the next.
+/// The time between two round-trip samples of a connection.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Samples that are reported together; the highest one counts as the bandwidth.
 const SAMPLES: usize = 5;
@@ -31,7 +31,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>) {
             return;
         }
         for peer in context.directory.all() {
-            // What takes a relay says nothing of the link.
+            // A relayed connection says nothing about the direct link.
             let connections = peer.connections();
             let direct = connections.iter().filter(|it| it.relay().is_none());
             let taken = direct.filter_map(|it| it.take_measurement());

@@ -20,22 +20,23 @@ use crate::link::peer::Peer;
 use crate::link::reassembly::SessionGeneration;
 use crate::link::requests::Answered;
 
-/// A message or request of another node's host.
+/// A message or request received from a host or a client.
 #[derive(Debug)]
 pub struct Incoming {
-    /// Who sent it; `n0` when that is no node.
+    /// The sending node; `n0` if the sender is not a node.
     pub from: NodeId,
-    /// The client that sent it, if it was no node.
+    /// The client that sent it, if the sender is not a node.
     pub client: Option<Arc<Holder>>,
-    /// Its class.
+    /// The priority that it was sent with.
     pub priority: Priority,
-    /// Its bytes.
+    /// The bytes that the sender passed.
     pub payload: Payload,
-    /// After this it is of no use to the sender. `deadline.since(manager.now())` is the time left.
+    /// The time after which the sender stops waiting, if any. `deadline.since(manager.now())` is
+    /// the time left.
     pub deadline: Option<Time>,
-    /// For a request: where the reply goes.
+    /// The handle to answer a request with; `None` for a one-way message.
     pub reply: Option<Reply>,
-    /// What it takes of its sender's credit until the host has taken it.
+    /// The flow-control credit that it uses until the host takes it.
     pub(crate) cost: u32,
 }
 
@@ -58,8 +59,8 @@ impl Incoming {
     }
 }
 
-/// What this node's host does for others. Each reply tells it, so that requesters know which node
-/// has time, without further messages.
+/// The load of this node's host. Each reply carries it, so requesters learn which nodes have spare
+/// capacity without extra messages.
 #[derive(Debug, Default)]
 pub(crate) struct Serving {
     /// Requests that are not answered yet.
@@ -77,12 +78,12 @@ impl Serving {
         self.busy.store(busy.get(), Ordering::Relaxed);
     }
 
-    /// Takes no further requests, or takes them again.
+    /// Starts or stops refusing new requests.
     pub(crate) fn set_over(&self, is_over: bool) {
         self.is_over.store(is_over, Ordering::SeqCst);
     }
 
-    /// Whether it takes none.
+    /// Whether new requests are refused.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over.load(Ordering::SeqCst)
     }
@@ -110,7 +111,7 @@ impl Serving {
         }
     }
 
-    /// What the next reply tells; its own request is still pending.
+    /// The load report for the next reply. It counts that reply's request as pending.
     fn report(&self) -> Report {
         let pending = self.pending.load(Ordering::Relaxed);
         Report {
@@ -168,8 +169,9 @@ impl Reply {
     /// Sends the reply.
     ///
     /// # Errors
-    /// [`Error`] when it cannot be queued; the requester then gets no answer, or that there is
-    /// none. [`Error::Disconnected`] when the session in which it asked is over: it knows.
+    /// [`Error`] when the reply cannot be queued. The requester then times out or gets
+    /// [`Error::Unanswered`]. [`Error::Disconnected`] when the transport session that carried the
+    /// request has ended, which fails the request on the requester's side, too.
     pub fn send(mut self, payload: &[u8]) -> Result<(), Error> {
         self.finish(Answered::body_of_reply(payload, self.serving.report()))
     }

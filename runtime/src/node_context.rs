@@ -195,7 +195,7 @@ impl<S: Runtime> NodeContext<S> {
             .clone()
     }
 
-    /// The same, to change them for connections from now on.
+    /// Locks the TLS settings to change them for new connections.
     pub(crate) fn settings_mut(&self) -> RwLockWriteGuard<'_, Settings> {
         self.settings
             .write()
@@ -361,7 +361,7 @@ impl<S: Runtime> NodeContext<S> {
         }
     }
 
-    /// What `work` gives, or `None` when the node stops before.
+    /// Returns the result of `work`, or `None` if the node stops first.
     pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let done = async { Some(work.await) };
         let stopped = async {
@@ -394,7 +394,7 @@ impl<S: Runtime> NodeContext<S> {
         }
     }
 
-    /// The node's numbers as of its last round of steps.
+    /// The node's metrics as of its last round of steps.
     pub(crate) fn metrics(&self) -> Metrics {
         self.view().map_or(Metrics::default(), |view| view.metrics)
     }

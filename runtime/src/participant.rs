@@ -9,42 +9,42 @@ use quorate_core::control::TransactionId;
 use quorate_core::payload::Payload;
 use quorate_core::transaction::Vote;
 
-/// A host that takes part in transactions. All methods may be called again for the same
-/// transaction, and have the same effect as once.
+/// The host's side of two-phase commit. Every method must be idempotent: the node may call it again
+/// for the same transaction.
 ///
-/// Which transactions are prepared must survive the process: PostgreSQL does it with `PREPARE
-/// TRANSACTION`, a host with a log of its own writes a record and syncs it.
+/// Prepared transactions must survive a crash of the process. PostgreSQL does this with
+/// `PREPARE TRANSACTION`; a host with its own log writes a record and syncs it.
 ///
 /// The node never drops a future of these methods: each runs to its end in a task of its own, also
 /// when its transaction is aborted meanwhile. `shutdown` waits for these tasks only for a limited
 /// time, so a call may outlast it. An async runtime that shuts down drops them with all its tasks.
 pub trait Participant: Send + Sync + 'static {
-    /// Checks the operations, locks what they touch, and makes them durable without showing them to
-    /// anybody. After [`Vote::Yes`] the host must be able to do either, whatever happens to it:
-    /// commit, or abort. It must wait for locks for a few seconds at most: a transaction that is
-    /// aborted meanwhile keeps what it has locked until this returns.
+    /// Checks the operations, locks what they touch, and makes them durable without making them
+    /// visible. After [`Vote::Yes`] the host must be able to commit or abort, even after a crash.
+    /// Wait at most a few seconds for locks: a transaction that is aborted meanwhile keeps its
+    /// locks until this returns.
     fn prepare(
         &self,
         transaction: TransactionId,
         operations: Vec<Payload>,
     ) -> impl Future<Output = Vote> + Send;
 
-    /// Carries out what was prepared. An error is logged, and it is called again after a second. A
-    /// transaction that is not prepared was committed before.
+    /// Commits a prepared transaction. After an error the node logs it and calls again a second
+    /// later. If the transaction is not prepared, an earlier call has committed it: return `Ok`.
     fn commit(&self, transaction: TransactionId)
     -> impl Future<Output = Result<(), String>> + Send;
 
-    /// Undoes what was prepared, if anything was.
+    /// Rolls the transaction back if it is prepared.
     fn abort(&self, transaction: TransactionId) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// The transactions that are prepared and neither committed nor aborted. Called at the start;
-    /// if it panics, it is called again after a second.
+    /// Returns the transactions that are prepared and neither committed nor aborted. Called at the
+    /// start; if it panics, it is called again after a second.
     fn in_doubt(&self) -> impl Future<Output = Vec<TransactionId>> + Send;
 }
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Any [`Participant`]. One that panics says no, or is called again.
+/// Any [`Participant`]. A panic in `prepare` counts as a no vote; the other methods are retried.
 pub(crate) trait AnyParticipant: Send + Sync {
     fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) -> Boxed<'_, Vote>;
     fn finish(&self, transaction: TransactionId, commits: bool) -> Boxed<'_, Result<(), String>>;

@@ -21,8 +21,8 @@ pub(crate) fn options() -> OpenOptions {
     options
 }
 
-/// The mode of a file that others than its owner can read or write; `None` if they cannot. The
-/// group may read a file of root: so a container gets its secrets.
+/// Returns the mode of a file if users other than its owner can read or write it. The group may
+/// read a file owned by root, because that is how containers receive secrets.
 #[cfg(unix)]
 pub(crate) fn exposed_mode(file: &Path) -> io::Result<Option<u32>> {
     use std::os::unix::fs::MetadataExt;

@@ -20,7 +20,7 @@ use quorate_core::time::Time;
 #[derive(Clone, Debug)]
 pub(crate) struct PublishedView {
     /// When it was published, on the node's clock. The driver publishes at least every
-    /// [`INTERVAL_MAX`](crate::driver::VIEW_INTERVAL_MAX).
+    /// [`VIEW_INTERVAL_MAX`](crate::driver::VIEW_INTERVAL_MAX).
     pub(crate) at: Time,
     pub(crate) status: Status,
     /// The generation of the cluster that the node's log belongs to, if it has one.
@@ -29,7 +29,7 @@ pub(crate) struct PublishedView {
     pub(crate) partition: PartitionStatus,
     /// All known members, this node included.
     pub(crate) members: Arc<Vec<Member>>,
-    /// As of which change of the member list.
+    /// The change counter of the member list when `members` was copied.
     members_changes: u64,
     pub(crate) roles: Arc<BTreeMap<RoleName, RoleState>>,
     /// The roles that the cluster keeps placed: those of the configuration, then those created at
@@ -106,7 +106,7 @@ impl PublishedView {
         }
     }
 
-    /// What is to become of a role.
+    /// Returns the specification of a role.
     pub(crate) fn role_spec(&self, role: &RoleName) -> Option<&RoleSpec> {
         let mut specs = self.role_specs.iter().rev();
         specs.find(|spec| spec.name == *role)

@@ -1,11 +1,11 @@
 //! The flight recorder: each boot of a node in a recording file of its own, to be replayed offline.
 //!
-//! The driver writes each event and a fingerprint of what the node made of it into a buffer; once
-//! a round the buffer goes to a task that writes what has gathered to the file, a few dozen times a
-//! second at most.
+//! The driver writes each event and a fingerprint of the node's resulting actions into a buffer;
+//! once a round the buffer goes to a task that writes what has gathered to the file, a few dozen
+//! times a second at most.
 //!
-//! * I1: a recorder never slows or stops its node. What it cannot do in time or in its bounds, it
-//!   leaves: the recording ends there, with the reason in it and a warning in the log.
+//! * I1: a recorder never slows or stops its node. If it falls behind or reaches a limit, the
+//!   recording ends there, with the reason in the file and a warning in the log.
 //! * I2: a recording has no gap: it holds one boot from its start up to some step.
 //! * I3: the recordings of a node hold at most `bytes_max * recordings_max` bytes.
 //!
@@ -39,36 +39,37 @@ pub const RECORDINGS_DIRECTORY: &str = "recordings";
 const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Bytes written at once.
 const WRITE_BYTES: usize = 1024 * 1024;
-/// What gathers in so long is written together: each write is a trip to a thread for blocking work,
-/// which costs more than all the rest.
+/// How long batches are collected for one write. Each write moves to a blocking thread, which costs
+/// more than everything else.
 const GATHER: Duration = Duration::from_millis(20);
 
-/// Why a file of recordings is not replayed, or not further.
+/// Why a recording cannot be replayed to its end.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordingError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read {}: {error}", file.display())]
     Unreadable {
-        /// The file.
+        /// The path of the recording.
         file: PathBuf,
-        /// Why.
+        /// The error from the operating system.
         #[source]
         error: io::Error,
     },
-    /// It is no recording, damaged, or tells of another node than this build's.
+    /// The file is not a recording, has another format version, is damaged, or shows behaviour that
+    /// differs from this build's.
     #[error("{}: {error}", file.display())]
     Replay {
-        /// The file.
+        /// The path of the recording.
         file: PathBuf,
-        /// What and where.
+        /// The problem and its position in the recording.
         #[source]
         error: ReplayError,
     },
 }
 
-/// Replays the recording of a file; `each` sees every step, with the node after it. Blocks, and
-/// holds the whole file in memory.
+/// Replays a recording file. Calls `each` for every step, with the node's state after that step.
+/// Blocks, and holds the whole file in memory.
 ///
 /// # Errors
 /// [`RecordingError`].
@@ -92,7 +93,7 @@ struct Batch {
     bytes: Vec<u8>,
     /// The number of the step after them.
     next: u64,
-    /// Nothing follows, and why.
+    /// Why the recording ends after this batch, if it does.
     end: Option<End>,
 }
 
@@ -123,7 +124,7 @@ struct ActiveRecording {
     next: u64,
 }
 
-/// Sets a recorder going, if one is wanted, and says when its task is over.
+/// Starts a recorder if one is configured. The returned channel closes when its task ends.
 pub(crate) fn launch<S: Runtime>(
     runtime: &S,
     recording: Option<Recording>,
@@ -161,7 +162,7 @@ pub(crate) fn launch<S: Runtime>(
     )
 }
 
-/// What the wall clock showed when the node's own clock, which shows `now`, showed zero.
+/// The Unix time at which the node's clock, which now shows `now`, was zero.
 fn unix_ns_at_zero(now: Time) -> Option<u64> {
     let unix = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
     let unix_ns = u64::try_from(unix.as_nanos()).ok()?;
@@ -169,7 +170,7 @@ fn unix_ns_at_zero(now: Time) -> Option<u64> {
 }
 
 impl Recorder {
-    /// Writes down what the node is about to be stepped with.
+    /// Records an event before the node is stepped with it.
     pub(crate) fn before(&mut self, now: Time, event: &Event) {
         let Some(active) = &mut self.active else {
             return;
@@ -180,14 +181,14 @@ impl Recorder {
         }
     }
 
-    /// Writes down what the node made of it.
+    /// Records the actions that the step produced.
     pub(crate) fn after(&mut self, actions: &[Action]) {
         if let Some(active) = &mut self.active {
             active.writer.after(actions);
         }
     }
 
-    /// Gives what is written down to the file.
+    /// Passes the buffered steps to the task that writes the file.
     pub(crate) fn flush(&mut self) {
         let goes_on = self.active.as_mut().is_none_or(ActiveRecording::flush);
         if !goes_on {
@@ -204,7 +205,7 @@ impl Recorder {
     }
 }
 
-/// What is written down gets to the file also when the node panics: that above all.
+/// Flushes on drop, so that the steps before a panic reach the file.
 impl Drop for Recorder {
     fn drop(&mut self) {
         self.flush();

@@ -12,25 +12,25 @@ use quorate_core::voters::Voters;
 
 use crate::disk::{self, Disk, DiskError, boot_by_clock};
 
-/// What the log of a stopped node holds.
+/// A summary of a stopped node's log, for disaster recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Survivor {
-    /// The node.
+    /// The node that owns the log.
     pub node: NodeId,
     /// The generation of the cluster that its log belongs to.
     pub generation: Generation,
     /// The term of its last entry.
     pub term: Term,
-    /// Its last entry.
+    /// The index of its last entry.
     pub index: LogIndex,
-    /// Who votes as of that entry.
+    /// The voters as of that entry.
     pub voters: Voters,
 }
 
 impl Survivor {
-    /// How advanced the log is. Of several survivors the most advanced one has everything that any
-    /// of them has acknowledged.
+    /// Returns a key that orders survivors by how advanced their logs are. The one with the
+    /// greatest key has everything that any of them has acknowledged.
     #[must_use]
     pub fn progress(&self) -> (Generation, Term, LogIndex) {
         (self.generation, self.term, self.index)
@@ -78,7 +78,7 @@ pub(crate) async fn recover(log: &mut dyn Disk, node: NodeId) -> Result<Survivor
     Ok(survivor)
 }
 
-/// The same with the state of a backup, for a node without a log.
+/// Starts a new generation from a backup, on a node without a log.
 pub(crate) async fn restore(
     log: &mut dyn Disk,
     node: NodeId,

@@ -45,8 +45,8 @@ use crate::runtime::Runtime;
 /// A reply is sent once it holds this many bytes of answers; the client asks again for the rest.
 const ANSWERS_FULL: usize = 1 << 20;
 
-/// A state that every node of the cluster holds, as this node's host uses it. Clones use the same
-/// state. While one exists the node runs, as with a clone of the manager.
+/// A handle to a state machine that is replicated on every node. Clones share the same state. Like
+/// a clone of the manager, a handle keeps the node running.
 pub struct Replicated<S: Runtime, M: StateMachine> {
     manager: ClusterNetworkManager<S>,
     slot: Arc<Slot>,
@@ -77,12 +77,12 @@ impl<S: Runtime, M: StateMachine> fmt::Debug for Replicated<S, M> {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// The host's own replicated state of that name; `docs/state.md` has an example. It begins as
-    /// `M::default()` and holds what the log says, also after a restart.
+    /// Returns the replicated state called `name`; `docs/state.md` has an example. The state starts
+    /// as `M::default()` and reflects the commands in the log, also after a restart.
     ///
-    /// Every node that keeps the log must ask for it, under the same name and with the same type:
-    /// from then on the node applies the log to it, also when this future is dropped. Until then
-    /// the log is kept in memory and on disk.
+    /// Every node that stores the log must call this, with the same name and type. From then on the
+    /// node applies the log to the state, even if this future is dropped. Until then the node keeps
+    /// the log in memory and on disk.
     ///
     /// # Errors
     /// [`Error::NotStarted`]; [`Error::Name`]; [`Error::OtherType`] when this node uses the name
@@ -133,62 +133,62 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 }
 
 impl<S: Runtime, M: StateMachine> Replicated<S, M> {
-    /// Applies a command on every node, and returns what it replied. Any node can do this. The
-    /// command takes effect once, or not at all.
+    /// Applies a command on every node, and returns the state machine's reply. Works on any node.
+    /// The command takes effect once, or not at all.
     ///
     /// # Errors
-    /// [`Error::may_have_happened`] says whether the command may have taken effect, or may do so
-    /// yet. To be able to repeat it then, use [`apply_as`](Self::apply_as). The same holds when
-    /// this future is dropped.
+    /// [`Error::may_have_happened`] says whether the command may have taken effect, or may still do
+    /// so. It may also take effect if this future is dropped. Use [`apply_as`](Self::apply_as) if
+    /// you need to retry safely.
     pub async fn apply(&self, command: M::Command) -> Result<M::Reply, Error> {
         self.submit(None, command).await
     }
 
-    /// The same under the host's own number. Repeated with the same client and request, here or at
-    /// another node, the command takes effect once, and each call gets its reply. It must have the
-    /// same bytes each time, which a `HashMap` in it has not. A client has one request open at a
-    /// time, and counts them upwards for each state. The cluster remembers the last request of a
-    /// client until 4096 other clients have had a later one; a host with more of them keeps their
-    /// numbers in its state. Repeat the command, too, when this future was dropped.
+    /// Applies a command with a client id and request id that you choose, so that retries are safe.
+    /// Repeated with the same ids, on any node, the command takes effect once and each call gets
+    /// its reply. The command must encode to the same bytes each time, which a `HashMap` does not
+    /// guarantee. Each client may have one request open at a time, and must use increasing request
+    /// ids for each state. The cluster remembers a client's last request until 4096 other clients
+    /// have made a later one. A host with more clients should track their request ids in its state.
+    /// If this future is dropped, repeat the call.
     ///
     /// # Errors
-    /// As [`apply`](Self::apply); [`Error::ReplyForgotten`] when it had taken effect long ago, or
-    /// before this node restarted with a [`StateOnDisk`](crate::StateOnDisk). Another node may know
-    /// the reply then.
+    /// As [`apply`](Self::apply); [`Error::ReplyForgotten`] when the command took effect long ago,
+    /// or before this node restarted with a [`StateOnDisk`](crate::StateOnDisk). Another node may
+    /// know the reply then.
     pub async fn apply_as(
         &self,
         client: ClientId,
         request: RequestId,
         command: M::Command,
     ) -> Result<M::Reply, Error> {
-        // Each state counts by itself.
+        // Each state has its own request ids.
         let client = outside_client(&format!("state {}", self.slot.name), client.0);
         self.submit(Some((client, request)), command).await
     }
 
-    /// The same state, whose commands take effect only while `role` is held under `epoch`. A holder
-    /// that was replaced without noticing it changes nothing any more.
+    /// Fences this handle: its commands take effect only while `role` is held under `epoch`. A
+    /// holder that was replaced without noticing therefore cannot change the state.
     #[must_use]
     pub fn under(mut self, role: RoleName, epoch: Epoch) -> Self {
         self.guard = Some(Guard { role, epoch });
         self
     }
 
-    /// The same state, whose calls fail after this long. By default they do after
-    /// `control.proposal_timeout`.
+    /// Sets the timeout of this handle's calls. Default: `control.proposal_timeout`.
     #[must_use]
     pub fn within(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Reads the state, with everything that was acknowledged anywhere before this call. That costs
-    /// a round trip to a majority, shared by all reads that wait; none at the leader if
-    /// `raft.lease_drift_ppm` is set. The closure runs in this task and holds up commands
-    /// meanwhile. Dropping the future changes nothing.
+    /// Reads the state linearizably: it includes every command acknowledged on any node before this
+    /// call. That costs a round trip to a majority, shared by all waiting reads, or none on the
+    /// leader if `raft.lease_drift_ppm` is set. The closure runs in the calling task, and commands
+    /// wait until it returns. Dropping the future changes nothing.
     ///
     /// # Errors
-    /// [`Error`]: nothing has happened, read again.
+    /// [`Error`] when the read cannot be confirmed, or the state has halted. It is safe to retry.
     pub async fn read<T>(&self, read: impl FnOnce(&M) -> T) -> Result<T, Error> {
         let context = self.manager.context()?;
         let turn = async {
@@ -199,9 +199,9 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         self.read_local(read)
     }
 
-    /// Reads the state as far as this node has applied the log, at once: it may lack what was
-    /// acknowledged a moment ago. If the state is on disk, this blocks the thread while commands
-    /// are applied, which [`read`](Self::read) does not.
+    /// Reads this node's copy of the state without contacting other nodes, so it may miss recently
+    /// acknowledged commands. If the state is on disk, this blocks the thread while commands are
+    /// applied, which [`read`](Self::read) does not.
     ///
     /// # Errors
     /// [`Error::StateHalted`].
@@ -214,9 +214,9 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         Ok(read(replica.state()))
     }
 
-    /// Answers the questions of programs that are no nodes
-    /// ([`RemoteState::ask`](crate::RemoteState::ask)) by `answer`, at this node. The first call
-    /// counts.
+    /// Registers the function with which this node answers
+    /// [`RemoteState::ask`](crate::RemoteState::ask), which clients outside the cluster call. Only
+    /// the first registration has an effect.
     pub fn answer<Q, A>(&self, answer: impl Fn(&M, Q) -> A + Send + Sync + 'static)
     where
         Q: Serialize + DeserializeOwned,
@@ -241,7 +241,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         let _first_one_counts = self.slot.answers.set(Box::new(answers));
     }
 
-    /// Tells when commands have changed the state at this node, from now on.
+    /// Subscribes to the changes that commands make to this node's copy of the state from now on.
     #[must_use]
     pub fn changes(&self) -> Changes {
         Changes::new(self.slot.clone())
@@ -293,8 +293,8 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     }
 }
 
-/// Appends a state, of which it is certain that a restart can read it: the log before it goes. One
-/// that is too large for a snapshot stays in the log.
+/// Appends the encoded state and checks that it decodes, because the log before a snapshot is
+/// deleted. A state that is too large for a snapshot stays in the log.
 fn write_readable<M>(state: &M, bytes: &mut Vec<u8>) -> Result<(), String>
 where
     M: Serialize + DeserializeOwned,
@@ -313,7 +313,7 @@ where
     Ok(())
 }
 
-/// The bytes of a command, of which it is certain that each node can read them.
+/// Encodes a command and checks that it decodes, so that every node can read it.
 fn encoded<C: Serialize + DeserializeOwned>(command: &C) -> Result<Vec<u8>, Error> {
     let mut data = Vec::new();
     let written = codec::try_encode(command, &mut data);

@@ -12,8 +12,8 @@ use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 use crate::services::service_task;
 
-/// The exit code of a process that wants to be started again: `EX_TEMPFAIL`, no success, so that
-/// supervisors that restart failed processes only do so, too.
+/// The exit code with which a process asks to be restarted: `EX_TEMPFAIL`. It is nonzero, so
+/// supervisors that restart only failed processes restart this one, too.
 pub const RESTART_EXIT_CODE: i32 = 75;
 
 /// How long requests that the host has taken may take to be answered before a restart. Sessions
@@ -23,7 +23,7 @@ const DRAIN: Duration = Duration::from_secs(30);
 /// what was on its way here goes to another node.
 const REFUSE: Duration = Duration::from_millis(200);
 
-/// How a node restarts when it is its turn.
+/// How a node restarts during a rolling restart.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum RestartMethod {
@@ -31,10 +31,11 @@ pub enum RestartMethod {
     /// again, perhaps with a new binary.
     #[default]
     Exit,
-    /// The node stops and the process runs its program anew, with the same arguments. Where the
-    /// system cannot do that, it exits.
+    /// The node stops and the process executes its program again, with the same arguments. If the
+    /// system cannot do that, the process exits as with `Exit`.
     Exec,
-    /// The node goes on running, and the host is called to stop it and to start it again.
+    /// The node keeps running but refuses new requests, and calls this function. The host must then
+    /// stop the node and start it again.
     Hook(Arc<dyn Fn() + Send + Sync>),
 }
 
@@ -48,8 +49,8 @@ impl fmt::Debug for RestartMethod {
     }
 }
 
-/// Restarts a node that neither leads nor holds a role any more, because this plan wants it. This
-/// is no task of the node: it outlives it.
+/// Restarts a drained node for the rolling restart `plan`. This task outlives the node, so it is
+/// not one of the node's tasks.
 pub(crate) async fn run<S: Runtime>(
     context: Arc<NodeContext<S>>,
     method: RestartMethod,

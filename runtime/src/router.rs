@@ -1,4 +1,4 @@
-//! The routing table as the threads of this process ask it.
+//! The routing table, shared by all threads of this process.
 //!
 //! Each thread keeps the table that it used last, and takes another one only when the number of
 //! published tables has moved: a choice takes no lock and allocates nothing. Each thread also has a
@@ -26,31 +26,32 @@ use quorate_core::time::Time;
 
 use crate::runtime::Clock;
 
-/// Counters that threads share out among themselves.
+/// The number of counter stripes that threads are spread over.
 const STRIPES: usize = 16;
-/// Kinds of requests that a thread tells apart: two, and a prime number of them by the table that
-/// they read first.
+/// The kinds of requests that have their own turn counter: two fixed kinds, plus a prime number of
+/// buckets for reads, chosen by their first table.
 const KINDS: usize = 63;
-/// Of ten requests, two may be sent again.
+/// The retry budget: two retries for every ten requests.
 const RETRY_SHARE: i64 = 2;
 /// The most retries that may be sent in one burst.
 const RETRIES_MAX: i64 = 10;
 /// How often the nodes' turns are weighed by their speed.
 const REFRESH: Duration = Duration::from_secs(1);
-/// How long requests are counted before the imbalance is told.
+/// How long requests are counted before the imbalance is computed.
 const IMBALANCE_WINDOW: Duration = Duration::from_secs(10);
 
-/// The node chosen for a request. While it lives, the request counts as in flight there: tell how
-/// it ended with [`finish`](Self::finish). If it is dropped instead, because the caller has given
-/// up or was cancelled, the request counts no longer, and the time that it took until then counts
-/// as the least that the node would have needed.
+/// The node chosen for a request. The request counts as in flight on that node until you report its
+/// outcome with [`finish`](Self::finish). If the target is dropped instead, for example on
+/// cancellation, the request stops counting, and the elapsed time is recorded as a lower bound on
+/// the node's latency.
 #[must_use = "the request counts as in flight until `finish`"]
 pub struct RoutedTarget {
-    /// The node and its boot.
+    /// The chosen node and its boot number.
     pub peer: Peer,
-    /// Where it listens.
+    /// The address that the node listens on.
     pub address: SocketAddr,
-    /// For a request that only one node may do: the epoch that it must still hold its role under.
+    /// If only a role's holder may serve the request: the epoch under which it must still hold the
+    /// role.
     pub epoch: Option<Epoch>,
     choice: Choice,
     in_flight: InFlight<Clock>,
@@ -66,14 +67,14 @@ impl fmt::Debug for RoutedTarget {
     }
 }
 
-/// How a request ended, for the choice of the next ones.
+/// How a request ended. The router uses this to choose nodes for later requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RequestOutcome {
-    /// The node has done it.
+    /// The node served the request.
     Done,
-    /// The node has not done it, or it is unknown whether it has. After five in a row the node gets
-    /// no requests for ten seconds.
+    /// The request failed, or its outcome is unknown. After five failures in a row the node gets no
+    /// requests for ten seconds.
     Failed,
 }
 
@@ -88,7 +89,7 @@ impl RoutedTarget {
         }
     }
 
-    /// The request is over.
+    /// Reports the outcome of the request, which stops counting as in flight.
     pub fn finish(self, outcome: RequestOutcome) {
         match outcome {
             RequestOutcome::Done => self.done(None),
@@ -104,7 +105,7 @@ impl RoutedTarget {
         self.in_flight.done(now, report);
     }
 
-    /// Only the name of the node is wanted.
+    /// Returns the node id, and stops counting the request without recording a latency.
     pub(crate) fn forget(self) -> NodeId {
         self.in_flight.forget();
         self.peer.node
@@ -116,8 +117,8 @@ impl RoutedTarget {
         self.in_flight.refused(now);
     }
 
-    /// Why this node: the candidates, what they cost, and what spoke against them. `Display` puts
-    /// it into one line.
+    /// Explains the choice: the candidates, their costs, and what counted against them. `Display`
+    /// prints it on one line.
     #[must_use]
     pub fn explain(&self) -> &Choice {
         &self.choice
@@ -138,7 +139,7 @@ pub(crate) struct Router {
     hot_spots: Mutex<HotSpots>,
     /// When the nodes' turns were last weighed.
     refreshed: AtomicU64,
-    /// What may be sent again, in tenths.
+    /// The remaining retry budget, in tenths of a retry.
     retries: AtomicI64,
     imbalance: Mutex<Imbalance>,
     counts: Counts,
@@ -175,24 +176,24 @@ struct Imbalance {
     permille: u64,
 }
 
-/// What a node has counted of its choices.
+/// Counters of this node's routing decisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RoutingMetrics {
-    /// Choices of a node for a request.
+    /// Requests for which a node was chosen.
     pub queries_routed: u64,
-    /// Requests that no node could do.
+    /// Requests that no node could serve.
     pub routing_failures: u64,
     /// Times that a table or a key became hot.
     pub hotspots_detected: u64,
-    /// Requests that went to the node that has done the earlier ones of the same affinity.
+    /// Requests that went to the node that served earlier requests with the same affinity key.
     pub affinity_hits: u64,
     /// Requests that went to another data centre.
     pub cross_datacenter_routes: u64,
-    /// Times that an affinity moved to another node, because its own was gone, drained or unwell.
+    /// Times that an affinity key moved, because its node was gone, draining or unhealthy.
     pub rebalances: u64,
-    /// How much more than its fair share the busiest node got lately, by its capacity, in permille:
-    /// 1000 is fair. 0 while there are too few requests to tell.
+    /// The recent load of the busiest node, in permille of its fair share by capacity: 1000 is
+    /// fair. 0 while there are too few requests to tell.
     pub imbalance: u64,
 }
 
@@ -201,12 +202,12 @@ struct Cached {
     router: u64,
     published: u64,
     stripe: usize,
-    /// Of each kind of request, the word that named the last candidates.
+    /// For each kind of request, the counter value that selected the last candidates.
     turns: [u64; KINDS],
     routes: Arc<Routes<Clock>>,
 }
 
-/// The place among the turns: what only an owner may do, what any node may do, or reads of a table.
+/// Returns the index of the request's turn counter: owner only, any node, or reads of a table.
 fn kind(request: &Request) -> usize {
     if request.role.is_some() || request.to_owner || !request.writes.is_empty() {
         return 0;
@@ -257,13 +258,13 @@ impl Router {
         }
     }
 
-    /// Other facts are in force.
+    /// Replaces the snapshot that routing is based on.
     pub(crate) fn publish(&self, snapshot: Arc<Snapshot>) {
         let mut table = lock(&self.table);
         self.replace(&mut table, snapshot);
     }
 
-    /// This node distributes its requests so; with `None` as the cluster does.
+    /// Sets this node's own strategy; `None` uses the cluster's.
     pub(crate) fn set_strategy(&self, strategy: Option<Strategy>) {
         let mut table = lock(&self.table);
         table.strategy = strategy;
@@ -297,8 +298,8 @@ impl Router {
         lock(&self.table).routes.strategy()
     }
 
-    /// Chooses a node for a request; another one than `tried`, if there is one. What has become hot
-    /// or cooled down is appended to `hot`.
+    /// Chooses a node for a request, avoiding `tried` if possible. Appends to `hot` the tables and
+    /// keys that became hot or cooled down.
     pub(crate) fn pick(
         &self,
         request: &Request,
@@ -327,8 +328,8 @@ impl Router {
         chosen
     }
 
-    /// Which node a request would go to now, and why; under which epoch, if only that one may do
-    /// it. The request is counted nowhere.
+    /// Returns where a request would go now and why, and the epoch if only a role's holder may
+    /// serve it. The request is not counted.
     pub(crate) fn preview(&self, request: &Request) -> Result<(Choice, Option<Epoch>), NoTarget> {
         let routes = Arc::clone(&lock(&self.table).routes);
         let word = self.stripes[0].turn.load(Ordering::Relaxed);
@@ -348,7 +349,7 @@ impl Router {
         }
     }
 
-    /// Counts what a request asks for; whether that is hot.
+    /// Counts the request's tables and key, and returns whether any is hot.
     fn count(&self, request: &Request, now: Time, hot: &mut Vec<HotSpot>) -> bool {
         let tables = request.reads.iter().chain(&request.writes);
         if request.key.is_none() && request.reads.is_empty() && request.writes.is_empty() {
@@ -373,7 +374,7 @@ impl Router {
         is_hot
     }
 
-    /// Asks the table in force, with this thread's next word for this kind of request.
+    /// Queries the current table with this thread's next counter value for this kind of request.
     fn ask<T>(&self, kind: usize, question: impl FnOnce(&Routes<Clock>, u64) -> T) -> T {
         let published = self.published.load(Ordering::Acquire);
         CACHED.with_borrow_mut(|cached| {
@@ -548,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn choice_of_a_node_alone_says_nothing_of_its_latency() {
+    fn forgotten_pick_records_no_latency() {
         let router = router(1);
         let first = pick(&router, &Request::default());
         let second = pick(&router, &Request::default());

@@ -27,26 +27,27 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
     /// The sending half of a socket.
     type Writer: Writer;
 
-    /// A socket of datagrams.
+    /// A UDP socket.
     type Datagrams: Send + Sync + 'static;
 
-    /// Connects to `address`.
+    /// Connects to `address`. Dropping the future abandons the attempt and closes its socket. The
+    /// other end may already have accepted the connection.
     fn connect(&self, address: SocketAddr)
     -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
-    /// Listens on `address`.
+    /// Listens on `address`. Dropping the future leaves no socket bound.
     fn listen(
         &self,
         address: SocketAddr,
     ) -> impl Future<Output = io::Result<Self::Listener>> + Send;
 
-    /// Where a listener is bound, with the port the system chose.
+    /// Returns the address that a listener is bound to, with the port the system chose.
     ///
     /// # Errors
-    /// What the system says.
+    /// The error from the operating system.
     fn local_addr(&self, listener: &Self::Listener) -> io::Result<SocketAddr>;
 
-    /// The next connection; cancel-safe.
+    /// Accepts the next connection. Cancel-safe: dropping the future loses no connection.
     fn accept(
         &self,
         listener: &Self::Listener,
@@ -62,20 +63,21 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
         None
     }
 
-    /// Takes over a socket of datagrams that does not block.
+    /// Registers a UDP socket, which must be in non-blocking mode, with the runtime.
     ///
     /// # Errors
-    /// What the system says.
+    /// The error from the operating system.
     fn datagrams(&self, socket: UdpSocket) -> io::Result<Self::Datagrams>;
 
-    /// The next datagram: its length, at most the buffer's, and where it came from. Cancel-safe.
+    /// Receives the next datagram, and returns its length (at most the buffer's) and its sender.
+    /// Cancel-safe: dropping the future loses no datagram.
     fn receive_from(
         &self,
         socket: &Self::Datagrams,
         buffer: &mut [u8],
     ) -> impl Future<Output = io::Result<(usize, SocketAddr)>> + Send;
 
-    /// Sends a datagram.
+    /// Sends a datagram. If the future is dropped, the datagram is sent whole or not at all.
     fn send_to(
         &self,
         socket: &Self::Datagrams,
@@ -92,7 +94,9 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
     /// The monotonic time since this runtime was made.
     fn now(&self) -> Time;
 
-    /// Runs blocking work where it does not hold up other tasks.
+    /// Runs blocking work where it does not hold up other tasks. Dropping the future discards the
+    /// result but does not interrupt work that has started. Work that is still queued may or may
+    /// not run: tokio runs it, smol cancels it.
     ///
     /// # Errors
     /// When the work panicked or the runtime is shutting down.
@@ -101,9 +105,9 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = io::Result<T>> + Send;
 
-    /// Bytes for the seed, different at each start. They spread timers and choices and protect
-    /// nothing, so the standard library's hash keys will do: it takes them from the operating
-    /// system, or from the simulation.
+    /// Returns seed bytes that differ at each start. They randomise timers and choices and are not
+    /// used for security, so the standard library's hash keys are enough. Those come from the
+    /// operating system, or from the simulation.
     fn entropy(&self) -> [u8; 32] {
         let mut bytes = [0; 32];
         for (number, chunk) in bytes.chunks_exact_mut(8).enumerate() {
@@ -119,7 +123,7 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
         self.sleep(at.since(self.now()))
     }
 
-    /// The work's result, or `None` after `span`.
+    /// Returns the result of `work`, or drops it and returns `None` after `span`.
     fn within<T: Send>(
         &self,
         span: Duration,
@@ -147,10 +151,12 @@ pub trait Reader: Send + 'static {
 
 /// The sending half of a socket.
 pub trait Writer: Send + 'static {
-    /// Writes all bytes and flushes them. Not cancel-safe: a stream whose write was abandoned is
-    /// only good for closing.
+    /// Writes all bytes and flushes them. Not cancel-safe: if the future is dropped, an unknown
+    /// number of bytes was written, and the caller must close the connection.
     fn write_all(&mut self, bytes: &[u8]) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Tells the other end that nothing follows.
+    /// Closes the sending direction, so that the other end reads the end of the stream. If the
+    /// future is dropped, the direction may still be open until both halves are dropped. On tokio
+    /// and smol it completes at its first poll.
     fn shutdown(&mut self) -> impl Future<Output = io::Result<()>> + Send;
 }

@@ -1,10 +1,11 @@
-//! The machines beside the node: transactions and sessions. One task steps both (`service_task`).
+//! The state machines that run beside the node: transactions and sessions. One task steps both
+//! (`service_task`).
 //!
-//! They talk with their like on other nodes in frames of their own, which the hosts do not see, and
-//! put commands through the control log like a host. Both repeat what is not answered, so a message
-//! that finds no connection or no room is dropped here.
+//! They exchange their own frames with the same services on other nodes, which the hosts do not
+//! see, and propose commands to the control log as a host does. Both repeat what is not answered,
+//! so a message that finds no connection or no room is dropped here.
 //!
-//! Only what admitted members send arrives: before that a connection carries no such frame.
+//! Only admitted members can send these frames.
 
 pub(crate) mod service_task;
 
@@ -25,7 +26,7 @@ use crate::participant::AnyParticipant;
 
 /// Messages of other nodes that may wait here; more are dropped, and repeated by their senders.
 const RECEIVED_MAX: usize = 16 * 1024;
-/// Bytes of them that may be of one node.
+/// The maximum bytes of waiting messages from one node.
 const RECEIVED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// What the shortest message counts as, so that one node takes at most half of the places.
 const COST_MIN: usize = 2 * RECEIVED_BYTES_MAX / RECEIVED_MAX;
@@ -34,9 +35,9 @@ const COST_MIN: usize = 2 * RECEIVED_BYTES_MAX / RECEIVED_MAX;
 pub(crate) enum ServiceEvent {
     /// A message of another node.
     Received { from: NodeId, body: Payload },
-    /// An input that nobody waits for.
+    /// An input for transactions that needs no answer.
     Transactions(transaction::Input),
-    /// The same.
+    /// An input for sessions that needs no answer.
     Sessions(sessions::Input),
     /// The host begins a transaction.
     Begin {
@@ -66,7 +67,7 @@ pub(crate) struct Services {
     received: Sender<ServiceEvent>,
     /// Bytes that wait there, by their senders.
     received_bytes: Mutex<BTreeMap<NodeId, usize>>,
-    /// Of this process: never dropped.
+    /// Events from this process, which are never dropped.
     own: Sender<ServiceEvent>,
     inbox: Mutex<Option<Inbox>>,
     participant: Option<Arc<dyn AnyParticipant>>,
@@ -111,7 +112,7 @@ impl Services {
         }
     }
 
-    /// A message of another node waits no longer.
+    /// Releases the quota of a message that the task has taken.
     fn took(&self, from: NodeId, bytes: usize) {
         let waiting = self.received_bytes.lock();
         let mut waiting = waiting.unwrap_or_else(PoisonError::into_inner);
@@ -125,7 +126,7 @@ impl Services {
         let _stopped = self.own.try_send(event);
     }
 
-    /// What the node says that concerns the machines.
+    /// Forwards the node's notices that concern the services.
     pub(crate) fn note(&self, notice: &Notice) {
         if let Notice::Member(MemberEvent::Died { peer, .. } | MemberEvent::Left { peer }) = notice
         {
@@ -150,7 +151,7 @@ impl Services {
         *self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nobody will be answered any more.
+    /// Closes the queues, which fails all waiting and future calls.
     pub(crate) fn close(&self) {
         let inbox = self.inbox.lock();
         drop(inbox.unwrap_or_else(PoisonError::into_inner).take());

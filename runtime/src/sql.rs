@@ -1,15 +1,15 @@
-//! Which tables a statement reads and changes, so that it goes to a node that has them.
+//! Finds the tables that an SQL statement reads and changes, so that it goes to a node that has
+//! them.
 //!
 //! The answer is [`Tables`] or a reason why it is unknown, and never a guess. It takes three steps:
 //!
-//! 1. `shape` takes out what tells nothing about tables: literals, comments, the
-//!    length of lists. `select * from users where id in (7, 8, 9)` becomes
-//!    `select * from users where id in (0)`.
+//! 1. `shape` removes what does not affect the tables: literals, comments, the length of lists.
+//!    `select * from users where id in (7, 8, 9)` becomes `select * from users where id in (0)`.
 //! 2. `sqlparser` parses the shape, and `tables` walks the tree.
-//! 3. The answer is remembered under the shape, and beside that under the text as it came. What is
-//!    parsed is the key, so a remembered answer is as good as a new one.
+//! 3. The result is cached under the shape and under the original text. The shape is exactly what
+//!    gets parsed, so a cached result equals a fresh one.
 //!
-//! All of it is bounded: a statement by its length and complexity, the memory by what it holds.
+//! Statements are limited in length and complexity, and the cache in size.
 
 mod analysis;
 mod shape;
@@ -24,15 +24,15 @@ use quorate_core::balance::Request;
 
 pub use self::analysis::{Analysis, STATEMENT_BYTES_MAX, SqlDialect, Tables, Unknown};
 
-/// Longest text that is remembered as it came. Longer ones are found by their shape.
+/// The longest statement that is cached by its original text. Longer ones are found by their shape.
 const TEXT_BYTES_MAX: usize = 4096;
-/// Bytes of texts or shapes that each part of the memory holds before it forgets older ones.
+/// Bytes of texts or shapes that each shard of the cache holds before it evicts older ones.
 const PART_BYTES_MAX: usize = 64 * 1024;
 const PARTS: usize = 16;
 
-/// The functions of SQLite that give something else at each call or on each connection. A host that
-/// runs every statement at several copies refuses them, so that the copies stay equal: it gives
-/// them to [`Builder::volatile_functions`](crate::Builder::volatile_functions).
+/// The SQLite functions whose results differ between calls or connections. A host that runs every
+/// statement on several replicas must refuse them, or the replicas diverge. Pass them to
+/// [`Builder::volatile_functions`](crate::Builder::volatile_functions).
 pub const SQLITE_VOLATILE: [&str; 15] = [
     "changes",
     "current_date",
@@ -51,7 +51,7 @@ pub const SQLITE_VOLATILE: [&str; 15] = [
     "unixepoch",
 ];
 
-/// Analyses statements, and remembers what it has found.
+/// Finds the tables of SQL statements, and caches the results.
 pub struct Analyser {
     dialect: SqlDialect,
     volatile: BTreeSet<String>,
@@ -60,8 +60,8 @@ pub struct Analyser {
     shapes: [Mutex<Part>; PARTS],
 }
 
-/// Texts and their analyses. When the new ones are too many, they become the old ones, and the old
-/// ones are forgotten but for those that are asked for again.
+/// One shard of the cache, with two generations. When `new` is full it replaces `old`. A hit in
+/// `old` moves the entry back to `new`.
 #[derive(Default)]
 struct Part {
     new: HashMap<Box<str>, Arc<Analysis>, RandomState>,
@@ -93,8 +93,8 @@ impl Part {
 const ENTRY_BYTES: usize = 64;
 
 impl Analyser {
-    /// An analyser for one dialect. A statement that calls one of the functions `volatile` may
-    /// change anything; some that every database has are known.
+    /// Creates an analyser for one dialect. A statement that calls one of the `volatile` functions
+    /// is assumed to change anything. Common ones, such as `nextval`, are built in.
     #[must_use]
     pub fn new(dialect: SqlDialect, volatile: impl IntoIterator<Item = String>) -> Analyser {
         let known = tables::VOLATILE.iter().map(|name| (*name).to_owned());
@@ -108,7 +108,7 @@ impl Analyser {
         }
     }
 
-    /// The tables of a statement, or of several with semicolons between them.
+    /// Returns the tables of a statement, or of several with semicolons between them.
     #[must_use]
     pub fn analyse(&self, sql: &str) -> Arc<Analysis> {
         if sql.len() > STATEMENT_BYTES_MAX {
@@ -138,7 +138,7 @@ impl Analyser {
         analysis
     }
 
-    /// What a statement asks of a node: unless it is known to read only, it goes to the owner.
+    /// Builds the request for a statement. Unless it is known to read only, it goes to the owner.
     pub(crate) fn request(&self, sql: &str) -> Request {
         let (reads, writes, to_owner) = match &*self.analyse(sql) {
             Ok(Tables { read, write }) => {

@@ -1,4 +1,4 @@
-//! Streams: bytes in order from one host to another, however many, each at its reader's pace.
+//! Streams: ordered bytes of any length from one host to another, with flow control per stream.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -22,26 +22,27 @@ use crate::link::peer::Peer;
 use crate::link::peer::streams::StreamId;
 use crate::link::reassembly::Chunk;
 
-/// A stream that this host writes, also as an `AsyncWrite`, whose `close` ends it without waiting
-/// for the reader. Dropped before it is finished or closed, it is given up, and its reader gets an
-/// error. It ends with the session in which it was opened.
+/// The writing end of a stream to another host. Also implements `AsyncWrite`, whose `close` ends
+/// the stream without waiting for the reader. Dropping it before `finish` or `close` aborts the
+/// stream, and the reader gets an error. The stream also fails if the transport session with the
+/// other node ends.
 #[must_use = "dropping a stream gives it up"]
 pub struct OutgoingStream {
     peer: Arc<Peer>,
     id: StreamId,
-    /// What a write waits for.
+    /// Wakes a blocked write when there is room.
     room: Option<EventListener>,
     /// Once it has ended: tells whether the other host has read all of it.
     end: Option<oneshot::Receiver<Result<(), SubmitError>>>,
 }
 
-/// A stream that another host writes, piece by piece or as an `AsyncRead`. Dropped before all of
-/// it was read, it is refused, and its writer gets an error.
+/// The reading end of a stream from another host. Read it piece by piece or as an `AsyncRead`.
+/// Dropping it before all bytes are read refuses the stream, and the writer gets an error.
 #[must_use = "dropping a stream refuses it"]
 pub struct IncomingStream {
-    /// Who writes it.
+    /// The node that writes the stream.
     pub from: NodeId,
-    /// The class of all its bytes.
+    /// The priority that the stream was opened with.
     pub priority: Priority,
     peer: Arc<Peer>,
     id: StreamId,
@@ -69,12 +70,12 @@ impl OutgoingStream {
         })
     }
 
-    /// Writes all of `bytes`; waits while the reader is behind. If the future is dropped, some of
-    /// them may be written, and nobody knows how many.
+    /// Writes all of `bytes`; waits while the reader is behind. If the future is dropped, an
+    /// unknown number of the bytes may have been written.
     ///
     /// # Errors
-    /// [`Error::StreamRefused`] when the reader wants no more, [`Error::Disconnected`] when the
-    /// session is over.
+    /// [`Error::StreamRefused`] when the reader has refused or dropped the stream.
+    /// [`Error::Disconnected`] when the transport session with the other node has ended.
     pub async fn write_all(&mut self, bytes: &[u8]) -> Result<(), Error> {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -84,12 +85,14 @@ impl OutgoingStream {
         Ok(())
     }
 
-    /// Ends the stream; resolves when the other host has read all of it. If the future is dropped,
-    /// the stream is complete all the same.
+    /// Ends the stream and waits until the other host has read all of it. A stream without any
+    /// bytes counts as read as soon as its end arrives, so this can succeed even if the receiver
+    /// refuses or drops it. If the future is dropped while it waits, the stream still ends
+    /// normally.
     ///
     /// # Errors
-    /// As [`write_all`](Self::write_all): the reader may have read some of it, after
-    /// [`Error::Disconnected`] even all.
+    /// As [`write_all`](Self::write_all): the reader may have read part of the stream, or after
+    /// [`Error::Disconnected`] all of it.
     pub async fn finish(mut self) -> Result<(), Error> {
         let target = self.peer.node();
         let outcome = self.end()?.await;
@@ -131,7 +134,7 @@ impl AsyncWrite for OutgoingStream {
         self.poll_send(cx, bytes).map_err(io::Error::from)
     }
 
-    /// What is written leaves by itself.
+    /// Does nothing: written bytes are sent without a flush.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -168,10 +171,11 @@ impl IncomingStream {
         }
     }
 
-    /// The next bytes; `None` when the stream is complete. If the future is dropped, none are lost.
+    /// Waits for the next piece. Returns `None` when the stream is complete. If the future is
+    /// dropped, no bytes are lost.
     ///
     /// # Errors
-    /// [`StreamAborted`].
+    /// [`StreamAborted`] when the writer aborted the stream, or the session with its node was lost.
     pub async fn next(&mut self) -> Option<Result<Payload, StreamAborted>> {
         StreamExt::next(self).await
     }
@@ -201,12 +205,12 @@ impl IncomingStream {
         }
     }
 
-    /// What this node holds of its writer's messages.
+    /// The memory that this node uses for the writer's messages.
     pub(crate) fn usage(&self) -> &Arc<Usage> {
         self.peer.usage()
     }
 
-    /// Drops it without a word to its writer.
+    /// Drops the stream without notifying its writer.
     pub(crate) fn forget(mut self) {
         self.is_ended = true;
     }

@@ -1,10 +1,10 @@
-//! TLS 1.3 as a machine of bytes: four calls over rustls' unbuffered API, and no socket.
+//! TLS 1.3 without I/O: four calls over rustls' unbuffered API, and no socket.
 //!
 //! `handshake` and `open` take what the socket yielded, `seal` and `close` append what the socket
-//! should send. Whatever TLS itself wants to say (handshake, alerts, key updates) is appended to
-//! the same output, in the order in which it must be sent. Resumption and tickets are off: a
-//! resumed session would outlive the removal of its authority. Deliberately absent: TLS 1.2, early
-//! data, a process-wide crypto provider.
+//! should send. TLS's own messages (handshake, alerts, key updates) are appended to the same
+//! output, in the order in which they must be sent. Resumption and tickets are off: a resumed
+//! session would outlive the removal of its authority. Deliberately absent: TLS 1.2, early data, a
+//! process-wide crypto provider.
 
 mod certificate;
 mod verify;
@@ -38,7 +38,7 @@ const RECORD_OVERHEAD: usize = 64;
 /// The plain text of a full record.
 const RECORD_PLAIN: usize = 16 * 1024;
 
-/// Both sides' settings.
+/// The TLS configuration for both outgoing and incoming connections.
 #[derive(Clone)]
 pub struct Settings {
     client: Arc<ClientConfig>,
@@ -48,14 +48,14 @@ pub struct Settings {
     valid_until: Option<u64>,
     /// The files of the identity, if it comes from files.
     pub(crate) source: Option<Source>,
-    /// Whose configuration file restricts the identity, also one that the host gives.
+    /// The directory whose `quorate.toml` restricts the identity, even one that the host supplies.
     home: Option<Arc<Path>>,
 }
 
-/// What became of the bytes so far.
+/// The state of a TLS connection after the bytes processed so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// More bytes are needed before anything can be sealed.
+    /// More bytes are needed before anything can be encrypted.
     Handshaking,
     /// Both directions are open.
     Open,
@@ -69,7 +69,7 @@ pub struct Session {
     /// Plain text that came with the last flight of the handshake.
     early: Vec<u8>,
     is_peer_closed: bool,
-    /// Set once: a session that failed, or said its last word, is never asked again.
+    /// Set when the session fails or is closed. rustls is not called after that.
     end: Option<Error>,
 }
 
@@ -85,7 +85,7 @@ enum Wish<'a> {
     Close,
 }
 
-/// The default crypto provider; handed around, never installed.
+/// Returns the default crypto provider, ring. It is never installed as the process-wide default.
 #[must_use]
 #[allow(deprecated)] // It has no post-quantum key exchange: docs/decisions/001.
 pub fn provider() -> Arc<CryptoProvider> {
@@ -101,15 +101,17 @@ pub(crate) fn check(identity: &Identity) -> Result<(), Error> {
 }
 
 impl Settings {
-    /// Settings that prove `identity` and accept the peers its authorities and cluster allow.
+    /// Creates settings that present `identity` and accept the peers its authorities and cluster
+    /// allow.
     ///
     /// # Errors
-    /// When certificate, key and authorities do not go together.
+    /// When certificate, key and authorities do not match.
     pub fn new(identity: &Identity, provider: Arc<CryptoProvider>) -> Result<Self, Error> {
         Settings::restricted(identity, provider, None)
     }
 
-    /// The same, where the configuration file of a directory has more to say. Reads it.
+    /// Like [`new`](Self::new), but also reads and applies `[identity]` of `quorate.toml` in
+    /// `home`.
     pub(crate) fn restricted(
         identity: &Identity,
         provider: Arc<CryptoProvider>,
@@ -150,7 +152,7 @@ impl Settings {
         })
     }
 
-    /// The same for another identity.
+    /// Creates settings for a new identity, with the same provider and home directory.
     pub(crate) fn renewed(&self, identity: &Identity) -> Result<Settings, Error> {
         Settings::restricted(identity, self.provider.clone(), self.home.clone())
     }
@@ -175,14 +177,14 @@ impl Settings {
         self.verifier.admission.withheld_by(kind, right)
     }
 
-    /// How long our own certificates are valid still; zero when they are not any more.
+    /// The time until this node's certificate chain expires; zero if it has expired.
     pub(crate) fn validity_left(&self) -> Option<Duration> {
         let now = DefaultTimeProvider.current_time()?;
         let left = self.valid_until?.saturating_sub(now.as_secs());
         Some(Duration::from_secs(left))
     }
 
-    /// The dialling side.
+    /// Starts a session for an outgoing connection.
     ///
     /// # Errors
     /// When the provider has no randomness.
@@ -194,7 +196,7 @@ impl Settings {
         Ok(Session::new(Side::Client(connection)))
     }
 
-    /// The accepting side.
+    /// Starts a session for an incoming connection.
     ///
     /// # Errors
     /// When the provider has no randomness.
@@ -214,11 +216,12 @@ impl Session {
         }
     }
 
-    /// Takes received bytes (none at first) and appends what must be sent. Also after an error:
-    /// then an alert. Says how many bytes it took; the rest must come again, with more behind it.
+    /// Advances the handshake with the received bytes (none on the first call), and appends the
+    /// bytes to send to `out`. After an error, `out` holds the alert to send. Returns how many
+    /// bytes it consumed; pass the rest again when more have arrived.
     ///
     /// # Errors
-    /// What TLS has against the other end.
+    /// The TLS error, when either side rejects the other or the peer violates the protocol.
     pub fn handshake(
         &mut self,
         received: &mut [u8],
@@ -232,11 +235,11 @@ impl Session {
         taken
     }
 
-    /// Opens received bytes where they lie and hands on the plain text in them. Says how many bytes
-    /// it took; the rest must come again, with more behind it.
+    /// Decrypts received bytes in place and passes the plain text to `deliver`. Returns how many
+    /// bytes it consumed; pass the rest again when more have arrived.
     ///
     /// # Errors
-    /// What TLS has against the other end.
+    /// The TLS error, when either side rejects the other or the peer violates the protocol.
     pub fn open(
         &mut self,
         received: &mut [u8],
@@ -249,10 +252,10 @@ impl Session {
         self.process(received, &Wish::Nothing, out, &mut deliver)
     }
 
-    /// Appends `plain` as records. The handshake must be over.
+    /// Encrypts `plain` and appends the records to `out`. The handshake must be complete.
     ///
     /// # Errors
-    /// When the handshake is not over, or the session is.
+    /// When the handshake is not complete, or the session has failed or is closed.
     pub fn seal(&mut self, plain: &[u8], out: &mut WriteBuffer) -> Result<(), Error> {
         self.write(&Wish::Seal(plain), out)
     }
@@ -260,7 +263,7 @@ impl Session {
     /// Appends the closing alert.
     ///
     /// # Errors
-    /// When the handshake is not over, or the session is.
+    /// When the handshake is not complete, or the session has failed or is closed.
     pub fn close(&mut self, out: &mut WriteBuffer) -> Result<(), Error> {
         self.write(&Wish::Close, out)
     }
@@ -282,7 +285,7 @@ impl Session {
         }
     }
 
-    /// Runs rustls until it needs bytes or has done the wish.
+    /// Runs rustls until it needs bytes or has performed `wish`.
     fn process(
         &mut self,
         received: &mut [u8],
@@ -605,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_in_any_pieces_make_a_session() {
+    fn handshake_and_data_survive_any_fragmentation() {
         for piece in [1, 7, 1000, usize::MAX] {
             let (mut client, mut server) = pair(piece);
             let plain: Vec<u8> = (0..100_000_u32)
@@ -625,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn the_certificate_says_who_it_is() {
+    fn peer_certificate_names_the_other_node() {
         let (client, server) = pair(usize::MAX);
         let name = |party: &Party| {
             let certificate = &party.session.peer_certificates()[0];
@@ -638,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_session_says_why_once_and_is_never_asked_again() {
+    fn failed_session_sends_one_alert_and_rejects_further_calls() {
         let (mut client, mut server) = pair(usize::MAX);
         client.seal(b"hello").expect("open");
         let mut wire = client.said();

@@ -25,7 +25,7 @@ pub(crate) struct NoticeLog {
 
 #[derive(Default)]
 struct Budget {
-    /// When the lines so far would all be written at one for each [`INTERVAL`].
+    /// When the lines so far would be finished at a rate of one per [`INTERVAL`].
     spent_until: Time,
     omitted: u64,
 }

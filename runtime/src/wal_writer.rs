@@ -53,7 +53,7 @@ pub(crate) async fn write<S: Runtime>(
             if let Some(result) = runtime.within(limit, &mut work).await {
                 break result;
             }
-            // Said again and again: another voter that could lead may have been down.
+            // Reported repeatedly: another voter that could lead may have been down.
             let _driver_gone = mailbox.send(DriverEvent::DiskStalled).await;
             limit = STALL_AGAIN;
         };

@@ -231,7 +231,7 @@ impl<'a> Scenario<'a> {
         let (leader, _) = self.until("a leader holds the role", placed).await?;
         self.narrator
             .say("rolling restart: each node hands over, restarts, and is well for 2 s");
-        // Whoever restarts is no suspect.
+        // A node that restarts as planned must not be suspected.
         self.failover = None;
         let (start, before, suspicions) =
             (Instant::now(), client.progress(), self.false_suspicions);

@@ -299,8 +299,9 @@ impl Server {
         self.ended().await;
     }
 
-    /// Ends a primary as soon as so many standbys have everything. An orderly end takes ten times
-    /// as long, and nobody could write meanwhile; it comes when they do not get there.
+    /// Stops a primary as soon as `standbys` standbys have all its WAL. An orderly shutdown takes
+    /// ten times as long and blocks writes meanwhile, so it is only the fallback if they do not
+    /// catch up.
     pub(crate) async fn stop_quickly(&self, standbys: usize) {
         self.order("hold").await;
         let received = async {

@@ -8,8 +8,8 @@
 //! | 14 | 1 | length of the cluster id |
 //! | 15 | n | cluster id |
 //!
-//! The address is not said: it is where the datagram came from, so that a forged one can make
-//! others dial only its sender.
+//! The announcement has no IP address. Receivers use the datagram's source address, so a forged
+//! announcement can only make them dial its sender.
 
 use quorate_core::id::{ClusterId, NodeId};
 
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_no_announcement() {
+    fn malformed_announcements_are_rejected() {
         let bytes = sample().encode();
         for cut in 0..bytes.len() {
             assert_eq!(Announcement::decode(&bytes[..cut]), None, "cut at {cut}");

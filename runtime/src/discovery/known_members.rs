@@ -64,7 +64,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         let mut known: Vec<SocketAddr> = others.map(|it| it.address).collect();
         let is_known = |node: NodeId| view.members.iter().any(|it| it.node == node);
         if left.iter().any(|it| it.node == me) {
-            // It returns only when it is told to.
+            // A node that has left rejoins only on request.
             known.clear();
         } else if !view.status.voters.iter().all(is_known) {
             // After a full stop, parts may have started that do not reach each other.
@@ -92,7 +92,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
     }
 }
 
-/// The node has left: it returns only when it is told to, however its process ends.
+/// Deletes the file after the node has left, so that a restart does not rejoin by itself.
 pub(crate) fn forget<S: Runtime>(context: &NodeContext<S>) {
     if let Some(data) = &context.data {
         let _none_was_kept = std::fs::remove_file(data.join(FILE));

@@ -1,4 +1,4 @@
-//! Announcing this node on the LAN, and dialling announced nodes that are no members.
+//! Announcing this node on the LAN, and dialling announced nodes that are not members.
 //!
 //! * I1: an announcement leads to nothing but a dial of the host that sent it, with mutual TLS.
 //! * I2: one announcement leads to at most one dial of a cluster: its live member with the lowest
@@ -36,7 +36,7 @@ const REOPEN: Duration = Duration::from_secs(10);
 struct Dials(Vec<IpAddr>);
 
 impl Dials {
-    /// Counts one more, if there may be one.
+    /// Counts a dial to `host`, or returns false if that would exceed a limit.
     fn take(&mut self, host: IpAddr) -> bool {
         let own = self.0.iter().filter(|dialled| **dialled == host).count();
         let may = self.0.len() < DIALS_MAX && own < DIALS_PER_HOST_MAX;
@@ -124,7 +124,7 @@ async fn serve<S: Runtime>(
     }
 }
 
-/// Whether `node` is no member, and this node is the one to dial it.
+/// Whether `node` is not a member, and this node is the one to dial it.
 fn is_ours_to_dial<S: Runtime>(context: &NodeContext<S>, node: NodeId) -> bool {
     let routes = context.routes();
     let mut live = routes.targets().iter().map(|target| target.peer.node);

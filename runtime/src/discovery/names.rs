@@ -1,4 +1,4 @@
-//! A name that is looked at for ever.
+//! Resolves a seed name periodically.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Addresses taken from one answer.
 const ADDRESSES_MAX: usize = 256;
 
-/// One name, and what is needed to look at it.
+/// One name, and what is needed to resolve it.
 pub(super) struct Look<S: Runtime> {
     pub(super) context: Arc<NodeContext<S>>,
     pub(super) resolver: Resolver,
@@ -30,7 +30,7 @@ pub(super) struct Look<S: Runtime> {
 }
 
 impl<S: Runtime> Look<S> {
-    /// Looks until the node stops.
+    /// Resolves the name until the node stops.
     pub(super) async fn run(self, mut random: Random) {
         let mut failures = 0;
         let mut known = None;
@@ -72,7 +72,7 @@ impl<S: Runtime> Look<S> {
         let work = move || resolver(name.host(), name.port());
         // Boxed, or Rust 1.90 cannot prove that the task is `Send`.
         let mut found = self.context.runtime.blocking(work).boxed().await??;
-        // An answer lists its addresses in turning order; what counts is which they are.
+        // DNS servers rotate their answers, so ignore the order.
         found.sort_unstable();
         found.dedup();
         if found.is_empty() {

@@ -10,20 +10,20 @@ use std::time::Duration;
 use quorate_core::node::Problem;
 use serde::{Deserialize, Deserializer};
 
-/// Where a cluster may be found.
+/// Where a node looks for other members of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discovery {
     /// Names of members, or of a service that stands for several of them.
     pub seeds: Vec<SeedName>,
-    /// Time between two looks at a name that resolved, give or take half of it; 1 s to 1 h. Shorter
-    /// finds moved members sooner and asks the name server more.
+    /// The time between lookups of a name that resolved, with ±50 % jitter; 1 s to 1 h. A shorter
+    /// time finds moved members sooner but loads the name server more.
     pub refresh: Duration,
-    /// Announcements on the LAN, if wanted.
+    /// The settings for multicast discovery on the LAN; `None` turns it off.
     pub multicast: Option<Multicast>,
 }
 
 impl Default for Discovery {
-    /// Nowhere; names, once there are some, are looked at every 30 s.
+    /// No seeds and no multicast. Seeds that you add are resolved every 30 s.
     fn default() -> Discovery {
         Discovery {
             seeds: Vec::new(),
@@ -33,17 +33,17 @@ impl Default for Discovery {
     }
 }
 
-/// Announcements on the LAN: each node sends its cluster, its id and its port in the clear, for all
-/// of the LAN to read, and the cluster dials who is no member. Nothing that is received is
-/// believed: TLS decides. `docs/discovery.md` says what this reveals.
+/// Multicast discovery on the LAN. Each node announces its cluster id, node id and port
+/// unencrypted, and the cluster dials announced nodes that are not members. Announcements are not
+/// trusted: TLS authenticates the node. `docs/discovery.md` says what this reveals.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Multicast {
-    /// The group and port of the announcements; equal on all nodes. IPv4.
+    /// The IPv4 multicast group and port. Use the same on all nodes.
     pub group: SocketAddr,
     /// The address of the interface to use; by default the system chooses.
     pub interface: Option<Ipv4Addr>,
-    /// Time between two announcements, give or take half of it; 100 ms to 1 h.
+    /// Time between two announcements, with ±50 % jitter; 100 ms to 1 h.
     #[serde(deserialize_with = "crate::duration::duration")]
     pub interval: Duration,
 }
@@ -59,7 +59,7 @@ impl Default for Multicast {
 }
 
 impl Discovery {
-    /// What is out of its bounds.
+    /// Returns the settings that are out of range.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut within = |key, span: Duration, least: Duration| {
@@ -102,7 +102,7 @@ impl SeedName {
         &self.host
     }
 
-    /// The port.
+    /// The TCP port, which is never 0.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
@@ -119,7 +119,7 @@ impl fmt::Display for SeedName {
     }
 }
 
-/// The text is no seed.
+/// The text is not a valid `host:port` seed.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is no seed: write a host and a port, like \"db-0.example.org:7000\"")]
 pub struct SeedNameError {
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_bounds_is_named() {
+    fn out_of_range_settings_are_reported_by_key() {
         let mut discovery = Discovery {
             multicast: Some(Multicast::default()),
             ..Discovery::default()

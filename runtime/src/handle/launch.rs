@@ -1,4 +1,4 @@
-//! From a setup to running tasks: bind, recover the log, make the node, set the driver going.
+//! Starts a node: binds its sockets, recovers the log, creates the node and spawns the driver.
 
 use std::convert::Infallible;
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
@@ -26,7 +26,7 @@ use crate::runtime::Runtime;
 use crate::services::Services;
 use crate::wal_writer;
 
-/// What has to be there before the node is made.
+/// The resources that must exist before the node is created.
 pub(super) struct Prepared<L> {
     listener: L,
     listens_on: SocketAddr,
@@ -35,7 +35,7 @@ pub(super) struct Prepared<L> {
     loaded: Loaded,
 }
 
-/// The setup while `start` needs it; its owner gets it back unless it was used.
+/// Holds the setup during `start`. Dropping it returns an unused setup to its owner.
 struct LentSetup<'a, S: Runtime> {
     setup: Option<Setup>,
     owner: &'a ClusterNetworkManager<S>,
@@ -51,11 +51,11 @@ impl<S: Runtime> Drop for LentSetup<'_, S> {
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Recovers the node from its log, binds its address and starts it. Returns when it accepts
-    /// connections. A node that is alone in its `voters` is a cluster; others wait for
-    /// `join_cluster` or to be joined.
+    /// connections. A node that is the only entry in its `voters` forms a cluster by itself. Any
+    /// other node waits until it calls `join_cluster` or another node contacts it.
     ///
     /// If this future is dropped, the node either has not started, and `start` may be called again,
-    /// or it goes on starting, and `start` says `AlreadyStarted`.
+    /// or it continues to start, and `start` returns `AlreadyStarted`.
     ///
     /// # Errors
     /// [`StartError`]. `start` may be called again, except after `AlreadyStarted`, `Stopped` and
@@ -160,7 +160,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok((Some(listener), Some(listens_on)))
     }
 
-    /// Starts the tasks; the answer comes when the node has started.
+    /// Spawns the tasks. The returned channel receives a value when the node has started.
     pub(super) fn launch(&self, setup: Setup, prepared: Prepared<S::Listener>) -> Receiver<()> {
         let Prepared {
             listener,
@@ -248,7 +248,7 @@ fn spawn<S: Runtime>(
     task: impl Future<Output = ()> + Send + 'static,
     token: Sender<Infallible>,
 ) {
-    // A whole node would be copied from one function to the next until the stack is full.
+    // Unboxed, the whole node is copied from one stack frame to the next and overflows the stack.
     let task = Box::pin(task);
     runtime.spawn(async move {
         task.await;
@@ -256,9 +256,9 @@ fn spawn<S: Runtime>(
     });
 }
 
-/// Where others reach a listener. For one that listens on every interface: on the interface that
-/// leads out, found by asking the system for the route to an address reserved for documentation;
-/// nothing is sent there.
+/// Returns the address at which other nodes reach a listener. For a wildcard listener, that is the
+/// address of the outbound interface. To find it, this asks the system for the route to an address
+/// reserved for documentation, without sending anything.
 fn reachable(listener: SocketAddr) -> Option<SocketAddr> {
     if !listener.ip().is_unspecified() {
         return Some(listener);

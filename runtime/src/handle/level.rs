@@ -1,4 +1,4 @@
-//! The feature level: what a cluster may use once all of it is upgraded.
+//! The feature level, which enables new features once every node is upgraded.
 
 use quorate_core::control;
 use quorate_core::level::Level;
@@ -8,16 +8,16 @@ use crate::error::Error;
 use crate::runtime::Runtime;
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Raises the feature level to exactly this one, for good: the last step of an upgrade, when
-    /// every node runs the new build and nobody wants back. Returns when it is applied here.
-    /// [`status`](Self::status) tells the level in force and what this build knows;
-    /// `docs/upgrade.md` tells when to do it. If the future is dropped, the level may be raised all
-    /// the same.
+    /// Raises the cluster's feature level to exactly `to`. This cannot be undone, so make it the
+    /// last step of an upgrade, when every node runs the new build and you will not roll back.
+    /// Returns when this node has applied the change. [`status`](Self::status) reports the current
+    /// level and the levels that this build supports. See `docs/upgrade.md`. If the future is
+    /// dropped, the level may still be raised.
     ///
     /// # Errors
-    /// [`Error::NotDecided`] with `Refused::Level` says who does not know the level yet, or that it
-    /// is in force; with `Refused::NeedsVoter`, that this node does not vote, and which one does.
-    /// [`Error::NoDecision`] when there is no quorum to decide it.
+    /// [`Error::NotDecided`] with `Refused::Level` when a node does not support the level yet, or
+    /// the level is already in force; with `Refused::NeedsVoter`, which names a voter to ask, when
+    /// this node does not vote. [`Error::NoDecision`] when there is no quorum.
     pub async fn raise_level(&self, to: Level) -> Result<(), Error> {
         let raise = control::Command::RaiseLevel { to };
         self.decide(raise).await?;

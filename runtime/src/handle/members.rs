@@ -18,18 +18,20 @@ use crate::replicated::transfer;
 use crate::runtime::Runtime;
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Reaches a cluster through the addresses of some of its members, and goes on trying in the
-    /// background. Returns when one has answered. Addresses of this node itself are left out, so
-    /// that all nodes can be given the same ones; with no other left it returns at once.
+    /// Joins a cluster through `seeds`, the addresses of some of its members. Returns when one of
+    /// them has answered, and keeps trying in the background. This node's own addresses are
+    /// ignored, so all nodes can use the same list. If no other address remains, it returns at
+    /// once.
     ///
-    /// The nodes of `voters` may be started in any order, minutes apart: as long as they have not
-    /// bootstrapped the cluster, this returns after `membership.join_timeout` though nobody has
-    /// answered. [`health_check`](Self::health_check) says for whom this node waits. If the future
-    /// is dropped, the node goes on trying.
+    /// The nodes of `voters` may be started in any order, even minutes apart. Until they have
+    /// bootstrapped the cluster, this returns `Ok` after `membership.join_timeout` even if no seed
+    /// has answered, and [`health_check`](Self::health_check) reports which nodes are missing. If
+    /// the future is dropped, the node keeps trying.
     ///
     /// # Errors
-    /// Within `membership.join_timeout`, [`Error::Refused`] when none answered, and
-    /// [`Error::PeersRefused`] with the reasons when some did.
+    /// [`Error::Refused`] when no seed answered within `membership.join_timeout`.
+    /// [`Error::PeersRefused`], with the reasons, when seeds answered but every connection was
+    /// refused.
     pub async fn join_cluster(&self, mut seeds: Vec<SocketAddr>) -> Result<(), Error> {
         let listens_on = self.running()?.listens_on;
         seeds.retain(|seed| !is_own(listens_on, *seed));
@@ -45,16 +47,16 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(())
     }
 
-    /// Brings a node into the cluster: dials it until it is a member, and introduces it to all. If
-    /// it was removed before, that is taken back first, through the control log.
+    /// Adds a node to the cluster: dials it until it is a member, and announces it to the other
+    /// members. If the node was removed earlier, this first readmits it through the control log.
     ///
-    /// The node must run, with a certificate of the same cluster. Both ends may also find each
-    /// other by `join_cluster`; this is for a node that does not know where the cluster is. If the
-    /// future is dropped, the node may be added all the same.
+    /// The node must be running, with a certificate of the same cluster. Use this for a node that
+    /// does not know the cluster's addresses; otherwise it can call `join_cluster` itself. If the
+    /// future is dropped, the node may still be added.
     ///
     /// # Errors
-    /// As [`join_cluster`](Self::join_cluster), and [`Error::Refused`] when another node answers
-    /// there. The address is dialled on.
+    /// As [`join_cluster`](Self::join_cluster), and [`Error::Refused`] when a different node
+    /// answers at `address`. This node keeps dialling the address after an error.
     pub async fn add_node(&self, node: NodeId, address: SocketAddr) -> Result<Member, Error> {
         let add = Command::AddNode { node, address };
         let mut answer = self.reach(add.clone()).await;
@@ -68,18 +70,18 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(member)
     }
 
-    /// Removes a node from the cluster, alive or dead, by an entry of the control log. Returns when
-    /// the entry is applied. A voter is demoted first (see `voter_management`); then every node
-    /// marks it as left, closes its connections and rejects it until `add_node`.
+    /// Removes a node from the cluster, alive or dead, through an entry in the control log. Returns
+    /// when the entry is applied. A voter is demoted first (see `voter_management`); then every
+    /// node marks it as left, closes its connections and rejects it until `add_node`.
     ///
-    /// The node itself keeps running, alone: it gets the reason with
+    /// The removed node keeps running on its own, and learns the reason from
     /// [`ClusterEvent::JoinRejected`](crate::ClusterEvent::JoinRejected). If the future is dropped,
-    /// the node may be removed all the same.
+    /// the node may still be removed.
     ///
     /// # Errors
-    /// [`Error::NotDecided`] when the node votes and `voter_management.target` is 0, or when this
-    /// node does not vote and removes another one: call it on a voter. [`Error::NoDecision`] when
-    /// there is no quorum to decide it.
+    /// [`Error::NotDecided`] when `node` is a voter and `voter_management.target` is 0, or when a
+    /// non-voter tries to remove another node: call it on a voter instead. [`Error::NoDecision`]
+    /// when there is no quorum to decide it.
     pub async fn remove_node(&self, node: NodeId) -> Result<LogIndex, Error> {
         let remove = control::Command::RemoveNode { node };
         let Effect::Removed { at } = self.decide(remove).await? else {
@@ -88,8 +90,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(at)
     }
 
-    /// Every node this one knows of, itself and the dead included. Dropping the future changes
-    /// nothing.
+    /// Returns every member that this node knows of, including itself and dead members. Dropping
+    /// the future changes nothing.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -97,8 +99,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(self.view().await?.members.to_vec())
     }
 
-    /// The members that are believed to be alive: suspects are not among them, until they refute.
-    /// Dropping the future changes nothing.
+    /// Returns the members that this node considers alive. A suspected member is left out until it
+    /// refutes the suspicion. Dropping the future changes nothing.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -108,24 +110,25 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(members)
     }
 
-    /// Leaves the cluster for good, in good order: if this node leads it transfers leadership, if
-    /// it votes another node votes in its place, or one voter less is left, and nobody suspects it.
-    /// That takes less than a second as a rule. The node then still runs, without being a member:
-    /// call [`shutdown`](Self::shutdown). When it joins again it may vote again.
+    /// Leaves the cluster gracefully and permanently, so that no member suspects this node. A
+    /// leader first transfers leadership. A voter is replaced by another node, or else the cluster
+    /// continues with one voter fewer. This usually takes less than a second. Afterwards the node
+    /// still runs but is not a member: call [`shutdown`](Self::shutdown). If it joins again, it may
+    /// become a voter again.
     ///
     /// To stop a node for a while, such as for an upgrade, call only `shutdown`: it keeps its vote.
-    /// Of a whole cluster that leaves, the last node keeps the last vote: start that one first.
+    /// If all nodes leave, the last one remains the only voter: start that one first.
     ///
     /// A node with a [state on disk](crate::StateOnDisk) first waits until all other members have
-    /// it on theirs.
+    /// that state on their disks.
     ///
-    /// The leave goes on when the future is dropped, once it has begun.
+    /// Once the leave has begun, it continues even if the future is dropped.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `Refusal::StillVotes` when nobody could take over the vote within
-    /// `membership.leave_timeout`, and why: the node stays a member. Stopped all the same, it
-    /// counts as dead. [`Error::StateMissing`] when another member cannot get such a state.
-    /// [`Error`] when the node is not running, or leaves already.
+    /// [`Error::Refused`] with `Refusal::StillVotes` when no node could replace this voter within
+    /// `membership.leave_timeout`. The node then stays a member, and counts as dead if you stop it
+    /// anyway. [`Error::StateMissing`] when another member cannot get a state on disk. [`Error`]
+    /// when the node is not running or is already leaving.
     pub async fn leave(&self) -> Result<(), Error> {
         let context = self.context()?;
         transfer::until_others_hold(context).await?;
@@ -138,7 +141,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Asks for a command that dials, and says why nobody that answered was good enough.
+    /// Runs a command that dials other nodes. If it fails, reports why their connections were
+    /// refused.
     async fn reach(&self, command: Command) -> Result<Answer, Error> {
         let mut events = self.subscribe_to_events();
         let answer = self.ask(command).await;
@@ -162,8 +166,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Err(Error::PeersRefused { refusals })
     }
 
-    /// Puts a command through the control log that does no harm when it is repeated, and says what
-    /// it did; one that did nothing is a failure.
+    /// Proposes an idempotent command and returns its effect. A command that the log refuses is an
+    /// error.
     pub(super) async fn decide(&self, command: control::Command) -> Result<Effect, Error> {
         match self.propose(command).await {
             Ok(applied) => applied.outcome.map_err(Error::NotDecided),
@@ -176,15 +180,15 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 }
 
-/// Whether a node that listens there is found at that address. One that listens on every interface
-/// is at each address of its host.
+/// Whether `address` leads to a node that listens on `listens_on`. A wildcard listener is reachable
+/// at every address of its machine.
 fn is_own(listens_on: SocketAddr, address: SocketAddr) -> bool {
     let is_everywhere = listens_on.ip().is_unspecified() && listens_on.port() == address.port();
     listens_on == address || is_everywhere && is_of_this_host(address).unwrap_or(false)
 }
 
-/// What a host sends to an address of its own comes from that address. Nothing is sent here. (That
-/// it can be bound proves nothing: some hosts may bind any address.)
+/// Whether `address` is local: then the system chooses it as the source address, too. Nothing is
+/// sent. A successful bind would prove nothing, because some machines can bind any address.
 fn is_of_this_host(address: SocketAddr) -> io::Result<bool> {
     if address.ip().is_loopback() {
         return Ok(true);

@@ -1,4 +1,4 @@
-//! Roles as their users hold them.
+//! The host's API for roles: [`RoleHandle`] and [`HeldRole`].
 
 use std::fmt;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::error::Error;
 use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
 
-/// A role, as one node sees it. See [`ClusterNetworkManager::role`].
+/// A handle to a role, which one node of the cluster holds at a time. See
+/// [`ClusterNetworkManager::role`].
 #[derive(Clone)]
 pub struct RoleHandle<S: Runtime> {
     manager: ClusterNetworkManager<S>,
@@ -26,9 +27,10 @@ pub struct RoleHandle<S: Runtime> {
 
 /// The right to act on a role: this node holds it, under an epoch and until a deadline.
 ///
-/// Everything done on behalf of the role names the epoch, and the resource refuses a lower one than
-/// it has seen. The deadline is no protection, since a process can be suspended between a look at
-/// it and the write; it keeps a node that is cut off from serving for long.
+/// The epoch is a fencing token: send it with every operation for the role, and make the resource
+/// reject an epoch lower than the highest it has seen. The deadline alone does not protect the
+/// resource, because a process can be suspended between checking the deadline and writing. It only
+/// limits how long a partitioned node keeps serving.
 pub struct HeldRole<S: Runtime> {
     role: RoleHandle<S>,
     name: RoleName,
@@ -51,9 +53,9 @@ impl<S: Runtime> fmt::Debug for HeldRole<S> {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// A role, which one node of the cluster holds at a time, such as `orders/primary`. Roles come
-    /// from the configuration or from [`RoleHandle::create`]; a handle to one that does not exist
-    /// waits until it does.
+    /// Returns a handle to a role such as `orders/primary`, which one node holds at a time. Roles
+    /// come from the configuration or from [`RoleHandle::create`]; a handle to one that does not
+    /// exist waits until it does.
     ///
     /// ```
     /// # use quorate_runtime::{ClusterNetworkManager, Error, runtime::Runtime};
@@ -74,13 +76,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
     }
 
-    /// Moves no role and no vote for so long, whatever happens: for maintenance in which nodes look
-    /// dead that are not. The leader ends the pause, or
-    /// [`resume_placement`](Self::resume_placement) does. Returns the log entry that began it. If
-    /// the future is dropped, the pause may begin all the same.
+    /// Pauses the automatic placement of roles and voters for `lasts`, even if nodes fail. Use it
+    /// for maintenance during which healthy nodes look dead. The leader ends the pause when the
+    /// time is up. Returns the log index of the pause, which
+    /// [`resume_placement`](Self::resume_placement) takes to end it early. If the future is
+    /// dropped, the pause may still begin.
     ///
     /// # Errors
-    /// [`Error::Refused`] without a quorum: it may still begin.
+    /// [`Error::Refused`] without a quorum: the pause may still begin.
     pub async fn pause_placement(&self, lasts: Duration) -> Result<LogIndex, Error> {
         let pause = control::Command::Placement(PlacementCommand::Pause { lasts });
         let applied = self.propose(pause).await?;
@@ -88,11 +91,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(applied.index)
     }
 
-    /// Ends the pause that this entry began. If the future is dropped, the pause may end all the
-    /// same.
+    /// Ends a pause early. `pause` is the index that [`pause_placement`](Self::pause_placement)
+    /// returned. If the future is dropped, the pause may still end.
     ///
     /// # Errors
-    /// As [`remove_node`](Self::remove_node).
+    /// [`Error::NotDecided`] when the control log refuses the command. [`Error::NoDecision`]
+    /// without a quorum.
     pub async fn resume_placement(&self, pause: LogIndex) -> Result<(), Error> {
         let resume = PlacementCommand::Resume { pause };
         self.decide(control::Command::Placement(resume)).await?;
@@ -101,18 +105,18 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 }
 
 impl<S: Runtime> RoleHandle<S> {
-    /// Creates the role for the whole cluster, or changes where it should live. Does no harm when
-    /// it is repeated. If the future is dropped, the role may be created all the same.
+    /// Creates the role for the whole cluster, or changes its placement. It is safe to repeat. If
+    /// the future is dropped, the role may still be created.
     ///
     /// # Errors
-    /// [`Error::Name`] when the name is not well formed; else as
-    /// [`remove_node`](ClusterNetworkManager::remove_node).
+    /// [`Error::Name`] when the name is malformed. [`Error::NotDecided`] when the control log
+    /// refuses the command. [`Error::NoDecision`] without a quorum.
     pub async fn create(&self, placement: Placement) -> Result<(), Error> {
         self.create_with(placement, |_| {}).await
     }
 
-    /// The same, with more to say about it: see [`RoleSpec`]. If the future is dropped, the role
-    /// may be created all the same.
+    /// Creates or changes the role like [`create`](Self::create), and lets `adjust` set the other
+    /// fields of its [`RoleSpec`]. If the future is dropped, the role may still be created.
     ///
     /// # Errors
     /// As [`create`](Self::create).
@@ -129,25 +133,25 @@ impl<S: Runtime> RoleHandle<S> {
         Ok(())
     }
 
-    /// The epoch in force and who holds it, as far as this node has applied the log; `None` when
-    /// the role was never granted or the node does not run.
+    /// Returns the role's epoch and holder, as far as this node has applied the log. `None` if the
+    /// role was never granted or the node has not started.
     #[must_use]
     pub fn state(&self) -> Option<RoleState> {
         let view = self.manager.running().ok()?.context.view()?;
         view.roles.get(self.name.as_ref().ok()?).copied()
     }
 
-    /// Who holds the role, as far as this node has applied the log.
+    /// Returns the role's holder, as far as this node has applied the log.
     #[must_use]
     pub fn holder(&self) -> Option<Peer> {
         self.state()?.holder
     }
 
-    /// Waits until this node holds the role, and may act on it. Dropping the future changes
-    /// nothing.
+    /// Waits until this node holds the role and may act on it. Dropping the future changes nothing.
     ///
     /// # Errors
-    /// [`Error::Name`] when the name is not well formed, and when the node does not run or stops.
+    /// [`Error::Name`] when the name is malformed. [`Error`] when the node is not running, or stops
+    /// during the wait.
     pub async fn acquired(&self) -> Result<HeldRole<S>, Error> {
         let name = self.name()?.clone();
         let held = |view: &PublishedView| {
@@ -163,22 +167,21 @@ impl<S: Runtime> RoleHandle<S> {
     }
 
     /// Moves the role to a live voter, and returns the new epoch. The old holder is fenced from
-    /// then on, whether it has heard of it or not. A role that lives with the leader moves with
-    /// leadership, which only the leader can hand over. If the future is dropped, the role may move
-    /// all the same.
+    /// then on, even if it has not learned of the move. For a role placed on the leader, this
+    /// transfers leadership, so call it on the leader. If the future is dropped, the role may still
+    /// move.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] when `to` is no live member. [`Error::NotDecided`] when the role
-    /// moved in the meantime; [`Error::Refused`] when leadership is not handed over, or the role
-    /// does not follow it within `control.proposal_timeout`.
-    /// [`Error::Exclusive`] when the role is exclusive and any node holds it, this one included:
-    /// its holder may still work. See [`HeldRole::hand_over`] and
-    /// [`confirm_stopped`](Self::confirm_stopped).
+    /// [`Error::Unreachable`] when `to` is not a live member. [`Error::NotDecided`] when the role
+    /// moved in the meantime; [`Error::Refused`] when the leadership transfer fails, or the role
+    /// does not follow the leader within `control.proposal_timeout`. [`Error::Exclusive`] when the
+    /// role is exclusive and any node holds it, this one included: the holder may still be working.
+    /// See [`HeldRole::hand_over`] and [`confirm_stopped`](Self::confirm_stopped).
     pub async fn switch_over(&self, to: NodeId) -> Result<Epoch, Error> {
         self.move_to(to, None).await
     }
 
-    /// Moves the role. `ended` is the epoch under which this node held it and works no more.
+    /// Moves the role. `ended` is the epoch under which this node held it, if its work has ended.
     async fn move_to(&self, to: NodeId, ended: Option<Epoch>) -> Result<Epoch, Error> {
         let role = self.name()?.clone();
         let state = self.state().unwrap_or_default();
@@ -223,10 +226,10 @@ impl<S: Runtime> RoleHandle<S> {
         Ok(epoch)
     }
 
-    /// Says that the holder under this epoch has stopped for certain: somebody has switched its
-    /// machine off, or that machine refuses connections. The next node then gets an exclusive role
-    /// at once, and not after the lease. A node without a vote may say so of itself only. If the
-    /// future is dropped, this may be recorded all the same.
+    /// Declares that the holder of `epoch` has certainly stopped, for example because its machine
+    /// is switched off or refuses connections. The next node then gets an exclusive role at once
+    /// instead of after the lease. A non-voter may declare this only about itself. If the future is
+    /// dropped, this may still be recorded.
     ///
     /// # Errors
     /// [`Error::NotDecided`] when the role has moved already; [`Error::NoDecision`] without a
@@ -238,12 +241,13 @@ impl<S: Runtime> RoleHandle<S> {
         Ok(())
     }
 
-    /// Reports how fit this node is for the role, so that the best one gets it when its holder is
-    /// lost. Spread by gossip; call it when something changed, not with each write. If the future
-    /// is dropped, the others may learn it all the same.
+    /// Reports how suitable this node is for the role, so that the best candidate takes over when
+    /// the holder fails. The report spreads by gossip, so call this when something has changed, not
+    /// on every write. If the future is dropped, the others may still learn it.
     ///
     /// # Errors
-    /// [`Error::Name`], and [`Error::Refused`] when this node's state is full.
+    /// [`Error::Name`] when the name is malformed. [`Error::Refused`] when this node's gossip state
+    /// is full.
     pub async fn report(&self, candidate: Candidate) -> Result<(), Error> {
         let key = format!("{CANDIDATE_PREFIX}{}", self.name()?);
         let value = candidate.to_text();
@@ -251,7 +255,7 @@ impl<S: Runtime> RoleHandle<S> {
         Ok(())
     }
 
-    /// What `wanted` finds, as soon as it finds something in what this node knows of roles.
+    /// Waits until `wanted` returns a value. Calls it again each time the roles change.
     async fn when<T>(&self, wanted: impl Fn(&PublishedView) -> Option<T>) -> Result<T, Error> {
         let context = &self.manager.running()?.context;
         loop {
@@ -274,16 +278,16 @@ impl<S: Runtime> RoleHandle<S> {
 }
 
 impl<S: Runtime> HeldRole<S> {
-    /// What every act on behalf of the role must name: the resource refuses a lower one than it has
-    /// seen.
+    /// Returns the fencing token to send with every operation for the role. The resource must
+    /// reject an epoch lower than the highest it has seen.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// Until when this node may act on the role, on the clock of
-    /// [`now`](ClusterNetworkManager::now); `None` when it is lost. While the node reaches a
-    /// majority, the deadline moves on by itself.
+    /// Returns the time until which this node may act on the role, on the clock of
+    /// [`now`](ClusterNetworkManager::now), or `None` if the role is lost. The deadline advances
+    /// automatically while the node reaches a majority.
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
         let context = &self.role.manager.running().ok()?.context;
@@ -297,9 +301,9 @@ impl<S: Runtime> HeldRole<S> {
         is_held.then_some(lease_end)
     }
 
-    /// Waits until this node may not act on the role any more: it was granted to another one, the
-    /// deadline has passed, or an exclusive role is to be released because the node drains.
-    /// Dropping the future changes nothing.
+    /// Waits until this node must stop acting on the role: another node was granted it, the
+    /// deadline has passed, the node has stopped, or the role is exclusive and the node is
+    /// draining. Dropping the future changes nothing.
     pub async fn lost(&self) {
         let manager = &self.role.manager;
         let Ok(running) = manager.running() else {
@@ -314,9 +318,10 @@ impl<S: Runtime> HeldRole<S> {
         }
     }
 
-    /// Gives the role back, after all work on its behalf has ended. Another node then gets it at
-    /// once, also an exclusive one. Dropping the guard gives nothing back. If the future is
-    /// dropped, the role may be given back, or stay here: see [`acquired`](RoleHandle::acquired).
+    /// Releases the role. Call it after all work for the role has ended. Another node then gets the
+    /// role at once, even an exclusive one. Dropping a `HeldRole` does not release the role. If the
+    /// future is dropped, this node may or may not still hold the role: see
+    /// [`acquired`](RoleHandle::acquired).
     ///
     /// # Errors
     /// As [`confirm_stopped`](RoleHandle::confirm_stopped).
@@ -324,10 +329,9 @@ impl<S: Runtime> HeldRole<S> {
         self.role.confirm_stopped(self.epoch).await
     }
 
-    /// Gives the role to a live voter, after all work on its behalf has ended, and returns the new
-    /// epoch. After an error this node may still hold the role: see
-    /// [`acquired`](RoleHandle::acquired). If the future is dropped, the role may move all the
-    /// same.
+    /// Hands the role to a live voter and returns the new epoch. Call it after all work for the
+    /// role has ended. After an error this node may still hold the role: see
+    /// [`acquired`](RoleHandle::acquired). If the future is dropped, the role may still move.
     ///
     /// # Errors
     /// As [`switch_over`](RoleHandle::switch_over).

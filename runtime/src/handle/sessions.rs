@@ -13,12 +13,12 @@ use crate::error::Error;
 use crate::runtime::Runtime;
 use crate::services::{ServiceEvent, Services, service_task};
 
-/// The sessions of the cluster, as one node reaches them.
+/// Opens and resumes client sessions on this node. See [`ClusterNetworkManager::sessions`].
 pub struct Sessions<S: Runtime> {
     manager: ClusterNetworkManager<S>,
 }
 
-/// A session that this node holds. Dropping it ends nothing: any node can resume it.
+/// A session that this node holds. Dropping it does not end the session: any node can resume it.
 pub struct Session<S: Runtime> {
     manager: ClusterNetworkManager<S>,
     id: SessionId,
@@ -27,8 +27,8 @@ pub struct Session<S: Runtime> {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// The sessions of the cluster: what hosts remember of their clients, so that another node can
-    /// go on where one has died.
+    /// Returns the handle for sessions. A session is the state that a host keeps about one client.
+    /// It is replicated, so that another node can continue when this one dies.
     ///
     /// ```no_run
     /// # use quorate_runtime::{ClusterNetworkManager, Error, SessionId, Turn};
@@ -91,8 +91,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 }
 
-/// A question that is withdrawn if nobody waits for its answer any more: it would otherwise be
-/// repeated until it succeeds, and take the session from its present holder.
+/// Withdraws a request when its caller stops waiting. Otherwise the request would be repeated until
+/// it succeeds, and would take the session from its current holder.
 struct Asked<'a> {
     services: &'a Services,
     question: Option<(SessionId, Holder)>,
@@ -108,10 +108,10 @@ impl Drop for Asked<'_> {
 }
 
 impl<S: Runtime> Sessions<S> {
-    /// Begins a session. Give its id to the client, who shows it when it comes back.
+    /// Opens a new session. Give its id to the client, which presents it when it reconnects.
     ///
-    /// The id is no secret that proves who somebody is: check that as before. If the future is
-    /// dropped, nobody learns the id, and the session is forgotten after an hour.
+    /// The id is not a secret and does not authenticate the client, so authenticate it separately.
+    /// If the future is dropped, the id is lost and the session expires after an hour.
     ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::Busy` when there are too many sessions.
@@ -131,8 +131,9 @@ impl<S: Runtime> Sessions<S> {
     /// Resumes a session on this node, with its last saved state. Its previous holder can no
     /// longer save.
     ///
-    /// Waits while the session's node is being replaced, for ever without a quorum. If the future
-    /// is dropped, the session may have moved here all the same: resume it again.
+    /// Waits while the session's owner, the node that stores it, is being replaced. Without a
+    /// quorum that wait does not end. If the future is dropped, the session may still have moved
+    /// here: resume it again.
     ///
     /// # Errors
     /// [`Error::SessionLost`] when there is no such session: it has ended, nobody has used it for
@@ -141,14 +142,15 @@ impl<S: Runtime> Sessions<S> {
         self.hold(id, Request::Resume).await
     }
 
-    /// Has other nodes answer for the sessions that this one answers for, before it stops. Those
-    /// that run here go on. `progress` is called with the status before each round. A node that
-    /// [drains](ClusterNetworkManager::drain) does it by itself.
+    /// Moves the sessions that this node owns (stores) to other nodes, in preparation for a stop.
+    /// [`Session`] values held on this node keep working. `progress` is called with the status
+    /// before each round. A node that [drains](ClusterNetworkManager::drain) does this
+    /// automatically.
     ///
     /// It waits until nearly all sessions are copied, which
-    /// [`Status::copied_in`](sessions::Status::copied_in) estimates, and then holds changes up for
-    /// as long as the log takes to decide, 500 ms at most. If the future is dropped, the sessions
-    /// that are left stay here.
+    /// [`Status::copied_in`](sessions::Status::copied_in) estimates, and then delays changes to
+    /// them until the control log has committed the move, for at most 500 ms. If the future is
+    /// dropped, the sessions that are left stay here.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -164,7 +166,7 @@ impl<S: Runtime> Sessions<S> {
         }
     }
 
-    /// How many sessions this node answers for, and how far their copies are.
+    /// Returns how many sessions this node owns, and the progress of copying them to their backups.
     ///
     /// # Errors
     /// [`Error::NotStarted`].
@@ -190,41 +192,44 @@ impl<S: Runtime> Sessions<S> {
 }
 
 impl<S: Runtime> Session<S> {
-    /// Its name, with which any node can resume it.
+    /// Returns the id with which any node can resume this session.
     #[must_use]
     pub fn id(&self) -> SessionId {
         self.id
     }
 
-    /// What was last saved; empty at the beginning.
+    /// Returns the last saved state, which is empty in a new session.
     #[must_use]
     pub fn state(&self) -> &Payload {
         &self.record.state
     }
 
-    /// What to do with a request of the client. The client numbers its requests from 1 and repeats
-    /// the number with the request.
+    /// Says whether the client's request `sequence` is new, already done, or ahead of missing ones.
+    /// The client numbers its requests from 1 and reuses the number when it retries.
     #[must_use]
     pub fn turn(&self, sequence: u64) -> Turn {
         self.record.turn(sequence)
     }
 
-    /// The number of the next request, for hosts whose clients do not number theirs.
+    /// Returns the sequence number of the next request, for hosts whose clients do not number
+    /// theirs.
     #[must_use]
     pub fn next_sequence(&self) -> u64 {
         self.record.sequence + 1
     }
 
-    /// A request is done: its effect on the state and its reply survive this node from here on.
-    /// Reply to the client after that. Saving a request that is done changes nothing.
+    /// Saves the new state and the reply of request `sequence`, so that both survive a failure of
+    /// this node. Reply to the client only after this returns. Saving a request that is already
+    /// done changes nothing.
     ///
-    /// Returns when the session's node and its backup have it, so any one node may die. If the
-    /// future is dropped, it may be saved or not: resume the session to find out.
+    /// Returns when the session's owner and its backup both have the change, so it survives the
+    /// loss of any one node. If the future is dropped, the change may or may not be saved: resume
+    /// the session to find out.
     ///
     /// # Errors
     /// [`Error::SessionMoved`] when the session was resumed elsewhere: do not reply.
-    /// [`Error::SessionLost`], [`Error::TooLarge`].
-    /// [`Error::Refused`] with `Refusal::Busy` when there is no room.
+    /// [`Error::SessionLost`] when the session no longer exists. [`Error::TooLarge`] when the state
+    /// or the reply is too long. [`Error::Refused`] with `Refusal::Busy` when there is no room.
     pub async fn save(
         &mut self,
         sequence: u64,
@@ -235,10 +240,10 @@ impl<S: Runtime> Session<S> {
             .await
     }
 
-    /// The same without waiting for the backup, as long as it lags by at most 64 changes. If the
-    /// session's node dies, the last of them are lost: [`turn`](Self::turn) then asks the client
-    /// for the requests that are missing. If the future is dropped, the request may be saved or
-    /// not.
+    /// Saves like [`save`](Self::save), but does not wait for the backup while the backup lags by
+    /// at most 64 changes. If the session's owner dies, those changes are lost, and
+    /// [`turn`](Self::turn) then reports which requests the client must repeat. If the future is
+    /// dropped, the change may or may not be saved.
     ///
     /// # Errors
     /// As [`save`](Self::save).
@@ -252,7 +257,7 @@ impl<S: Runtime> Session<S> {
             .await
     }
 
-    /// Ends the session everywhere. If the future is dropped, the session may end all the same.
+    /// Ends the session everywhere. If the future is dropped, the session may still end.
     ///
     /// # Errors
     /// [`Error::SessionMoved`] when it was resumed elsewhere.

@@ -1,4 +1,4 @@
-//! What nodes write about themselves, and how the cluster hangs together.
+//! Gossip state that nodes publish about themselves, and the health of links and the cluster.
 
 use quorate_core::gossip::StateEntry;
 use quorate_core::health::{LinkHealth, PartitionStatus};
@@ -13,13 +13,13 @@ use crate::health::{HealthCheckResult, HealthStatus};
 use crate::runtime::Runtime;
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Writes a key of this node's own state, which every node of the cluster can read: its load
-    /// class, its tags, the tables it serves. Known everywhere within a second or two. Not durable:
-    /// a restarted node begins with nothing. The answer is the version of the write. If the future
-    /// is dropped, the key may be written all the same.
+    /// Writes a key of this node's gossip state, which every node can read, such as its load, tags
+    /// or tables. The value reaches all nodes within a second or two. It is not durable: a
+    /// restarted node begins with no keys. Returns the version of the write. If the future is
+    /// dropped, the key may still be written.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `Refusal::State` names the bound that the write would break.
+    /// [`Error::Refused`] with `Refusal::State` names the limit that the write would exceed.
     pub async fn set_state(&self, key: &str, value: impl AsRef<[u8]> + Send) -> Result<u64, Error> {
         let (key, value) = (key.to_owned(), Payload::copy_from(value.as_ref()));
         let Answer::StateSet { version } = self.ask(Command::SetState { key, value }).await? else {
@@ -28,8 +28,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(version)
     }
 
-    /// Deletes a key of this node's own state; whether there was one. If the future is dropped, the
-    /// key may be deleted all the same.
+    /// Deletes a key of this node's gossip state and returns whether it existed. If the future is
+    /// dropped, the key may still be deleted.
     ///
     /// # Errors
     /// As [`set_state`](Self::set_state).
@@ -41,8 +41,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(existed)
     }
 
-    /// What one node wrote about itself, as far as it is known here. What a dead node wrote is kept
-    /// for `gossip.departed_retention`. Dropping the future changes nothing.
+    /// Returns the gossip state of `node`, as far as this node has received it. A dead node's state
+    /// is kept for `gossip.departed_retention`. Dropping the future changes nothing.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -50,8 +50,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         self.read_state(Some(node), "").await
     }
 
-    /// What all nodes wrote under keys that begin so, by node and key. Dropping the future changes
-    /// nothing.
+    /// Returns the gossip entries of all nodes whose keys start with `prefix`, ordered by node and
+    /// key. Dropping the future changes nothing.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -59,17 +59,17 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         self.read_state(None, prefix).await
     }
 
-    /// Every change, from now on, of a key with this prefix, of any node. A watcher that is too
-    /// slow misses changes and is told; it never holds up the node. Read the [`state`](Self::state)
-    /// after beginning to watch, and again when told of a miss.
+    /// Watches the keys that start with `prefix`, on all nodes, for changes after this call. A slow
+    /// watcher never delays the node: it misses changes and gets [`Lagged`](crate::Lagged). Read
+    /// [`state`](Self::state) after you start watching, and again after each `Lagged`.
     #[must_use]
     pub fn watch_state(&self, prefix: &str) -> StateWatch {
         StateWatch::new(self.subscribe_to_events(), prefix.to_owned())
     }
 
-    /// How well this node is linked with each peer: latency, loss, bandwidth, and a quality that
-    /// follows from them. Measured every `health.latency_interval`, and by all that the hosts send.
-    /// Dropping the future changes nothing.
+    /// Returns the health of the link to each peer: latency, loss, bandwidth, and a quality score
+    /// derived from them. The node measures them every `health.latency_interval`, and from the
+    /// hosts' own traffic. Dropping the future changes nothing.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -77,7 +77,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(self.view().await?.links.to_vec())
     }
 
-    /// How the cluster hangs together, as this node sees it. Dropping the future changes nothing.
+    /// Returns whether the network is partitioned, and how, as this node sees it. Dropping the
+    /// future changes nothing.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -85,9 +86,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(self.view().await?.partition.clone())
     }
 
-    /// Whether the cluster can serve, and what is missing for it: a leader with a majority of the
-    /// voters behind it, and as many nodes and zones as `quorum` of the configuration asks for.
-    /// Dropping the future changes nothing.
+    /// Returns whether the cluster can serve and, if not, what is missing. Serving needs a leader
+    /// backed by a majority of the voters, and as many nodes and zones as the `quorum` settings
+    /// require. Dropping the future changes nothing.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -95,8 +96,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(self.view().await?.quorum.clone())
     }
 
-    /// Whether the cluster can serve: [`quorum`](Self::quorum) in one word. Dropping the future
-    /// changes nothing.
+    /// Returns whether the cluster can serve. [`quorum`](Self::quorum) has the details. Dropping
+    /// the future changes nothing.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -104,9 +105,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(self.quorum().await?.has_quorum)
     }
 
-    /// How the cluster is, and for everything that is not well what to do about it. Answers on a
-    /// node that does not run, too: then that is what is wrong. Dropping the future changes
-    /// nothing.
+    /// Returns the cluster's health, with advice for each problem. If the node is not running, the
+    /// result reports that as the problem. Dropping the future changes nothing.
     pub async fn health_check(&self) -> HealthCheckResult {
         let looked = async {
             let view = self.view().await?;

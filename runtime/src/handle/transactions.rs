@@ -12,27 +12,28 @@ use crate::error::Error;
 use crate::runtime::Runtime;
 use crate::services::ServiceEvent;
 
-/// Longest operations of one transaction at one node, in bytes.
+/// The maximum total size of one transaction's operations for one node, in bytes.
 const OPERATIONS_BYTES_MAX: usize = 256 * 1024;
-/// What each operation takes beside its own bytes.
+/// The overhead of each operation, in bytes.
 const LENGTH_BYTES: usize = 8;
 
 /// How a transaction ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "an aborted transaction takes effect nowhere"]
 pub enum TransactionOutcome {
-    /// It takes effect at all participants.
+    /// The transaction takes effect on all participants.
     Committed,
-    /// It takes effect nowhere.
+    /// The transaction takes effect on no participant.
     Aborted {
-        /// Why.
+        /// The cause of the abort.
         why: Abort,
     },
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Has the hosts of several nodes do something, all of them or none. Each gets its operations
-    /// in the order given, through its [`Participant`](crate::Participant).
+    /// Runs an atomic transaction across several nodes: either all their hosts commit or none does.
+    /// Each host gets its operations in the order given, through its
+    /// [`Participant`](crate::Participant).
     ///
     /// ```no_run
     /// # use quorate_runtime::{ClusterNetworkManager, Error, NodeId, TransactionOutcome};
@@ -47,13 +48,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # }
     /// ```
     ///
-    /// Returns when the end is certain: without a quorum, not before there is one again. If the
-    /// future is dropped, the transaction goes on, and ends one way or the other.
+    /// Returns when the outcome is certain. Without a quorum, it waits until there is one again. If
+    /// the future is dropped, the transaction continues until it commits or aborts.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] when all operations were for one node, which died before it said
-    /// how they ended. [`Error::Refused`] with `Refusal::Busy` when too many transactions are under
-    /// way.
+    /// [`Error::OutcomeUnknown`] when all operations were for one node, which died before it
+    /// reported the outcome. [`Error::TooLarge`] when the operations for one node exceed 256 KiB,
+    /// counting 8 extra bytes for each. [`Error::Refused`] with `Refusal::Busy` when too many
+    /// transactions are under way.
     pub async fn transact(
         &self,
         operations: impl IntoIterator<Item = (NodeId, impl AsRef<[u8]>)> + Send,

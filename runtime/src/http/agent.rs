@@ -8,7 +8,7 @@ use quorate_core::time::Time;
 use super::endpoints::readiness;
 use crate::published_view::PublishedView;
 
-/// The line for a node that knows this.
+/// Returns the agent-check line for a view.
 pub(super) fn line(now: Time, view: Option<&PublishedView>) -> String {
     match view {
         Some(view) if view.is_leaving || view.is_draining => "drain\n".to_owned(),

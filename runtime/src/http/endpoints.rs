@@ -34,7 +34,7 @@ use crate::node_context::NodeContext;
 use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
 
-/// An older view answers nothing. The driver publishes one every half second at least.
+/// Checks fail if the view is older than this. The driver publishes one every half second at least.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// The page: one file, which loads nothing from elsewhere.
@@ -50,7 +50,7 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
     parts.into_iter().fold(frame, fill)
 });
 
-/// What a check has found: why it holds, or why not.
+/// The result of a check, with the reason for passing or failing.
 pub(super) type Check = Result<String, String>;
 
 /// Answers the requests for one node.
@@ -229,7 +229,7 @@ impl<S: Runtime> Endpoints<S> {
     }
 }
 
-/// Tables of which the page shows where their requests go.
+/// The maximum number of tables whose routing the page shows.
 const TABLES_MAX: usize = 20;
 
 /// Why the router chose a node: only that one may do the request, or it compares well with another.
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn view_that_is_too_old_answers_nothing() {
+    fn stale_view_fails_the_health_checks() {
         let view = view(&[1, 2, 3], &ALIVE, &[]);
         let late = Time::ZERO + VIEW_AGE_MAX + Duration::from_millis(1);
         assert_eq!(well(late, &view), [""; 0]);
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_may_be_so_many_entries_behind() {
+    fn replica_check_honours_max_lag() {
         let mut view = view(&[1, 2, 3], &ALIVE, &[]);
         (view.status.commit, view.status.applied) = (LogIndex(9), LogIndex(5));
         let replica = |query| check(Time::ZERO, Some(&view), "/health/replica", query);

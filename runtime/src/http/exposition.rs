@@ -2,7 +2,7 @@
 //!
 //! A node's numbers are a plain value, so that rendering them is all there is to do; the
 //! instruments of a metrics library would be a second place for each number. Labels have a bound: a
-//! class, a state, or one of the members.
+//! priority, a state, or one of the members.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -52,7 +52,7 @@ fn micros(span: Duration) -> u64 {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// A text in the making.
+/// Builds the text of the metrics.
 #[derive(Debug, Default)]
 struct Exposition {
     text: String,

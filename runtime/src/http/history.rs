@@ -175,7 +175,7 @@ fn describe(event: &ClusterEvent) -> Option<(&'static str, String)> {
     Some(told)
 }
 
-/// The same for what happens to members.
+/// Describes a membership event, like [`describe`].
 #[allow(clippy::wildcard_enum_match_arm)] // `describe` has the others.
 fn describe_member(event: &ClusterEvent) -> Option<(&'static str, String)> {
     let told = match event {

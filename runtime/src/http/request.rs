@@ -69,8 +69,8 @@ fn parse(head: &[u8]) -> Result<Option<Request>, Response> {
     }))
 }
 
-/// Reads what the client still sends: closing a socket with unread bytes would take the answer
-/// back.
+/// Reads what the client still sends: closing a socket with unread bytes resets the connection and
+/// can discard the response.
 pub(super) async fn drain(reader: &mut impl Reader) {
     let mut rest = [0; 1024];
     for _ in 0..HEAD_BYTES_MAX / rest.len() {
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reading_request_is_refused() {
+    fn post_malformed_and_oversized_requests_are_refused() {
         let many = format!(
             "GET / HTTP/1.1\r\n{}\r\n",
             "A: b\r\n".repeat(HEADERS_MAX + 1)

@@ -17,12 +17,12 @@ impl Identity {
     /// Reads `ca.pem`, `node.pem` and `node.key` of a directory, and the table `[identity]` of
     /// `quorate.toml` beside them. Blocks.
     ///
-    /// A key that others than its owner can read is refused, unless `quorate.toml` beside it sets
-    /// `identity.allow_exposed_key`; then there is a warning in the log. The group may read a key
-    /// that belongs to root.
+    /// A key that users other than its owner can read is refused, unless `quorate.toml` beside it
+    /// sets `identity.allow_exposed_key`; then there is a warning in the log. The group may read a
+    /// key that belongs to root.
     ///
     /// # Errors
-    /// [`IdentityError`] names the file; when some are missing, how to make them.
+    /// [`IdentityError`] names the file; if files are missing, it says how to create them.
     pub fn load(directory: &Path) -> Result<Identity, IdentityError> {
         let missing: Vec<&'static str> = [CA_FILE, CERTIFICATE_FILE, KEY_FILE]
             .into_iter()
@@ -48,7 +48,7 @@ impl Identity {
         Ok(identity)
     }
 
-    /// An identity from the contents of the three files.
+    /// Builds an identity from the contents of `ca.pem`, `node.pem` and `node.key`.
     ///
     /// # Errors
     /// [`IdentityError`] names the file whose content is wrong.

@@ -1,5 +1,5 @@
-//! What this node holds of each sender's messages and of its replies to them, and the room that the
-//! senders share.
+//! Accounts for the memory used by each sender's messages and by the replies to them, and for the
+//! room that all senders share.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -73,7 +73,7 @@ impl Usage {
         self.messages.store(sum, Ordering::Relaxed);
     }
 
-    /// The same.
+    /// Like `add`, this needs the inbox's lock.
     pub(super) fn subtract(&self, messages: usize) {
         let rest = self.messages.load(Ordering::Relaxed) - messages;
         self.messages.store(rest, Ordering::Relaxed);
@@ -154,7 +154,7 @@ impl SharedRoom {
         }
     }
 
-    /// They take it no more.
+    /// Releases room that a sender's messages took.
     pub(super) fn give_back(&self, usage: &Usage, len: usize) {
         if len > 0 {
             let mut taken = self.lock();
@@ -176,7 +176,7 @@ pub(crate) struct Reserved {
 }
 
 impl Reserved {
-    /// In bytes.
+    /// The size of the reservation, in bytes.
     pub(crate) fn len(&self) -> usize {
         self.len
     }

@@ -41,7 +41,7 @@ impl Directory {
         self.added.notify(usize::MAX);
     }
 
-    /// It is not any more, and this node did not end it if it `is_lost`.
+    /// A connection has ended. It `is_lost` unless this node ended it.
     pub(crate) fn remove(&self, node: NodeId, link: LinkId, is_lost: bool) {
         if let Some(peer) = self.get(node) {
             peer.remove(link, is_lost);

@@ -1,5 +1,5 @@
-//! Connections of operators and clients, who are no members: what they ask of the node, and whether
-//! they may.
+//! Connections of operators and clients, which are not members: their requests and their
+//! permissions.
 //!
 //! Such a connection has a session of its own, which ends with it. Each request begins with a byte
 //! that says who answers: the host, or the node itself. A request to the node is a
@@ -34,11 +34,11 @@ pub(crate) const TO_PAGE: u8 = 3;
 /// The path of the node's recordings, which only operators get, over their own connection.
 pub(crate) const RECORDINGS: &str = "/recordings";
 
-/// What an operator or a client asks of a node.
+/// An operation that an operator or a client requests from a node.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Operation<'a> {
-    /// Send messages and requests to the host. This is asked once for each connection.
+    /// Send messages and requests to the host. This is checked once for each connection.
     Send,
     /// Give the node a command.
     Command(&'a Command),
@@ -47,13 +47,13 @@ pub enum Operation<'a> {
 }
 
 impl Operation<'_> {
-    /// What it takes.
+    /// Returns the right that the operation requires.
     #[must_use]
     pub fn right(&self) -> Right {
         match self {
             Operation::Send => Right::Send,
             Operation::Command(command) => Right::of(command),
-            // They hold every message of the node.
+            // Recordings contain every message of the node.
             Operation::Page(path) if path.starts_with(RECORDINGS) => Right::Administer,
             Operation::Page(_) => Right::Read,
         }

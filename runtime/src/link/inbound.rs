@@ -87,7 +87,7 @@ impl PeerState {
         (&mut self.traffic, inbound)
     }
 
-    /// What is left to do behind the lock after receiving.
+    /// The work to do outside the lock after receiving.
     pub(super) fn after_receiving<'a>(
         &mut self,
         now: Time,
@@ -210,7 +210,7 @@ impl InboundContext<'_> {
                 stream,
                 is_complete,
             } => self.end(stream, is_complete),
-            // Those who wait for it know.
+            // Their waiters have already been notified.
             Output::Reply { .. }
             | Output::Acked { .. }
             | Output::StreamRefused { .. }
@@ -307,7 +307,7 @@ impl InboundContext<'_> {
         }
     }
 
-    /// Accepted before any of it is kept, or not at all.
+    /// Reserves room for a whole long message before any of it is stored, or refuses it.
     fn open_message(&self, priority: Priority, total: usize) -> Option<InboundStream> {
         let room = self.inbox.reserve(self.peer.usage(), total)?;
         Some(InboundStream::Message {

@@ -211,7 +211,7 @@ impl Permit {
         let _closed = self.revoked.recv().await;
     }
 
-    /// The other end has shown who it is: it does not wait any more.
+    /// The peer has authenticated, so the connection stops counting as a handshake.
     pub(crate) fn on_authenticated(&self) {
         self.limiter.lock().end_waiting(self.nth);
     }
@@ -265,12 +265,12 @@ mod tests {
     #[test]
     fn address_with_most_handshakes_makes_room_for_others() {
         let limiter = limiter();
-        let crowd = [1, 1, 1, 2, 2, 2].map(|last| admit(&limiter, last));
+        let handshakes = [1, 1, 1, 2, 2, 2].map(|last| admit(&limiter, last));
         let refused = limiter.admit(NOW, address(1)).expect_err("its share");
         assert_eq!(refused, PeerRefusal::TooManyHandshakesOfAddress(3));
         // 3 and 3, then 3, 2 and 1, then 2, 2 and 2.
         let others = [3, 3].map(|last| admit(&limiter, last));
-        let revoked = crowd.each_ref().map(is_revoked);
+        let revoked = handshakes.each_ref().map(is_revoked);
         assert_eq!(revoked, [true, false, false, true, false, false]);
         assert!(!others.iter().any(is_revoked));
         let refused = limiter.admit(NOW, address(3)).expect_err("all are equal");

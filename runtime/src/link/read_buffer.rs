@@ -3,7 +3,7 @@
 /// Bytes asked of the socket at once.
 const READ_BYTES: usize = 128 * 1024;
 
-/// Received bytes. A record is opened where it lies; an incomplete one waits at the front.
+/// Received bytes. A record is decrypted in place; an incomplete one waits at the front.
 #[derive(Debug, Default)]
 pub(super) struct ReadBuffer {
     bytes: Vec<u8>,
@@ -16,7 +16,7 @@ impl ReadBuffer {
         &mut self.bytes[..self.len]
     }
 
-    /// So much of it is done with.
+    /// Discards the first `count` bytes.
     pub(super) fn consume(&mut self, count: usize) {
         self.bytes.copy_within(count..self.len, 0);
         self.len -= count;
@@ -31,7 +31,7 @@ impl ReadBuffer {
         &mut self.bytes[self.len..]
     }
 
-    /// So much of the room was filled.
+    /// Marks `count` bytes of the room as filled.
     pub(super) fn commit(&mut self, count: usize) {
         self.len += count;
     }

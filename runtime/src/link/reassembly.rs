@@ -1,4 +1,4 @@
-//! What has arrived in part in one session with a peer. All of it ends with the session.
+//! The partly received streams and messages of one session with a peer. They end with the session.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub(super) struct Reassembly {
     pub(super) frames: Option<Charge>,
 }
 
-/// One of them.
+/// An incoming stream, or a long message.
 pub(super) enum InboundStream {
     /// The host reads it.
     Stream(async_channel::Sender<Chunk>),

@@ -13,7 +13,7 @@
 //!
 //! A relay forwards for hosts where a live member has authenticated, to live members, at most
 //! [`RELAYED_MAX`] connections at a time, and none while it leaves the cluster. While it drains, it
-//! forwards only for nodes that have no direct way.
+//! forwards only for nodes that have no direct route.
 
 use std::io;
 use std::net::IpAddr;
@@ -30,7 +30,7 @@ use crate::runtime::{Reader, Runtime, Writer};
 
 /// Connections that a node forwards at a time.
 const RELAYED_MAX: usize = 64;
-/// How it begins. No TLS record does.
+/// The first bytes of a preamble. No TLS record starts with them.
 const MAGIC: &[u8; 4] = b"QRLY";
 const LEN: usize = MAGIC.len() + 1 + 8;
 /// Bytes that are moved at once.
@@ -41,12 +41,12 @@ const CHUNK: usize = 64 * 1024;
 pub(super) enum Preamble {
     /// From the caller to the relay: forward this to that node.
     Forward {
-        /// That node.
+        /// The destination.
         to: NodeId,
         /// See [`Relay::is_detour`].
         is_detour: bool,
     },
-    /// From the relay to that node: somebody else is behind this.
+    /// From the relay to that node: this connection is relayed for another node.
     Forwarded(Relay),
 }
 
@@ -169,7 +169,7 @@ async fn copy<S: Runtime>(
     to: &mut impl Writer,
 ) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK];
-    // An end that lives says something more often.
+    // A live endpoint sends keep-alives more often than this.
     let silence = context.transport.idle_timeout * 2;
     loop {
         let read = context.runtime.within(silence, from.read(&mut chunk)).await;

@@ -1,4 +1,4 @@
-//! How sends end: what a reply says in its first byte, and who waits for the end of what.
+//! The outcomes of sends: the status byte of a reply, and the waiters for each kind of outcome.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::inbox::usage::Charge;
 /// How a request ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answered {
-    /// With what the node told of itself.
+    /// The reply, with the node's load report.
     Reply(Payload, Report),
     Busy,
     Unanswered,
@@ -46,7 +46,7 @@ impl Answered {
             Answered::Reply(payload, report) => Answered::body_of_reply(payload, *report),
             Answered::Forbidden(reason) => with(FORBIDDEN, reason.as_bytes()),
             Answered::Busy => vec![BUSY],
-            // Who asks knows by itself that it is late.
+            // The requester detects a timeout by itself.
             Answered::Unanswered | Answered::Late | Answered::Undelivered => vec![UNANSWERED],
         }
     }
@@ -75,7 +75,7 @@ impl Answered {
         }
     }
 
-    /// Total: what another version may mean by an unknown first byte is no answer to us.
+    /// Decodes a reply. An unknown first byte, perhaps from another version, counts as no answer.
     pub(crate) fn from_body(body: &[u8]) -> Answered {
         match body.split_first() {
             Some((&REPLY, &[p0, p1, b0, b1, ref payload @ ..])) => {

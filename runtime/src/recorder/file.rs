@@ -10,22 +10,23 @@ use quorate_core::recording::{End, Start, encode_end, encode_start};
 
 use crate::private;
 
-/// What to record, and how much of it to keep. A recording holds what the control log holds, the
-/// values of registers included, and no keys or certificates.
+/// Where to store recordings, and how much to keep. A recording contains the contents of the
+/// control log, including register values, but no private keys or certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recording {
-    /// Where the recordings are: files `n<node>-<number>.recording`, one for each boot. Made if it
-    /// does not exist.
+    /// The directory for the files `n<node>-<number>.recording`, one for each boot. It is created
+    /// if it does not exist.
     pub directory: PathBuf,
-    /// The length of one recording, 64 KiB to 16 GiB. The recording ends there, since a replay
-    /// needs its beginning.
+    /// The maximum size of one recording in bytes, 64 KiB to 16 GiB. A full recording ends instead
+    /// of wrapping around, because a replay needs its beginning.
     pub bytes_max: u64,
-    /// The recordings kept, 1 to 1000, the current one included. The oldest are deleted at a start.
+    /// How many recordings to keep, 1 to 1000, including the current one. The oldest are deleted at
+    /// a start.
     pub recordings_max: u32,
 }
 
 impl Recording {
-    /// Four recordings of 256 MiB each in `directory`.
+    /// Keeps four recordings of up to 256 MiB each in `directory`.
     #[must_use]
     pub fn new(directory: impl Into<PathBuf>) -> Recording {
         Recording {
@@ -35,7 +36,7 @@ impl Recording {
         }
     }
 
-    /// What is out of its bounds.
+    /// Returns the settings that are out of range.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         if !(64 * 1024..=16 * 1024 * 1024 * 1024).contains(&self.bytes_max) {
@@ -61,7 +62,7 @@ pub(super) struct Gathered {
     /// Where each batch ends in them, and the number of the step after it: the file may be cut at
     /// any of these places.
     pub(super) cuts: Vec<(usize, u64)>,
-    /// Nothing follows, and why.
+    /// Why the recording ends after these batches, if it does.
     pub(super) end: Option<End>,
 }
 
@@ -123,7 +124,7 @@ impl RecordingFile {
         &self.path
     }
 
-    /// Appends the batches that fit; the answer is the end, if this is it. Blocks.
+    /// Appends the batches that fit; returns the reason if the recording ends here. Blocks.
     pub(super) fn write(&mut self, gathered: &Gathered) -> io::Result<Option<End>> {
         let room = self.bytes_max.saturating_sub(self.len + END_BYTES);
         let fitting = gathered
@@ -148,10 +149,10 @@ impl RecordingFile {
     }
 }
 
-/// The recordings of a directory, those of one node together, the oldest first. Blocks.
+/// Lists the recordings in a directory, grouped by node, oldest first. Blocks.
 ///
 /// # Errors
-/// What the system says.
+/// The I/O error when the directory cannot be read.
 pub fn recordings(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(recorded_boots(directory)?
         .into_iter()

@@ -93,7 +93,7 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 #[test]
-fn the_oldest_lives_give_way_and_nothing_else_does() {
+fn new_recording_deletes_only_the_oldest_recordings_of_its_node() {
     let directory = tempfile::tempdir().expect("a directory");
     let directory = directory.path().join("made/on/the/way");
     let recording = in_directory(&directory, 3);
@@ -177,7 +177,7 @@ fn a_full_recording_says_so_and_keeps_its_bound() {
 }
 
 #[test]
-fn of_what_is_gathered_as_much_is_kept_as_fits() {
+fn full_recording_keeps_the_batches_that_fit() {
     let directory = tempfile::tempdir().expect("a directory");
     let start = start(1);
     let mut recording_file =
@@ -257,7 +257,7 @@ fn an_event_too_long_for_a_frame_ends_the_recording_before_it() {
 }
 
 #[test]
-fn what_a_node_did_not_survive_is_recorded() {
+fn event_that_crashes_the_node_is_recorded() {
     let directory = tempfile::tempdir().expect("a directory");
     let start = start(1);
     let mut recording_file =

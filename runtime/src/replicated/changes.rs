@@ -10,7 +10,7 @@ use quorate_core::id::LogIndex;
 
 use super::slot::Slot;
 
-/// Tells when a replicated state has changed at this node, also as a `Stream`.
+/// Reports changes to this node's copy of a replicated state. Also implements `Stream`.
 pub struct Changes {
     slot: Arc<Slot>,
     seen: LogIndex,
@@ -27,10 +27,9 @@ impl Changes {
         }
     }
 
-    /// Waits until the state holds more than at the last call, and returns the last entry that it
-    /// holds. Many commands may have been applied in between. `None` when the node has stopped or
-    /// the state has halted. If the future is dropped, the next call returns at once what it would
-    /// have.
+    /// Waits until the state has changed since the last call, and returns the index of the last
+    /// applied entry. One result may cover many commands. Returns `None` when the node has stopped
+    /// or the state has halted. If the future is dropped, no change is lost.
     pub async fn next(&mut self) -> Option<LogIndex> {
         StreamExt::next(self).await
     }

@@ -19,8 +19,8 @@ use crate::error::Error;
 
 /// Bytes of commands that may wait.
 const BYTES_MAX: usize = 64 << 20;
-/// Bytes of the commands of one entry. A program that is no node sends them with the name of the
-/// state, in one message.
+/// Bytes of the commands of one entry. An external client sends them with the name of the state, in
+/// one message.
 pub(super) const COMMANDS_MAX: usize = MACHINE_COMMAND_MAX - 256;
 
 /// Gets the reply to a command.
@@ -130,7 +130,7 @@ impl Waiting {
     }
 
     /// The commands of the next entry, without those whose callers have given up: they may have
-    /// written something newer by another way since.
+    /// written something newer by another path since.
     pub(crate) fn next(&mut self) -> Option<Commands> {
         while let Some(Commands { data, waiters }) = self.entries.pop_front() {
             self.bytes -= data.len();

@@ -13,7 +13,7 @@ use quorate_core::replicated::Checksum;
 use super::commands::CommandWaiter;
 use super::slot::{ReadWaiter, Slot, Slots, Work};
 
-/// Entries of one machine that a node proposes at a time. More of them spread a crowd of callers
+/// Entries of one machine that a node proposes at a time. More of them spread concurrent callers
 /// over more entries, each of which costs as much as one with all of them.
 const ENTRIES_IN_FLIGHT: usize = 2;
 
@@ -92,7 +92,7 @@ impl Machines {
         }
     }
 
-    /// What a call becomes; nothing if its callers have to wait.
+    /// Converts a call to a command of the node; `None` if its callers have to wait.
     pub(crate) fn call(&mut self, call: Call, is_leader: bool) -> Option<(Command, Asked)> {
         match call {
             Call::Waiting(slot) => {

@@ -1,9 +1,9 @@
 //! Replicated states that the host keeps on disk by itself, such as in a database file.
 //!
-//! * I1. After a crash the host finds the state as of some entry, all of it and nothing later: what
-//!   it was told by [`StateOnDisk::commit`]. The log applies the rest. Where the disk has less than
-//!   the log can give, the state comes from the last snapshot, or from [another
-//!   node](super::transfer).
+//! * I1. After a crash the host finds the state as of some entry, complete and with nothing later:
+//!   the entry passed to [`StateOnDisk::commit`]. The log applies the rest. Where the disk has less
+//!   than the log can give, the state comes from the last snapshot, or from
+//!   [another node](super::transfer).
 
 use std::io::{self, Read};
 
@@ -16,71 +16,74 @@ use crate::error::Error;
 use crate::handle::ClusterNetworkManager;
 use crate::runtime::Runtime;
 
-/// A state that the host keeps on disk by itself. A restart goes on from there, without applying
-/// the log anew. `examples/src/sqlite.rs` keeps it in SQLite.
+/// A replicated state that the host stores on disk itself. After a restart the node continues from
+/// the stored state instead of replaying the whole log. `examples/src/sqlite.rs` keeps it in
+/// SQLite.
 ///
-/// Up to 16 MiB of it stand in the snapshots of the log as well. A larger one does not: new nodes
-/// fetch it from the files of others, and what these files hold the log has no more.
+/// A state of up to 16 MiB is also copied into the log's snapshots. A larger one is not: new nodes
+/// fetch it from other nodes, and the log drops the entries that the stored states already contain.
 ///
-/// These methods and `apply` are called where they may block.
+/// These methods and `apply` run on a thread where they may block.
 pub trait StateOnDisk: StateMachine {
-    /// The last entry whose effect the state on disk holds; 0 for an empty one.
+    /// Returns the index of the last entry that the stored state contains; 0 for an empty state.
     ///
     /// # Errors
     /// The state cannot be read.
     fn applied(&self) -> io::Result<LogIndex>;
 
-    /// Keeps everything that was applied since the last call, together with the number of its last
-    /// entry: a crash leaves both or neither. It need not wait for the disk, since the log has what
-    /// a failure of the power takes away, up to the last [`sync`](Self::sync).
+    /// Atomically stores everything applied since the last call together with the index `applied`:
+    /// a crash must leave both or neither. It need not sync, because after a power failure the log
+    /// can replay everything since the last [`sync`](Self::sync).
     ///
     /// # Errors
-    /// The state halts at this node.
+    /// An error halts the state on this node.
     fn commit(&mut self, applied: LogIndex) -> io::Result<()>;
 
-    /// Makes all that was committed survive a failure of the power, before it returns. It is called
-    /// for a state of more than 16 MiB, each time before this node or another one drops the log
-    /// behind it. Commands wait meanwhile.
+    /// Makes everything committed so far durable against power failure before it returns. For a
+    /// state larger than 16 MiB, it is called each time before this node or another one compacts
+    /// the log. Commands wait meanwhile.
     ///
     /// # Errors
-    /// The state halts at this node, which keeps its log.
+    /// An error halts the state on this node, which keeps its log.
     fn sync(&self) -> io::Result<()>;
 
-    /// How many bytes a [`snapshot`](Self::snapshot) has now. It may turn out shorter, and no node
-    /// takes a longer one.
+    /// Returns an upper bound, in bytes, on the size of a [`snapshot`](Self::snapshot) taken now.
+    /// Nodes reject a snapshot that is longer.
     ///
     /// # Errors
-    /// The state halts at this node.
+    /// An error halts the state on this node.
     fn size(&self) -> io::Result<u64>;
 
-    /// The whole state as of the last commit, for snapshots of the log and for new nodes. Commands
-    /// wait until this returns. Those of a large state go on while it is read, and must not show in
-    /// it: take a view of the database here, and copy it when the reader is first asked for bytes.
-    /// Several snapshots may be read at a time.
+    /// Returns a reader of the whole state as of the last commit, for log snapshots and for new
+    /// nodes. Commands wait until this returns. For a large state, commands continue while the
+    /// reader is in use, and must not affect its bytes: open a consistent view of the database
+    /// here, and copy it at the first read. Several snapshots may be read at the same time.
     ///
     /// # Errors
-    /// Where the log needs the snapshot, the state halts at this node. A new node asks another one.
+    /// If the snapshot was for the log, an error halts the state on this node. If it was for a new
+    /// node, that node asks another one.
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>>;
 
-    /// Takes a snapshot in place of the own state. A commit follows.
+    /// Replaces the state with the contents of a snapshot. A call to `commit` follows.
     ///
     /// # Errors
-    /// The state halts at this node.
+    /// An error halts the state on this node.
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()>;
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// The host's own replicated state of that name, which it keeps on disk by itself. Otherwise as
-    /// [`replicated`](Self::replicated).
+    /// Returns the replicated state called `name`, which the host stores on disk itself. Otherwise
+    /// it works like [`replicated`](Self::replicated).
     ///
-    /// The state belongs to the node's log: delete both or none.
+    /// The state belongs to the node's log: delete both or neither.
     ///
-    /// Unlike there, a future that is dropped before it completes leaves the node without the
-    /// state. `state` is dropped unchanged, perhaps later on another thread, once
-    /// [`applied`](StateOnDisk::applied) has returned. Open the state anew and call again.
+    /// Unlike with `replicated`, dropping the future before it completes leaves the node without
+    /// the state. `state` is dropped unchanged, perhaps later on another thread, once
+    /// [`applied`](StateOnDisk::applied) has returned. Reopen the state and call again.
     ///
     /// # Errors
-    /// As there; [`Error::StateHalted`] when the state on disk cannot be read.
+    /// As [`replicated`](Self::replicated); [`Error::StateHalted`] when the state on disk cannot be
+    /// read.
     pub async fn replicated_on_disk<M: StateOnDisk>(
         &self,
         name: &str,

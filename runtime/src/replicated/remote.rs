@@ -1,4 +1,4 @@
-//! Programs that are no nodes use the replicated state of a cluster: the client's end.
+//! The client side of access to a replicated state from outside the cluster.
 //!
 //! * I1. A command takes effect once: it is repeated under the same number, at one node after the
 //!   other, until its reply is known or its time is over.
@@ -28,7 +28,7 @@ use crate::runtime::Runtime;
 
 /// Requests of a kind that are on their way at a time; what comes meanwhile goes with the next.
 const REQUESTS_IN_FLIGHT: usize = 2;
-/// A node that has not answered for so long is left for the next one.
+/// The client tries the next node after this time without an answer.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A request fails after this long.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,8 +37,8 @@ const FORGOTTEN_MAX: u32 = 5;
 /// Pause before a node that could not help is asked again.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// A replicated state of a cluster, as a program uses it that is no node of it. Clones share their
-/// requests.
+/// A handle to a cluster's replicated state, for a program that is not a node. Clones share one
+/// request queue.
 pub struct RemoteState<S: Runtime, M: StateMachine> {
     writes: Arc<Requests<S>>,
     reads: Arc<Requests<S>>,
@@ -62,7 +62,7 @@ impl<S: Runtime, M: StateMachine> fmt::Debug for RemoteState<S, M> {
 }
 
 impl<S: Runtime> Client<S> {
-    /// The replicated state of that name, which the hosts of the cluster use by
+    /// Returns a handle to the replicated state that the hosts opened as `name` with
     /// `ClusterNetworkManager::replicated`. Nothing is sent yet.
     ///
     /// # Errors
@@ -82,23 +82,24 @@ impl<S: Runtime> Client<S> {
 }
 
 impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
-    /// Applies a command, and returns what the state replied. It is repeated at other nodes while
-    /// leaders change and connections break, and takes effect once. It may do so, too, when the
-    /// future is dropped.
+    /// Applies a command and returns the state machine's reply. The client retries on other nodes
+    /// when leaders change or connections break, and the command takes effect at most once. If the
+    /// future is dropped, the command may still take effect.
     ///
     /// # Errors
-    /// [`Error::may_have_happened`] says whether it may have taken effect, or may do so yet. It
-    /// needs the permission `write`.
+    /// [`Error::may_have_happened`] says whether the command may have taken effect, or may still do
+    /// so. The client needs the right `write`.
     pub async fn apply(&self, command: M::Command) -> Result<M::Reply, Error> {
         self.writes.call(&encoded(&command)?).await?.decode()
     }
 
-    /// Asks a question that the hosts answer by [`Replicated::answer`](super::Replicated::answer),
-    /// from a state with everything that was acknowledged before. An answer may take 4 s. Dropping
+    /// Sends a query that a host answers with the function passed to
+    /// [`Replicated::answer`](super::Replicated::answer). The state that it reads includes
+    /// everything acknowledged before this call. The host may take up to 4 s to answer. Dropping
     /// the future changes nothing.
     ///
     /// # Errors
-    /// [`Error`]: ask again. It needs the permission `read`.
+    /// [`Error`]; it is safe to retry. The client needs the right `read`.
     pub async fn ask<Q, A>(&self, question: Q) -> Result<A, Error>
     where
         Q: Serialize + DeserializeOwned,
@@ -138,8 +139,8 @@ impl<S: Runtime> Access<S> {
         used.0.clone()
     }
 
-    /// A node that is gone, silent or of no use is left. If it leads and is of no use, the next one
-    /// is used though it does not.
+    /// Switches to the next node when this one is gone, silent or cannot help. If it cannot help,
+    /// the next node is used even if it is not the leader.
     fn leave(&self, client: &Client<S>, is_useless: bool) {
         let mut used = self.lock();
         // Another request may have left it already.
@@ -317,7 +318,7 @@ impl<S: Runtime> Requests<S> {
         }
     }
 
-    /// The end of a request, or why it is tried again.
+    /// Returns `Ok` with the final result of a request, or `Err` with the reason to retry.
     fn judge(&self, reply: Result<Payload, Error>) -> Result<Result<Payload, Error>, Error> {
         let outcome = match reply {
             Ok(reply) => codec::decode_large::<Outcome>(&reply).map_err(|_| Error::WrongAnswer)?,

@@ -1,4 +1,4 @@
-//! Programs that are no nodes use the replicated state of a node's host: the node's end.
+//! The node side of access to a replicated state from outside the cluster.
 //!
 //! A request holds all commands, or all questions, that a client has gathered. Commands come with
 //! the client's own number, under which it repeats them at any node until it has their replies. The
@@ -72,7 +72,7 @@ impl From<Error> for Outcome {
 }
 
 impl Request {
-    /// What the rights of its sender are judged by.
+    /// The equivalent command, against which the sender's rights are checked.
     pub(crate) fn as_command(&self) -> Command {
         match self.what {
             What::Ask => Command::ConfirmRead,
@@ -91,7 +91,7 @@ impl Request {
         }
     }
 
-    /// Does what is asked; the bytes of the outcome.
+    /// Executes the request and returns the encoded outcome.
     pub(crate) async fn serve<S: Runtime>(
         self,
         context: Arc<NodeContext<S>>,

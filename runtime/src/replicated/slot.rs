@@ -27,7 +27,7 @@ use crate::error::Error;
 /// Bytes of commands that may wait for a machine that is slower than the log.
 const UNAPPLIED_MAX: usize = 64 << 20;
 
-/// Gets to know that a read may go on.
+/// Notified when a read may proceed.
 pub(crate) type ReadWaiter = oneshot::Sender<Result<(), Error>>;
 
 /// Where the task of a state machine gets its work from: that of one round of the driver at a time.
@@ -67,7 +67,7 @@ pub(crate) enum Work {
     },
     /// A state that was kept apart, for the `Restore` behind it.
     Fetched(Fetched),
-    /// Makes the state on disk survive a failure of the power.
+    /// Syncs the state on disk.
     Sync {
         done: oneshot::Sender<()>,
     },
@@ -102,7 +102,7 @@ pub(crate) struct Slot {
     pub(super) unapplied: AtomicUsize,
     /// The host keeps the state on disk by itself.
     pub(super) is_on_disk: AtomicBool,
-    /// Of readers, if it does.
+    /// Coordinates readers with the task, if the state is on disk.
     pub(super) turns: Arc<Turns>,
     /// The state is being fetched from another node, or read from what was fetched.
     pub(super) is_missing: AtomicBool,
@@ -111,7 +111,7 @@ pub(crate) struct Slot {
     pub(crate) halted: OnceLock<String>,
     /// Whether these are commands of the machine.
     are_commands: OnceLock<fn(&[u8]) -> bool>,
-    /// Answers the questions of clients that are no nodes.
+    /// Answers the questions of clients that are not nodes.
     pub(super) answers: OnceLock<Answers>,
 }
 
@@ -215,8 +215,7 @@ impl Slot {
         waiting.announce()
     }
 
-    /// Makes the state on disk survive a failure of the power, behind all work so far; whether it
-    /// does.
+    /// Syncs the state on disk after all queued work, and returns whether that succeeded.
     pub(super) async fn sync(&self) -> bool {
         let (done, is_done) = oneshot::channel();
         self.push(vec![Work::Sync { done }]);
@@ -248,8 +247,8 @@ impl Slot {
         std::mem::take(&mut lock(&self.waiting).reads)
     }
 
-    /// The driver has taken what it could; whether something is left. If not, it wants to be told
-    /// again.
+    /// Called when the driver has taken what it could. Returns whether work is left. If none is,
+    /// the next caller must notify the driver again.
     pub(super) fn settle(&self) -> bool {
         let mut waiting = lock(&self.waiting);
         waiting.is_announced = !(waiting.commands.is_empty() && waiting.reads.is_empty());
@@ -282,13 +281,13 @@ impl Slot {
         self.queue.is_closed() || self.halted.get().is_some()
     }
 
-    /// The machine goes on no more.
+    /// Halts the machine permanently.
     pub(crate) fn halt(&self, reason: &str) {
         let _only_once = self.halted.set(reason.to_owned());
         self.changed.notify(usize::MAX);
     }
 
-    /// The node is over: nobody will do what waits.
+    /// Fails all waiting work, because the node has ended.
     pub(crate) fn close(&self) {
         self.queue.close();
         drop(std::mem::take(&mut *lock(&self.waiting)));

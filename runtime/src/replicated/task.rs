@@ -70,7 +70,7 @@ pub(super) struct Task<M> {
     committed: LogIndex,
 }
 
-/// What comes of a batch of work, once the state is unlocked.
+/// The results of a batch of work, delivered once the state is unlocked.
 #[derive(Default)]
 pub(super) struct Results {
     replies: Vec<(Vec<CommandWaiter>, Result<Payload, Error>)>,
@@ -244,7 +244,8 @@ impl<M: StateMachine> Task<M> {
         }
     }
 
-    /// Nobody is told of what a restart could forget while the log has it no more.
+    /// Commits a state on disk before callers get their replies, so that a restart cannot lose
+    /// effects that the log no longer holds.
     fn commit(&mut self, replica: &mut Replica<M>, applied: LogIndex) -> Result<(), ReplicaError> {
         match &self.storage.on_disk {
             Some(on_disk) if applied > self.committed => {

@@ -7,9 +7,9 @@
 //! later. n2 opens the state as of entry 950. n4 pulls it part by part into a file, restores it,
 //! and applies its log from entry 951 on.
 //!
-//! * I1. The log goes only where the disks of a majority of the voters hold its effect. So what was
-//!   acknowledged survives the loss of any minority, although a node counts as a voter while it
-//!   fetches.
+//! * I1. The log is compacted only when the disks of a majority of the voters hold its effect. So
+//!   what was acknowledged survives the loss of any minority, although a node counts as a voter
+//!   while it fetches.
 //! * I2. A state is taken as a whole or not at all, and from voters only, whom Raft trusts anyway.
 //! * I3. Another node has one request at a time here, and pulls each part. So what it can take up
 //!   is bounded.
@@ -51,7 +51,7 @@ const PART_BYTES: usize = 256 << 10;
 const PART_OVERHEAD: usize = 64;
 /// A node is reached within this time.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);
-/// A host may be so far behind the log ...
+/// A host may take this long to catch up with the log ...
 const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// ... and may take this long to copy a large state before its first part is there.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -139,7 +139,7 @@ async fn ready<S: Runtime>(
     confirmed.ok().map(|()| slot)
 }
 
-/// Gives a state away, at the pace of the node that wants it.
+/// Sends a state, at the pace of the node that fetches it.
 async fn give<S: Runtime>(
     context: &NodeContext<S>,
     peer: &Arc<Peer>,
@@ -203,7 +203,7 @@ fn refuse(peer: &Peer, ticket: u64) {
     answer_at_once(peer, ticket, Answer::No);
 }
 
-/// Answers in a class that bulk transfers do not fill.
+/// Answers at a priority that bulk transfers do not fill.
 fn answer_at_once(peer: &Peer, ticket: u64, answer: Answer) {
     let body = body_of(&Message::Answer { ticket, answer });
     let _connection_is_stuck = peer.send_service(Priority::High, &body);

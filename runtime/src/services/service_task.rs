@@ -91,9 +91,8 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
     }
 }
 
-/// Has other nodes answer for the sessions that this one answers for; one that drains also gives
-/// the copies away that it keeps. `progress` is called with the status before each round. Ends
-/// early when the node stops.
+/// Moves the sessions that this node owns to other nodes. A draining node also moves its backup
+/// copies. `progress` is called with the status before each round. Ends early when the node stops.
 pub(crate) async fn hand_over<S: Runtime>(
     context: &NodeContext<S>,
     mut progress: impl FnMut(&sessions::Status) + Send,
@@ -111,7 +110,7 @@ pub(crate) async fn hand_over<S: Runtime>(
     }
 }
 
-/// The same, as long as this node drains. False when that ended first.
+/// Hands sessions over while this node drains. Returns false if the drain ends first.
 pub(crate) async fn hand_over_to_stop<S: Runtime>(context: &NodeContext<S>) -> bool {
     let done = async {
         hand_over(context, |_| {}).await;
@@ -334,7 +333,7 @@ impl<S: Runtime> Task<S> {
         }
     }
 
-    /// Has the log decide about transactions.
+    /// Proposes a transaction command to the control log.
     fn decide(&self, command: TransactionCommand) {
         let logged = Logged::Transactions(command.clone());
         self.propose(logged, move |answer| {
@@ -381,7 +380,7 @@ impl<S: Runtime> Task<S> {
         });
     }
 
-    /// The host finishes a transaction, however often it takes.
+    /// The host finishes a transaction, with as many retries as it needs.
     fn finish(&self, transaction: TransactionId, commits: bool) {
         let context = self.context.clone();
         self.context.spawn(async move {

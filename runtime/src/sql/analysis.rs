@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use sqlparser::dialect::{self, Dialect};
 
-/// Longest statement, in bytes.
+/// The length of the longest statement that is analysed, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 256 * 1024;
 
-/// The language of the statements.
+/// The SQL dialect in which statements are parsed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum SqlDialect {
-    /// What most databases understand.
+    /// The syntax that most databases accept.
     #[default]
     Generic,
     /// PostgreSQL.
@@ -38,9 +38,9 @@ impl SqlDialect {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Tables {
-    /// Those that it only reads.
+    /// The tables that the statement only reads.
     pub read: BTreeSet<String>,
-    /// Those that it changes or locks.
+    /// The tables that the statement changes or locks.
     pub write: BTreeSet<String>,
 }
 
@@ -51,25 +51,25 @@ pub type Analysis = Result<Tables, Unknown>;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unknown {
-    /// It is longer than [`STATEMENT_BYTES_MAX`].
+    /// The statement is longer than [`STATEMENT_BYTES_MAX`].
     #[error("it has {len} bytes, at most {STATEMENT_BYTES_MAX} are analysed")]
     TooLong {
-        /// Its length.
+        /// The statement's length, in bytes.
         len: usize,
     },
-    /// It has more parts, or deeper nested ones, than are analysed.
+    /// The statement has too many tokens or too much nesting to be analysed.
     #[error("it is too complex")]
     TooComplex,
-    /// Databases read it in different ways.
+    /// Databases or their settings differ in how they parse the statement.
     #[error("{0} means different things to different databases")]
     Ambiguous(&'static str),
-    /// It is not understood.
+    /// The statement cannot be parsed.
     #[error("it is not understood: {0}")]
     Syntax(String),
-    /// It calls a function that may change something.
+    /// The statement calls a function that may have side effects.
     #[error("the function {0} may change something")]
     Function(String),
-    /// It does something else than to read and change tables.
+    /// The statement does something other than read and write tables.
     #[error("{0}")]
     Other(&'static str),
 }

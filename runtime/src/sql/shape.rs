@@ -1,6 +1,6 @@
-//! The shape of a statement: the same statement with the least literals, without comments, and
-//! with lists of literals as long as one. It has the same tables, and all statements that a program
-//! makes of one template share it.
+//! The shape of a statement: the same statement with placeholder literals, without comments, and
+//! with each list of literals cut to one item. It has the same tables, and all statements that a
+//! program makes of one template share it.
 //!
 //! ```text
 //! INSERT INTO t (a, b) VALUES (1, 'x'), (2, 'it''s') -- two

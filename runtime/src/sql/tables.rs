@@ -1,7 +1,7 @@
 //! Walks the tree of a statement and collects its tables.
 //!
-//! What a `WITH` names is no table, but only where the name is visible: not in its own body, unless
-//! that is recursive, and not in what stands before it.
+//! A name defined by `WITH` is not a table, but only where the name is visible: not in its own
+//! body, unless that is recursive, and not in what stands before it.
 //!
 //! ```sql
 //! WITH users AS (SELECT * FROM users WHERE active) SELECT * FROM users   -- reads the table users

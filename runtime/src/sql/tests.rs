@@ -259,7 +259,7 @@ fn statements_of_sqlite() {
 }
 
 #[test]
-fn what_is_not_sure_is_unknown() {
+fn statements_with_uncertain_tables_are_unknown() {
     let unknown = [
         (PostgreSql, "select bill(7)"),
         (PostgreSql, "select nextval('s')"),

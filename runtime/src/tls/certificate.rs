@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::holder::{self, NameProblem};
 use crate::identity::{self, IdentityError};
 
-/// What a certificate says, to show it to a person. Nothing of it is verified:
+/// The fields of a certificate, for display. They are not verified:
 /// [`Identity::load`](crate::Identity::load) does that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -17,16 +17,16 @@ pub struct Certificate {
     pub names: Vec<String>,
     /// Its serial number in hex, as [`Identity::revoke`](crate::Identity::revoke) takes it.
     pub serial: String,
-    /// Peers refuse it before.
+    /// The start of its validity. Peers refuse it before this time.
     pub valid_from: SystemTime,
-    /// Peers refuse it afterwards.
+    /// The end of its validity. Peers refuse it after this time.
     pub valid_until: SystemTime,
-    /// Its bytes, of which a fingerprint is the hash.
+    /// Its DER encoding. A fingerprint is a hash of these bytes.
     pub der: Vec<u8>,
 }
 
 impl Certificate {
-    /// What the certificates of a PEM file say, in their order. Blocks.
+    /// Reads the certificates of a PEM file, in order. Blocks.
     ///
     /// # Errors
     /// [`IdentityError`] names the file.
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_certificate_reads_as_nothing() {
+    fn truncated_der_has_no_validity_and_damaged_der_does_not_panic() {
         let certificate = made(&[1], 2030, 1, 1);
         for len in 0..60 {
             assert_eq!(validity(&certificate[..len]), None);

@@ -23,7 +23,7 @@ use super::certificate;
 use crate::holder::{Holder, NameProblem, Subject, subject_of};
 use crate::identity::{Admission, Identity};
 
-/// A certificate that our authorities vouch for, and that still names nobody of our cluster.
+/// A certificate that our authorities vouch for, but whose name is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NameRefused {
     #[error(transparent)]
@@ -36,7 +36,7 @@ pub(crate) enum NameRefused {
     Revoked { holder: Holder, serial: String },
 }
 
-/// The rule.
+/// Verifies a peer's certificate chain and name, on both sides of a connection.
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
     cluster: ClusterId,

@@ -9,25 +9,25 @@ pub struct WriteBuffer {
 }
 
 impl WriteBuffer {
-    /// What is to be sent.
+    /// Returns the bytes to send.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 
-    /// How much that is.
+    /// Returns the number of bytes to send.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Nothing is to be sent.
+    /// Returns whether there is nothing to send.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// All of it is sent.
+    /// Empties the buffer, after its bytes were sent.
     pub fn clear(&mut self) {
         self.len = 0;
     }

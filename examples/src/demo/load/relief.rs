@@ -19,7 +19,7 @@ const SLOW: Duration = Duration::from_millis(50);
 const CLIENTS: usize = 8;
 /// How often the shares are looked at.
 const WINDOW: Duration = Duration::from_millis(100);
-/// So many windows in a row must show it: one may by chance.
+/// The number of consecutive windows that must show the relief. A single one could be chance.
 const WINDOWS: u32 = 3;
 /// The slow node must have less than half of its fair share after this time.
 const RELIEVED_MAX: Duration = Duration::from_secs(1);

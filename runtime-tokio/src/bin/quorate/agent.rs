@@ -1,5 +1,5 @@
-//! `quorate agent`: a node for programs that know nothing of clusters. Where it comes to hold a
-//! role, one command starts the program; where it loses the role, another stops it (docs/agent.md).
+//! `quorate agent`: a node for programs that know nothing of clusters. When the node acquires a
+//! role, one command starts the program; when it loses the role, another stops it (docs/agent.md).
 //!
 //! Roles are exclusive. The node that loses one gives it back when the program has stopped. If that
 //! node is cut off or dies, the role moves when its lease is over; so a program is stopped
@@ -30,7 +30,7 @@ use crate::output::{Report, Result};
 
 /// The file in the home directory of the node.
 const FILE: &str = "agent.toml";
-/// From a command that failed to its next try.
+/// The pause before a failed command is retried.
 const AGAIN: Duration = Duration::from_secs(1);
 /// How long programs may take to stop when the agent is told to end.
 const DRAIN: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ pub(crate) struct Options {
 struct Settings {
     /// Where this node listens.
     listen: SocketAddr,
-    /// Where others do.
+    /// The addresses of other nodes to join through.
     #[serde(default)]
     join: Vec<SocketAddr>,
     roles: BTreeMap<String, Hooks>,
@@ -61,10 +61,10 @@ struct Settings {
 struct Hooks {
     acquired: Vec<String>,
     lost: Vec<String>,
-    /// Stops the program for certain, where the second one takes longer than it may.
+    /// Stops the program for certain, if `lost` takes longer than `stops_within`.
     #[serde(default)]
     kill: Vec<String>,
-    /// How long the second one may take.
+    /// How long `lost` may take.
     #[serde(default = "one_second", deserialize_with = "time")]
     stops_within: Duration,
 }
@@ -142,7 +142,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     let drained = manager.drain(DRAIN).await;
     manager.shutdown().await;
     programs.join_all().await;
-    // Without a majority nobody takes the roles over: the programs have stopped all the same.
+    // Without a majority nobody takes the roles over: the programs have still stopped.
     if let Err(error) = drained {
         say(io::stderr(), &format!("not drained: {error}"));
     }
@@ -293,7 +293,7 @@ fn say(mut to: impl Write, line: &str) {
     let _nobody_reads = writeln!(to, "{line}");
 }
 
-/// Tells systemd how the agent stands, if that has started it.
+/// Reports the agent's state to systemd, if systemd started it.
 fn tell_supervisor(state: &str) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")
         && let Ok(own) = UnixDatagram::unbound()

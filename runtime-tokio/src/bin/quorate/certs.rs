@@ -39,7 +39,7 @@ const CA_KEY_FILE: &str = "ca.key";
 /// The holder in the CA's own name.
 const CA: &str = "ca";
 const CA_DAYS: u32 = 3650;
-/// Of more nodes, the others join: more voters make every write slower.
+/// The maximum number of initial voters. Further nodes only join: more voters slow every write.
 const BOOTSTRAP_VOTERS_MAX: u64 = 5;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -95,7 +95,7 @@ struct Validity {
     days: u32,
 }
 
-/// Does what was asked for and says what came of it.
+/// Runs the subcommand and returns the text to print.
 pub(crate) fn run(options: &Options) -> Result<String> {
     let out = options.out.as_path();
     match &options.command {
@@ -368,7 +368,7 @@ fn make_home(
     }
 }
 
-/// Says no before anything is written, so that nothing is left half done.
+/// Fails if a holder's directory exists. This runs before any write, so nothing is left half done.
 fn refuse_existing(out: &Path, holders: &[Holder]) -> Result<()> {
     let mut homes = holders.iter().map(|holder| out.join(holder.to_string()));
     match homes.find(|home| home.exists()) {
@@ -402,7 +402,7 @@ fn read(file: &Path) -> Result<String> {
     text.map_err(|error| format!("cannot read {}: {error}", file.display()).into())
 }
 
-/// Who has a directory here.
+/// Returns the holders that have a directory in `out`.
 fn holders_in(out: &Path) -> Result<BTreeSet<Holder>> {
     let failed = |error| format!("cannot read {}: {error}", out.display());
     let mut holders = BTreeSet::new();

@@ -126,7 +126,7 @@ impl Target {
         self.connect_to([self.node]).await
     }
 
-    /// The same operator, at other nodes.
+    /// Connects to other nodes with the same identity.
     pub(crate) async fn connect_to(
         &self,
         addresses: impl IntoIterator<Item = SocketAddr>,
@@ -354,7 +354,7 @@ pub(crate) async fn transactions(target: &Target) -> Result<Report> {
     ))
 }
 
-/// Has the cluster decide something. Returns its entry in the log.
+/// Proposes a command and returns its log index.
 pub(crate) async fn decide(client: &Client, command: control::Command) -> Result<LogIndex> {
     let applied = client.propose(command).await?;
     applied.outcome.map_err(CallError::NotDecided)?;

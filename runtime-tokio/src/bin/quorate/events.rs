@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::cluster::{Target, cluster, decide, duration, node};
 use crate::output::{Format, Report, Result};
 
-/// How often a node is asked for news.
+/// How often a node is polled for events.
 const INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Args)]
@@ -123,7 +123,7 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
         return Err(format!("{} does not answer: see to it first", suspect.node).into());
     }
     members.retain(|it| it.state == State::Alive);
-    // The node that is asked restarts, too; then another one tells.
+    // The node that is asked restarts, too; another node then reports the progress.
     let addresses: Vec<SocketAddr> = members.iter().map(|it| it.address).collect();
     let client = options.target.connect_to(addresses).await?;
     let unknown = |node: &&NodeId| members.iter().all(|it| it.node != **node);

@@ -52,7 +52,7 @@ pub(in crate::link) fn serve<S: Runtime>(
         let _connection_gone = reply.refuse(&Answered::Forbidden(reason.to_string()));
         return context.refuse(connection.address(), reason);
     }
-    // Of a later version: dropping the reply says that there is no answer.
+    // The request is of a later version. Dropping the reply says that there is no answer.
     let Some(asked) = asked else {
         return;
     };
@@ -90,7 +90,7 @@ impl Asked {
         holder: &Holder,
     ) -> Result<(), PeerRefusal> {
         match self {
-            // A host checks what it is asked for its states; a plain command would pass it by.
+            // The host validates commands for its states; a plain proposal would bypass that check.
             Asked::Command(Command::Propose {
                 command: control::Command::Machine(_),
                 ..

@@ -1,4 +1,4 @@
-//! The streams to and from a peer. Of a session that is over none is touched.
+//! The streams to and from a peer. Streams of an ended session are left alone.
 
 use std::fmt;
 
@@ -49,7 +49,7 @@ impl Peer {
         Ok(taken)
     }
 
-    /// Ends a stream; tells when the other host has read all of it, or that it did not want to.
+    /// Ends a stream; tells when the other host has read all of it, or has refused it.
     pub(crate) fn finish_stream(
         &self,
         stream: StreamId,
@@ -63,7 +63,7 @@ impl Peer {
         Ok(outcome)
     }
 
-    /// Gives a stream up.
+    /// Aborts a stream.
     pub(crate) fn abort_stream(&self, stream: StreamId) -> Result<(), SubmitError> {
         let mut state = self.lock_of(stream.generation)?;
         let now = self.now();
@@ -82,8 +82,9 @@ impl Peer {
         }
     }
 
-    /// The host wants no more of a stream, nor `unread`, nor a piece that costs so much. One that
-    /// was read to its end is none any more: its number may be another's.
+    /// Refuses a stream that the host has dropped. Returns the credit for the pieces in `unread`
+    /// and for the partly read piece, `cost`. A stream that has ended with nothing unread is left
+    /// alone, because its number may already belong to another stream.
     pub(crate) fn refuse_stream(&self, stream: StreamId, cost: usize, unread: &Receiver<Chunk>) {
         let Ok(mut state) = self.lock_of(stream.generation) else {
             return;

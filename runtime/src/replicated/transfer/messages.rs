@@ -1,4 +1,4 @@
-//! What nodes tell each other about large states, and what of it is under way.
+//! The messages for transferring large states, and the transfers in progress.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::replicated::slot::lock;
 
-/// First byte of such a message, among those of the machines beside the node.
+/// First byte of such a message, among those of the services.
 pub(crate) const STATES: u8 = 2;
 /// Parts that a node asks for before it has the first of them.
 pub(super) const PARTS_IN_FLIGHT: usize = 4;
