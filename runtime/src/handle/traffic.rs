@@ -191,9 +191,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// done all the same.
     ///
     /// # Errors
-    /// The request was not done after [`Error::Unreachable`] (no connection within `timeout`),
-    /// [`Error::Backlog`] (no room to send it) and [`Error::PeerBusy`]. It may have been done after
-    /// [`Error::Timeout`], [`Error::Unanswered`] and [`Error::Disconnected`], which comes as soon
+    /// Certainly not done: [`Error::Unreachable`] (no connection within `timeout`),
+    /// [`Error::Backlog`] (no room to send it), [`Error::PeerBusy`]. Perhaps done:
+    /// [`Error::Timeout`], [`Error::Unanswered`], and [`Error::Disconnected`], which comes as soon
     /// as `target` is declared dead.
     pub async fn request(
         &self,

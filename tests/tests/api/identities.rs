@@ -168,16 +168,22 @@ async fn operator_changes_voters_and_the_leader<S: Runtime>() {
     }
 }
 
+/// Starts n1 with the identity in its home directory, so that it reloads those files.
+async fn started_from_files<S: Runtime>(test_cluster: &TestCluster) -> ClusterNetworkManager<S> {
+    let home = test_cluster.home(1);
+    let certificates = test_cluster.authority.certificates(1, CLUSTER);
+    certificates.write(&home).expect("there is room");
+    let builder = ClusterNetworkManager::<S>::builder(([127, 0, 0, 1], 0).into()).home(&home);
+    let node = builder.voters([NodeId(1)]).build().await.expect("a node");
+    node.start().await.expect("it starts");
+    node
+}
+
 async fn revoked_client_is_cut_off_without_a_restart<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let home = test_cluster.home(1);
-    let certificates = test_cluster.authority.certificates(1, CLUSTER);
-    certificates.write(&home).expect("there is room");
-    let listen = ([127, 0, 0, 1], 0).into();
-    let builder = ClusterNetworkManager::<S>::builder(listen).home(&home);
-    let node = builder.voters([NodeId(1)]).build().await.expect("a node");
-    node.start().await.expect("it starts");
+    let node = started_from_files::<S>(&test_cluster).await;
 
     let names = [format!("client-billing.{CLUSTER}.quorate")];
     let certificates = test_cluster.authority.certificates_for(&names);
@@ -204,11 +210,7 @@ async fn allow_only_and_operators_may_take_effect_without_a_restart<S: Runtime>(
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let home = test_cluster.home(1);
-    let certificates = test_cluster.authority.certificates(1, CLUSTER);
-    certificates.write(&home).expect("there is room");
-    let builder = ClusterNetworkManager::<S>::builder(([127, 0, 0, 1], 0).into()).home(&home);
-    let node = builder.voters([NodeId(1)]).build().await.expect("a node");
-    node.start().await.expect("it starts");
+    let node = started_from_files::<S>(&test_cluster).await;
     let anna = connect(&test_cluster, "operator-anna", &node).await;
     let _ben = connect(&test_cluster, "operator-ben", &node).await;
     anna.backup().await.expect("allowed");
