@@ -17,45 +17,28 @@ use crate::time::Time;
 
 impl Membership {
     /// The control log has changed the set of removed nodes.
-    pub(super) fn on_removed(
-        &mut self,
-        now: Time,
-        mut removed: BTreeSet<NodeId>,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_removed(&mut self, now: Time, mut removed: BTreeSet<NodeId>) {
         // The removal of this node itself is handled by its host.
         removed.remove(&self.me.node);
         let new: Vec<NodeId> = removed.difference(&self.removed).copied().collect();
         self.removed = removed;
         for node in new {
             self.rejoin.forget_seeds_of(node);
-            self.mark_left(now, node, out);
+            self.declare(now, node, State::Left, None);
         }
     }
 
     /// The control log has changed the feature level in force.
-    pub(super) fn on_level(&mut self, now: Time, level: Level, out: &mut Vec<Output>) {
+    pub(super) fn on_level(&mut self, now: Time, level: Level) {
         self.level = level;
-        let others = self.table.members().filter(|member| member.state.is_live());
-        let incompatible: Vec<(NodeId, Incompatible)> = others
+        let live = self.table.members().filter(|member| member.state.is_live());
+        let incompatible: Vec<(NodeId, Incompatible)> = live
             .filter_map(|member| Some((member.node, member.levels.incompatibility_with(level)?)))
             .collect();
         for (node, incompatible) in incompatible {
-            self.mark_left(now, node, out);
-            out.push(Output::Incompatible { node, incompatible });
+            self.declare(now, node, State::Left, None);
+            self.out.push(Output::Incompatible { node, incompatible });
         }
-    }
-
-    fn mark_left(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
-        let Some(believed) = self.table.update(node) else {
-            return;
-        };
-        let update = Update {
-            state: State::Left,
-            evidence: None,
-            ..believed
-        };
-        self.learn(now, self.me.node, update, out);
     }
 
     /// Whether an update about a node must be ignored (I1, I4).
@@ -72,15 +55,11 @@ impl Membership {
     }
 
     /// A member rejects us. Each reason is reported once, however many members repeat it.
-    pub(super) fn on_join_rejected(&mut self, from: NodeId, reason: Reason, out: &mut Vec<Output>) {
-        out.push(Output::Rejected { by: from });
-        if self.rejected != Some(reason) {
-            self.rejected = Some(reason);
-            out.push(Output::Note(Notice::JoinRejected { by: from, reason }));
+    pub(super) fn on_join_rejected(&mut self, from: NodeId, reason: Reason) {
+        self.out.push(Output::Rejected { by: from });
+        if self.rejected.replace(reason) != Some(reason) {
+            self.note(Notice::JoinRejected { by: from, reason });
         }
-        if self.join_timer.is_set() {
-            self.join_timer.stop();
-            out.push(Output::Joined(JoinOutcome::Rejected(reason)));
-        }
+        self.end_join(JoinOutcome::Rejected(reason));
     }
 }

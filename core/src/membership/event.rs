@@ -14,33 +14,33 @@ pub enum MemberEvent {
     Joined(Member),
     /// It is suspected.
     Suspected {
-        /// Who.
+        /// The suspected boot.
         peer: Peer,
-        /// By whom.
+        /// The accuser and the confirmers.
         evidence: Evidence,
     },
     /// It is alive after all.
     Refuted {
-        /// Who.
+        /// The boot that refuted.
         peer: Peer,
     },
     /// It is declared dead.
     Died {
-        /// Who.
+        /// The dead boot.
         peer: Peer,
-        /// By whom.
+        /// The accuser and the confirmers.
         evidence: Evidence,
     },
     /// It left by itself, or a newer boot of it was seen.
     Left {
-        /// Who.
+        /// The boot that ended.
         peer: Peer,
     },
     /// It listens elsewhere now.
     Moved {
-        /// Who.
+        /// The boot that moved.
         peer: Peer,
-        /// Where.
+        /// Its new address.
         address: SocketAddr,
     },
 }
@@ -77,9 +77,9 @@ pub enum Notice {
     },
     /// A member does not let us in.
     JoinRejected {
-        /// Which.
+        /// The member that rejects this node.
         by: NodeId,
-        /// Why not.
+        /// Why it does.
         reason: Reason,
     },
     /// A message broke a rule; it was ignored.

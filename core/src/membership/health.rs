@@ -23,7 +23,7 @@ pub(super) struct Health {
 pub(super) const REACHED_BY_RELAYS_ONLY: u32 = 2;
 
 impl Health {
-    /// Well. With `score_max` 0 it always is.
+    /// A healthy score. With `score_max` 0 it stays healthy.
     pub(super) fn new(score_max: u32) -> Health {
         Health {
             score: 0,

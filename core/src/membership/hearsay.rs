@@ -24,8 +24,8 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::message::{Message, Ping, State, Update};
-use super::{Membership, Output};
+use super::Membership;
+use super::message::{State, Update};
 use crate::id::NodeId;
 use crate::time::Time;
 
@@ -79,11 +79,9 @@ impl Hearsay {
     /// members, which must not add up over restarts. So a small cluster gets only as much as keeps
     /// its live members within [`LARGE_LIST`].
     fn room_for_seed_list(&self) -> usize {
-        match self.from_seed > LARGE_LIST {
-            true => self.from_seed,
-            false => self
-                .from_seed
-                .min(LARGE_LIST - 2 * SMALL_CLUSTER - LIVE_MAX),
+        match self.from_seed {
+            count @ ..=LARGE_LIST => count.min(LARGE_LIST - 2 * SMALL_CLUSTER - LIVE_MAX),
+            count => count,
         }
     }
 }
@@ -122,19 +120,13 @@ impl Membership {
     }
 
     /// Whether to take an update that `from` reports, and that supersedes what the table holds.
-    pub(super) fn admit_hearsay(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        update: &Update,
-        out: &mut Vec<Output>,
-    ) -> bool {
+    pub(super) fn admit_hearsay(&mut self, now: Time, from: NodeId, update: &Update) -> bool {
         let (node, is_live) = (update.node, update.state.is_live());
-        let known = self.table.known(node);
-        let is_revived = known.is_some_and(|it| is_live && !it.state.is_live());
+        let known = self.table.state(node);
+        let is_revived = is_live && known.is_some_and(|state| !state.is_live());
         let adds_hearsay = known.is_none() || is_revived && self.table.is_hearsay(node);
-        let exists = from == node || self.rejoin.links.contains(node);
-        let is_large = self.rejoin.links.len() > CONNECTIONS_MAX;
+        let exists = from == node || self.links.contains(node);
+        let is_large = self.links.len() > CONNECTIONS_MAX;
         if !adds_hearsay || exists || is_large || mutant!(TakesAllHearsay) {
             return true;
         }
@@ -142,7 +134,7 @@ impl Membership {
         let is_seed = self.joining_through == Some(from) && self.rejoin.is_seed(from);
         if !is_seed && !self.take_room(now, update.state, is_revived) {
             self.stats.hearsay_ignored += 1;
-            self.verify_hearsay(out);
+            self.verify_hearsay();
             return false;
         }
         let hearsay = &mut self.hearsay;
@@ -155,19 +147,18 @@ impl Membership {
 
     /// Pings members that take up the room. Probes and gossip alone would need seconds to reach
     /// them, and a large cluster half a minute to start.
-    fn verify_hearsay(&mut self, out: &mut Vec<Output>) {
+    fn verify_hearsay(&mut self) {
         for node in core::mem::take(&mut self.hearsay.unverified) {
             if self.table.is_hearsay(node) {
                 let probe = self.prober.next_number();
-                let updates = self.table.update(self.me.node).into_iter().collect();
-                self.send(node, Message::Ping(Ping { probe, updates }), out);
+                self.send_ping(node, probe, self.own_update());
             }
         }
     }
 
     /// Counts one more member in this state, unless that exceeds a bound.
     fn take_room(&mut self, now: Time, state: State, is_revived: bool) -> bool {
-        let (hearsay, connections) = (&mut self.hearsay, self.rejoin.links.len());
+        let (hearsay, connections) = (&mut self.hearsay, self.links.len());
         hearsay.expire_contacts(now, self.config.probe_interval);
         let more = connections + hearsay.growth();
         let live_max = LIVE_MAX + more + hearsay.room_for_seed_list();

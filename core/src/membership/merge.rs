@@ -16,7 +16,7 @@
 //! 3. Node 1 reports node 5 itself dead, with confirmations. Node 5 refutes that, by I3.
 //!
 //! The word of others does not end the boot of a member that this node is connected with and that
-//! answers: roles and votes would follow, and one liar can name any number of witnesses. An
+//! answers: roles and votes would follow, and one liar can name any number of confirmers. An
 //! example: node 5 lies that node 2 has left, or runs in a newer boot. Node 1 notes that, and
 //! believes it when its connection to node 2 ends. Node 5 lies that node 2 is dead. Node 1 suspects
 //! node 2, asks it, and gets an answer (`suspicion`). Node 2 itself is believed at once.
@@ -42,8 +42,8 @@ use crate::time::Time;
 /// Members that must confirm a failure independently before a third one believes it.
 const CONFIRMATIONS_NEEDED: usize = 2;
 
-/// This many members at most must tell a node that it has run in a later boot.
-const LATER_BOOT_TELLERS_MAX: usize = 5;
+/// At most this many members must report to a node that it has run in a later boot.
+const LATER_BOOT_REPORTS_MAX: usize = 5;
 /// They must do so within this many probe periods.
 const LATER_BOOT_PERIODS: u32 = 60;
 
@@ -60,8 +60,8 @@ const REFUTATIONS_LEAP_MAX: u64 = 1 << 16;
 const BOOT_MAX: u64 = CLOCK_BOOT_MAX + CLOCK_BOOT_MAX / 2;
 /// Live members among which one is looked for that can make room.
 const ROOM_SAMPLE: usize = 8;
-/// The connection to a boot that is over ends within as many probe periods. What was said earlier
-/// was no news but a lie.
+/// The connection to a boot that is over ends within this many probe periods. An older report of
+/// its end was false.
 const POSTPONED_PERIODS: u32 = 30;
 
 /// True when the belief `new` overrides `old`.
@@ -84,108 +84,66 @@ fn is_possible_leap(from: Incarnation, to: Incarnation) -> bool {
     can_start && refutations <= REFUTATIONS_LEAP_MAX
 }
 
-/// Full syncs repeat deaths declared on the other side of a partition. Such a death counts here
-/// only as a suspicion, which the member can still refute. The death of another boot counts as it
-/// is.
-fn weakened(mut update: Update, known: Option<Known>) -> Update {
-    let same_boot = known.is_some_and(|member| {
-        member.state.is_live() && member.incarnation.boot() == update.incarnation.boot()
-    });
-    if same_boot && update.state == State::Dead {
-        update.state = State::Suspect;
-    }
-    update
-}
-
 impl Membership {
     /// Takes piggybacked and gossiped updates. True when the sender holds a belief about us that it
     /// must correct.
-    pub(super) fn merge(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        updates: Vec<Update>,
-        out: &mut Vec<Output>,
-    ) -> bool {
+    pub(super) fn merge(&mut self, now: Time, from: NodeId, updates: Vec<Update>) -> bool {
         let mut about_me = false;
         let mut full = false;
         for update in updates {
             if update.node == self.me.node {
-                about_me |= self.on_update_about_me(now, from, &update, out);
+                about_me |= self.on_update_about_me(now, from, &update);
             } else {
-                full |= !self.learn(now, from, update, out);
+                full |= !self.learn(now, from, update);
             }
         }
         if full {
-            self.report(from, PeerFault::TooManyMembers, out);
+            self.report(from, PeerFault::TooManyMembers);
         }
         about_me
     }
 
-    /// Takes a page of a full exchange.
-    pub(super) fn merge_exchange(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        updates: Vec<Update>,
-        out: &mut Vec<Output>,
-    ) -> bool {
-        let soften = |update: Update| {
-            // Updates about this node are taken as they are.
-            let known = self
-                .table
-                .known(update.node)
-                .filter(|m| m.node != self.me.node);
-            weakened(update, known)
-        };
-        let softened = updates.into_iter().map(soften).collect();
-        self.merge(now, from, softened, out)
-    }
-
     /// Merges one update about another node; false when there is no room for it.
-    pub(super) fn learn(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        update: Update,
-        out: &mut Vec<Output>,
-    ) -> bool {
+    pub(super) fn learn(&mut self, now: Time, from: NodeId, mut update: Update) -> bool {
         if self.is_excluded(&update) {
             return true;
         }
-        if from != self.me.node && !self.is_reachable(now, from, &update) {
-            self.report(from, PeerFault::IncarnationLeap, out);
+        let (node, known) = (update.node, self.table.known(update.node));
+        if from != self.me.node && !self.is_reachable(now, from, &update, known) {
+            self.report(from, PeerFault::IncarnationLeap);
             return true;
         }
-        let (node, is_death) = (update.node, update.state == State::Dead);
-        let is_declared_dead = is_death && self.is_confirmed(&update);
-        let Some(update) = self.as_connected(now, from, update) else {
-            return true;
-        };
-        let update = self.as_confirmed(from, update);
-        let received = (update.incarnation, update.state);
-        let Some(known) = self.table.known(update.node) else {
-            if from == update.node && !self.table.has_room(from) {
-                self.make_room(now, out);
-            } else if !self.admit_hearsay(now, from, &update, out) {
+        let is_declared_dead = update.state == State::Dead && self.is_confirmed(&update, known);
+        if let Some(known) = known.filter(|it| self.is_contradicted(now, from, &update, it)) {
+            // The end of its boot waits for the connection to end. Its death is an accusation,
+            // which it can refute.
+            if known.peer() != update.peer() || update.state == State::Left {
+                self.postponed.insert(node, (now, from, update));
                 return true;
             }
-            let room = self.table.has_room(update.node);
+            update.state = State::Suspect;
+        }
+        self.weaken_unconfirmed(from, &mut update, known);
+        let Some(known) = known else {
+            if from == node && !self.table.has_room() {
+                self.make_room(now);
+            } else if !self.admit_hearsay(now, from, &update) {
+                return true;
+            }
+            let room = self.table.has_room();
             if room {
-                self.adopt(now, from, None, update, out);
-                if self.rejoin.links.contains(node) {
+                self.adopt(now, from, None, update);
+                if self.links.contains(node) {
                     self.on_contact(now, node);
                 }
             }
             return room;
         };
+        let received = (update.incarnation, update.state);
         let held = (known.incarnation, known.state);
-        let is_lenient = mutant!(OldAliveResurrects)
-            && (received.0, received.1) == (held.0, State::Alive)
-            && held != received;
-        let is_taken_back = received == (held.0, State::Alive)
-            && matches!(held.1, State::Suspect | State::Dead)
-            && self.is_unconfirmed(update.node);
+        let is_old_alive = received == (held.0, State::Alive) && held != received;
+        let is_lenient = is_old_alive && mutant!(OldAliveResurrects);
+        let is_taken_back = is_old_alive && held.1 != State::Left && self.is_unconfirmed(node);
         if is_taken_back {
             // The outstanding probe may have failed for the same reason.
             self.prober.restart(now);
@@ -196,13 +154,13 @@ impl Membership {
             && !is_possible_leap(received.0, held.0)
             && (received.0.boot() == held.0.boot() || !self.is_connected(node));
         if supersedes(received, held) || is_lenient || is_taken_back || is_corrected {
-            if known.state.is_live() || self.admit_hearsay(now, from, &update, out) {
-                self.adopt(now, from, Some(known), update, out);
+            if known.state.is_live() || self.admit_hearsay(now, from, &update) {
+                self.adopt(now, from, Some(known), update);
             }
         } else if received == held && update.state == State::Suspect {
-            self.confirm(update.node, update.evidence);
+            self.confirm(node, update.evidence);
         } else if received == held {
-            self.queue.on_received(update.node);
+            self.queue.on_received(node);
         }
         if is_declared_dead && received.0 >= held.0 {
             self.suspicions.on_declared_dead(node);
@@ -210,16 +168,35 @@ impl Membership {
         true
     }
 
+    /// This node's own verdict on the incarnation of a member that it knows.
+    pub(super) fn declare(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        state: State,
+        evidence: Option<Evidence>,
+    ) {
+        if let Some(mut update) = self.table.update(node) {
+            (update.state, update.evidence) = (state, evidence);
+            self.learn(now, self.me.node, update);
+        }
+    }
+
     /// Whether a node can have come to an incarnation since it was last heard of. Otherwise one lie
     /// would take it to the last incarnation, which nobody can refute. Of itself a node may say
     /// anything else: it may have had to rise above lies.
-    fn is_reachable(&mut self, now: Time, from: NodeId, update: &Update) -> bool {
+    fn is_reachable(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        update: &Update,
+        known: Option<Known>,
+    ) -> bool {
         let received = update.incarnation;
         if from == update.node || received.boot() >= BOOT_MAX {
             return received.boot() < BOOT_MAX;
         }
-        let known = self.table.known(update.node).map(|it| it.incarnation);
-        let last = known.unwrap_or_default();
+        let last = known.map(|it| it.incarnation).unwrap_or_default();
         let (starts, refutations) = leap(last, received);
         let is_possible = is_possible_leap(last, received);
         let is_usual = received <= last || starts.max(refutations) <= LEAP_USUAL;
@@ -234,120 +211,80 @@ impl Membership {
         is_due
     }
 
-    /// What is left of an update about a live member that is connected, unless it does not answer.
-    /// That it is dead is an accusation, which it can refute. That its boot is over waits for the
-    /// connection to end, unless the member says so itself.
-    fn as_connected(&mut self, now: Time, from: NodeId, mut update: Update) -> Option<Update> {
-        let is_own_word = from == update.node || from == self.me.node;
-        let is_own_word = is_own_word || mutant!(BelievesOthersOverAnswers);
-        let known = self.table.known(update.node).filter(|it| {
-            let is_newer = update.incarnation >= it.incarnation;
-            let answers = it.state == State::Alive || !self.suspicions.is_silent(now, it.node);
-            let is_connected =
-                self.rejoin.links.is_up(it.peer()) || self.lost_links.moment(&it.node).is_some();
-            is_newer && it.state.is_live() && answers && is_connected
-        });
-        let Some(known) = known.filter(|_| !is_own_word) else {
-            return Some(update);
-        };
-        let is_same_boot = known.incarnation.boot() == update.incarnation.boot();
-        if !is_same_boot || update.state == State::Left {
-            self.postponed.insert(update.node, (now, from, update));
-            return None;
+    /// Whether a third node reports the end of a live member that is connected and answers.
+    fn is_contradicted(&self, now: Time, from: NodeId, update: &Update, known: &Known) -> bool {
+        let is_own_word = from == known.node || from == self.me.node;
+        let is_end = !update.state.is_live() || update.peer() != known.peer();
+        let is_news = is_end && known.state.is_live() && update.incarnation >= known.incarnation;
+        if !is_news || is_own_word || mutant!(BelievesOthersOverAnswers) {
+            return false;
         }
-        update.state = update.state.min(State::Suspect);
-        Some(update)
+        let answers = known.state == State::Alive || !self.suspicions.is_silent(now, known.node);
+        answers && (self.links.is_up(known.peer()) || self.lost_links.moment(&known.node).is_some())
     }
 
     /// Connections have been gone for long enough: the word of others counts again.
-    pub(super) fn on_lost_link_timer(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn on_lost_link_timer(&mut self, now: Time) {
         while let Some(node) = self.lost_links.fire(now) {
             if !self.is_connected(node) {
-                self.learn_postponed(now, node, out);
+                self.learn_postponed(now, node);
             }
         }
     }
 
     /// Takes what waited for the end of a member's connection.
-    pub(super) fn learn_postponed(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
+    pub(super) fn learn_postponed(&mut self, now: Time, node: NodeId) {
         let span = self.config.probe_interval * POSTPONED_PERIODS;
         if let Some((since, from, update)) = self.postponed.remove(&node)
             && now.since(since) < span
         {
-            self.learn(now, from, update, out);
+            self.learn(now, from, update);
         }
-    }
-
-    /// Whether a connection to the boot of a member that this node knows is up.
-    #[must_use]
-    pub fn is_connected(&self, node: NodeId) -> bool {
-        let known = self.table.known(node);
-        known.is_some_and(|it| self.rejoin.links.is_up(it.peer()))
     }
 
     /// The table is full, perhaps of members that somebody has invented. A member without a
     /// connection to this node makes room for one that speaks for itself.
-    fn make_room(&mut self, now: Time, out: &mut Vec<Output>) {
-        let sample = self
-            .table
-            .live()
-            .sample(ROOM_SAMPLE, None, &mut self.random);
-        let members = sample.into_iter().filter_map(|it| self.table.known(it));
-        let mut unconnected = members.filter(|it| !self.rejoin.links.is_up(it.peer()));
-        let Some(believed) = unconnected.next().and_then(|it| self.table.update(it.node)) else {
-            return;
-        };
-        let (known, state) = (self.table.known(believed.node), State::Left);
-        let update = Update { state, ..believed };
-        self.adopt(now, self.me.node, known, update, out);
+    fn make_room(&mut self, now: Time) {
+        let mut sample = self.draw_live(ROOM_SAMPLE).into_iter();
+        let unconnected = sample.find(|node| !self.is_connected(*node));
+        if let Some(mut update) = unconnected.and_then(|node| self.table.update(node)) {
+            update.state = State::Left;
+            self.adopt(now, self.me.node, self.table.known(update.node), update);
+        }
     }
 
     /// A suspicion counts only with confirmations: the accuser may be the faulty node (Lifeguard
     /// §IV-B). Relays confirm each real failure, so an accuser without confirmations reached none
     /// of them. One accuser is enough only where relays send no negative answers. The suspect
     /// itself always gets the suspicion, and refutes it.
-    fn as_confirmed(&self, from: NodeId, mut update: Update) -> Update {
-        let believes = !self.config.lifeguard.dogpile;
+    fn weaken_unconfirmed(&self, from: NodeId, update: &mut Update, known: Option<Known>) {
         let accuses = matches!(update.state, State::Suspect | State::Dead);
-        if !accuses || from == self.me.node || believes {
-            return update;
+        let is_believed = from == self.me.node || !self.config.lifeguard.dogpile;
+        if !accuses || is_believed || self.is_confirmed(update, known) {
+            return;
         }
-        if self.is_confirmed(&update) {
-            return update;
-        }
-        let known = self.table.known(update.node);
-        let is_current = known.is_some_and(|member| member.incarnation == update.incarnation);
-        let same_boot = known.filter(|member| {
-            member.state.is_live() && member.incarnation.boot() == update.incarnation.boot()
-        });
+        let same_boot = known.filter(|it| it.state.is_live() && it.peer() == update.peer());
         let relays_answer = self.config.lifeguard.nacks && self.config.indirect_relays > 0;
-        let most = match (same_boot, update.state) {
+        update.state = match same_boot {
             // The tombstone of an unknown boot does no harm.
-            (None, State::Dead) => State::Dead,
-            (member, _) if relays_answer && !mutant!(BelievesOneWord) => {
-                let member = member.filter(|_| is_current);
-                member.map_or(State::Alive, |member| member.state)
-            }
-            (Some(_) | None, _) => State::Suspect,
+            None if update.state == State::Dead => State::Dead,
+            _ if !relays_answer || mutant!(BelievesOneWord) => State::Suspect,
+            Some(member) if member.incarnation == update.incarnation => member.state,
+            Some(_) | None => State::Alive,
         };
-        update.state = update.state.min(most);
-        update.evidence = update.evidence.filter(|_| update.state != State::Alive);
-        update
+        update.evidence.take_if(|_| update.state == State::Alive);
     }
 
     /// Whether an accusation names enough members, together with what is known here.
-    fn is_confirmed(&self, update: &Update) -> bool {
-        let names = update.evidence.iter().flat_map(Evidence::names);
-        let confirmations = names.filter(|name| *name != update.node).count();
-        let known = self.table.known(update.node);
+    fn is_confirmed(&self, update: &Update, known: Option<Known>) -> bool {
+        let received = || update.evidence.iter().flat_map(Evidence::names);
+        let named = received().filter(|name| *name != update.node);
         // A member that has refuted or restarted since is alive for everybody.
-        let is_current = known.is_some_and(|member| member.incarnation == update.incarnation);
-        let evidence = update.evidence.as_ref();
-        let more = match is_current {
-            true => self.suspicions.other_confirmations(update.node, evidence),
-            false => 0,
-        };
-        confirmations + more >= CONFIRMATIONS_NEEDED
+        let current = known.filter(|member| member.incarnation == update.incarnation);
+        let held = current.and_then(|member| self.suspicions.evidence(member.node));
+        let held = held.into_iter().flat_map(Evidence::names);
+        let unnamed = held.filter(|name| received().all(|it| it != *name));
+        named.count() + unnamed.count() >= CONFIRMATIONS_NEEDED
     }
 
     /// Whether nobody has confirmed this node's own suspicion of a member, which is taken back then
@@ -359,108 +296,85 @@ impl Membership {
     }
 
     /// Stores `update`, which supersedes `known`, and reports what it changed.
-    fn adopt(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        known: Option<Known>,
-        update: Update,
-        out: &mut Vec<Output>,
-    ) {
-        // A node never suspects itself. What this node has found by itself it need not be told:
-        // the teller answers for that, and it is not taken back (`is_unconfirmed`).
+    fn adopt(&mut self, now: Time, from: NodeId, known: Option<Known>, update: Update) {
+        let (node, state, me) = (update.node, update.state, self.me.node);
+        // A node never suspects itself. If another member names this node as the only accuser, that
+        // member answers for it, so that it is not taken back (`is_unconfirmed`).
         let evidence = update.evidence.filter(|it| {
-            let is_told = from != self.me.node && it.names().eq([self.me.node]);
-            it.accuser != update.node && !is_told
+            let is_echo = from != me && it.names().eq([me]);
+            it.accuser != node && !is_echo
         });
         let mut evidence = evidence.unwrap_or_else(|| Evidence::of(from));
         evidence.confirmations = evidence.names().skip(1).collect();
         let same = known.filter(|old| old.incarnation == update.incarnation);
-        let same = same.and_then(|old| self.table.member(old.node));
-        let (address, zone, is_witness, levels) = match same {
-            Some(old) => (old.address, old.zone, old.is_witness, old.levels),
-            None => (
-                update.address,
-                update.zone,
-                update.is_witness,
-                update.levels,
-            ),
+        let member = match same.and_then(|_| self.table.member(node)) {
+            Some(old) => Member { state, ..old },
+            None => Member {
+                node,
+                incarnation: update.incarnation,
+                state,
+                address: update.address,
+                zone: update.zone,
+                is_witness: update.is_witness,
+                levels: update.levels,
+            },
         };
-        let member = Member {
-            node: update.node,
-            incarnation: update.incarnation,
-            state: update.state,
-            address,
-            zone,
-            is_witness,
-            levels,
-        };
-        let accused = matches!(member.state, State::Suspect | State::Dead);
-        let is_refuted = member.state == State::Alive;
-        if is_refuted && self.suspicions.has_confirmed(member.node, self.me.node) {
+        let suspicion = self.suspicions.evidence(node);
+        if state == State::Alive && suspicion.is_some_and(|it| it.is_by(me)) {
             self.health.worsen(WRONGLY_ACCUSED);
         }
-        self.suspicions.stop(member.node);
-        self.table
-            .set(member.clone(), accused.then(|| evidence.clone()));
+        self.suspicions.stop(node);
         if self.joining_through != Some(from) {
-            self.queue.push(member.node);
+            self.queue.push(node);
         }
-        if let Some(old) = known.filter(|old| old.state.is_live()) {
-            self.announce_change(&old, &member, &evidence, out);
-        } else if member.state.is_live() {
-            self.announce_joined(&member, out);
-        }
-        if member.state == State::Suspect {
-            let peer = member.peer();
-            self.suspect(now, member.node, &evidence, out);
-            self.announce(MemberEvent::Suspected { peer, evidence }, out);
+        let (peer, was_live) = (member.peer(), known.filter(|old| old.state.is_live()));
+        self.announce_change(now, was_live, &member, &evidence);
+        let is_accused = matches!(state, State::Suspect | State::Dead);
+        self.table.set(member, is_accused.then(|| evidence.clone()));
+        if state == State::Suspect {
+            self.suspect(now, node, &evidence);
+            self.announce(now, MemberEvent::Suspected { peer, evidence });
         }
     }
 
-    /// Reports the events that lead from a live `old` to `new`, except a suspicion of `new`.
+    /// Reports the events that lead to `new`, except a suspicion of it. `old` is the member that
+    /// was live before.
     fn announce_change(
         &mut self,
-        old: &Known,
+        now: Time,
+        old: Option<Known>,
         new: &Member,
         evidence: &Evidence,
-        out: &mut Vec<Output>,
     ) {
-        let peer = old.peer();
-        let same_boot = peer == new.peer();
-        match (same_boot, new.state) {
-            (true, State::Alive | State::Suspect) => {
+        let (peer, address) = (new.peer(), new.address);
+        match old {
+            Some(old) if old.peer() == peer && new.state.is_live() => {
                 if old.state == State::Suspect {
-                    self.announce(MemberEvent::Refuted { peer }, out);
+                    self.announce(now, MemberEvent::Refuted { peer });
                 }
-                if old.address != new.address {
-                    let address = new.address;
-                    self.announce(MemberEvent::Moved { peer, address }, out);
+                if old.address != address {
+                    self.announce(now, MemberEvent::Moved { peer, address });
                 }
+                return;
             }
-            (true, State::Dead) => {
+            Some(old) if old.peer() == peer && new.state == State::Dead => {
                 let evidence = evidence.clone();
-                self.announce(MemberEvent::Died { peer, evidence }, out);
+                self.announce(now, MemberEvent::Died { peer, evidence });
             }
-            (true, State::Left) | (false, State::Dead | State::Left) => {
-                self.announce(MemberEvent::Left { peer }, out);
-            }
-            (false, State::Alive | State::Suspect) => {
-                self.announce(MemberEvent::Left { peer }, out);
-                self.announce_joined(new, out);
-            }
+            Some(old) => self.announce(now, MemberEvent::Left { peer: old.peer() }),
+            None => {}
+        }
+        if new.state.is_live() {
+            let mut joined = new.clone();
+            joined.state = State::Alive;
+            self.announce(now, MemberEvent::Joined(joined));
         }
     }
 
-    fn announce_joined(&mut self, member: &Member, out: &mut Vec<Output>) {
-        let mut joined = member.clone();
-        joined.state = State::Alive;
-        self.announce(MemberEvent::Joined(joined), out);
-    }
-
-    fn announce(&mut self, event: MemberEvent, out: &mut Vec<Output>) {
+    fn announce(&mut self, now: Time, event: MemberEvent) {
+        self.views.note(now, &event);
         self.stats.changes += 1;
-        out.push(Output::MemberEvent(event));
+        self.out.push(Output::MemberEvent(event));
     }
 
     /// New confirmations of a known suspicion are disseminated, too.
@@ -470,91 +384,76 @@ impl Membership {
             is_new |= self.suspicions.confirm(node, name);
         }
         if let Some(known) = self.suspicions.evidence(node).filter(|_| is_new) {
-            self.table.set_evidence(node, known);
+            self.table.set_evidence(node, known.clone());
             self.queue.push(node);
         }
     }
 
     /// An update about this node. True when its sender needs a correction.
-    fn on_update_about_me(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        update: &Update,
-        out: &mut Vec<Output>,
-    ) -> bool {
-        if !self.is_reachable(now, from, update) {
-            self.report(from, PeerFault::IncarnationLeap, out);
+    fn on_update_about_me(&mut self, now: Time, from: NodeId, update: &Update) -> bool {
+        if !self.is_reachable(now, from, update, self.table.known(update.node)) {
+            self.report(from, PeerFault::IncarnationLeap);
             return update.incarnation > self.incarnation;
         }
         let is_later_boot = update.incarnation.boot() > self.incarnation.boot();
-        let told_at = self.later_boot_told_by.get(&from).filter(|_| is_later_boot);
-        if told_at.is_some_and(|at| now.since(*at) < self.config.probe_timeout) {
+        let last_report = self.later_boot_reports.get(&from).filter(|_| is_later_boot);
+        if last_report.is_some_and(|at| now.since(*at) < self.config.probe_timeout) {
             // The sender repeats its belief in reply to each correction.
             return false;
         }
         if is_later_boot && !self.has_forgotten_boot(now, from) {
             return true;
         }
-        let outdated = update.incarnation < self.incarnation;
-        match update.state {
-            State::Alive => {
-                // An incarnation that this node has forgotten: without a higher one its updates
-                // would be ignored.
-                if update.incarnation > self.incarnation {
-                    self.refute(update, out);
-                }
-                false
+        if update.state == State::Alive {
+            // An incarnation that this node has forgotten: without a higher one its updates
+            // would be ignored.
+            if update.incarnation > self.incarnation {
+                self.refute(update);
             }
-            State::Suspect | State::Dead | State::Left => {
-                if update.state == State::Dead && mutant!(BelievesOwnDeath) {
-                    self.set_own_state(State::Dead);
-                } else if !outdated && !mutant!(NeverRefutes) {
-                    self.on_accused(now, from, update, out);
-                }
-                // While flap damping lasts there is nothing to correct.
-                !self.flap_damping.is_waiting()
-            }
+            return false;
         }
+        if update.state == State::Dead && mutant!(BelievesOwnDeath) {
+            self.set_own_state(State::Dead);
+        } else if update.incarnation >= self.incarnation && !mutant!(NeverRefutes) {
+            self.on_accused(now, from, update);
+        }
+        // While flap damping lasts there is nothing to correct.
+        !self.flap_damping.is_waiting()
     }
 
     /// Whether this node has run in a later boot and lost the record of it, as `from` says. It
     /// rises above that one then, which ends its present boot for all others. So most of them must
-    /// say so, or [`LATER_BOOT_TELLERS_MAX`] in a large cluster. A member that is gone no longer
+    /// say so, or [`LATER_BOOT_REPORTS_MAX`] in a large cluster. A member that is gone no longer
     /// counts. An unknown one does, because a node with an empty disk knows nobody at first.
     fn has_forgotten_boot(&mut self, now: Time, from: NodeId) -> bool {
         let span = self.config.probe_interval * LATER_BOOT_PERIODS;
-        self.later_boot_told_by.insert(from, now);
-        self.later_boot_told_by.retain(|sender, at| {
-            let known = self.table.known(*sender);
-            let is_live = known.is_none_or(|it| it.state.is_live());
+        self.later_boot_reports.insert(from, now);
+        self.later_boot_reports.retain(|sender, at| {
+            let is_live = self.table.state(*sender).is_none_or(State::is_live);
             is_live && !self.removed.contains(sender) && now.since(*at) < span
         });
-        let needed = (self.table.live().len() / 2 + 1).min(LATER_BOOT_TELLERS_MAX);
-        let is_confirmed = self.later_boot_told_by.len() >= needed;
+        let needed = (self.table.live().len() / 2 + 1).min(LATER_BOOT_REPORTS_MAX);
+        let is_confirmed = self.later_boot_reports.len() >= needed;
         if is_confirmed {
-            self.later_boot_told_by.clear();
+            self.later_boot_reports.clear();
         }
         is_confirmed
     }
 
     /// A suspicion or death of this boot. The node refutes it at once, unless flap damping makes it
     /// wait.
-    fn on_accused(&mut self, now: Time, from: NodeId, accusation: &Update, out: &mut Vec<Output>) {
-        let period = self.config.probe_interval;
-        let is_dead = accusation.state == State::Dead;
-        let waited = self.flap_damping.is_waiting();
-        let may_refute = match is_dead {
-            true => self
-                .flap_damping
-                .on_death(now, period, from, accusation.incarnation),
+    fn on_accused(&mut self, now: Time, from: NodeId, accusation: &Update) {
+        let (damping, period) = (&mut self.flap_damping, self.config.probe_interval);
+        let waited = damping.is_waiting();
+        let may_refute = match accusation.state == State::Dead {
+            true => damping.on_death(now, period, from, accusation.incarnation),
             false => !waited,
         };
         if may_refute {
-            self.refute(accusation, out);
+            self.refute(accusation);
         } else if !waited {
             let accuser = accusation.evidence.as_ref().map(|it| it.accuser);
-            out.push(Output::Note(Notice::FlapDamped { accuser }));
+            self.note(Notice::FlapDamped { accuser });
         }
     }
 
@@ -565,14 +464,14 @@ impl Membership {
         }
     }
 
-    fn refute(&mut self, accusation: &Update, out: &mut Vec<Output>) {
+    fn refute(&mut self, accusation: &Update) {
         self.stats.refutations += 1;
         self.health.worsen(1);
         self.become_alive_above(accusation.incarnation);
-        out.push(Output::Note(Notice::Refuting {
+        self.note(Notice::Refuting {
             accuser: accusation.evidence.as_ref().map(|it| it.accuser),
             incarnation: self.incarnation,
-        }));
+        });
     }
 
     /// Takes an incarnation above `accusation` and disseminates it.
@@ -592,13 +491,8 @@ impl Membership {
 
     /// Writes this node's own entry.
     pub(super) fn set_own_state(&mut self, state: State) {
-        self.table
-            .set(self.me.member(self.incarnation, state), None);
-    }
-
-    /// A peer broke a rule.
-    pub(super) fn report(&mut self, from: NodeId, fault: PeerFault, out: &mut Vec<Output>) {
-        out.push(Output::Note(Notice::PeerFault { from, fault }));
+        let member = self.me.member(self.incarnation, state);
+        self.table.set(member, None);
     }
 }
 

@@ -8,7 +8,7 @@ use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::wire_update::WireUpdate;
-use crate::id::{Incarnation, LogIndex, NodeId, Zone};
+use crate::id::{Incarnation, LogIndex, NodeId, Peer, Zone};
 use crate::level::{Incompatible, LevelRange};
 
 /// The most updates one message carries. Bounds what a peer can make us do per message: the longest
@@ -64,6 +64,11 @@ impl Evidence {
         });
         core::iter::once(self.accuser).chain(more.map(|(_, name)| name))
     }
+
+    /// Whether `node` is the accuser or a confirmer.
+    pub(super) fn is_by(&self, node: NodeId) -> bool {
+        self.names().any(|name| name == node)
+    }
 }
 
 /// What is believed of a member, in the order of the SWIM lattice at one incarnation (SWIM §4.2).
@@ -83,10 +88,7 @@ impl State {
     /// True for members that take part: the alive, and the suspect who may still refute.
     #[must_use]
     pub const fn is_live(self) -> bool {
-        match self {
-            State::Alive | State::Suspect => true,
-            State::Dead | State::Left => false,
-        }
+        matches!(self, State::Alive | State::Suspect)
     }
 }
 
@@ -110,6 +112,14 @@ pub struct Update {
     pub levels: LevelRange,
     /// Who accused it, for `Suspect` and `Dead`.
     pub evidence: Option<Evidence>,
+}
+
+impl Update {
+    /// The boot that it is about.
+    pub(super) fn peer(&self) -> Peer {
+        let (node, boot) = (self.node, self.incarnation.boot());
+        Peer { node, boot }
+    }
 }
 
 /// The messages of the membership protocol.

@@ -17,7 +17,7 @@ mod admission;
 mod broadcast;
 mod config;
 mod event;
-mod exchange;
+
 mod flap_damping;
 mod health;
 mod hearsay;
@@ -39,6 +39,7 @@ mod tests;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::mem;
 use core::net::SocketAddr;
 use core::time::Duration;
 
@@ -51,7 +52,6 @@ pub use message::{
 };
 use serde::{Deserialize, Serialize};
 
-use exchange::Early;
 use flap_damping::FlapDamping;
 use health::Health;
 use hearsay::Hearsay;
@@ -59,7 +59,7 @@ use indirect_probe::Relays;
 use lifecycle::Lifecycle;
 use probe::Prober;
 pub use rejoin::DISCOVERED_MAX;
-use rejoin::Rejoin;
+use rejoin::{Links, Rejoin};
 use suspicion::Suspicions;
 use sync::Comparison;
 use table::Table;
@@ -145,9 +145,9 @@ pub enum Input {
     Started,
     /// A message over an authenticated connection.
     Received {
-        /// Who sent it.
+        /// The authenticated sender.
         from: NodeId,
-        /// What it says.
+        /// The message.
         message: Message,
     },
     /// A connection is up. The side that dialled opens a full exchange.
@@ -161,7 +161,7 @@ pub enum Input {
     },
     /// A connected node answered at another address: the connection with it stays as it is.
     Alias {
-        /// Which.
+        /// The connected node.
         node: NodeId,
         /// Where it was dialled.
         address: SocketAddr,
@@ -173,7 +173,7 @@ pub enum Input {
     },
     /// Nobody listens where a node was: its process has ended.
     Refused {
-        /// Which.
+        /// The member that refused the connection.
         node: NodeId,
     },
     /// Reach a cluster through these addresses and keep trying for ever.
@@ -200,7 +200,7 @@ pub enum Input {
     },
     /// Ping a live member to measure the round trip; the answer gives [`Output::RoundTrip`].
     Measure {
-        /// Which.
+        /// The member to ping.
         node: NodeId,
     },
     /// The nodes that the control log has removed: none of them may be a member.
@@ -214,9 +214,9 @@ pub enum Input {
 pub enum Output {
     /// Send to a node; may be lost.
     Send {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
     /// Connect to an address where no member is known yet.
@@ -230,9 +230,9 @@ pub enum Output {
     View(View),
     /// A node is no member, because its build does not know the feature level in force.
     Incompatible {
-        /// Which.
+        /// The incompatible node.
         node: NodeId,
-        /// Why.
+        /// The level that its build lacks.
         incompatible: Incompatible,
     },
     /// A member rejects this node, and closes the connection.
@@ -246,9 +246,9 @@ pub enum Output {
     LeaveDone,
     /// A member answered a ping of ours, not through a relay.
     RoundTrip {
-        /// Which.
+        /// The member that answered.
         node: NodeId,
-        /// After how long.
+        /// The time from the ping to its answer.
         took: Duration,
     },
     /// Something an operator may want to know.
@@ -314,23 +314,26 @@ pub struct Membership {
     health: Health,
     flap_damping: FlapDamping,
     comparison: Comparison,
+    links: Links,
     rejoin: Rejoin,
     join_timer: Timer,
     leave_timer: Timer,
     /// Seeds given before the start.
     seeds_at_start: Vec<SocketAddr>,
-    early: Early,
+    /// Peers that connected before the start, and wait for a full sync.
+    early_peers: BTreeSet<NodeId>,
     /// The member through which this node joins: its cluster already knows what it sends.
     joining_through: Option<NodeId>,
     unknown_peer_allowed_at: Time,
-    /// What others said of the end of a connected member, and who did: see `as_connected`.
+    /// Reports that the boot of a connected member is over, with their time and sender. They wait
+    /// until the connection ends: see `is_contradicted`.
     postponed: BTreeMap<NodeId, (Time, NodeId, Update)>,
     /// Members whose last connection has just ended, and until when they count as connected.
     lost_links: Timers<NodeId>,
     hearsay: Hearsay,
-    /// Who says that this node has run in a later boot, and when it last did.
-    later_boot_told_by: BTreeMap<NodeId, Time>,
-    /// No large leap of an incarnation is believed before.
+    /// The members that report a later boot of this node, and when each last did.
+    later_boot_reports: BTreeMap<NodeId, Time>,
+    /// Until then, this node believes no large leap of an incarnation.
     leap_allowed_at: Time,
     /// The nodes that the control log has removed.
     removed: BTreeSet<NodeId>,
@@ -339,6 +342,10 @@ pub struct Membership {
     /// Why members reject this node; `None` once one accepts its messages.
     rejected: Option<Reason>,
     views: Views,
+    /// The caller's outputs during a step; empty between steps.
+    out: Vec<Output>,
+    /// The earliest timer after the last step. The node asks for it far more often than it changes.
+    deadline: Option<Deadline>,
 }
 
 impl Membership {
@@ -364,69 +371,63 @@ impl Membership {
             health,
             flap_damping: FlapDamping::default(),
             comparison: Comparison::default(),
-            rejoin: Rejoin::new(),
+            links: Links::default(),
+            rejoin: Rejoin::default(),
             join_timer: Timer::stopped(),
             leave_timer: Timer::stopped(),
             seeds_at_start: Vec::new(),
-            early: Early::default(),
+            early_peers: BTreeSet::new(),
             joining_through: None,
             unknown_peer_allowed_at: Time::ZERO,
             postponed: BTreeMap::new(),
             lost_links: Timers::default(),
             hearsay: Hearsay::default(),
-            later_boot_told_by: BTreeMap::new(),
+            later_boot_reports: BTreeMap::new(),
             leap_allowed_at: Time::ZERO,
             removed: BTreeSet::new(),
             level: Level::FIRST,
             rejected: None,
             views: Views::default(),
+            out: Vec::new(),
+            deadline: None,
         }
     }
 
     /// Handles one input, then the timers that are due: an answer that arrives together with its
     /// timeout counts.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
-        let before = out.len();
+        mem::swap(&mut self.out, out);
         self.extend_after_pause(now);
         match input {
             Input::Tick => {}
-            Input::Started => self.on_started(out),
-            Input::Received { from, message } => self.on_received(now, from, message, out),
+            Input::Started => self.on_started(),
+            Input::Received { from, message } => self.on_received(now, from, message),
             Input::LinkUp {
                 peer,
                 address,
                 dialed,
-            } => self.on_link_up(now, peer, address, dialed, out),
-            Input::Alias { node, address } => self.on_alias(node, address, out),
-            Input::LinkDown { node } => self.on_link_down(now, node, out),
+            } => self.on_link_up(now, peer, address, dialed),
+            Input::Alias { node, address } => self.on_alias(node, address),
+            Input::LinkDown { node } => self.on_link_down(now, node),
             Input::Refused { node } => self.on_refused(now, node),
-            Input::Join { seeds } => self.on_join_command(now, &seeds, out),
-            Input::Leave => self.on_leave_command(now, out),
-            Input::Seek { address } => self.on_seek(address, out),
-            Input::Discovered { source, addresses } => self.on_discovered(source, &addresses, out),
-            Input::Measure { node } => self.on_measure(now, node, out),
-            Input::Removed(removed) => self.on_removed(now, removed, out),
-            Input::Level(level) => self.on_level(now, level, out),
+            Input::Join { seeds } => self.on_join_command(now, seeds),
+            Input::Leave => self.on_leave_command(now),
+            Input::Seek { address } => self.on_seek(address),
+            Input::Discovered { source, addresses } => self.on_discovered(source, addresses),
+            Input::Measure { node } => self.on_measure(now, node),
+            Input::Removed(removed) => self.on_removed(now, removed),
+            Input::Level(level) => self.on_level(now, level),
         }
-        self.on_timers(now, out);
-        self.settle_views(now, before, out);
+        self.on_timers(now);
+        self.settle_views(now);
+        self.deadline = self.earliest_timer();
+        mem::swap(&mut self.out, out);
     }
 
     /// When to be stepped next.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
-        let mut first = self.lifecycle_deadline();
-        first = Deadline::earliest(first, self.view_deadline());
-        first = Deadline::earliest(first, self.gossip_timer.deadline(Wake::Gossip));
-        if self.lifecycle == Lifecycle::Running {
-            first = Deadline::earliest(first, self.prober.deadline());
-            first = Deadline::earliest(first, self.relays.deadline());
-            first = Deadline::earliest(first, self.suspicions.deadline());
-            first = Deadline::earliest(first, self.flap_damping.deadline());
-            first = Deadline::earliest(first, self.lost_links.deadline(Wake::Membership));
-            first = Deadline::earliest(first, self.rejoin.deadline());
-        }
-        first
+        self.deadline
     }
 
     /// Every known member, this node included, by id.
@@ -455,8 +456,8 @@ impl Membership {
     /// Whether this boot of another node is a live member, a suspect included.
     #[must_use]
     pub fn is_live(&self, peer: Peer) -> bool {
-        let known = self.table.known(peer.node);
-        known.is_some_and(|known| known.state.is_live() && known.peer() == peer)
+        let known = self.table.known_live(peer.node);
+        known.is_some_and(|known| known.peer() == peer)
     }
 
     /// The other live members, by id, and where they listen.
@@ -467,8 +468,7 @@ impl Membership {
     /// Where a live member other than this node listens.
     #[must_use]
     pub fn live_address(&self, node: NodeId) -> Option<SocketAddr> {
-        let known = self.table.known(node);
-        let known = known.filter(|known| known.state.is_live() && node != self.me.node);
+        let known = self.table.known_live(node).filter(|_| node != self.me.node);
         known.map(|known| known.address)
     }
 
@@ -528,12 +528,12 @@ impl Membership {
         self.stats
     }
 
-    fn on_received(&mut self, now: Time, from: NodeId, message: Message, out: &mut Vec<Output>) {
+    fn on_received(&mut self, now: Time, from: NodeId, message: Message) {
         if !self.was_started || from == self.me.node {
             return;
         }
         if message.updates().len() > UPDATES_MAX {
-            self.report(from, PeerFault::TooManyUpdates, out);
+            self.report(from, PeerFault::TooManyUpdates);
             return;
         }
         if !message.updates().is_empty() {
@@ -541,21 +541,18 @@ impl Membership {
         }
         self.flap_damping
             .on_contact(now, self.config.probe_interval);
-        match self.lifecycle {
-            Lifecycle::Waiting => {}
-            Lifecycle::Running => {
-                self.on_message(now, from, message, out);
-                self.on_contact(now, from);
-            }
-            Lifecycle::Leaving | Lifecycle::Gone => {
-                self.on_received_after_leave(from, &message, out);
-            }
+        if self.is_running() {
+            self.on_message(now, from, message);
+            self.on_contact(now, from);
+        } else if let Message::Ping(ping) = message {
+            // A node that is leaving or gone answers probes with its state, and ignores the rest.
+            self.send_ack(from, ping.probe, self.own_update());
         }
     }
 
-    fn on_message(&mut self, now: Time, from: NodeId, message: Message, out: &mut Vec<Output>) {
+    fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
         if let Some(incompatible) = self.incompatible(from, &message) {
-            return out.push(Output::Incompatible {
+            return self.out.push(Output::Incompatible {
                 node: from,
                 incompatible,
             });
@@ -564,46 +561,75 @@ impl Membership {
             self.rejected = None;
         }
         match message {
-            Message::Ping(ping) => self.on_ping(now, from, ping, out),
-            Message::Ack(ack) => self.on_ack(now, from, ack, out),
-            Message::PingReq(request) => self.on_ping_req(now, from, request, out),
-            Message::Nack(nack) => self.on_nack(now, from, nack, out),
-            Message::Join(join) => self.on_join(now, from, join, out),
-            Message::JoinReply(reply) => self.on_join_reply(now, from, reply, out),
-            Message::Gossip(gossip) => self.on_gossip(now, from, gossip, out),
-            Message::Sync(sync) => self.on_sync(now, from, sync, out),
-            Message::SyncReply(reply) => self.on_sync_reply(now, from, reply, out),
-            Message::JoinRejected(refusal) => self.on_join_rejected(from, refusal.reason, out),
+            Message::Ping(ping) => self.on_ping(now, from, ping),
+            Message::Ack(ack) => self.on_ack(now, from, ack),
+            Message::PingReq(request) => self.on_ping_req(now, from, request),
+            Message::Nack(nack) => self.on_nack(now, from, nack),
+            Message::Join(join) => self.on_join(now, from, join),
+            Message::JoinReply(reply) => self.on_join_reply(now, from, reply),
+            Message::Gossip(gossip) => self.on_gossip(now, from, gossip),
+            Message::Sync(sync) => self.on_sync(now, from, sync),
+            Message::SyncReply(reply) => self.on_sync_reply(now, from, reply),
+            Message::JoinRejected(refusal) => self.on_join_rejected(from, refusal.reason),
         }
     }
 
     /// Fires what is due, then arms what is needed.
-    fn on_timers(&mut self, now: Time, out: &mut Vec<Output>) {
-        self.on_join_timer(now, out);
-        if self.lifecycle == Lifecycle::Running {
-            self.on_probe_timeout(now, out);
-            self.on_relay_timer(now, out);
-            // A failed probe may confirm a suspicion whose shortened time is over already.
-            self.on_period_timer(now, out);
-            self.on_suspicion_timer(now, out);
-            self.on_flap_damping_timer(now);
-            self.on_lost_link_timer(now, out);
-            self.on_rejoin_timer(now, out);
+    fn on_timers(&mut self, now: Time) {
+        if self.join_timer.fire(now) {
+            // The node keeps trying its seeds.
+            self.out.push(Output::Joined(JoinOutcome::NobodyAnswered));
         }
         match self.lifecycle {
             Lifecycle::Waiting | Lifecycle::Gone => {}
             Lifecycle::Running => {
-                self.on_gossip_timer(now, out);
+                self.on_probe_timeout(now);
+                self.on_relay_timer(now);
+                // A failed probe may confirm a suspicion whose shortened time is over already.
+                self.on_period_timer(now);
+                self.on_suspicion_timer(now);
+                self.on_flap_damping_timer(now);
+                self.on_lost_link_timer(now);
+                self.on_rejoin_timer(now);
                 self.settle_gossip(now);
-                self.settle_probe(now, out);
+                self.settle_probe(now);
                 self.settle_rejoin(now);
             }
             Lifecycle::Leaving => {
-                self.on_gossip_timer(now, out);
                 self.settle_gossip(now);
-                self.settle_leave(now, out);
+                self.settle_leave(now);
             }
         }
+    }
+
+    fn earliest_timer(&self) -> Option<Deadline> {
+        let mut first = self.view_deadline();
+        let mut include = |deadline| first = Deadline::earliest(first, deadline);
+        include(self.join_timer.deadline(Wake::Membership));
+        include(self.leave_timer.deadline(Wake::Membership));
+        include(self.gossip_timer.deadline(Wake::Gossip));
+        if self.is_running() {
+            include(self.prober.deadline());
+            include(self.relays.deadline());
+            include(self.suspicions.deadline());
+            include(self.flap_damping.deadline());
+            include(self.lost_links.deadline(Wake::Membership));
+            include(self.rejoin.deadline());
+        }
+        first
+    }
+
+    fn is_running(&self) -> bool {
+        self.lifecycle == Lifecycle::Running
+    }
+
+    fn note(&mut self, notice: Notice) {
+        self.out.push(Output::Note(notice));
+    }
+
+    /// A peer broke a rule.
+    fn report(&mut self, from: NodeId, fault: PeerFault) {
+        self.note(Notice::PeerFault { from, fault });
     }
 
     /// A node that was paused for a whole probe period cannot tell a silent member from its own

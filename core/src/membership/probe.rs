@@ -22,13 +22,13 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::health::REACHED_BY_RELAYS_ONLY;
-use super::lifecycle::Lifecycle;
-use super::message::{Ack, Evidence, Gossip, Message, Nack, Ping, PingReq, State, Update};
+
+use super::message::{Ack, Evidence, Message, Nack, Ping, PingReq, State, Update};
 use super::{Membership, Output, PeerFault};
 use crate::id::{Incarnation, NodeId, Peer};
 use crate::time::{Deadline, Time, Timer, Wake};
 
-/// Direct pings whose departure is remembered.
+/// Direct pings whose sending time is remembered.
 const SENT_MAX: usize = 64;
 /// Members whose connection broke, waiting to be probed out of turn.
 const URGENT_MAX: usize = 16;
@@ -49,7 +49,7 @@ struct Probe {
 }
 
 /// The probes of this node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Prober {
     outstanding: Option<Probe>,
     /// The last number given to a ping, for ourselves or as a relay.
@@ -73,16 +73,9 @@ impl Prober {
     /// boot are no peer fault.
     pub(super) fn new(incarnation: Incarnation) -> Prober {
         Prober {
-            outstanding: None,
             last_number: incarnation.0,
             first_number: incarnation.0,
-            period: Timer::stopped(),
-            probe_timeout: Timer::stopped(),
-            sent: VecDeque::new(),
-            urgent: BTreeSet::new(),
-            was_urgent: false,
-            early_allowed_at: Time::ZERO,
-            refused: BTreeMap::new(),
+            ..Prober::default()
         }
     }
 
@@ -92,12 +85,14 @@ impl Prober {
         self.last_number
     }
 
-    /// Remembers when a direct ping left.
-    fn on_sent(&mut self, now: Time, number: u64, target: NodeId) {
+    /// The number for a direct ping that leaves now, and whose round trip is measured.
+    fn next_timed_number(&mut self, now: Time, target: NodeId) -> u64 {
         if self.sent.len() >= SENT_MAX {
             self.sent.pop_front();
         }
+        let number = self.next_number();
         self.sent.push_back((number, target, now));
+        number
     }
 
     /// How long the answer to a direct ping took; `None` if it is not the first answer, or came too
@@ -112,12 +107,8 @@ impl Prober {
     /// The machine of a member takes connections.
     pub(super) fn on_link_up(&mut self, peer: Peer) {
         self.refused.remove(&peer);
-        if let Some(probe) = self
-            .outstanding
-            .as_mut()
-            .filter(|it| it.target == peer.node)
-        {
-            probe.is_refused = false;
+        if let Some(probe) = &mut self.outstanding {
+            probe.is_refused &= probe.target != peer.node;
         }
     }
 
@@ -155,76 +146,63 @@ impl Prober {
 
 impl Membership {
     /// A probe. The answer carries updates about the prober, which it may have to refute.
-    pub(super) fn on_ping(&mut self, now: Time, from: NodeId, ping: Ping, out: &mut Vec<Output>) {
-        let about_me = self.merge(now, from, ping.updates, out);
-        let first = self.updates_for(from, about_me);
-        let updates = self.piggyback(first);
-        self.send_ack(from, ping.probe, updates, out);
-        if self.table.known(from).is_none() {
-            self.sync_with_unknown_peer(now, from, out);
+    pub(super) fn on_ping(&mut self, now: Time, from: NodeId, ping: Ping) {
+        let about_me = self.merge(now, from, ping.updates);
+        let updates = self.piggyback(self.updates_for(from, about_me));
+        self.send_ack(from, ping.probe, updates);
+        if !self.knows(from) {
+            self.sync_with_unknown_peer(now, from);
         }
     }
 
     /// The answer to a probe of ours, or to one we sent as a relay.
-    pub(super) fn on_ack(&mut self, now: Time, from: NodeId, ack: Ack, out: &mut Vec<Output>) {
-        let Ack {
-            probe: number,
-            alive,
-            incarnation,
-            fingerprint,
-            updates,
-        } = ack;
+    pub(super) fn on_ack(&mut self, now: Time, from: NodeId, ack: Ack) {
+        let (number, is_direct) = (ack.probe, from == ack.alive);
         if let Some(took) = self.prober.round_trip(now, number, from) {
-            out.push(Output::RoundTrip { node: from, took });
+            self.out.push(Output::RoundTrip { node: from, took });
         }
-        if from == alive {
+        if is_direct {
             self.suspicions.on_answer(from);
         }
-        let about_me = self.merge(now, from, updates, out);
-        self.send_answer(now, from, about_me, false, out);
-        let current = self.prober.outstanding.as_ref();
-        if let Some(probe) = current.filter(|probe| probe.number == number) {
-            let from_asked = from == probe.target || probe.relays.contains(&from);
-            if !from_asked || alive != probe.target {
-                self.report(from, PeerFault::UnexpectedAck, out);
-                return;
-            }
+        let about_me = self.merge(now, from, ack.updates);
+        self.send_answer(now, from, about_me, false);
+        let outstanding = self.prober.outstanding.as_ref();
+        let own = outstanding.filter(|probe| probe.number == number);
+        let is_expected = match (own, self.relays.target(number)) {
+            (Some(own), _) => ack.alive == own.target && (is_direct || own.relays.contains(&from)),
+            (None, Some(target)) => is_direct && from == target,
+            (None, None) => self.prober.was_issued(number),
+        };
+        if !is_expected {
+            self.report(from, PeerFault::UnexpectedAck);
+        } else if let Some(probe) = own {
             if mutant!(AnswerDoesNotCount) {
                 return;
             }
-            let is_prompt = probe.relays.is_empty();
+            if !is_direct {
+                self.stats.indirect_acks += 1;
+                self.health.worsen(REACHED_BY_RELAYS_ONLY);
+            } else if probe.relays.is_empty() {
+                self.health.improve();
+            }
             self.prober.outstanding = None;
             self.prober.probe_timeout.stop();
             self.stats.acks += 1;
-            if from != alive {
-                self.stats.indirect_acks += 1;
-                self.health.worsen(REACHED_BY_RELAYS_ONLY);
-            } else if is_prompt {
-                self.health.improve();
-            }
-            self.learn_incarnation(now, from, alive, incarnation, out);
-            self.compare(now, from, fingerprint, out);
-        } else if let Some(expected) = self.relays.target(number) {
-            if from != expected || alive != expected {
-                self.report(from, PeerFault::UnexpectedAck, out);
-                return;
-            }
-            self.learn_incarnation(now, from, alive, incarnation, out);
-            self.send_relayed_ack(number, incarnation, out);
-        } else if !self.prober.was_issued(number) {
-            self.report(from, PeerFault::UnexpectedAck, out);
-        } else if from == alive {
-            // Late, or the answer of a suspect that was probed again.
-            self.learn_incarnation(now, from, alive, incarnation, out);
+            self.learn_incarnation(now, from, ack.alive, ack.incarnation);
+            self.compare(now, from, ack.fingerprint);
+        } else if is_direct {
+            // The answer to an indirect probe, a late one, or that of a suspect probed again.
+            self.learn_incarnation(now, from, from, ack.incarnation);
+            self.send_relayed_ack(number, ack.incarnation);
         }
     }
 
     /// The relay is alive and got no answer from the target: a confirmation. When all relays say
     /// so, the probe has failed, and the rest of the period need not pass.
-    pub(super) fn on_nack(&mut self, now: Time, from: NodeId, nack: Nack, out: &mut Vec<Output>) {
-        self.send_answer(now, from, false, false, out);
+    pub(super) fn on_nack(&mut self, now: Time, from: NodeId, nack: Nack) {
+        self.send_answer(now, from, false, false);
         if !self.prober.was_issued(nack.probe) {
-            self.report(from, PeerFault::UnexpectedAck, out);
+            self.report(from, PeerFault::UnexpectedAck);
             return;
         }
         let current = self.prober.outstanding.as_mut();
@@ -246,16 +224,13 @@ impl Membership {
             self.health.improve();
             self.prober.period.set(now);
         }
-        self.conclude(now, out);
+        self.conclude(now);
     }
 
     /// The last connection to a node broke: probe it next, at once when no probe is outstanding.
-    pub(super) fn probe_soon(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
-        let live = self
-            .table
-            .known(node)
-            .is_some_and(|member| member.state.is_live());
-        if !live || node == self.me.node || self.prober.urgent.len() >= URGENT_MAX {
+    pub(super) fn probe_soon(&mut self, now: Time, node: NodeId) {
+        let is_other_member = node != self.me.node && self.table.is_live(node);
+        if !is_other_member || self.prober.urgent.len() >= URGENT_MAX {
             return;
         }
         self.prober.urgent.insert(node);
@@ -265,15 +240,14 @@ impl Membership {
             self.prober.period.set(now);
         } else {
             // Whether its machine refuses connections is known before its turn comes.
-            self.re_probe(node, out);
+            self.re_probe(node);
         }
     }
 
     /// Nobody listens where a member was. A probe of it has failed, also one for another member;
     /// without one, `settle_probe` starts it.
     pub(super) fn on_refused(&mut self, now: Time, node: NodeId) {
-        let known = self.table.known(node).filter(|it| it.state.is_live());
-        let Some(known) = known.filter(|_| self.lifecycle == Lifecycle::Running) else {
+        let Some(known) = self.table.known_live(node).filter(|_| self.is_running()) else {
             return;
         };
         let is_new = !self.is_refused(now, node);
@@ -302,34 +276,30 @@ impl Membership {
     }
 
     /// The direct probe has timed out: sends indirect probes through relays.
-    pub(super) fn on_probe_timeout(&mut self, now: Time, out: &mut Vec<Output>) {
-        if !self.prober.probe_timeout.fire(now) {
-            return;
+    pub(super) fn on_probe_timeout(&mut self, now: Time) {
+        if self.prober.probe_timeout.fire(now)
+            && let Some(mut failed) = self.prober.outstanding.take()
+        {
+            // A late tick must not cost the relays their time.
+            let rest = self.pace(now, self.indirect_phase());
+            self.prober.period.set(now + rest);
+            failed.relays = self.draw_relays(failed.target);
+            for relay in &failed.relays {
+                let request = PingReq {
+                    probe: failed.number,
+                    target: failed.target,
+                    updates: self.piggyback(self.accusation(*relay)),
+                };
+                self.send(*relay, Message::PingReq(request));
+            }
+            self.prober.outstanding = Some(failed);
         }
-        let Some(probe) = self.prober.outstanding.as_ref() else {
-            return;
-        };
-        let (number, target) = (probe.number, probe.target);
-        // A late tick must not cost the relays their time.
-        let rest = self
-            .config
-            .probe_interval
-            .saturating_sub(self.config.probe_timeout);
-        self.prober.period.set(now + self.pace(now, rest));
-        let relays = self.draw_relays(target);
-        for relay in &relays {
-            let first = self.accusation(*relay);
-            let updates = self.piggyback(first);
-            let request = PingReq {
-                probe: number,
-                target,
-                updates,
-            };
-            self.send(*relay, Message::PingReq(request), out);
-        }
-        if let Some(probe) = self.prober.outstanding.as_mut() {
-            probe.relays = relays;
-        }
+    }
+
+    /// The part of a probe period that is left for the relays.
+    pub(super) fn indirect_phase(&self) -> Duration {
+        let config = &self.config;
+        config.probe_interval.saturating_sub(config.probe_timeout)
     }
 
     /// Draws relays that are not suspect. Those that may be invented are the last resort.
@@ -348,26 +318,20 @@ impl Membership {
     }
 
     /// The end of a probe period: concludes the last probe, starts the next.
-    pub(super) fn on_period_timer(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn on_period_timer(&mut self, now: Time) {
         if !self.prober.period.fire(now) {
             return;
         }
         self.prober.probe_timeout.stop();
         // By now the first sync of a joining node is over, or was lost.
         self.joining_through = None;
-        self.conclude(now, out);
-        self.probe_next(now, out);
-    }
-
-    fn probe_next(&mut self, now: Time, out: &mut Vec<Output>) {
-        if let Some(target) = self.next_target(now) {
-            self.send_ping(now, target, out);
-        }
+        self.conclude(now);
+        self.probe_next(now);
     }
 
     /// The outstanding probe has failed. Relays that did not answer at all raise the local health
     /// score; without relays, the failure itself does.
-    fn conclude(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn conclude(&mut self, now: Time) {
         let Some(failed) = self.prober.outstanding.take() else {
             return;
         };
@@ -384,20 +348,27 @@ impl Membership {
             true => State::Dead,
             false => State::Suspect,
         };
-        let accused = (failed.incarnation, state);
-        self.accuse(now, failed.target, accused, evidence, out);
+        // The incarnation that was probed is accused. That confirms a suspicion of others.
+        if let Some(mut update) = self.table.update(failed.target) {
+            update.incarnation = match mutant!(RaisesAnothersIncarnation) {
+                true => failed.incarnation.above(failed.incarnation),
+                false => failed.incarnation,
+            };
+            (update.state, update.evidence) = (state, Some(evidence));
+            self.learn(now, self.me.node, update);
+        }
     }
 
     /// Arms the period exactly while there is someone to probe. The first one is drawn, so that
     /// nodes which start together do not probe together.
-    pub(super) fn settle_probe(&mut self, now: Time, out: &mut Vec<Output>) {
-        if self.table.live().len() > 0 && !self.prober.period.is_set() {
+    pub(super) fn settle_probe(&mut self, now: Time) {
+        if !self.table.live().is_empty() && !self.prober.period.is_set() {
             let low = self.config.probe_interval / 10;
             let wait = self.random.span(low, self.config.probe_interval);
             self.prober.period.set(now + wait);
         }
         if self.prober.outstanding.is_none() && self.refused_in_urgent(now).is_some() {
-            self.probe_next(now, out);
+            self.probe_next(now);
         }
     }
 
@@ -422,11 +393,7 @@ impl Membership {
             let first = first.filter(|_| !self.prober.was_urgent);
             let Some(node) = refused.or(first) else { break };
             self.prober.urgent.remove(&node);
-            if self
-                .table
-                .known(node)
-                .is_some_and(|member| member.state.is_live())
-            {
+            if self.table.is_live(node) {
                 self.prober.was_urgent = true;
                 return Some(node);
             }
@@ -435,18 +402,18 @@ impl Membership {
         self.table.draw(&mut self.random)
     }
 
-    fn send_ping(&mut self, now: Time, target: NodeId, out: &mut Vec<Output>) {
-        let Some(member) = self.table.known(target) else {
+    /// Starts the next probe, if there is a member to probe.
+    fn probe_next(&mut self, now: Time) {
+        let Some(member) = self.next_target(now).and_then(|it| self.table.known(it)) else {
             return;
         };
-        let incarnation = member.incarnation;
-        let number = self.prober.next_number();
+        let target = member.node;
+        let number = self.prober.next_timed_number(now, target);
         let is_refused = self.is_refused(now, target);
-        self.prober.on_sent(now, number, target);
         self.prober.outstanding = Some(Probe {
             number,
             target,
-            incarnation,
+            incarnation: member.incarnation,
             relays: Vec::new(),
             nacks: Vec::new(),
             is_refused,
@@ -460,39 +427,28 @@ impl Membership {
         self.prober.probe_timeout.set(now + timeout);
         self.prober.period.set(now + self.pace(now, interval));
         self.stats.pings += 1;
-        let first = self.accusation(target);
-        let updates = self.piggyback(first);
-        let ping = Ping {
-            probe: number,
-            updates,
-        };
-        self.send(target, Message::Ping(ping), out);
+        let updates = self.piggyback(self.accusation(target));
+        self.send_ping(target, number, updates);
         if is_refused {
             self.prober.probe_timeout.set(now);
-            self.on_probe_timeout(now, out);
+            self.on_probe_timeout(now);
         }
     }
 
     /// Pings a member for the sake of the round trip alone: no answer is no suspicion.
-    pub(super) fn on_measure(&mut self, now: Time, target: NodeId, out: &mut Vec<Output>) {
-        let known = self.table.known(target);
-        if self.lifecycle != Lifecycle::Running || !known.is_some_and(|it| it.state.is_live()) {
-            return;
+    pub(super) fn on_measure(&mut self, now: Time, target: NodeId) {
+        if self.is_running() && self.table.is_live(target) {
+            let probe = self.prober.next_timed_number(now, target);
+            self.send_ping(target, probe, self.accusation(target));
         }
-        let probe = self.prober.next_number();
-        self.prober.on_sent(now, probe, target);
-        let updates = self.accusation(target);
-        self.send(target, Message::Ping(Ping { probe, updates }), out);
     }
 
-    /// "I am."
-    pub(super) fn send_ack(
-        &mut self,
-        to: NodeId,
-        probe: u64,
-        updates: Vec<Update>,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn send_ping(&mut self, to: NodeId, probe: u64, updates: Vec<Update>) {
+        self.send(to, Message::Ping(Ping { probe, updates }));
+    }
+
+    /// Answers a probe of this node.
+    pub(super) fn send_ack(&mut self, to: NodeId, probe: u64, updates: Vec<Update>) {
         let ack = Ack {
             probe,
             alive: self.me.node,
@@ -500,7 +456,7 @@ impl Membership {
             fingerprint: self.table.fingerprints().root(),
             updates,
         };
-        self.send(to, Message::Ack(ack), out);
+        self.send(to, Message::Ack(ack));
     }
 
     /// Every message to a suspect that expects an answer tells it of the suspicion (Lifeguard
@@ -513,10 +469,9 @@ impl Membership {
     }
 
     /// Probes a suspect again, outside of the probe order, so that it can refute in its answer.
-    pub(super) fn re_probe(&mut self, to: NodeId, out: &mut Vec<Output>) {
+    pub(super) fn re_probe(&mut self, to: NodeId) {
         let probe = self.prober.next_number();
-        let updates = self.accusation(to);
-        self.send(to, Message::Ping(Ping { probe, updates }), out);
+        self.send_ping(to, probe, self.accusation(to));
     }
 
     /// An answer carries the incarnation of its sender. So a probe also finds what dissemination
@@ -528,28 +483,22 @@ impl Membership {
         from: NodeId,
         alive: NodeId,
         received: Incarnation,
-        out: &mut Vec<Output>,
     ) {
-        let Some(believed) = self.table.update(alive) else {
+        let Some(mut update) = self.table.update(alive) else {
             return;
         };
-        let direct = from == alive;
-        // Only the node's own entry may lower a belief: `believed` may hold a forged address.
-        if believed.incarnation.boot() == received.boot() && received >= believed.incarnation {
-            let update = Update {
-                incarnation: received,
-                state: State::Alive,
-                evidence: None,
-                ..believed.clone()
-            };
-            self.learn(now, from, update, out);
-        } else if direct && received > believed.incarnation {
+        let is_direct = from == alive;
+        if received < update.incarnation {
+            // Only the node's own entry may lower a belief: ours may hold a forged address.
+            if is_direct && update.state == State::Alive {
+                self.send_gossip(alive, Vec::from([update]));
+            }
+        } else if received.boot() == update.incarnation.boot() {
+            (update.incarnation, update.state, update.evidence) = (received, State::Alive, None);
+            self.learn(now, from, update);
+        } else if is_direct {
             // A new boot may have another address, which its own update will tell.
-            self.sync_with_unknown_peer(now, alive, out);
-        }
-        if direct && received < believed.incarnation && believed.state == State::Alive {
-            let updates = Vec::from([believed]);
-            self.send(alive, Message::Gossip(Gossip { updates }), out);
+            self.sync_with_unknown_peer(now, alive);
         }
     }
 }

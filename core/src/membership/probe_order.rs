@@ -5,7 +5,7 @@
 //! (Fisher-Yates, one step at a time). So a round is a uniform permutation, a new member enters at
 //! a random place of what is left of it, and no step touches more than two slots.
 //!
-//! Invariants: I1 `the slot of `order[i]` is i` for all i. I2 `order[..visited]` was probed in this
+//! Invariants: I1 the slot of `order[i]` is i for all i. I2 `order[..visited]` was probed in this
 //! round, the rest was not.
 
 use alloc::vec::Vec;
@@ -33,6 +33,11 @@ impl ProbeOrder {
     /// How many members there are.
     pub(super) fn len(&self) -> usize {
         self.order.len()
+    }
+
+    /// True when this node knows no other live member.
+    pub(super) fn is_empty(&self) -> bool {
+        self.order.is_empty()
     }
 
     /// Adds a member to the rest of this round; nothing happens if it is there already.
@@ -86,13 +91,9 @@ impl ProbeOrder {
             slots.push(if slots.contains(&drawn) { last } else { drawn });
         }
         random.shuffle(&mut slots);
-        let drawn = slots
-            .iter()
-            .filter_map(|slot| self.order.get(*slot).copied());
-        drawn
-            .filter(|node| Some(*node) != except)
-            .take(count)
-            .collect()
+        let drawn = slots.iter().filter_map(|slot| self.order.get(*slot));
+        let allowed = drawn.copied().filter(|node| Some(*node) != except);
+        allowed.take(count).collect()
     }
 
     fn swap(&mut self, a: usize, b: usize, slots: &mut impl Slots) {

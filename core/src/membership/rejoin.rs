@@ -1,6 +1,8 @@
-//! Healing partitions: this node dials seeds that are not live and members declared dead again and
-//! again, for ever, so that any partition re-merges. SWIM alone never does that once both sides
-//! have declared each other dead.
+//! The connections of this node, and the healing of partitions.
+//!
+//! This node dials seeds that are not live and members declared dead again and again, for ever, so
+//! that any partition re-merges. SWIM alone never does that once both sides have declared each
+//! other dead.
 //!
 //! Invariants: I1 the timer is armed exactly while a seed is not live or a member is dead. I2 each
 //! firing dials at most [`REACHED_PER_FIRING`] of them, round robin, so all get their turn whatever
@@ -21,6 +23,8 @@ use crate::time::{Deadline, Time, Timer, Wake};
 
 /// Seeds that sources of addresses have found, all together; further ones are ignored.
 pub const DISCOVERED_MAX: usize = 1024;
+/// Peers that may wait for a full sync because they connected before the start.
+const EARLY_PEERS_MAX: usize = 64;
 /// Addresses tried each time the timer fires.
 const REACHED_PER_FIRING: usize = 2;
 /// Candidates looked at for one of them.
@@ -36,7 +40,7 @@ pub(super) struct Links {
 
 impl Links {
     /// A connection to `peer` is up.
-    pub(super) fn up(&mut self, peer: Peer, address: SocketAddr) {
+    fn up(&mut self, peer: Peer, address: SocketAddr) {
         self.down(peer.node);
         self.ends.insert(peer.node, (peer.boot, address));
         self.nodes.insert(address, peer.node);
@@ -59,7 +63,7 @@ impl Links {
     }
 
     /// The last connection to `node` is gone.
-    pub(super) fn down(&mut self, node: NodeId) {
+    fn down(&mut self, node: NodeId) {
         if let Some((_, address)) = self.ends.remove(&node)
             && self.nodes.get(&address) == Some(&node)
         {
@@ -71,22 +75,30 @@ impl Links {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Seed {
     address: SocketAddr,
-    /// Who answered there: a seed may be another name of an address that its member announces.
+    /// The node that answered there, which may announce another address.
     node: Option<NodeId>,
     /// The source that found it and may take it back; `None` for one that stays.
     source: Option<u32>,
 }
 
+impl Seed {
+    fn new(address: SocketAddr, source: Option<u32>) -> Seed {
+        Seed {
+            address,
+            node: None,
+            source,
+        }
+    }
+}
+
 /// The seeds and dead members to dial again, and when.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Rejoin {
-    /// The connections, so that no connected peer is dialled.
-    pub(super) links: Links,
     seeds: Vec<Seed>,
     next_seed: usize,
     /// The dead member dialled last, of those that have been in contact and of those known by
     /// hearsay. The two groups take turns, so that invented members do not delay a healing.
-    last_dead: [NodeId; 2],
+    last_dead: [u64; 2],
     is_turn_of_hearsay: bool,
     timer: Timer,
     /// The pause after the next firing.
@@ -96,56 +108,33 @@ pub(super) struct Rejoin {
 }
 
 impl Rejoin {
-    /// No seeds, nothing to do.
-    pub(super) fn new() -> Rejoin {
-        Rejoin {
-            links: Links::default(),
-            seeds: Vec::new(),
-            next_seed: 0,
-            last_dead: [NodeId(0); 2],
-            is_turn_of_hearsay: false,
-            timer: Timer::stopped(),
-            pause: None,
-            looked_at: None,
-        }
-    }
-
     /// Remembers seeds for ever.
     pub(super) fn add_seeds(&mut self, addresses: &[SocketAddr]) {
         for address in addresses.iter().copied() {
             if !self.seeds.iter().any(|seed| seed.address == address) {
-                self.seeds.push(Seed {
-                    address,
-                    node: None,
-                    source: None,
-                });
+                self.seeds.push(Seed::new(address, None));
             }
         }
         self.looked_at = None;
     }
 
-    /// Takes what a source knows now in place of what it knew, and says what is new.
-    fn replace_seeds(&mut self, source: u32, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
-        let addresses: BTreeSet<SocketAddr> = addresses.iter().copied().collect();
-        let is_kept =
-            |seed: &Seed| seed.source != Some(source) || addresses.contains(&seed.address);
+    /// Replaces the addresses of a source, and returns the new ones.
+    fn replace_seeds(&mut self, source: u32, addresses: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
+        let is_kept = |it: &Seed| it.source != Some(source) || addresses.contains(&it.address);
         self.seeds.retain(is_kept);
         let held: BTreeSet<SocketAddr> = self.seeds.iter().map(|seed| seed.address).collect();
         let found = self.seeds.iter().filter(|seed| seed.source.is_some());
         let room = DISCOVERED_MAX.saturating_sub(found.count());
         let new: Vec<SocketAddr> = addresses.difference(&held).copied().take(room).collect();
-        self.seeds.extend(new.iter().map(|address| Seed {
-            address: *address,
-            node: None,
-            source: Some(source),
-        }));
+        let seeds = new.iter().map(|address| Seed::new(*address, Some(source)));
+        self.seeds.extend(seeds);
         self.next_seed = 0;
         self.looked_at = None;
         new
     }
 
-    /// Who answered at a dialled address.
-    pub(super) fn learn_alias(&mut self, address: SocketAddr, node: NodeId) {
+    /// Records the node that answered at a dialled address.
+    fn learn_alias(&mut self, address: SocketAddr, node: NodeId) {
         for seed in self.seeds.iter_mut().filter(|seed| seed.address == address) {
             seed.node = Some(node);
             self.looked_at = None;
@@ -157,7 +146,7 @@ impl Rejoin {
         self.seeds.iter().any(|seed| seed.node == Some(node))
     }
 
-    /// Its addresses are no longer seeds.
+    /// Drops the seeds at which a node has answered.
     pub(super) fn forget_seeds_of(&mut self, node: NodeId) {
         self.seeds.retain(|seed| seed.node != Some(node));
         self.next_seed = 0;
@@ -165,87 +154,107 @@ impl Rejoin {
     }
 
     /// A dial worked: the network is healing, so the next tries come soon.
-    pub(super) fn reset_backoff(&mut self, soon: Time) {
+    fn reset_backoff(&mut self, soon: Time) {
         self.pause = None;
         if self.deadline().is_some_and(|deadline| deadline.at > soon) {
             self.timer.set(soon);
         }
     }
 
-    /// Stops reaching.
+    /// Stops dialling.
     pub(super) fn stop(&mut self) {
         self.timer.stop();
         self.pause = None;
         self.looked_at = None;
     }
 
-    /// When to reach again.
+    /// When to dial again.
     pub(super) fn deadline(&self) -> Option<Deadline> {
         self.timer.deadline(Wake::Rejoin)
     }
 }
 
 impl Membership {
-    /// Reaches for all seeds at once, at a join or a start.
-    pub(super) fn reach_seeds(&mut self, seeds: &[SocketAddr], out: &mut Vec<Output>) {
-        for address in seeds {
-            self.reach(*address, out);
+    /// Whether a connection to the boot of a member that this node knows is up.
+    #[must_use]
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        let known = self.table.known(node);
+        known.is_some_and(|it| self.links.is_up(it.peer()))
+    }
+
+    /// A connection is up.
+    pub(super) fn on_link_up(&mut self, now: Time, peer: Peer, address: SocketAddr, dialed: bool) {
+        if peer.node == self.me.node {
+            self.rejoin.learn_alias(address, peer.node);
+            return;
+        }
+        self.links.up(peer, address);
+        self.prober.on_link_up(peer);
+        self.on_contact(now, peer.node);
+        if dialed {
+            self.rejoin.learn_alias(address, peer.node);
+            if !self.table.is_live(peer.node) && self.rejected.is_none() {
+                self.rejoin.reset_backoff(now + self.config.rejoin_interval);
+            }
+        }
+        if self.is_running() && dialed {
+            self.start_sync(peer);
+        } else if self.lifecycle == Lifecycle::Waiting && self.early_peers.len() < EARLY_PEERS_MAX {
+            self.early_peers.insert(peer.node);
+        }
+    }
+
+    /// The last connection to a node is gone.
+    pub(super) fn on_link_down(&mut self, now: Time, node: NodeId) {
+        self.links.down(node);
+        self.early_peers.remove(&node);
+        self.joining_through.take_if(|it| *it == node);
+        if self.is_running() {
+            // Two ends that replace a connection are without one for a moment.
+            self.lost_links.set(node, now + self.config.probe_timeout);
+            self.probe_soon(now, node);
         }
     }
 
     /// One more seed, while running.
-    pub(super) fn on_seek(&mut self, address: SocketAddr, out: &mut Vec<Output>) {
+    pub(super) fn on_seek(&mut self, address: SocketAddr) {
         if address == self.me.address {
             return;
         }
         self.rejoin.add_seeds(&[address]);
-        match self.lifecycle {
-            Lifecycle::Running => self.reach(address, out),
-            Lifecycle::Waiting | Lifecycle::Leaving | Lifecycle::Gone => {}
+        if self.is_running() {
+            self.reach(address);
         }
     }
 
     /// A source of addresses looked again.
-    pub(super) fn on_discovered(
-        &mut self,
-        source: u32,
-        addresses: &[SocketAddr],
-        out: &mut Vec<Output>,
-    ) {
-        let own = self.me.address;
-        let others: Vec<SocketAddr> = addresses.iter().copied().filter(|it| *it != own).collect();
-        let new = self.rejoin.replace_seeds(source, &others);
-        if self.lifecycle == Lifecycle::Running {
-            let missing: Vec<SocketAddr> = new
-                .into_iter()
-                .filter(|address| !self.table.is_live_at(*address))
-                .collect();
-            self.reach_seeds(&missing, out);
+    pub(super) fn on_discovered(&mut self, source: u32, addresses: Vec<SocketAddr>) {
+        let others = addresses.into_iter().filter(|it| *it != self.me.address);
+        for address in self.rejoin.replace_seeds(source, &others.collect()) {
+            if self.is_running() && !self.table.is_live_at(address) {
+                self.reach(address);
+            }
         }
     }
 
     /// Dials a few of the missing seeds and dead members, and backs off.
-    pub(super) fn on_rejoin_timer(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn on_rejoin_timer(&mut self, now: Time) {
         if !self.rejoin.timer.fire(now) {
             return;
         }
-        let mut addresses: Vec<SocketAddr> = Vec::new();
-        addresses.extend(self.next_missing_seed());
+        let mut addresses = Vec::from_iter(self.next_missing_seed());
         while addresses.len() < REACHED_PER_FIRING {
             let found = self.next_dead(&addresses);
-            let Some(address) = found.or_else(|| self.next_missing_seed()) else {
-                break;
-            };
-            if addresses.contains(&address) {
-                break;
+            match found.or_else(|| self.next_missing_seed()) {
+                Some(address) if !addresses.contains(&address) => addresses.push(address),
+                Some(_) | None => break,
             }
-            addresses.push(address);
         }
         if mutant!(RejoinReachesNobody) {
             addresses.clear();
         }
         for address in addresses {
-            self.reach(address, out);
+            self.reach(address);
         }
         let pause = self.rejoin.pause.unwrap_or(self.config.rejoin_interval);
         let longer = pause.saturating_mul(2).min(self.config.rejoin_interval_max);
@@ -279,40 +288,32 @@ impl Membership {
 
     /// Dials an address; when its node is connected already, no new connection would come up, so it
     /// is asked directly.
-    fn reach(&mut self, address: SocketAddr, out: &mut Vec<Output>) {
-        match self.rejoin.links.nodes.get(&address).copied() {
-            Some(node) => self.ask_connected(node, out),
-            None => out.push(Output::Dial { address }),
+    pub(super) fn reach(&mut self, address: SocketAddr) {
+        match self.links.nodes.get(&address).copied() {
+            Some(node) => self.ask_connected(node),
+            None => self.out.push(Output::Dial { address }),
         }
     }
 
     /// The node at a dialled address was connected already, under another one.
-    pub(super) fn on_alias(&mut self, node: NodeId, address: SocketAddr, out: &mut Vec<Output>) {
+    pub(super) fn on_alias(&mut self, node: NodeId, address: SocketAddr) {
         self.rejoin.learn_alias(address, node);
-        if self.lifecycle == Lifecycle::Running {
-            self.ask_connected(node, out);
+        if self.is_running() {
+            self.ask_connected(node);
         }
     }
 
-    fn ask_connected(&mut self, node: NodeId, out: &mut Vec<Output>) {
-        // A member that left and is still connected sends an update itself when it returns.
-        let left = self
-            .table
-            .known(node)
-            .is_some_and(|member| member.state == State::Left);
-        let known = self.table.known(node).is_some();
-        if known && !left && !self.join_timer.is_set() {
-            self.send_sync(node, out);
-        } else if !left {
-            self.send_join(node, out);
+    fn ask_connected(&mut self, node: NodeId) {
+        match self.table.state(node) {
+            // A member that left and is still connected sends an update itself when it returns.
+            Some(State::Left) => {}
+            Some(_) if !self.join_timer.is_set() => self.send_sync(node),
+            Some(_) | None => self.send_join(node),
         }
     }
 
     fn is_missing(&self, seed: &Seed) -> bool {
-        let live = |node| {
-            let member = self.table.known(node);
-            node == self.me.node || member.is_some_and(|member| member.state.is_live())
-        };
+        let live = |node| node == self.me.node || self.table.is_live(node);
         !self.table.is_live_at(seed.address) && !seed.node.is_some_and(live)
     }
 
@@ -322,9 +323,8 @@ impl Membership {
             let index = (self.rejoin.next_seed + step) % count;
             let seed = self.rejoin.seeds.get(index)?;
             if self.is_missing(seed) {
-                let address = seed.address;
                 self.rejoin.next_seed = index + 1;
-                return Some(address);
+                return Some(seed.address);
             }
         }
         None
@@ -338,17 +338,16 @@ impl Membership {
             self.rejoin.is_turn_of_hearsay = !turn;
             let node = [turn, !turn].into_iter().find_map(|is_hearsay| {
                 let last = &mut self.rejoin.last_dead[usize::from(is_hearsay)];
-                *last = self.table.dead_after(*last, is_hearsay)?;
-                Some(*last)
+                let next = self.table.dead_after(NodeId(*last), is_hearsay)?;
+                *last = next.0;
+                Some(next)
             })?;
             let address = self.table.known(node)?.address;
             let taken = self.table.is_live_at(address) || address == self.me.address;
             if !taken && !chosen.contains(&address) {
                 // A connected node is found by its address even when it was dialled under another.
-                if let Some((_, linked)) = self.rejoin.links.ends.get(&node) {
-                    return Some(*linked);
-                }
-                return Some(address);
+                let end = self.links.ends.get(&node);
+                return Some(end.map_or(address, |(_, linked)| *linked));
             }
         }
         None

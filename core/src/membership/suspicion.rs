@@ -22,13 +22,13 @@
 //! has answered.
 
 use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
+
 use core::time::Duration;
 
-use super::message::{CONFIRMATIONS_MAX, Evidence, State, Update};
-use super::{Membership, Output};
+use super::Membership;
+use super::message::{CONFIRMATIONS_MAX, Evidence, State};
 use crate::fixed::log10_permille;
-use crate::id::{Incarnation, NodeId};
+use crate::id::NodeId;
 use crate::time::{Deadline, Time, Timers, Wake};
 
 /// What is left of the time between the longest and the shortest, in thousandths, by the possible
@@ -44,7 +44,7 @@ const LEFT_PERMILLE: [[u32; CONFIRMATIONS_MAX + 1]; CONFIRMATIONS_MAX + 1] = [
 const NON_CONFIRMER_FACTOR: u32 = 3;
 
 /// The suspicion timeout, which depends on the confirmations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct SuspicionTimeout {
     /// With all possible confirmations.
     pub(super) least: Duration,
@@ -56,19 +56,14 @@ pub(super) struct SuspicionTimeout {
 
 impl SuspicionTimeout {
     /// For a member that has not confirmed the suspicion itself.
-    fn for_non_confirmer(self) -> SuspicionTimeout {
-        let least = self.least.saturating_mul(NON_CONFIRMER_FACTOR);
-        SuspicionTimeout {
-            least,
-            most: self.most.max(least),
-            ..self
-        }
+    fn for_non_confirmer(mut self) -> SuspicionTimeout {
+        self.least = self.least.saturating_mul(NON_CONFIRMER_FACTOR);
+        self.most = self.most.max(self.least);
+        self
     }
 
     fn with(self, confirmations: usize) -> Duration {
-        let row = LEFT_PERMILLE
-            .get(self.confirmations_max)
-            .unwrap_or(&LEFT_PERMILLE[CONFIRMATIONS_MAX]);
+        let row = &LEFT_PERMILLE[self.confirmations_max.min(CONFIRMATIONS_MAX)];
         let left = row.get(confirmations).copied().unwrap_or(0);
         self.least + self.most.saturating_sub(self.least) * left / 1000
     }
@@ -165,7 +160,7 @@ impl Suspicions {
             return false;
         };
         let evidence = &mut suspicion.evidence;
-        let known = evidence.names().any(|name| name == confirmer);
+        let known = evidence.is_by(confirmer);
         if known || confirmer == node || evidence.confirmations.len() >= CONFIRMATIONS_MAX {
             return false;
         }
@@ -197,35 +192,13 @@ impl Suspicions {
     }
 
     /// The evidence against a suspect.
-    pub(super) fn evidence(&self, node: NodeId) -> Option<Evidence> {
-        self.held
-            .get(&node)
-            .map(|suspicion| suspicion.evidence.clone())
+    pub(super) fn evidence(&self, node: NodeId) -> Option<&Evidence> {
+        Some(&self.held.get(&node)?.evidence)
     }
 
     /// Whether a node is suspect.
     pub(super) fn is_held(&self, node: NodeId) -> bool {
         self.held.contains_key(&node)
-    }
-
-    /// Whether `name` has confirmed a suspicion.
-    pub(super) fn has_confirmed(&self, node: NodeId, name: NodeId) -> bool {
-        let held = self.held.get(&node);
-        held.is_some_and(|suspicion| suspicion.evidence.names().any(|it| it == name))
-    }
-
-    /// How many confirmers are known here that `received` does not name.
-    pub(super) fn other_confirmations(&self, node: NodeId, received: Option<&Evidence>) -> usize {
-        let Some(suspicion) = self.held.get(&node) else {
-            return 0;
-        };
-        let is_named =
-            |name: &NodeId| received.is_some_and(|received| received.names().any(|it| it == *name));
-        suspicion
-            .evidence
-            .names()
-            .filter(|name| !is_named(name))
-            .count()
     }
 
     /// Ends a suspicion.
@@ -249,27 +222,22 @@ impl Suspicions {
         suspicion.timeout.least = suspicion.timeout.least.max(timeout.least);
         suspicion.timeout.most = suspicion.timeout.most.max(timeout.most);
         if suspicion.ends_at() > now {
-            let asks = suspicion.re_probe_at.is_some();
-            suspicion.re_probe_at = asks.then(|| now + pause);
-            self.timers.set(node, suspicion.next_at());
-            return Some(if asks {
-                Due::ReProbe(node)
-            } else {
-                Due::Postponed
-            });
-        }
-        if let Some(check) = suspicion.check.as_mut().filter(|check| check.is_answered) {
+            suspicion.re_probe_at = suspicion.re_probe_at.map(|_| now + pause);
+        } else if let Some(check) = suspicion.check.as_mut().filter(|check| check.is_answered) {
             // It lives, but could not refute yet.
             check.is_answered = false;
             check.until = now + pause;
             suspicion.re_probe_at = Some(now + pause / 2);
             suspicion.since = now;
             suspicion.is_declared_dead = false;
-            self.timers.set(node, suspicion.next_at());
-            return Some(Due::ReProbe(node));
+        } else {
+            return Some(Due::Expired(node, self.held.remove(&node)?.evidence));
         }
-        let suspicion = self.held.remove(&node)?;
-        Some(Due::Expired(node, suspicion.evidence))
+        self.timers.set(node, suspicion.next_at());
+        Some(match suspicion.re_probe_at {
+            Some(_) => Due::ReProbe(node),
+            None => Due::Postponed,
+        })
     }
 
     /// Restarts every suspicion timeout; only once each unless `always`, so that a driver that is
@@ -294,46 +262,14 @@ impl Suspicions {
 }
 
 impl Membership {
-    /// A probe of `node` failed: the incarnation that was probed is suspect, or dead. Confirms
-    /// others' suspicion.
-    pub(super) fn accuse(
-        &mut self,
-        now: Time,
-        node: NodeId,
-        (incarnation, state): (Incarnation, State),
-        evidence: Evidence,
-        out: &mut Vec<Output>,
-    ) {
-        let Some(believed) = self.table.update(node) else {
-            return;
-        };
-        let incarnation = match mutant!(RaisesAnothersIncarnation) {
-            true => incarnation.above(incarnation),
-            false => incarnation,
-        };
-        let update = Update {
-            incarnation,
-            state,
-            evidence: Some(evidence),
-            ..believed
-        };
-        self.learn(now, self.me.node, update, out);
-    }
-
     /// Starts the suspicion timeout, within which the suspect may refute.
-    pub(super) fn suspect(
-        &mut self,
-        now: Time,
-        node: NodeId,
-        evidence: &Evidence,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn suspect(&mut self, now: Time, node: NodeId, evidence: &Evidence) {
         self.stats.suspicions += 1;
-        let has_confirmed = evidence.names().any(|name| name == self.me.node);
+        let has_confirmed = evidence.is_by(self.me.node);
         let asks = has_confirmed && self.config.lifeguard.buddy;
         let checks = self.is_connected(node) && self.config.lifeguard.buddy;
         if asks || checks {
-            self.re_probe(node, out);
+            self.re_probe(node);
         }
         let timeout = self.health.stretch(self.config.probe_timeout);
         let pause = self.config.probe_timeout / if checks { 2 } else { 1 };
@@ -345,82 +281,50 @@ impl Membership {
             // is for the case that all confirmers are gone.
             timeout = timeout.for_non_confirmer();
         }
-        self.suspicions.start(
-            now,
-            node,
-            timeout,
-            evidence.clone(),
-            (re_probe_at, check_until),
-        );
+        let (evidence, probes) = (evidence.clone(), (re_probe_at, check_until));
+        self.suspicions.start(now, node, timeout, evidence, probes);
     }
 
     /// Probes suspects again, or declares them dead when they did not refute in time.
-    pub(super) fn on_suspicion_timer(&mut self, now: Time, out: &mut Vec<Output>) {
-        if self
-            .suspicions
-            .deadline()
-            .is_none_or(|first| first.at > now)
-        {
+    pub(super) fn on_suspicion_timer(&mut self, now: Time) {
+        if self.suspicions.deadline().is_none_or(|it| it.at > now) {
             return;
         }
         let (timeout, pause) = (self.timeout(0), self.config.probe_timeout);
         while let Some(due) = self.suspicions.fire(now, timeout, pause) {
             match due {
                 Due::Postponed => {}
-                Due::ReProbe(node) => self.re_probe(node, out),
-                Due::Expired(node, evidence) => self.declare_dead(now, node, evidence, out),
+                Due::ReProbe(node) => self.re_probe(node),
+                Due::Expired(..) if mutant!(SuspicionNeverExpires) => {}
+                Due::Expired(node, evidence) => {
+                    self.declare(now, node, State::Dead, Some(evidence));
+                    self.learn_postponed(now, node);
+                }
             }
         }
-    }
-
-    fn declare_dead(&mut self, now: Time, node: NodeId, evidence: Evidence, out: &mut Vec<Output>) {
-        let expired = self.table.update(node);
-        let is_patient = mutant!(SuspicionNeverExpires);
-        let Some(believed) = expired.filter(|_| !is_patient) else {
-            return;
-        };
-        let update = Update {
-            state: State::Dead,
-            evidence: Some(evidence),
-            ..believed
-        };
-        self.learn(now, self.me.node, update, out);
-        self.learn_postponed(now, node, out);
     }
 
     /// The suspicion timeout for the present cluster size, the local health score and that of the
     /// accuser: an unhealthy accuser is often wrong (Lifeguard uses the local score only).
     fn timeout(&self, accusers_health: u32) -> SuspicionTimeout {
-        let size = self.table.size();
-        let (config, interval) = (&self.config, self.config.probe_interval);
         if mutant!(SuspicionWithoutTime) {
-            let (least, most) = (Duration::ZERO, Duration::ZERO);
-            return SuspicionTimeout {
-                least,
-                most,
-                confirmations_max: 0,
-            };
+            return SuspicionTimeout::default();
         }
-        let permille = config
-            .suspicion_permille
-            .saturating_mul(log10_permille(size))
-            / 1000;
-        let by_size = interval.saturating_mul(permille) / 1000;
-        let base = by_size.max(interval);
+        let (config, interval) = (&self.config, self.config.probe_interval);
+        let log_size = log10_permille(self.table.size());
+        let permille = config.suspicion_permille.saturating_mul(log_size) / 1000;
+        let base = (interval.saturating_mul(permille) / 1000).max(interval);
         let least = self.health.or_worse(accusers_health).stretch(base);
+        let stretched = ((base + least) / 2).saturating_mul(config.suspicion_stretch);
         // Neither the suspect nor the accuser is a confirmer.
-        let others = usize::try_from(size)
-            .unwrap_or(usize::MAX)
-            .saturating_sub(2);
+        let others = self.table.live().len().saturating_sub(1);
         let confirmations_max = match config.lifeguard.dogpile {
             true => others.min(CONFIRMATIONS_MAX).min(config.indirect_relays),
             false => 0,
         };
         SuspicionTimeout {
             least,
-            most: ((base + least) / 2)
-                .saturating_mul(config.suspicion_stretch)
-                .max(least),
+            most: stretched.max(least),
             confirmations_max,
         }
     }

@@ -1,5 +1,8 @@
-//! Comparing tables: what dissemination missed is found by a fingerprint on every answer to a
-//! probe, and repaired at the cost of what differs.
+//! Syncs: two nodes exchange their tables, in whole or in part.
+//!
+//! A node that connects to a new one starts a full sync (`Join`): it sends its whole table and gets
+//! the other's in return. So a join is complete at once. Nodes that know each other exchange only
+//! the differences (`Sync`), which a fingerprint on every answer to a probe reveals.
 //!
 //! SWIM sends each change a bounded number of times, so a member may miss it, and many do when many
 //! nodes join at once. The fingerprint ([`crate::fingerprint`]) covers the incarnation of each live
@@ -8,17 +11,19 @@
 //! seldom and may have missed much: it starts a sync at once.
 //!
 //! Invariants: I1 one comparison per probe period is opened at most. I2 an idle, converged cluster
-//! compares nothing. I3 a death in it is only a suspicion, as in any sync.
+//! compares nothing. I3 a death in it is only a suspicion, as in any sync. I4 a page holds at most
+//! [`UPDATES_MAX`] updates and all but the last say `more`. I5 this node's own boot is on the first
+//! page of a full sync, so the receiver knows the sender.
 //!
 //! The dead and the departed have no part in a fingerprint, because each node forgets them at its
 //! own time; they travel with the part they belong to.
 
 use alloc::vec::Vec;
 
-use super::message::{Message, State, Sync, SyncReply, UPDATES_MAX, Update};
-use super::{Membership, Output, PeerFault};
+use super::message::{Join, JoinReply, Message, State, Sync, SyncReply, UPDATES_MAX, Update};
+use super::{JoinOutcome, Membership, PeerFault};
 use crate::fingerprint::{self, PARTS};
-use crate::id::NodeId;
+use crate::id::{NodeId, Peer};
 use crate::time::Time;
 
 /// Differing answers in a row that start a sync.
@@ -31,112 +36,161 @@ pub(super) struct Comparison {
     allowed_at: Time,
 }
 
+/// The updates of each message of a sync, and whether more follow.
+type Pages = Vec<(Vec<Update>, bool)>;
+
+/// Splits updates into pages; no updates make one empty page.
+fn paginate(updates: impl Iterator<Item = Update>) -> Pages {
+    let (mut updates, mut pages) = (updates.peekable(), Vec::new());
+    loop {
+        let page = updates.by_ref().take(UPDATES_MAX).collect();
+        let more = updates.peek().is_some();
+        pages.push((page, more));
+        if !more {
+            return pages;
+        }
+    }
+}
+
 impl Membership {
+    /// A connection that this node dialled is up. A new peer, or one through which this node joins,
+    /// gets a full sync. A peer that is dead or left here gets a sync, which tells it so. A live
+    /// member needs none: its answers to probes show whether the tables differ.
+    pub(super) fn start_sync(&mut self, peer: Peer) {
+        let known = self.table.known(peer.node);
+        if self.join_timer.is_set() || known.is_none_or(|member| member.peer() != peer) {
+            self.send_join(peer.node);
+        } else if !self.table.is_live(peer.node) {
+            self.send_sync(peer.node);
+        }
+    }
+
+    /// A message from an unknown peer: its sync was lost, or it was forgotten. Start a sync, but at
+    /// most one per probe period for all unknown peers.
+    pub(super) fn sync_with_unknown_peer(&mut self, now: Time, to: NodeId) {
+        if now >= self.unknown_peer_allowed_at {
+            self.unknown_peer_allowed_at = now + self.config.probe_interval;
+            self.send_join(to);
+        }
+    }
+
+    /// Opens a full sync.
+    pub(super) fn send_join(&mut self, to: NodeId) {
+        // A node that knows nobody learns from `to` only what the cluster knows already, so it need
+        // not disseminate it.
+        if self.table.live().is_empty() {
+            self.joining_through = Some(to);
+        }
+        for (updates, more) in self.all_pages() {
+            self.send(to, Message::Join(Join { updates, more }));
+        }
+    }
+
+    /// A page of the sender's table. After the last one, this node answers with its own.
+    pub(super) fn on_join(&mut self, now: Time, from: NodeId, join: Join) {
+        self.merge_page(now, from, join.updates);
+        self.end_join(JoinOutcome::Accepted);
+        if !join.more {
+            for (updates, more) in self.all_pages() {
+                self.send(from, Message::JoinReply(JoinReply { updates, more }));
+            }
+        }
+    }
+
+    /// A page of the answer to this node's full sync.
+    pub(super) fn on_join_reply(&mut self, now: Time, from: NodeId, reply: JoinReply) {
+        let about_me = self.merge_page(now, from, reply.updates);
+        self.joining_through
+            .take_if(|it| *it == from && !reply.more);
+        self.end_join(JoinOutcome::Accepted);
+        self.send_answer(now, from, about_me, true);
+    }
+
     /// The fingerprint in an answer to a probe shows whether the tables differ.
-    pub(super) fn compare(
-        &mut self,
-        now: Time,
-        with: NodeId,
-        fingerprint: u64,
-        out: &mut Vec<Output>,
-    ) {
-        let live = self.table.known(with).is_some_and(|m| m.state.is_live());
-        if !live || fingerprint == self.table.fingerprints().root() {
-            self.comparison.unlike_in_a_row = 0;
+    pub(super) fn compare(&mut self, now: Time, with: NodeId, fingerprint: u64) {
+        let comparison = &mut self.comparison;
+        if fingerprint == self.table.fingerprints().root() || !self.table.is_live(with) {
+            comparison.unlike_in_a_row = 0;
             return;
         }
-        self.comparison.unlike_in_a_row = self.comparison.unlike_in_a_row.saturating_add(1);
-        let is_well = self.health.score() == 0;
-        let due = !is_well || self.comparison.unlike_in_a_row >= UNLIKE_BEFORE_SYNC;
-        if due && now >= self.comparison.allowed_at {
-            self.comparison.allowed_at = now + self.config.probe_interval;
-            self.send_sync(with, out);
+        comparison.unlike_in_a_row = comparison.unlike_in_a_row.saturating_add(1);
+        let is_due = self.health.score() > 0 || comparison.unlike_in_a_row >= UNLIKE_BEFORE_SYNC;
+        if is_due && now >= comparison.allowed_at {
+            comparison.allowed_at = now + self.config.probe_interval;
+            self.send_sync(with);
         }
     }
 
     /// Opens a comparison.
-    pub(super) fn send_sync(&mut self, to: NodeId, out: &mut Vec<Output>) {
+    pub(super) fn send_sync(&mut self, to: NodeId) {
         let parts = self.table.fingerprints().parts().to_vec();
         let updates = self.updates_for(to, false);
         self.stats.syncs += 1;
-        self.send(to, Message::Sync(Sync { parts, updates }), out);
+        self.send(to, Message::Sync(Sync { parts, updates }));
     }
 
     /// Sends our updates of the parts that differ, and asks for the other's.
-    pub(super) fn on_sync(&mut self, now: Time, from: NodeId, sync: Sync, out: &mut Vec<Output>) {
+    pub(super) fn on_sync(&mut self, now: Time, from: NodeId, sync: Sync) {
         if sync.parts.len() != PARTS {
-            self.report(from, PeerFault::MalformedSync, out);
+            self.report(from, PeerFault::MalformedSync);
             return;
         }
-        let about_me = self.merge_exchange(now, from, sync.updates, out);
-        self.send_answer(now, from, about_me, true, out);
-        self.become_joined(out);
+        let about_me = self.merge_page(now, from, sync.updates);
+        self.send_answer(now, from, about_me, true);
+        self.end_join(JoinOutcome::Accepted);
         let parts = self.table.fingerprints().differing(&sync.parts);
-        self.send_parts(from, parts, true, out);
+        self.send_pages(from, parts, true, self.pages_of(parts));
     }
 
     /// The other's beliefs in the parts that differ.
-    pub(super) fn on_sync_reply(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        reply: SyncReply,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_sync_reply(&mut self, now: Time, from: NodeId, reply: SyncReply) {
         // The answer holds only what was known before: the rest came from the sender.
-        let answer = (reply.asks && !reply.more).then(|| self.beliefs_in(reply.parts));
-        let about_me = self.merge_exchange(now, from, reply.updates, out);
-        self.become_joined(out);
-        if let Some(updates) = answer {
-            self.send_pages(from, reply.parts, false, updates, out);
+        let answer = (reply.asks && !reply.more).then(|| self.pages_of(reply.parts));
+        let about_me = self.merge_page(now, from, reply.updates);
+        self.end_join(JoinOutcome::Accepted);
+        self.send_pages(from, reply.parts, false, answer.unwrap_or_default());
+        self.send_answer(now, from, about_me, true);
+    }
+
+    /// Merges a page of a sync. Syncs repeat deaths declared on the other side of a partition. Such
+    /// a death counts here only as a suspicion, which the member can still refute. The death of
+    /// another boot, or of this node, counts as it is.
+    fn merge_page(&mut self, now: Time, from: NodeId, mut updates: Vec<Update>) -> bool {
+        for death in updates.iter_mut().filter(|it| it.state == State::Dead) {
+            if death.node != self.me.node && self.is_live(death.peer()) {
+                death.state = State::Suspect;
+            }
         }
-        self.send_answer(now, from, about_me, true, out);
+        self.merge(now, from, updates)
     }
 
-    fn send_parts(&mut self, to: NodeId, parts: u64, asks: bool, out: &mut Vec<Output>) {
-        let updates = self.beliefs_in(parts);
-        self.send_pages(to, parts, asks, updates, out);
-    }
-
-    fn send_pages(
-        &mut self,
-        to: NodeId,
-        parts: u64,
-        asks: bool,
-        updates: Vec<Update>,
-        out: &mut Vec<Output>,
-    ) {
-        let mut pages = updates.chunks(UPDATES_MAX).peekable();
-        loop {
-            let updates = pages.next().unwrap_or_default().to_vec();
-            let more = pages.peek().is_some();
+    fn send_pages(&mut self, to: NodeId, parts: u64, asks: bool, pages: Pages) {
+        for (updates, more) in pages {
             let page = SyncReply {
                 parts,
                 asks,
                 updates,
                 more,
             };
-            self.send(to, Message::SyncReply(page), out);
-            if !more {
-                return;
-            }
+            self.send(to, Message::SyncReply(page));
         }
     }
 
-    /// This node's beliefs about the members of some parts: the one place beside a full exchange
-    /// that looks through the whole table, because a table that differs is rare.
-    fn beliefs_in(&self, parts: u64) -> Vec<Update> {
+    fn all_pages(&self) -> Pages {
         let omits_dead = mutant!(ExchangeOmitsDead);
-        let there = |update: &Update| fingerprint::is_in(parts, update.node);
-        let is_included = |update: &Update| !omits_dead || update.state != State::Dead;
-        match parts {
-            0 => Vec::new(),
-            _ => self
-                .table
-                .updates()
-                .filter(|u| there(u) && is_included(u))
-                .collect(),
+        let updates = self.table.updates(|_| true);
+        paginate(updates.filter(|it| !omits_dead || it.state.is_live()))
+    }
+
+    /// This node's beliefs about the members of some parts: the one place beside a full sync that
+    /// looks through the whole table, because a table that differs is rare.
+    fn pages_of(&self, parts: u64) -> Pages {
+        if parts == 0 {
+            return paginate(core::iter::empty());
         }
+        let omits_dead = mutant!(ExchangeOmitsDead);
+        let updates = self.table.updates(|node| fingerprint::is_in(parts, node));
+        paginate(updates.filter(|it| !omits_dead || it.state != State::Dead))
     }
 }
 
@@ -149,9 +203,8 @@ mod tests {
     fn two_differing_fingerprints_start_a_sync_and_one_does_when_unhealthy() {
         let mut machine = knowing(&[2, 3]);
         let compare = |machine: &mut Membership, millis, with| {
-            let mut out = Vec::new();
-            machine.compare(Time::from_millis(millis), NodeId(with), 0, &mut out);
-            sent(&out).len()
+            machine.compare(Time::from_millis(millis), NodeId(with), 0);
+            sent(&core::mem::take(&mut machine.out)).len()
         };
         assert_eq!(compare(&mut machine, 60_000, 2), 0);
         assert_eq!(compare(&mut machine, 60_500, 3), 1);

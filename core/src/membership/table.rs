@@ -22,7 +22,7 @@ use crate::id::{Incarnation, NodeId, Peer, Zone};
 use crate::level::LevelRange;
 use crate::seed::Random;
 
-/// An address in half the space: most are of the fourth version.
+/// An address in half the space: most are IPv4.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Address {
     V4(SocketAddrV4),
@@ -45,8 +45,8 @@ impl Address {
     }
 }
 
-/// A number per address: its own for each of the fourth version; those of the sixth share theirs
-/// with a chance of one in 2^64.
+/// A number per address: unique for IPv4; two IPv6 addresses share one with a chance of one in
+/// 2^64.
 fn number_of(address: SocketAddr) -> u64 {
     match address {
         SocketAddr::V4(v4) => u64::from(v4.ip().to_bits()) << 16 | u64::from(v4.port()),
@@ -64,7 +64,7 @@ fn number_of(address: SocketAddr) -> u64 {
 struct Rare {
     /// The evidence against it, while it is suspect or dead.
     evidence: Option<Evidence>,
-    /// Of the dead and the departed: the change that wrote this entry, the age of the tombstone.
+    /// The age of a tombstone: the change that wrote it. 0 for a live member.
     written: u64,
 }
 
@@ -197,12 +197,27 @@ impl Table {
         self.entries.get(&node).map(|entry| entry.known(node))
     }
 
+    /// What is believed of a node, if it is live.
+    pub(super) fn known_live(&self, node: NodeId) -> Option<Known> {
+        self.known(node).filter(|known| known.state.is_live())
+    }
+
+    /// The state of a known node.
+    pub(super) fn state(&self, node: NodeId) -> Option<State> {
+        self.entries.get(&node).map(|entry| entry.state)
+    }
+
+    /// Whether a node is alive or suspect.
+    pub(super) fn is_live(&self, node: NodeId) -> bool {
+        self.state(node).is_some_and(State::is_live)
+    }
+
     /// What is believed of a node, its zone as well.
     pub(super) fn member(&self, node: NodeId) -> Option<Member> {
         self.entries.get(&node).map(|entry| entry.member(node))
     }
 
-    /// Everyone, by id.
+    /// All members, by id.
     pub(super) fn members(&self) -> impl Iterator<Item = Member> {
         self.entries.iter().map(|(node, entry)| entry.member(*node))
     }
@@ -276,10 +291,9 @@ impl Table {
         self.changes
     }
 
-    /// True when `node` is known or can be made room for.
-    pub(super) fn has_room(&self, node: NodeId) -> bool {
-        let known = self.entries.contains_key(&node);
-        known || self.entries.len() < MEMBERS_MAX || !self.tombstones.is_empty()
+    /// True when a new member fits, if need be in place of a tombstone.
+    pub(super) fn has_room(&self) -> bool {
+        self.entries.len() < MEMBERS_MAX || !self.tombstones.is_empty()
     }
 
     /// The update about a node to send to others.
@@ -287,13 +301,12 @@ impl Table {
         self.entries.get(&node).map(|entry| entry.to_update(node))
     }
 
-    /// All beliefs, this node's own boot first.
-    pub(super) fn updates(&self) -> impl Iterator<Item = Update> {
-        let own = self.entries.get_key_value(&self.me);
+    /// The updates about the nodes that `selects` accepts, this node's own boot first.
+    pub(super) fn updates(&self, selects: impl Fn(NodeId) -> bool) -> impl Iterator<Item = Update> {
+        let own = self.entries.get_key_value(&self.me).into_iter();
         let others = self.entries.iter().filter(|(node, _)| **node != self.me);
-        own.into_iter()
-            .chain(others)
-            .map(|(node, entry)| entry.to_update(*node))
+        let selected = own.chain(others).filter(move |(node, _)| selects(**node));
+        selected.map(|(node, entry)| entry.to_update(*node))
     }
 
     /// The evidence against a member that is suspect or dead.
@@ -303,31 +316,23 @@ impl Table {
 
     /// Replaces the evidence against a member.
     pub(super) fn set_evidence(&mut self, node: NodeId, evidence: Evidence) {
-        let rare = self
-            .entries
-            .get_mut(&node)
-            .and_then(|entry| entry.rare.as_mut());
-        if let Some(rare) = rare {
+        if let Some(rare) = self.entries.get_mut(&node).and_then(|it| it.rare.as_mut()) {
             rare.evidence = Some(evidence);
         }
     }
 
     /// Replaces what is believed of `member.node`. A new member is known by hearsay at first.
     pub(super) fn set(&mut self, member: Member, evidence: Option<Evidence>) {
-        let node = member.node;
+        let (node, state) = (member.node, member.state);
         self.changes += 1;
         let old = self.entries.get(&node);
         let is_hearsay = old.map_or(node != self.me, |it| it.is_hearsay);
-        let is_new = old.is_none();
-        let slot = self.unindex(node);
-        if is_new && self.entries.len() >= MEMBERS_MAX {
+        // A member that stays live keeps its place in the probe order.
+        let slot = old.and_then(|it| it.slot);
+        if old.is_none() && self.entries.len() >= MEMBERS_MAX {
             self.forget_oldest();
         }
-        let written = if member.state.is_live() {
-            0
-        } else {
-            self.changes
-        };
+        let written = if state.is_live() { 0 } else { self.changes };
         let is_plain = evidence.is_none() && written == 0;
         let entry = Entry {
             incarnation: member.incarnation,
@@ -337,66 +342,58 @@ impl Table {
             levels: member.levels,
             rare: (!is_plain).then(|| Box::new(Rare { evidence, written })),
             slot,
-            state: member.state,
+            state,
             is_hearsay,
         };
-        self.entries.insert(node, entry);
-        self.index(node);
+        self.index(node, &entry);
+        if let Some(old) = self.entries.insert(node, entry) {
+            self.unindex(node, &old);
+        }
+        if node != self.me {
+            match state.is_live() {
+                true => self.live.insert(node, &mut self.entries),
+                false => self.live.remove(node, &mut self.entries),
+            }
+            match state == State::Dead {
+                true => self.dead.insert(node),
+                false => self.dead.remove(&node),
+            };
+        }
         while self.tombstones.len() > self.tombstones_max {
             self.forget_oldest();
         }
     }
 
-    fn index(&mut self, node: NodeId) {
-        let Some(entry) = self.entries.get(&node) else {
-            return;
-        };
+    /// Adds an entry to the fingerprints, the addresses and the tombstones. The entry that it
+    /// replaces may be taken out afterwards.
+    fn index(&mut self, node: NodeId, entry: &Entry) {
         if entry.state.is_live() {
             self.fingerprints.toggle(node, entry.incarnation.0);
         }
-        if node == self.me {
-            return;
-        }
-        if entry.state.is_live() {
-            *self
-                .addresses
-                .entry(number_of(entry.address.get()))
-                .or_insert(0) += 1;
+        if node != self.me && entry.state.is_live() {
+            let number = number_of(entry.address.get());
+            *self.addresses.entry(number).or_insert(0) += 1;
             self.hearsay_live += usize::from(entry.is_hearsay);
-            self.live.insert(node, &mut self.entries);
-            return;
+        } else if node != self.me {
+            self.tombstones.insert((entry.written(), node));
         }
-        self.tombstones.insert((entry.written(), node));
-        if entry.state == State::Dead {
-            self.dead.insert(node);
-        }
-        self.live.remove(node, &mut self.entries);
     }
 
-    /// Returns the place in the probe order, which stays as it is: a member that stays live keeps
-    /// it.
-    fn unindex(&mut self, node: NodeId) -> Option<u16> {
-        let entry = self.entries.get(&node)?;
+    /// Undoes `index`.
+    fn unindex(&mut self, node: NodeId, entry: &Entry) {
         if entry.state.is_live() {
             self.fingerprints.toggle(node, entry.incarnation.0);
         }
-        if node == self.me {
-            return None;
-        }
-        if entry.state.is_live() {
-            self.hearsay_live -= usize::from(entry.is_hearsay);
+        if node != self.me && entry.state.is_live() {
             let number = number_of(entry.address.get());
-            if let Some(count) = self.addresses.get_mut(&number) {
-                *count -= 1;
-                if *count == 0 {
-                    self.addresses.remove(&number);
-                }
+            match self.addresses.get_mut(&number) {
+                Some(count) if *count > 1 => *count -= 1,
+                Some(_) | None => _ = self.addresses.remove(&number),
             }
-        } else {
+            self.hearsay_live -= usize::from(entry.is_hearsay);
+        } else if node != self.me {
             self.tombstones.remove(&(entry.written(), node));
-            self.dead.remove(&node);
         }
-        entry.slot
     }
 
     fn forget_oldest(&mut self) {

@@ -18,7 +18,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::time::Duration;
+use core::mem;
 
 use super::{Member, MemberEvent, Membership, Output};
 use crate::id::{NodeId, Peer};
@@ -68,102 +68,66 @@ pub(super) struct Views {
 
 impl Views {
     /// Records an event.
-    fn note(&mut self, now: Time, event: &MemberEvent) {
-        match event {
-            MemberEvent::Joined(member) => {
-                self.change(now, member.node, None);
-            }
-            MemberEvent::Died { peer, evidence: _ } => {
-                let change = self.change(now, peer.node, Some(peer.boot));
-                change.has_died |= change.was == Some(peer.boot);
-                self.deaths = self.deaths.saturating_add(1);
-            }
-            MemberEvent::Left { peer } => {
-                self.change(now, peer.node, Some(peer.boot));
-            }
+    pub(super) fn note(&mut self, now: Time, event: &MemberEvent) {
+        let peer = event.peer();
+        let (was, has_died) = match event {
+            MemberEvent::Joined(_) => (None, false),
+            MemberEvent::Died { .. } => (Some(peer.boot), true),
+            MemberEvent::Left { .. } => (Some(peer.boot), false),
             MemberEvent::Moved { .. }
             | MemberEvent::Suspected { .. }
-            | MemberEvent::Refuted { .. } => {}
-        }
-    }
-
-    fn change(&mut self, now: Time, node: NodeId, was: Option<u64>) -> &mut Change {
-        let first = self.span.map_or(now, |(first, _)| first);
-        self.span = Some((first, now));
-        let has_died = false;
-        self.changes.entry(node).or_insert(Change { was, has_died })
-    }
-
-    /// When the view is due: once they are old enough, and early enough for the oldest.
-    fn due(&self, is_calm: bool, period: Duration) -> Option<Time> {
-        let (first, last) = self.span?;
-        let latest = first + period.saturating_mul(HELD_PERIODS_MAX);
-        let quiet = period * if self.deaths < BURST_DEATHS { 1 } else { 2 };
-        Some(if is_calm {
-            (last + quiet).min(latest)
-        } else {
-            latest
-        })
-    }
-
-    /// The net change, given the members that are live now; `None` if nothing changed.
-    fn take(&mut self, live: impl Fn(NodeId) -> Option<Member>) -> Option<View> {
-        let mut view = View::default();
-        (self.span, self.deaths) = (None, 0);
-        for (node, Change { was, has_died }) in core::mem::take(&mut self.changes) {
-            let now = live(node);
-            if now.as_ref().map(|member| member.peer().boot) == was {
-                continue;
-            }
-            let was = was.map(|boot| Peer { node, boot });
-            match has_died {
-                true => view.died.extend(was),
-                false => view.left.extend(was),
-            }
-            view.joined.extend(now);
-        }
-        if view.joined.is_empty() && view.left.is_empty() && view.died.is_empty() {
-            return None;
-        }
-        self.number += 1;
-        view.number = self.number;
-        Some(view)
+            | MemberEvent::Refuted { .. } => return,
+        };
+        self.span = Some((self.span.map_or(now, |(first, _)| first), now));
+        self.deaths = self.deaths.saturating_add(u32::from(has_died));
+        let change = Change { was, has_died };
+        let first = self.changes.entry(peer.node).or_insert(change);
+        first.has_died |= has_died && first.was == was;
     }
 }
 
 impl Membership {
-    /// Records the events of this step, and emits a view when it is due.
-    pub(super) fn settle_views(&mut self, now: Time, since: usize, out: &mut Vec<Output>) {
-        for output in &out[since..] {
-            if let Output::MemberEvent(event) = output {
-                self.views.note(now, event);
+    /// Emits a view when it is due, unless the changes cancel each other out.
+    pub(super) fn settle_views(&mut self, now: Time) {
+        if self.view_deadline().is_none_or(|due| due.at > now) {
+            return;
+        }
+        let mut view = View::default();
+        (self.views.span, self.views.deaths) = (None, 0);
+        for (node, Change { was, has_died }) in mem::take(&mut self.views.changes) {
+            let was = was.map(|boot| Peer { node, boot });
+            let live = self.table.member(node).filter(|it| it.state.is_live());
+            if live.as_ref().map(Member::peer) != was {
+                match has_died {
+                    true => view.died.extend(was),
+                    false => view.left.extend(was),
+                }
+                view.joined.extend(live);
             }
         }
-        if self.view_due().is_none_or(|due| due > now) {
+        if view == View::default() {
             return;
         }
-        let (table, views) = (&self.table, &mut self.views);
-        let live = |node| table.member(node).filter(|member| member.state.is_live());
-        let Some(mut view) = views.take(live) else {
-            return;
-        };
         if mutant!(ViewForgetsAChange) {
             view.joined.pop();
         }
+        self.views.number += 1;
+        view.number = self.views.number;
         view.size = self.table.size();
         view.fingerprint = self.table.fingerprints().root();
-        out.push(Output::View(view));
+        self.out.push(Output::View(view));
     }
 
-    /// When the next view is due, if nothing more happens.
+    /// When the next view is due, if nothing more happens: once the changes have settled, and early
+    /// enough for the oldest.
     pub(super) fn view_deadline(&self) -> Option<Deadline> {
-        let at = self.view_due()?;
+        let ((first, last), period) = (self.views.span?, self.config.probe_interval);
+        let mut at = first + period.saturating_mul(HELD_PERIODS_MAX);
+        if self.suspicions.is_empty() {
+            let is_burst = self.views.deaths >= BURST_DEATHS;
+            at = at.min(last + period * if is_burst { 2 } else { 1 });
+        }
         let why = Wake::View;
         Some(Deadline { at, why })
-    }
-
-    fn view_due(&self) -> Option<Time> {
-        let is_calm = self.suspicions.is_empty();
-        self.views.due(is_calm, self.config.probe_interval)
     }
 }

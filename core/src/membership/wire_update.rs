@@ -21,14 +21,14 @@ const HAS_ZONE: u8 = 1;
 const IS_WITNESS: u8 = 2;
 const HAS_LEVELS: u8 = 4;
 
-/// What is written.
-struct AttributesRef<'a> {
-    zone: Option<&'a Zone>,
+/// What a node announces about itself. It borrows the zone for writing and owns it after reading.
+struct Attributes<Z = Zone> {
+    zone: Option<Z>,
     is_witness: bool,
     levels: LevelRange,
 }
 
-impl Serialize for AttributesRef<'_> {
+impl Serialize for Attributes<&Zone> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let levels = Some(self.levels).filter(|levels| *levels != LevelRange::FIRST);
         let bit = |is_set, bit| if is_set { bit } else { 0 };
@@ -50,7 +50,7 @@ impl Serialize for AttributesRef<'_> {
 
 impl Serialize for Update {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let attributes = AttributesRef {
+        let attributes = Attributes {
             zone: self.zone.as_ref(),
             is_witness: self.is_witness,
             levels: self.levels,
@@ -64,13 +64,6 @@ impl Serialize for Update {
         fields.serialize_field("evidence", &self.evidence)?;
         fields.end()
     }
-}
-
-/// What is read.
-struct Attributes {
-    zone: Option<Zone>,
-    is_witness: bool,
-    levels: LevelRange,
 }
 
 impl<'de> Deserialize<'de> for Attributes {
@@ -151,7 +144,7 @@ mod tests {
             let bytes = |is_witness, levels| {
                 let zone = zone.as_ref();
                 let mut bytes = Vec::new();
-                let attributes = AttributesRef {
+                let attributes = Attributes {
                     zone,
                     is_witness,
                     levels,

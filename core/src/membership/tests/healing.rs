@@ -396,8 +396,8 @@ fn correction_brings_the_true_address() {
         };
         step(&mut machine, Time(1), gossip(3, [lie].to_vec()));
     }
-    let (node, mut out) = (truth.node, Vec::new());
-    machine.learn_incarnation(Time(2), node, node, truth.incarnation, &mut out);
+    let node = truth.node;
+    machine.learn_incarnation(Time(2), node, node, truth.incarnation);
     step(&mut machine, Time(3), gossip(2, [truth].to_vec()));
     assert_eq!(machine.member(node).map(|it| it.address), Some(address(2)));
 }
