@@ -9,7 +9,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{LogIndex, NodeId};
+use crate::id::NodeId;
 use crate::quorum::{self, Verdict};
 
 /// More voters make every commit and election slower, not safer.
@@ -76,6 +76,11 @@ impl Voters {
         self.now.union(&self.before).copied()
     }
 
+    /// All voters but one, in order.
+    pub(crate) fn except(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+        self.iter().filter(move |voter| *voter != node)
+    }
+
     /// Whether this node alone decides.
     #[must_use]
     pub fn is_only(&self, node: NodeId) -> bool {
@@ -96,7 +101,8 @@ impl Voters {
         }
     }
 
-    /// The highest value that enough voters have reached.
+    /// The highest value that a majority of each set has reached: of match indexes, the commit
+    /// index.
     #[must_use]
     pub fn reached<T: Ord + Copy + Default>(&self, mut value: impl FnMut(NodeId) -> T) -> T {
         let now = quorum::reached(&self.now, &mut value);
@@ -104,12 +110,6 @@ impl Voters {
             true => now.min(quorum::reached(&self.before, value)),
             false => now,
         }
-    }
-
-    /// The highest index that enough voters hold durably.
-    #[must_use]
-    pub fn committed(&self, matched: impl FnMut(NodeId) -> LogIndex) -> LogIndex {
-        self.reached(matched)
     }
 }
 
@@ -249,6 +249,7 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::*;
+    use crate::id::LogIndex;
     use crate::seed::{Random, Seed, Stream};
 
     fn some(random: &mut Random, max: usize) -> BTreeSet<NodeId> {
@@ -304,7 +305,7 @@ mod tests {
                 Verdict::Won | Verdict::Lost => assert_eq!(verdict, naive, "{voters} {answers:?}"),
             }
             let held: [u64; 7] = core::array::from_fn(|_| random.within(0..=9));
-            let commit = voters.committed(|node| LogIndex(held[at(node)]));
+            let commit = voters.reached(|node| LogIndex(held[at(node)]));
             let holds = |index: u64| {
                 let side = |side: &BTreeSet<NodeId>| {
                     2 * side.iter().filter(|n| held[at(**n)] >= index).count() > side.len()

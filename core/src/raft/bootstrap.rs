@@ -91,7 +91,8 @@ pub(super) struct Bootstrap {
     ask: Timer,
     /// How often it has asked since a leader is known.
     asked_with_leader: u32,
-    told: Option<Waiting>,
+    /// What the last notice reported.
+    reported: Option<Waiting>,
 }
 
 impl Bootstrap {
@@ -125,7 +126,7 @@ impl Raft {
     fn silent_voters(&self) -> BTreeSet<NodeId> {
         let known_to = self.bootstrap.as_ref().map(|it| &it.known_to);
         let is_silent = |node: &NodeId| known_to.is_none_or(|it| !it.contains_key(node));
-        self.others().filter(is_silent).collect()
+        self.voters.except(self.me).filter(is_silent).collect()
     }
 
     /// Whether an earlier log of this node voted, as far as anybody knows.
@@ -148,17 +149,16 @@ impl Raft {
 
     /// The only initial voter has nobody to ask.
     pub(super) fn arm_bootstrap(&mut self, now: Time) {
-        let (is_only, pause) = (
-            self.voters.is_only(self.me),
-            self.config.election_timeout_max,
-        );
         if let Some(bootstrap) = &mut self.bootstrap {
-            bootstrap.ask.set(if is_only { now } else { now + pause });
+            bootstrap.ask.set(match self.voters.is_only(self.me) {
+                true => now,
+                false => now + self.config.election_timeout_max,
+            });
         }
     }
 
     /// Asks the voters again that have not said that they know this log: a message may be lost.
-    pub(super) fn on_bootstrap_timer(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn on_bootstrap_timer(&mut self, now: Time) {
         let Some(bootstrap) = &mut self.bootstrap else {
             return;
         };
@@ -171,31 +171,32 @@ impl Raft {
         let others = self.reachable.iter().copied();
         let silent: Vec<NodeId> = others.filter(|it| !known_to.contains_key(it)).collect();
         for node in silent {
-            self.ask_about_log(node, out);
+            self.ask_about_log(node);
         }
-        self.bootstrap_if_agreed(now, out);
+        self.bootstrap_if_agreed(now);
         let waiting = self.waiting();
         if let Some(bootstrap) = &mut self.bootstrap
-            && bootstrap.told != waiting
+            && bootstrap.reported != waiting
         {
-            bootstrap.told.clone_from(&waiting);
-            out.extend(waiting.map(|it| Output::Note(Notice::Waiting(it))));
+            bootstrap.reported.clone_from(&waiting);
+            if let Some(waiting) = waiting {
+                self.note(Notice::Waiting(waiting));
+            }
         }
     }
 
     /// "My log is new: do you know it?"
-    pub(super) fn ask_about_log(&self, to: NodeId, out: &mut Vec<Output>) {
+    pub(super) fn ask_about_log(&mut self, to: NodeId) {
         if let Some(rebuild) = &self.rebuild {
-            let message = Message::NewLog(NewLog { id: rebuild.token });
-            out.push(Output::Promise { to, message });
+            self.promise(to, Message::NewLog(NewLog { id: rebuild.token }));
         }
     }
 
-    pub(super) fn on_new_log(&mut self, from: NodeId, ask: NewLog, out: &mut Vec<Output>) {
+    pub(super) fn on_new_log(&mut self, from: NodeId, ask: NewLog) {
         if from == self.me {
             return;
         }
-        let own = self.rebuild.map(|rebuild| rebuild.token);
+        let own = self.rebuild_token();
         let mut is_replaced = false;
         let (own, yours) = match &mut self.bootstrap {
             Some(bootstrap) => {
@@ -209,27 +210,20 @@ impl Raft {
             }
             None => (None, self.initial_voters.get(&from).copied().flatten()),
         };
-        let has_vote = self.voters.contains(from);
-        let message = Message::NewLogReply(NewLogReply {
+        let reply = NewLogReply {
             yours,
             own,
-            has_vote,
-        });
-        out.push(Output::Promise { to: from, message });
+            has_vote: self.voters.contains(from),
+        };
+        self.promise(from, Message::NewLogReply(reply));
         if is_replaced {
-            self.ask_about_log(from, out);
+            self.ask_about_log(from);
         }
         // The node may wait for the commit index, and heartbeats to learners are rare.
-        self.resume_replication(from, out);
+        self.resume_replication(from);
     }
 
-    pub(super) fn on_new_log_reply(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        reply: NewLogReply,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_new_log_reply(&mut self, now: Time, from: NodeId, reply: NewLogReply) {
         let (Some(rebuild), Some(bootstrap)) = (self.rebuild, &mut self.bootstrap) else {
             return;
         };
@@ -243,10 +237,10 @@ impl Raft {
             bootstrap.unknown_to = Some(from);
             bootstrap.has_vote |= reply.has_vote;
             if let Some(leader) = self.leader {
-                self.request_demotion(leader, out);
+                self.request_demotion(leader);
             }
         }
-        self.bootstrap_if_agreed(now, out);
+        self.bootstrap_if_agreed(now);
     }
 
     /// A node is declared dead, so the cluster it reported is no reason to wait.
@@ -257,7 +251,7 @@ impl Raft {
     }
 
     /// Bootstraps if all initial voters know this log (I1).
-    fn bootstrap_if_agreed(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn bootstrap_if_agreed(&mut self, now: Time) {
         let (Some(rebuild), Some(bootstrap)) = (self.rebuild, &self.bootstrap) else {
             return;
         };
@@ -274,14 +268,14 @@ impl Raft {
         let voters: BTreeMap<_, _> = self.voters.iter().map(|it| (it, ids(it))).collect();
         (self.rebuild, self.bootstrap) = (None, None);
         self.initial_voters.clone_from(&voters);
-        out.push(Output::Persist(Record::Bootstrapped { voters }));
-        out.push(Output::Note(Notice::Bootstrapped));
-        self.update_role(now, out);
+        self.persist(Record::Bootstrapped { voters });
+        self.note(Notice::Bootstrapped);
+        self.update_role(now);
         self.arm_first_election(now);
         if self.leader.is_none() {
             // There is no leader, and all voters get here at about the same time: they campaign in
             // turn.
-            let before = self.others().filter(|node| *node < self.me).count();
+            let before = self.voters.iter().filter(|node| *node < self.me).count();
             let rank = u32::try_from(before).unwrap_or(u32::MAX);
             self.expedite_election(now, Cause::Bootstrapped, rank);
         }
@@ -309,7 +303,7 @@ impl Raft {
 // `docs/decisions/010-a-lost-voter-is-rebuilt.md` says why that is enough.
 
 /// How far the rebuild of this node has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Rebuild {
     pub(super) token: u64,
     /// The entry that demoted this node, as the leader answered.
@@ -324,9 +318,7 @@ impl Rebuild {
     pub(super) fn of(token: u64) -> Rebuild {
         Rebuild {
             token,
-            demoted_at: None,
-            is_shown: false,
-            is_reported: false,
+            ..Rebuild::default()
         }
     }
 }
@@ -354,7 +346,7 @@ impl Raft {
     }
 
     /// Asks the leader to demote this node, whose log is lost.
-    fn request_demotion(&mut self, leader: NodeId, out: &mut Vec<Output>) {
+    fn request_demotion(&mut self, leader: NodeId) {
         // A node that never voted joins in the same way, but has lost nothing worth a notice.
         let (had_vote, must) = (self.had_vote(), self.must_be_rebuilt());
         let rebuild = self.rebuild.as_mut().filter(|_| must);
@@ -362,15 +354,15 @@ impl Raft {
             return;
         };
         let token = rebuild.token;
-        out.push(Output::DemotionNeeded { token });
+        self.out.push(Output::DemotionNeeded { token });
         if had_vote && !rebuild.is_reported {
             rebuild.is_reported = true;
-            out.push(Output::Note(Notice::Rebuilding { leader }));
+            self.note(Notice::Rebuilding { leader });
         }
     }
 
     /// The control log has demoted this node.
-    pub(super) fn on_demoted(&mut self, at: LogIndex, out: &mut Vec<Output>) {
+    pub(super) fn on_demoted(&mut self, at: LogIndex) {
         let Some(rebuild) = &mut self.rebuild else {
             return;
         };
@@ -378,11 +370,11 @@ impl Raft {
         let token = rebuild.token;
         if self.bootstrap.take().is_some() {
             // This log now belongs to an existing cluster, so it is not new.
-            out.push(Output::Persist(Record::Rebuild { token }));
+            self.persist(Record::Rebuild { token });
         }
         // The leader's next heartbeat for a learner may be a second away; asked, it sends one.
         if let Some(leader) = self.leader {
-            self.ask_about_log(leader, out);
+            self.ask_about_log(leader);
         }
     }
 
@@ -392,10 +384,8 @@ impl Raft {
         now: Time,
         from: NodeId,
         message: &Message,
-        out: &mut Vec<Output>,
     ) -> bool {
-        let rebuild = self.rebuild;
-        let Some(rebuild) = rebuild.filter(|_| !mutant!(RebuiltVotesEarly)) else {
+        let Some(rebuild) = self.rebuild.filter(|_| !mutant!(RebuiltVotesEarly)) else {
             return false;
         };
         let (term, committed) = match message {
@@ -420,19 +410,15 @@ impl Raft {
         if rebuild.is_shown {
             return false;
         }
-        let is_second = term == self.term && self.leader.is_some_and(|leader| leader != from);
-        let is_old = term < self.term || is_second || from == self.me;
-        if is_old || !self.obeys(now, from, term, out) {
+        let is_old = term < self.term || self.is_second_leader(from, term) || from == self.me;
+        if is_old || !self.obeys(now, from, term) {
             return true;
         }
-        self.on_leader_contact(now, from, term, out);
-        let is_shown = match rebuild.demoted_at {
-            Some(at) => committed >= at,
-            None => {
-                self.request_demotion(from, out);
-                false
-            }
-        };
+        self.on_leader_contact(now, from, term);
+        if rebuild.demoted_at.is_none() {
+            self.request_demotion(from);
+        }
+        let is_shown = rebuild.demoted_at.is_some_and(|at| committed >= at);
         if let Some(rebuild) = &mut self.rebuild {
             rebuild.is_shown = is_shown;
         }
@@ -440,17 +426,17 @@ impl Raft {
     }
 
     /// After a commit: the node may vote like any other once its log holds the entry (R2).
-    pub(super) fn conclude_rebuild(&mut self, now: Time, out: &mut Vec<Output>) {
-        let demoted_at = self.rebuild.and_then(|rebuild| rebuild.demoted_at);
-        let Some(at) = demoted_at.filter(|at| *at <= self.commit) else {
-            return;
-        };
-        let was_reported = self
-            .rebuild
-            .take()
-            .is_some_and(|rebuild| rebuild.is_reported);
-        out.push(Output::Persist(Record::Rebuilt));
-        out.extend(was_reported.then_some(Output::Note(Notice::Rebuilt { at })));
-        self.update_role(now, out);
+    pub(super) fn conclude_rebuild(&mut self, now: Time) {
+        if let Some(rebuild) = self.rebuild
+            && let Some(at) = rebuild.demoted_at
+            && at <= self.commit
+        {
+            self.rebuild = None;
+            self.persist(Record::Rebuilt);
+            if rebuild.is_reported {
+                self.note(Notice::Rebuilt { at });
+            }
+            self.update_role(now);
+        }
     }
 }

@@ -18,7 +18,6 @@
 
 use alloc::vec::Vec;
 
-use super::progress::Progress;
 use super::{Cause, Message, Notice, Output, Raft, RaftState, Rejection, TimeoutNow};
 use crate::id::{LogIndex, NodeId};
 use crate::payload::Payload;
@@ -39,63 +38,52 @@ impl Raft {
         change: &VoterChange,
         data: Payload,
         is_forced: bool,
-        out: &mut Vec<Output>,
     ) {
-        let is_ready = self.has_committed_in_term();
-        if !matches!(self.state, RaftState::Leader(_)) || !is_ready {
+        if !self.is_leader() || !self.has_committed_in_term() {
             // Not yet: what came before this term may hold a change this leader cannot know of.
             let why = Rejection::NotLeading;
-            out.push(Output::Rejected { data, why });
-            return;
+            return self.out.push(Output::Rejected { data, why });
         }
         if self.is_under_way(&data) {
             return;
         }
-        if self.probe_learners(now, change, out) {
+        if self.probe_learners(now, change) {
             let why = Rejection::LearnerNotReady;
-            return out.push(Output::Rejected { data, why });
+            return self.out.push(Output::Rejected { data, why });
         }
         match self.check_change(now, change, is_forced) {
             Ok(joint) => {
                 self.stats.changes += 1;
-                self.append_own(now, data, Some(joint), out);
-                self.stream_to_all(out);
+                self.append_own(now, data, Some(joint));
+                self.stream_to_all();
             }
-            Err(why) => out.push(Output::ChangeRefused { data, why }),
+            Err(why) => self.out.push(Output::ChangeRefused { data, why }),
         }
     }
 
-    /// A repetition of what is being done already.
+    /// Whether this command repeats the change that is under way.
     fn is_under_way(&self, data: &Payload) -> bool {
         let (index, _) = self.log.voters_at_end();
-        let last = self
-            .log
-            .entry(index)
-            .filter(|_| index > self.commit || self.voters.is_joint());
-        last.is_some_and(|entry| entry.data == *data)
+        let is_open = index > self.commit || self.voters.is_joint();
+        is_open && self.log.entry(index).is_some_and(|it| it.data == *data)
     }
 
     /// Probes the connected learners that are to become voters and have not answered recently.
     /// False if there are none, or all have been probed.
-    fn probe_learners(&mut self, now: Time, change: &VoterChange, out: &mut Vec<Output>) -> bool {
+    fn probe_learners(&mut self, now: Time, change: &VoterChange) -> bool {
         let timeout = self.config.election_timeout_max;
-        let is_learner = |node: &NodeId| !self.voters.contains(*node);
-        let connected = change.add.intersection(&self.reachable).copied();
-        let learners: Vec<NodeId> = connected.filter(is_learner).collect();
-        let Some((state, context)) = self.as_leader() else {
-            return false;
-        };
         let mut is_deferred = false;
-        for node in learners {
-            let Some(progress) = state.followers.get_mut(&node) else {
-                continue;
-            };
-            if progress.is_reachable(now, timeout) || progress.gets_every_heartbeat(now) {
-                continue;
+        for &node in &change.add {
+            if self.reachable.contains(&node)
+                && !self.voters.contains(node)
+                && let Some((progress, mut context)) = self.follower(node)
+                && !progress.is_reachable(now, timeout)
+                && !progress.gets_every_heartbeat(now)
+            {
+                progress.every_heartbeat_until = Some(now + timeout * LEARNER_PROBE_TIMEOUTS);
+                context.send(node, progress, false);
+                is_deferred = true;
             }
-            progress.probe_learners(now + timeout * LEARNER_PROBE_TIMEOUTS);
-            state.send(node, false, &context, out);
-            is_deferred = true;
         }
         is_deferred
     }
@@ -119,19 +107,15 @@ impl Raft {
         }
         let next = change.apply(&self.voters)?;
         let timeout = self.config.election_timeout_max;
-        for node in next.iter().filter(|node| **node != self.me) {
-            if self.voters.contains(*node) {
-                continue;
-            }
+        let is_new = |node: &&NodeId| **node != self.me && !self.voters.contains(**node);
+        for node in next.iter().filter(is_new) {
             if self.leaving.contains(node) {
                 return Err(ChangeRefused::Leaving(*node));
             }
-            let progress = state
-                .followers
-                .get(node)
-                .filter(|it| it.is_reachable(now, timeout));
+            let progress = state.followers.get(node);
+            let progress = progress.filter(|it| it.is_reachable(now, timeout));
             let progress = progress.ok_or(ChangeRefused::Unreached(*node))?;
-            if progress.matched().0 + LAG_MAX < self.log.last_index().0 {
+            if progress.matched.0 + LAG_MAX < self.log.last_index().0 {
                 return Err(ChangeRefused::Behind(*node));
             }
         }
@@ -145,15 +129,15 @@ impl Raft {
     }
 
     /// Takes the voters that the log ends with into force.
-    pub(super) fn adopt_voters(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn adopt_voters(&mut self, now: Time) {
         let (_, voters) = self.log.voters_at_end();
         if *voters == self.voters {
             return;
         }
         self.voters = voters.clone();
         self.forget_inquiries();
-        out.push(Output::Voters(self.voters.clone()));
-        self.update_role(now, out);
+        self.out.push(Output::Voters(self.voters.clone()));
+        self.update_role(now);
     }
 
     /// Whether this node may campaign. Voters that are not known to be committed may be gone again;
@@ -164,84 +148,55 @@ impl Raft {
     }
 
     /// Becomes learner or follower, as the voters in force and the commit index demand.
-    pub(super) fn update_role(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn update_role(&mut self, now: Time) {
         let is_voter = self.may_campaign();
-        match &self.state {
-            RaftState::Learner if is_voter => {
-                self.change_state(RaftState::Follower, Cause::VoterAdded, out);
-                self.arm_election(now);
-            }
-            RaftState::Follower | RaftState::PreCandidate(_) | RaftState::Candidate(_)
-                if !is_voter =>
-            {
-                self.change_state(RaftState::Learner, Cause::VoterRemoved, out);
-                self.election.stop();
-            }
-            RaftState::Learner
-            | RaftState::Follower
-            | RaftState::PreCandidate(_)
-            | RaftState::Candidate(_) => {}
-            RaftState::Leader(_) => self.update_followers(out),
+        let is_learner = matches!(self.state, RaftState::Learner);
+        if let RaftState::Leader(state) = &mut self.state {
+            // The leader replicates to every voter and to every reachable learner.
+            let followers = &mut state.followers;
+            followers.retain(|it, _| self.voters.contains(*it) || self.reachable.contains(it));
+            let others = self.voters.except(self.me);
+            let new: Vec<NodeId> = others.filter(|it| !followers.contains_key(it)).collect();
+            new.into_iter().for_each(|it| self.resume_replication(it));
+        } else if is_learner && is_voter {
+            self.change_state(RaftState::Follower, Cause::VoterAdded);
+            self.arm_election(now);
+        } else if !is_learner && !is_voter {
+            self.change_state(RaftState::Learner, Cause::VoterRemoved);
+            self.election.stop();
         }
-        self.announce(out);
-    }
-
-    /// The leader replicates to every voter and to every reachable learner.
-    fn update_followers(&mut self, out: &mut Vec<Output>) {
-        let (me, voters, reachable) = (self.me, self.voters.clone(), self.reachable.clone());
-        let Some((state, context)) = self.as_leader() else {
-            return;
-        };
-        let next = context.log.last_index().next();
-        let mut fresh = Vec::new();
-        for node in voters.iter().filter(|node| *node != me) {
-            state.followers.entry(node).or_insert_with(|| {
-                fresh.push(node);
-                Progress::new(next, None)
-            });
-        }
-        state
-            .followers
-            .retain(|node, _| voters.contains(*node) || reachable.contains(node));
-        fresh
-            .into_iter()
-            .for_each(|node| state.send(node, false, &context, out));
     }
 
     /// After a commit: ends a change whose joint state is committed; a leader that is no longer a
     /// voter steps down.
-    pub(super) fn conclude_change(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn conclude_change(&mut self, now: Time) {
         let (index, _) = self.log.voters_at_end();
-        if index > self.commit || !matches!(self.state, RaftState::Leader(_)) {
+        if index > self.commit || !self.is_leader() {
             return;
         }
         if self.voters.is_joint() {
             let data = self.log.entry(index).map(|entry| entry.data.clone());
             let settled = self.voters.settled();
-            self.append_own(now, data.unwrap_or_default(), Some(settled), out);
-            self.stream_to_all(out);
+            self.append_own(now, data.unwrap_or_default(), Some(settled));
+            self.stream_to_all();
         } else if !self.voters.contains(self.me) && index > LogIndex(0) {
-            self.step_down_as_removed(now, out);
+            self.step_down_as_removed(now);
         }
     }
 
-    fn step_down_as_removed(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn step_down_as_removed(&mut self, now: Time) {
         let RaftState::Leader(state) = &self.state else {
             return;
         };
         let last = self.log.last_index();
-        let holds_all = |(node, it): &(&NodeId, &Progress)| {
-            let is_fit = self.voters.contains(**node) && !self.should_not_lead(**node);
-            is_fit && it.matched() == last
-        };
-        let target = state.followers.iter().find(holds_all);
+        let mut followers = state.followers.iter();
+        let target = followers.find(|(node, it)| self.may_take_over(**node) && it.matched == last);
         let target = target.map(|(node, _)| *node);
-        out.push(Output::Note(Notice::Removed { term: self.term }));
+        self.note(Notice::Removed { term: self.term });
         let Some(to) = target else {
-            return self.step_down(now, Cause::VoterRemoved, out);
+            return self.step_down(now, Cause::VoterRemoved);
         };
-        let message = Message::TimeoutNow(TimeoutNow { term: self.term });
-        out.push(Output::Send { to, message });
-        self.become_follower(now, self.term, None, Cause::VoterRemoved, out);
+        self.send(to, Message::TimeoutNow(TimeoutNow { term: self.term }));
+        self.become_follower(now, self.term, None, Cause::VoterRemoved);
     }
 }

@@ -17,9 +17,9 @@ use core::time::Duration;
 
 use super::{
     Cause, Config, LeaderStepDown, Message, Notice, Output, PreVote, PreVoteReply, Raft, RaftState,
-    Role, Vote, VoteReply,
+    Record, Unconfirmed, Vote, VoteReply,
 };
-use crate::id::{LogIndex, NodeId, Term};
+use crate::id::{NodeId, Term};
 use crate::quorum::Verdict;
 use crate::time::{Time, Wake};
 
@@ -52,12 +52,11 @@ impl Raft {
     /// The only voter need not wait for anybody, except, with leases, for the leader that has just
     /// removed itself and may still answer reads.
     pub(super) fn arm_first_election(&mut self, now: Time) {
-        if self.voters.is_only(self.me) {
-            self.election
-                .set(self.no_vote_until.map_or(now, |until| until.max(now)));
-        } else {
-            self.arm_election(now);
+        if !self.voters.is_only(self.me) {
+            return self.arm_election(now);
         }
+        let at = self.no_vote_until.map_or(now, |until| until.max(now));
+        self.election.set(at);
     }
 
     /// Waits a newly drawn election timeout, if this node votes.
@@ -69,11 +68,8 @@ impl Raft {
 
     fn draw_election_timeout(&mut self, now: Time) {
         if self.may_campaign() {
-            let (low, high) = (
-                self.config.election_timeout_min,
-                self.config.election_timeout_max,
-            );
-            let drawn = self.random.span(low, high);
+            let (config, random) = (&self.config, &mut self.random);
+            let drawn = random.span(config.election_timeout_min, config.election_timeout_max);
             let timeout = self.stretched(now, drawn) + self.election_delay();
             self.election.set(self.quiet_since + timeout);
         }
@@ -84,7 +80,7 @@ impl Raft {
         self.jitter.stretch(now, timeout, &self.config)
     }
 
-    pub(super) fn on_election_timeout(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn on_election_timeout(&mut self, now: Time) {
         let least = self.stretched(now, self.config.election_timeout_min);
         let is_early = now.since(self.quiet_since) < least;
         if is_early && self.expedited_by.is_none() && !self.voters.is_only(self.me) {
@@ -103,21 +99,15 @@ impl Raft {
                 return self.election.set(now + again);
             }
             RaftState::PreCandidate(_) | RaftState::Candidate(_) => {
-                self.note_repetition(out);
+                self.note_repetition();
                 Cause::ElectionLost
             }
             RaftState::Learner | RaftState::Leader(_) => return,
         };
-        self.become_pre_candidate(now, cause, out);
+        self.become_pre_candidate(now, cause);
     }
 
-    pub(super) fn on_pre_vote(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        ask: PreVote,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_pre_vote(&mut self, now: Time, from: NodeId, ask: PreVote) {
         if from == self.me {
             return;
         }
@@ -126,26 +116,14 @@ impl Raft {
             && !self.withholds_votes(now)
             && (self.log.is_covered_by(ask.last_term, ask.last_index)
                 || mutant!(PreVoteIgnoresLog))
-            && self.obeys(now, from, ask.term, out);
-        if granted {
-            self.give_way(from, &ask);
+            && self.obeys(now, from, ask.term);
+        if granted && let RaftState::PreCandidate(votes) = &mut self.state {
+            // Of two pre-candidates one gives way. It sees the other's request before its answer.
+            let log_end = (self.log.last_index(), self.log.last_term());
+            votes.gives_way |= (ask.last_index, ask.last_term) != log_end || from < self.me;
         }
-        let term = match granted {
-            true => ask.term,
-            false => self.term,
-        };
-        out.push(Output::Send {
-            to: from,
-            message: Message::PreVoteReply(PreVoteReply { term, granted }),
-        });
-    }
-
-    /// Of two pre-candidates one gives way. It sees the question of the other before its answer.
-    fn give_way(&mut self, to: NodeId, ask: &PreVote) {
-        let is_behind = (ask.last_index, ask.last_term) != self.log_end() || to < self.me;
-        if let RaftState::PreCandidate(votes) = &mut self.state {
-            votes.gives_way |= is_behind;
-        }
+        let term = if granted { ask.term } else { self.term };
+        self.send(from, Message::PreVoteReply(PreVoteReply { term, granted }));
     }
 
     /// The vote is split between this candidate and another one. The next attempt comes before
@@ -158,21 +136,13 @@ impl Raft {
         self.campaign_within(now, Cause::ElectionLost, (earliest, earliest + pause));
     }
 
-    pub(super) fn on_pre_vote_reply(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        reply: PreVoteReply,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_pre_vote_reply(&mut self, now: Time, from: NodeId, reply: PreVoteReply) {
         // Only voters count.
         if from == self.me || !self.voters.contains(from) {
             return;
         }
         if !reply.granted && reply.term > self.term {
-            let cause = Cause::HigherTerm(reply.term);
-            self.become_follower(now, reply.term, None, cause, out);
-            return;
+            return self.adopt_term(now, reply.term);
         }
         let RaftState::PreCandidate(votes) = &mut self.state else {
             return;
@@ -181,20 +151,20 @@ impl Raft {
             return;
         }
         votes.record(from, reply.granted);
-        self.count_pre_votes(now, out);
+        self.count_pre_votes(now);
     }
 
-    pub(super) fn on_vote(&mut self, now: Time, from: NodeId, ask: Vote, out: &mut Vec<Output>) {
+    pub(super) fn on_vote(&mut self, now: Time, from: NodeId, ask: Vote) {
         if from == self.me {
             return;
         }
-        let hears = self.has_leader_contact(now) && !mutant!(VoteIgnoresLeader);
+        let has_leader = self.has_leader_contact(now) && !mutant!(VoteIgnoresLeader);
         let withholds = self.withholds_votes(now) && !ask.by_transfer;
-        let hears = hears && !ask.by_transfer || withholds;
-        let counts = ask.term == self.term || ask.term > self.term && !hears;
-        let counts = counts && self.obeys(now, from, ask.term, out);
+        let keeps_term = has_leader && !ask.by_transfer || withholds;
+        let counts = ask.term == self.term || ask.term > self.term && !keeps_term;
+        let counts = counts && self.obeys(now, from, ask.term);
         if ask.term > self.term && counts {
-            self.become_follower(now, ask.term, None, Cause::HigherTerm(ask.term), out);
+            self.adopt_term(now, ask.term);
         }
         let is_free = (self.vote.is_none() || mutant!(VoteTwice)) && self.leader.is_none();
         let granted = counts
@@ -202,32 +172,20 @@ impl Raft {
             && (is_free || self.vote == Some(from))
             && (self.log.is_covered_by(ask.last_term, ask.last_index) || mutant!(VoteIgnoresLog));
         if granted {
-            self.grant_vote(now, from, out);
-        } else {
-            if counts && matches!(self.state, RaftState::Candidate(_)) {
-                self.campaign_again_soon(now);
-            }
-            out.push(Output::Send {
-                to: from,
-                message: self.vote_reply(false),
-            });
+            return self.grant_vote(now, from);
         }
+        if counts && matches!(self.state, RaftState::Candidate(_)) {
+            self.campaign_again_soon(now);
+        }
+        self.send(from, self.vote_reply(false));
     }
 
-    pub(super) fn on_vote_reply(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        reply: VoteReply,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_vote_reply(&mut self, now: Time, from: NodeId, reply: VoteReply) {
         if from != self.me && !self.voters.contains(from) {
             return;
         }
         if reply.term > self.term {
-            let cause = Cause::HigherTerm(reply.term);
-            self.become_follower(now, reply.term, None, cause, out);
-            return;
+            return self.adopt_term(now, reply.term);
         }
         let RaftState::Candidate(votes) = &mut self.state else {
             return;
@@ -241,24 +199,20 @@ impl Raft {
             self.jitter.on_delay(now, now.since(self.quiet_since));
             self.arm_election(now);
         }
-        self.count_votes(now, out);
+        self.count_votes(now);
     }
 
-    fn count_votes(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn count_votes(&mut self, now: Time) {
         let RaftState::Candidate(votes) = &self.state else {
             return;
         };
         let verdict = self.tally(votes);
-        let is_won = match verdict {
-            Verdict::Won => true,
-            Verdict::Pending => mutant!(MinorityElects),
-            Verdict::Lost => false,
-        };
+        let is_won =
+            verdict == Verdict::Won || verdict == Verdict::Pending && mutant!(MinorityElects);
         if is_won && votes.is_granted_by(self.me) {
-            let votes = votes.clone();
-            self.become_leader(now, &votes, out);
+            self.become_leader(now, &votes.clone());
         } else if verdict == Verdict::Lost {
-            self.become_follower(now, self.term, None, Cause::ElectionLost, out);
+            self.become_follower(now, self.term, None, Cause::ElectionLost);
         }
     }
 
@@ -282,23 +236,34 @@ impl Raft {
         }
     }
 
-    fn grant_vote(&mut self, now: Time, to: NodeId, out: &mut Vec<Output>) {
+    fn grant_vote(&mut self, now: Time, to: NodeId) {
         if self.vote.is_none() {
             self.vote = Some(to);
             if !mutant!(VoteNotPersisted) {
-                self.persist_hard_state(out);
+                self.persist_hard_state();
             }
         }
         if matches!(self.state, RaftState::PreCandidate(_)) {
             // Its own attempt would only disturb the one it has just helped.
-            self.become_follower(now, self.term, None, Cause::ElectionLost, out);
+            self.become_follower(now, self.term, None, Cause::ElectionLost);
         }
         self.arm_election(now);
         let message = self.vote_reply(true);
-        out.push(match mutant!(VoteBeforeDurable) {
-            true => Output::Send { to, message },
-            false => Output::Promise { to, message },
-        });
+        match mutant!(VoteBeforeDurable) {
+            true => self.send(to, message),
+            false => self.promise(to, message),
+        }
+    }
+
+    /// Makes the current term and vote durable.
+    fn persist_hard_state(&mut self) {
+        let (term, vote) = (self.term, self.vote);
+        self.persist(Record::HardState { term, vote });
+    }
+
+    /// Becomes a follower in a higher term, whose leader is not known.
+    pub(super) fn adopt_term(&mut self, now: Time, term: Term) {
+        self.become_follower(now, term, None, Cause::HigherTerm(term));
     }
 
     /// Adopts `term` and its leader. A leader or a candidate steps down.
@@ -308,17 +273,18 @@ impl Raft {
         term: Term,
         leader: Option<NodeId>,
         cause: Cause,
-        out: &mut Vec<Output>,
     ) {
-        if let RaftState::Leader(_) = self.state {
+        if let RaftState::Leader(state) = &mut self.state {
             self.stats.step_downs += 1;
-            self.end_transfer(leader, cause, out);
-            self.refuse_reads(out);
+            if let Some(transfer) = state.transfer.take() {
+                transfer.on_step_down(leader, cause, &mut self.out);
+            }
+            state.refuse_reads(&mut self.out);
         }
         if term > self.term {
             self.term = term;
             self.vote = None;
-            self.persist_hard_state(out);
+            self.persist_hard_state();
         }
         if self.leader != leader {
             self.leader = leader;
@@ -327,21 +293,17 @@ impl Raft {
         if leader.is_some() {
             self.attempts = 0;
         }
-        match self.state {
-            RaftState::Learner | RaftState::Follower => {}
-            RaftState::PreCandidate(_) | RaftState::Candidate(_) | RaftState::Leader(_) => {
-                let state = match self.may_campaign() {
-                    true => RaftState::Follower,
-                    false => RaftState::Learner,
-                };
-                self.change_state(state, cause, out);
-                self.arm_election(now);
-            }
+        if matches!(self.state, RaftState::Learner | RaftState::Follower) {
+            return self.announce();
         }
-        self.announce(out);
+        match self.may_campaign() {
+            true => self.change_state(RaftState::Follower, cause),
+            false => self.change_state(RaftState::Learner, cause),
+        }
+        self.arm_election(now);
     }
 
-    fn become_pre_candidate(&mut self, now: Time, cause: Cause, out: &mut Vec<Output>) {
+    fn become_pre_candidate(&mut self, now: Time, cause: Cause) {
         self.arm_election(now);
         if self.term.0 == u64::MAX {
             return;
@@ -351,45 +313,37 @@ impl Raft {
         self.last_contact = None;
         let mut votes = Votes::default();
         votes.record(self.me, true);
-        self.change_state(RaftState::PreCandidate(votes), cause, out);
-        self.announce(out);
-        let (last_index, last_term) = self.log_end();
+        self.change_state(RaftState::PreCandidate(votes), cause);
         let message = Message::PreVote(PreVote {
             term: self.term.next(),
-            last_index,
-            last_term,
+            last_index: self.log.last_index(),
+            last_term: self.log.last_term(),
         });
-        for to in self.others() {
+        for to in self.voters.except(self.me) {
             let message = message.clone();
-            out.push(Output::Send { to, message });
+            self.out.push(Output::Send { to, message });
         }
-        self.count_pre_votes(now, out);
+        self.count_pre_votes(now);
     }
 
-    fn count_pre_votes(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn count_pre_votes(&mut self, now: Time) {
         let RaftState::PreCandidate(votes) = &self.state else {
             return;
         };
         match self.tally(votes) {
-            Verdict::Won => self.become_candidate(now, Cause::PreVotesWon, false, out),
+            Verdict::Won => self.become_candidate(now, Cause::PreVotesWon, false),
             Verdict::Pending => {}
-            Verdict::Lost => self.become_follower(now, self.term, None, Cause::ElectionLost, out),
+            Verdict::Lost => self.become_follower(now, self.term, None, Cause::ElectionLost),
         }
     }
 
     /// Campaigns in the next term and votes for itself. `by_transfer`: the leader has transferred
     /// leadership.
-    pub(super) fn become_candidate(
-        &mut self,
-        now: Time,
-        cause: Cause,
-        by_transfer: bool,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn become_candidate(&mut self, now: Time, cause: Cause, by_transfer: bool) {
         self.stats.elections += 1;
         self.term = self.term.next();
         self.vote = Some(self.me);
-        self.persist_hard_state(out);
+        self.persist_hard_state();
         let is_hasty = mutant!(LeadBeforeVoteDurable);
         let mut votes = Votes::default();
         if is_hasty {
@@ -397,33 +351,28 @@ impl Raft {
         }
         self.leader = None;
         self.last_contact = None;
-        self.change_state(RaftState::Candidate(votes), cause, out);
-        self.announce(out);
+        self.change_state(RaftState::Candidate(votes), cause);
         self.arm_election(now);
-        let (last_index, last_term) = self.log_end();
         let message = Message::Vote(Vote {
             term: self.term,
-            last_index,
-            last_term,
+            last_index: self.log.last_index(),
+            last_term: self.log.last_term(),
             by_transfer,
         });
-        // The request is a promise (I2): it says "my log reaches here, and I shall not campaign in
+        // The request is a promise (I2): it says "my log reaches here, and I will not campaign in
         // this term again".
-        for to in self.others() {
+        for to in self.voters.except(self.me) {
             let message = message.clone();
-            out.push(match is_hasty {
+            self.out.push(match is_hasty {
                 true => Output::Send { to, message },
                 false => Output::Promise { to, message },
             });
         }
-        out.push(Output::Promise {
-            to: self.me,
-            message: self.vote_reply(true),
-        });
+        self.promise(self.me, self.vote_reply(true));
     }
 
     /// Reports a failed election: the 1st, 2nd, 4th, … in a row.
-    fn note_repetition(&mut self, out: &mut Vec<Output>) {
+    fn note_repetition(&mut self) {
         let (RaftState::PreCandidate(votes) | RaftState::Candidate(votes)) = &self.state else {
             return;
         };
@@ -431,31 +380,42 @@ impl Raft {
         if !self.attempts.is_power_of_two() {
             return;
         }
-        let term = match self.state {
-            RaftState::Candidate(_) => self.term,
-            RaftState::Learner
-            | RaftState::Follower
-            | RaftState::PreCandidate(_)
-            | RaftState::Leader(_) => self.term.next(),
+        let term = match matches!(self.state, RaftState::Candidate(_)) {
+            true => self.term,
+            false => self.term.next(),
         };
-        out.push(Output::Note(Notice::ElectionRepeated {
+        self.note(Notice::ElectionRepeated {
             term,
             attempts: self.attempts,
             granted: votes.count(true),
             refused: votes.count(false),
-        }));
+        });
     }
 
-    pub(super) fn change_state(&mut self, state: RaftState, cause: Cause, out: &mut Vec<Output>) {
-        let (from, to): (Role, Role) = (self.state.role(), state.role());
+    /// Takes a role, and reports it together with the term and the leader.
+    pub(super) fn change_state(&mut self, state: RaftState, cause: Cause) {
+        let (from, to) = (self.state.role(), state.role());
         self.state = state;
         if from != to {
-            out.push(Output::Note(Notice::RoleChanged {
+            self.note(Notice::RoleChanged {
                 from,
                 to,
                 term: self.term,
                 cause,
-            }));
+            });
+        }
+        self.announce();
+    }
+
+    /// Reports role, term and leader if they changed. Every change of one of them calls this.
+    fn announce(&mut self) {
+        let (before, soft_state) = (self.announced, self.soft_state());
+        if soft_state != before {
+            self.announced = soft_state;
+            self.out.push(Output::Changed(soft_state));
+            if (soft_state.term, soft_state.leader) != (before.term, before.leader) {
+                self.drop_unconfirmed_reads(Unconfirmed::LeaderChanged);
+            }
         }
     }
 
@@ -471,30 +431,12 @@ impl Raft {
     /// (I6). A leader refuses others until the quorum check makes it step down.
     fn has_leader_contact(&self, now: Time) -> bool {
         let timeout = self.stretched(now, self.config.election_timeout_min);
-        let is_fresh = |last_contact| now.since(last_contact) < timeout;
-        match self.state {
-            RaftState::Leader(_) => true,
-            RaftState::Learner
-            | RaftState::Follower
-            | RaftState::PreCandidate(_)
-            | RaftState::Candidate(_) => self.last_contact.is_some_and(is_fresh),
-        }
+        self.is_leader() || self.last_contact.is_some_and(|at| now.since(at) < timeout)
     }
 
     fn vote_reply(&self, granted: bool) -> Message {
-        Message::VoteReply(VoteReply {
-            term: self.term,
-            granted,
-        })
-    }
-
-    fn log_end(&self) -> (LogIndex, Term) {
-        (self.log.last_index(), self.log.last_term())
-    }
-
-    pub(super) fn others(&self) -> impl Iterator<Item = NodeId> {
-        let me = self.me;
-        self.voters.iter().filter(move |v| *v != me)
+        let term = self.term;
+        Message::VoteReply(VoteReply { term, granted })
     }
 }
 
@@ -512,24 +454,19 @@ impl Raft {
 impl Raft {
     /// Makes the leader step down, and notifies the other voters. Learners elect nobody, and there
     /// may be a thousand of them.
-    pub(super) fn step_down(&mut self, now: Time, cause: Cause, out: &mut Vec<Output>) {
-        let term = self.term;
-        for (to, rank) in self.most_up_to_date_first().into_iter().zip(0..) {
-            let message = Message::LeaderStepDown(LeaderStepDown { term, rank });
-            out.push(Output::Send { to, message });
-        }
-        self.become_follower(now, term, None, cause, out);
-    }
-
-    fn most_up_to_date_first(&self) -> Vec<NodeId> {
-        let mut voters: Vec<NodeId> = self.others().collect();
+    pub(super) fn step_down(&mut self, now: Time, cause: Cause) {
+        let mut voters: Vec<NodeId> = self.voters.except(self.me).collect();
         if let RaftState::Leader(state) = &self.state {
+            let progress = |node: &NodeId| state.followers.get(node);
             voters.sort_by_key(|node| {
-                let known = state.followers.get(node);
-                Reverse(known.map(|it| (it.matched(), it.last_contact())))
+                Reverse(progress(node).map(|it| (it.matched, it.last_contact)))
             });
         }
-        voters
+        let term = self.term;
+        for (to, rank) in voters.into_iter().zip(0..) {
+            self.send(to, Message::LeaderStepDown(LeaderStepDown { term, rank }));
+        }
+        self.become_follower(now, term, None, cause);
     }
 
     pub(super) fn on_leader_step_down(
@@ -537,14 +474,13 @@ impl Raft {
         now: Time,
         from: NodeId,
         message: &LeaderStepDown,
-        out: &mut Vec<Output>,
     ) {
         if message.term != self.term || self.leader != Some(from) || from == self.me {
             return;
         }
         self.expedite_election(now, Cause::LeaderSteppedDown, message.rank);
         self.leader = None;
-        self.announce(out);
+        self.announce();
     }
 }
 
@@ -585,7 +521,7 @@ const TIMEOUT_MAX: Duration = Duration::from_millis(1500);
 /// A delay is remembered for one to two windows.
 const WINDOW: Duration = Duration::from_secs(5);
 
-/// The longest delay of late.
+/// The longest recent delay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Jitter {
     /// In the present window.
@@ -618,16 +554,13 @@ impl Jitter {
 
     /// A message of the leader of `term` arrived; at the leader itself, answers of a majority.
     pub(super) fn on_contact(&mut self, term: Term, at: Time, heartbeat_interval: Duration) {
-        if let Some((_, last)) = self
-            .last_contact
-            .filter(|(last_contact, _)| *last_contact == term)
-        {
+        if let Some((_, last)) = self.last_contact.filter(|(it, _)| *it == term) {
             self.on_delay(at, at.since(last).saturating_sub(heartbeat_interval));
         }
         self.last_contact = Some((term, at));
     }
 
-    /// The longest delay of late.
+    /// The longest recent delay.
     pub(super) fn longest(&self, now: Time) -> Duration {
         let age = now.since(self.window_start);
         match () {

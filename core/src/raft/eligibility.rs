@@ -1,4 +1,4 @@
-//! Whom a node obeys as leader or candidate, and how far ahead others can take its term.
+//! Which nodes this node accepts as leader or candidate, and how far others can raise its term.
 //!
 //! Any node of the cluster can send entries and ask for votes. If that were enough, one message of
 //! a hostile node would end all elections (with a term of 2^64 - 1), or commit its entries. So a
@@ -32,7 +32,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Cause, Message, Output, PeerFault, Raft, RaftState, VoterInfo, VoterQuery, fault};
+use super::{Cause, Message, PeerFault, Raft, RaftState, VoterInfo, VoterQuery};
 use crate::id::{LogIndex, NodeId, Term};
 use crate::time::Time;
 
@@ -73,13 +73,7 @@ struct Inquiry {
 impl Raft {
     /// Whether this node follows or elects another one in that term. If it does not know, it asks
     /// others, at most once in an election timeout, and knows when the next message comes.
-    pub(super) fn obeys(
-        &mut self,
-        now: Time,
-        node: NodeId,
-        term: Term,
-        out: &mut Vec<Output>,
-    ) -> bool {
+    pub(super) fn obeys(&mut self, now: Time, node: NodeId, term: Term) -> bool {
         self.end_rejection_if_voter(node);
         let is_accepted = self.leader == Some(node) && self.term == term;
         if is_accepted || self.is_trusted(node) || self.is_confirmed(node) {
@@ -88,7 +82,7 @@ impl Raft {
         let last = self.eligibility.inquiries.get(&node);
         let pause = self.config.election_timeout_max;
         if last.is_none_or(|it| now.since(it.asked_at) >= pause) {
-            self.ask_about(now, node, out);
+            self.ask_about(now, node);
         }
         self.is_confirmed(node)
     }
@@ -112,14 +106,14 @@ impl Raft {
         };
         if answers.is_empty() {
             let is_new = self.log.last_index() == LogIndex(0);
-            return is_new && self.others().next().is_none();
+            return is_new && self.voters.except(self.me).next().is_none();
         }
         let agree = || answers.iter().filter(|(_, agrees)| **agrees);
         let most_agree = !self.eligibility.is_rejected && 2 * agree().count() > answers.len();
         most_agree || agree().any(|(from, _)| self.is_trusted(*from))
     }
 
-    fn ask_about(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
+    fn ask_about(&mut self, now: Time, node: NodeId) {
         let others = self.reachable.iter().copied();
         let mut others: Vec<NodeId> = others.filter(|it| *it != node).collect();
         if others.len() > ASKED_MAX {
@@ -138,23 +132,21 @@ impl Raft {
             let oldest = oldest.map(|(node, _)| *node);
             oldest.and_then(|node| inquiries.remove(&node));
         }
-        let message = Message::VoterQuery(VoterQuery { node });
-        out.extend(others.into_iter().map(|to| Output::Send {
-            to,
-            message: message.clone(),
-        }));
+        for to in others {
+            self.send(to, Message::VoterQuery(VoterQuery { node }));
+        }
     }
 
-    pub(super) fn on_voter_query(&self, from: NodeId, query: VoterQuery, out: &mut Vec<Output>) {
+    pub(super) fn on_voter_query(&mut self, from: NodeId, query: VoterQuery) {
         let message = Message::VoterInfo(VoterInfo {
             node: query.node,
             has_vote: self.names_voter(query.node),
             last_index: self.log.last_index(),
         });
-        out.push(Output::Send { to: from, message });
+        self.send(from, message);
     }
 
-    pub(super) fn on_voter_info(&mut self, from: NodeId, info: VoterInfo, out: &mut Vec<Output>) {
+    pub(super) fn on_voter_info(&mut self, from: NodeId, info: VoterInfo) {
         self.end_rejection_if_voter(from);
         let last_change = self.log.settled_voters_at(self.commit);
         let can_tell = info.last_index >= last_change.max(LogIndex(1));
@@ -169,7 +161,7 @@ impl Raft {
         } else if info.has_vote {
             *agrees = true;
         } else {
-            out.push(fault(info.node, PeerFault::NoVoter));
+            self.fault(info.node, PeerFault::NoVoter);
         }
     }
 
@@ -195,43 +187,32 @@ impl Raft {
     }
 
     /// Whether no number of elections explains the term of a message (I5).
-    pub(super) fn is_leap(&self, from: NodeId, message: &Message, out: &mut Vec<Output>) -> bool {
+    pub(super) fn is_leap(&self, message: &Message) -> bool {
         let most = match self.term {
             Term(0) => FIRST_TERM_MAX,
             Term(own) => own.saturating_add(TERM_LEAP_MAX),
         };
-        let is_leap = message.term().is_some_and(|term| term.0 > most);
-        if is_leap {
-            out.push(fault(from, PeerFault::TermLeap));
-        }
-        is_leap
+        message.term().is_some_and(|term| term.0 > most)
     }
 
     /// A node is in a later term, as its answer says. A voter's term is taken (I6).
-    pub(super) fn on_later_term(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        term: Term,
-        out: &mut Vec<Output>,
-    ) {
-        let cause = Cause::HigherTerm(term);
+    pub(super) fn on_later_term(&mut self, now: Time, from: NodeId, term: Term) {
         if self.names_voter(from) {
-            return self.become_follower(now, term, None, cause, out);
+            return self.adopt_term(now, term);
         }
-        if !matches!(self.state, RaftState::Leader(_)) {
+        if !self.is_leader() {
             return;
         }
         let reelected_at = self.eligibility.reelected_at;
         let is_due = reelected_at.is_none_or(|at| now.since(at) >= REELECTION_INTERVAL);
         if !is_due || term.0 - self.term.0 > REELECTION_LEAP_MAX {
-            return out.push(fault(from, PeerFault::NoVoter));
+            return self.fault(from, PeerFault::NoVoter);
         }
         self.eligibility.reelected_at = Some(now);
-        self.become_follower(now, term, None, cause, out);
+        self.adopt_term(now, term);
         if matches!(self.state, RaftState::Follower) {
             // The others need not lose their leader first: it is the one that asks.
-            self.become_candidate(now, cause, true, out);
+            self.become_candidate(now, Cause::HigherTerm(term), true);
         }
     }
 }

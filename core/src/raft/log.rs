@@ -1,6 +1,7 @@
 //! The log in memory: contiguous entries, terms never decreasing (Raft thesis §3.5), and what is
 //! remembered of those before the first one that is kept.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::{Entry, SnapshotMeta};
@@ -10,38 +11,42 @@ use crate::voters::Voters;
 /// The entries behind a base, and the voters they establish.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Log {
-    /// The last entry that is not kept, and its term; 0 if all are.
-    base: (LogIndex, Term),
+    /// The last entry that is not kept; 0 if all are.
+    base: LogIndex,
+    base_term: Term,
     entries: Vec<Entry>,
     /// The voters as of the base, then those of each entry that changes them.
     voters: Vec<(LogIndex, Voters)>,
 }
 
 impl Log {
-    /// A log from its first entry on.
-    pub(super) fn new(voters: Voters, entries: Vec<Entry>) -> Log {
-        Log::from((LogIndex(0), Term(0)), voters, entries)
+    /// The log behind the entry `base`, as of which `voters` vote.
+    pub(super) fn new(
+        base: LogIndex,
+        term: Term,
+        voters: BTreeSet<NodeId>,
+        entries: Vec<Entry>,
+    ) -> Log {
+        let mut voters = Vec::from([(base, Voters::of(voters))]);
+        voters.extend(changes(&entries));
+        Log {
+            base,
+            base_term: term,
+            entries,
+            voters,
+        }
     }
 
     /// The log behind a snapshot.
     pub(super) fn after(snapshot: &SnapshotMeta, entries: Vec<Entry>) -> Log {
-        let voters = Voters::of(snapshot.voters.clone());
-        Log::from((snapshot.index, snapshot.term), voters, entries)
-    }
-
-    fn from(base: (LogIndex, Term), voters: Voters, entries: Vec<Entry>) -> Log {
-        let mut log = Log {
-            base,
-            entries,
-            voters: Vec::from([(base.0, voters)]),
-        };
-        log.voters.extend(changes(&log.entries));
-        log
+        let voters = snapshot.voters.clone();
+        Log::new(snapshot.index, snapshot.term, voters, entries)
     }
 
     /// The voters that the whole log establishes, and by which entry.
     pub(super) fn voters_at_end(&self) -> (LogIndex, &Voters) {
-        self.voters_at(LogIndex(u64::MAX))
+        let (at, voters) = &self.voters[self.voters.len() - 1];
+        (*at, voters)
     }
 
     /// The voters in force as of an entry, and the one that established them.
@@ -56,8 +61,9 @@ impl Log {
     /// Whether a node votes in any configuration that may take effect: the last voters that are
     /// committed, and all since.
     pub(super) fn may_vote(&self, node: NodeId, commit: LogIndex) -> bool {
-        let mut open = self.open_voters(commit).iter();
-        open.any(|(_, voters)| voters.contains(node))
+        let votes = |(_, voters): &(LogIndex, Voters)| voters.contains(node);
+        // The last voters are always open, and checking them needs no search.
+        self.voters.last().is_some_and(votes) || self.open_voters(commit).iter().any(votes)
     }
 
     /// The entry that established the last voters that are surely committed.
@@ -80,16 +86,16 @@ impl Log {
 
     /// The last entry that is not kept, 0 if all are.
     pub(super) fn base(&self) -> LogIndex {
-        self.base.0
+        self.base
     }
 
     pub(super) fn last_index(&self) -> LogIndex {
-        LogIndex(self.base.0.0 + self.entries.len() as u64)
+        LogIndex(self.base.0 + self.entries.len() as u64)
     }
 
     pub(super) fn last_term(&self) -> Term {
         let last = self.entries.last();
-        last.map_or(self.base.1, |entry: &Entry| entry.term)
+        last.map_or(self.base_term, |entry| entry.term)
     }
 
     pub(super) fn entry(&self, index: LogIndex) -> Option<&Entry> {
@@ -99,8 +105,8 @@ impl Log {
     /// The term at `index`; 0 before the first entry, `None` after the last one and where the
     /// entry is not kept.
     pub(super) fn term_at(&self, index: LogIndex) -> Option<Term> {
-        if index == self.base.0 {
-            return Some(self.base.1);
+        if index == self.base {
+            return Some(self.base_term);
         }
         self.entry(index).map(|entry| entry.term)
     }
@@ -113,20 +119,20 @@ impl Log {
     /// The last index at or below `index` whose term is at most `term`; both sides of a conflict
     /// walk back with it. Before the base every `index` may match.
     pub(super) fn find_conflict_by_term(&self, index: LogIndex, term: Term) -> LogIndex {
-        let Some(end) = index.0.checked_sub(self.base.0.0) else {
+        let Some(end) = index.0.checked_sub(self.base.0) else {
             return index;
         };
         let end = usize::try_from(end).unwrap_or(usize::MAX);
         let end = end.min(self.entries.len());
         let kept = self.entries[..end].partition_point(|entry| entry.term <= term);
-        LogIndex(self.base.0.0 + kept as u64)
+        LogIndex(self.base.0 + kept as u64)
     }
 
     /// How many of `entries`, from the first one, are already here. What is not kept is committed,
     /// so no leader has anything else there.
     pub(super) fn known(&self, entries: &[Entry]) -> usize {
         let is_here = |entry: &&Entry| {
-            entry.index < self.base.0 || self.term_at(entry.index) == Some(entry.term)
+            entry.index < self.base || self.term_at(entry.index) == Some(entry.term)
         };
         entries.iter().take_while(is_here).count()
     }
@@ -139,15 +145,19 @@ impl Log {
         self.entries.push(entry);
     }
 
-    /// Puts contiguous entries at their place; what stood there and after is gone.
-    pub(super) fn put(&mut self, entries: &[Entry]) {
-        if let Some(at) = entries.first().and_then(|first| self.position(first.index)) {
-            self.entries.truncate(at);
-            self.entries.extend_from_slice(entries);
-            let end = LogIndex(self.base.0.0 + at as u64);
-            self.voters.retain(|(index, _)| *index <= end);
-            self.voters.extend(changes(entries));
-        }
+    /// Puts contiguous entries at their place, and removes what stood there and after. True if
+    /// that adds or removes a change of the voters.
+    pub(super) fn put(&mut self, entries: &[Entry]) -> bool {
+        let Some(at) = entries.first().and_then(|first| self.position(first.index)) else {
+            return false;
+        };
+        self.entries.truncate(at);
+        self.entries.extend_from_slice(entries);
+        let end = LogIndex(self.base.0 + at as u64);
+        let removes_change = self.voters_at_end().0 > end;
+        self.voters.retain(|(index, _)| *index <= end);
+        self.voters.extend(changes(entries));
+        removes_change || self.voters_at_end().0 > end
     }
 
     /// Keeps only what comes after `index`.
@@ -156,15 +166,14 @@ impl Log {
             return;
         };
         self.entries.drain(..=at);
-        self.base = (index, term);
+        (self.base, self.base_term) = (index, term);
         let passed = self.voters.partition_point(|(at, _)| *at <= index);
         self.voters.drain(..passed.saturating_sub(1));
     }
 
     /// The entries from `from`, bounded by number and bytes; at least one if there is any.
     pub(super) fn batch(&self, from: LogIndex, entries_max: usize, bytes_max: usize) -> Vec<Entry> {
-        let rest = self.position(from).and_then(|at| self.entries.get(at..));
-        let rest = rest.unwrap_or_default();
+        let rest = self.entries_from(from);
         let mut bytes = 0_usize;
         let fits = |(nth, entry): &(usize, &Entry)| {
             bytes = bytes.saturating_add(size_of(entry));
@@ -174,15 +183,14 @@ impl Log {
         rest[..taken].to_vec()
     }
 
-    /// All entries after `index`; none if it is not kept.
-    pub(super) fn entries_after(&self, index: LogIndex) -> &[Entry] {
-        let from = self.position(index.next());
-        from.and_then(|at| self.entries.get(at..))
-            .unwrap_or_default()
+    /// All entries from `index` on; none if it is not kept.
+    pub(super) fn entries_from(&self, index: LogIndex) -> &[Entry] {
+        let rest = self.position(index).and_then(|at| self.entries.get(at..));
+        rest.unwrap_or_default()
     }
 
     fn position(&self, index: LogIndex) -> Option<usize> {
-        let behind = index.0.checked_sub(self.base.0.0)?.checked_sub(1)?;
+        let behind = index.0.checked_sub(self.base.0)?.checked_sub(1)?;
         Some(usize::try_from(behind).unwrap_or(usize::MAX))
     }
 }
@@ -201,7 +209,7 @@ pub(super) fn size_of(entry: &Entry) -> usize {
     size_of_data(entry.data.len())
 }
 
-/// Bytes of an entry with so long a command.
+/// Bytes of an entry whose command has `bytes` bytes.
 pub(super) fn size_of_data(bytes: usize) -> usize {
     bytes.saturating_add(ENTRY_BYTES)
 }

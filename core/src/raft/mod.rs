@@ -47,6 +47,7 @@ mod transfer;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 pub use bootstrap::Waiting;
@@ -67,6 +68,7 @@ use serde::{Deserialize, Serialize};
 pub use snapshot::{Assembly, SNAPSHOT_BYTES_MAX, Snapshot, SnapshotMeta, SnapshotPart};
 pub(crate) use storage::RECORD_BYTES;
 pub use storage::{Record, Recovered};
+use transfer::Transfer;
 
 use crate::id::{LogIndex, NodeId, Term, Ticket};
 use crate::payload::Payload;
@@ -142,7 +144,7 @@ pub enum Input {
     Tick,
     /// A message; also this node's own promises, coming back once they are durable.
     Received {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
         /// What it says.
         message: Message,
@@ -160,14 +162,14 @@ pub enum Input {
     },
     /// Change the voters; only a leader can.
     Change {
-        /// How.
+        /// The voters to add and to remove.
         change: VoterChange,
         /// The command that asks for it; it stands in the entries of the change.
         data: Payload,
     },
     /// The same, also if no majority of the new voters is reached.
     ForceChange {
-        /// How.
+        /// The voters to add and to remove.
         change: VoterChange,
         /// As in `Change`.
         data: Payload,
@@ -179,7 +181,7 @@ pub enum Input {
     },
     /// Transfer leadership to this voter, or to the most up-to-date one.
     Transfer {
-        /// To whom.
+        /// The transfer target.
         to: Option<NodeId>,
     },
     /// Take a snapshot of what is committed, if there is none and nothing speaks against it now.
@@ -196,7 +198,7 @@ pub enum Input {
     SnapshotRefused,
     /// A snapshot that [`Output::Assembled`] offered holds a state that can be read.
     Install {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
         /// In which message its last part came.
         round: u64,
@@ -221,7 +223,7 @@ pub enum Input {
     Draining(bool),
     /// This entry of the log has demoted the node, as [`Output::DemotionNeeded`] asked.
     Demoted {
-        /// Which.
+        /// Its index.
         at: LogIndex,
     },
     /// The host joins the cluster through this node: an empty log takes its word for who votes.
@@ -260,17 +262,17 @@ pub enum Input {
 pub enum Output {
     /// Send now; may be lost.
     Send {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
     /// Send once everything persisted so far is durable. Also to itself: its own vote, its own
     /// acknowledgement.
     Promise {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
     /// Make durable, in this order.
@@ -288,7 +290,7 @@ pub enum Output {
     },
     /// A leader's snapshot has arrived whole. If its state can be read, it is to be installed.
     Assembled {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
         /// In which message its last part came.
         round: u64,
@@ -369,7 +371,7 @@ pub struct SoftState {
 pub struct Raft {
     config: Config,
     me: NodeId,
-    /// Those in force: the last ones in the log, committed or not (thesis §4.1).
+    /// The voters in force: the last ones in the log, committed or not (thesis §4.1).
     voters: Voters,
     random: Random,
     stats: Stats,
@@ -414,8 +416,9 @@ pub struct Raft {
     leaving: BTreeSet<NodeId>,
     /// This node is to be stopped, and leads only where nobody else can.
     is_draining: bool,
+    /// What the last [`Output::Changed`] reported.
     announced: SoftState,
-    /// Own attempts in a row that came to nothing.
+    /// Failed elections of this node in a row.
     attempts: u32,
     /// While the promises of earlier boots are forgotten, or may be.
     rebuild: Option<Rebuild>,
@@ -430,6 +433,8 @@ pub struct Raft {
     bootstrap_entry: Payload,
     pending_reads: PendingReads,
     eligibility: Eligibility,
+    /// During a step, the caller's outputs. Empty between steps.
+    out: Vec<Output>,
 }
 
 /// A role with its state.
@@ -474,10 +479,9 @@ impl Raft {
         };
         let log = match &recovered.snapshot {
             Some(snapshot) => Log::after(snapshot.meta(), recovered.log),
-            None => Log::new(Voters::of(voters), recovered.log),
+            None => Log::new(LogIndex(0), Term(0), voters, recovered.log),
         };
-        let (_, voters) = log.voters_at_end();
-        let voters = voters.clone();
+        let voters = log.voters_at_end().1.clone();
         let term = recovered.term.max(log.last_term());
         let vote = recovered.vote.filter(|_| term == recovered.term);
         let rebuild = recovered.rebuild.map(Rebuild::of);
@@ -529,6 +533,7 @@ impl Raft {
             bootstrap_entry: Payload::default(),
             pending_reads: PendingReads::default(),
             eligibility: Eligibility::default(),
+            out: Vec::new(),
         };
         raft.withhold_votes(now);
         raft.arm_first_election(now);
@@ -544,74 +549,52 @@ impl Raft {
 
     /// Handles one input and appends the outputs.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+        mem::swap(&mut self.out, out);
         match input {
-            Input::Tick => self.on_tick(now, out),
-            Input::Received { from, message } if self.is_leap(from, &message, out) => {}
-            Input::Received { from, message }
-                if self.ignores_while_rebuilding(now, from, &message, out) => {}
-            Input::Received { from, message } => match message {
-                Message::PreVote(ask) => self.on_pre_vote(now, from, ask, out),
-                Message::PreVoteReply(reply) => self.on_pre_vote_reply(now, from, reply, out),
-                Message::Vote(ask) => self.on_vote(now, from, ask, out),
-                Message::VoteReply(reply) => self.on_vote_reply(now, from, reply, out),
-                Message::Append(append) => self.on_append(now, from, append, out),
-                Message::AppendReply(reply) => self.on_append_reply(now, from, reply, out),
-                Message::TimeoutNow(call) => self.on_timeout_now(now, from, call, out),
-                Message::InstallSnapshot(it) => self.on_install_snapshot(now, from, it, out),
-                Message::SnapshotReply(reply) => self.on_snapshot_reply(now, from, reply, out),
-                Message::ReadIndex(ask) => self.on_read_index(now, from, ask, out),
-                Message::ReadIndexReply(reply) => self.on_read_index_reply(from, &reply, out),
-                Message::LeaderStepDown(message) => {
-                    self.on_leader_step_down(now, from, &message, out)
-                }
-                Message::NewLog(ask) => self.on_new_log(from, ask, out),
-                Message::NewLogReply(reply) => self.on_new_log_reply(now, from, reply, out),
-                Message::VoterQuery(query) => self.on_voter_query(from, query, out),
-                Message::VoterInfo(info) => self.on_voter_info(from, info, out),
-            },
-            Input::TakeSnapshot => self.on_take_snapshot(out),
-            Input::Compact { index, state } => self.on_compact(index, state, out),
+            Input::Tick => self.on_tick(now),
+            Input::Received { from, message } => self.on_message(now, from, message),
+            Input::TakeSnapshot => self.on_take_snapshot(),
+            Input::Compact { index, state } => self.on_compact(index, state),
             Input::SnapshotRefused => (self.is_due, self.was_refused) = (false, true),
             Input::Install {
                 from,
                 round,
                 snapshot,
-            } => self.on_install(now, from, round, snapshot, out),
-            Input::Propose { data } => self.on_propose(now, data, false, out),
-            Input::ProposeInternal { data } => self.on_propose(now, [data], true, out),
-            Input::Change { change, data } => self.on_change(now, &change, data, false, out),
-            Input::ForceChange { change, data } => self.on_change(now, &change, data, true, out),
-            Input::Read { ticket } => self.on_read(now, ticket, out),
-            Input::Transfer { to } => self.on_transfer(now, to, out),
-            Input::DiskStalled => self.on_disk_stalled(now, out),
+            } => self.on_install(now, from, round, snapshot),
+            Input::Propose { data } => self.on_propose(now, data, false),
+            Input::ProposeInternal { data } => self.on_propose(now, [data], true),
+            Input::Change { change, data } => self.on_change(now, &change, data, false),
+            Input::ForceChange { change, data } => self.on_change(now, &change, data, true),
+            Input::Read { ticket } => self.on_read(now, ticket),
+            Input::Transfer { to } => self.on_transfer(now, to),
+            Input::DiskStalled => self.on_disk_stalled(now),
             Input::Witness { node, is_witness } => self.on_witness(now, node, is_witness),
-            Input::Demoted { at } => self.on_demoted(at, out),
+            Input::Demoted { at } => self.on_demoted(at),
             Input::Leaving(is_leaving) => self.on_leaving(now, is_leaving),
             Input::Draining(is_draining) => self.on_draining(now, is_draining),
             Input::Introduced { by } => self.on_introduced(by),
             Input::RejectedBy { node } => self.on_rejected_by(node),
-            Input::PeerUp { node } => self.on_peer_up(node, out),
+            Input::PeerUp { node } => self.on_peer_up(node),
             Input::PeerKnown { node } => self.on_peer_known(node),
-            Input::PeerDown { node, dead } => self.on_peer_down(now, node, dead, out),
+            Input::PeerDown { node, dead } => self.on_peer_down(now, node, dead),
         }
+        mem::swap(&mut self.out, out);
     }
 
     /// When to be stepped next.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
-        let leader = match &self.state {
-            RaftState::Leader(state) => state.deadline(),
-            RaftState::Learner
-            | RaftState::Follower
-            | RaftState::PreCandidate(_)
-            | RaftState::Candidate(_) => None,
-        };
-        Deadline::first([
-            self.election.deadline(Wake::Election),
-            self.pending_reads_deadline(),
-            self.bootstrap.as_ref().and_then(Bootstrap::deadline),
-            leader,
-        ])
+        let mut first = self.election.deadline(Wake::Election);
+        let mut include = |deadline| first = Deadline::earliest(first, deadline);
+        include(self.pending_reads_deadline());
+        include(self.bootstrap.as_ref().and_then(Bootstrap::deadline));
+        if let RaftState::Leader(state) = &self.state {
+            include(state.heartbeat.deadline(Wake::Heartbeat));
+            include(state.quorum_check.deadline(Wake::QuorumCheck));
+            include(state.read_check.deadline(Wake::Read));
+            include(state.transfer.as_ref().map(Transfer::deadline));
+        }
+        first
     }
 
     /// Role, term and leader.
@@ -624,7 +607,7 @@ impl Raft {
         }
     }
 
-    /// Those who vote.
+    /// The voters in force.
     #[must_use]
     pub const fn voters(&self) -> &Voters {
         &self.voters
@@ -651,8 +634,8 @@ impl Raft {
         Some(&state.last_reads)
     }
 
-    /// Whether this node, as the leader, brings entries to a voter: it reaches it, and knows what
-    /// it holds.
+    /// Whether this node, as the leader, replicates to a voter: it reaches it, and knows what it
+    /// holds.
     #[must_use]
     pub fn replicates_to(&self, node: NodeId) -> bool {
         let RaftState::Leader(state) = &self.state else {
@@ -753,40 +736,68 @@ impl Raft {
         self.random = random;
     }
 
-    fn on_tick(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn on_tick(&mut self, now: Time) {
         if let Some(due) = self.deadline() {
             self.jitter.on_delay(now, now.since(due.at));
         }
-        self.on_bootstrap_timer(now, out);
+        self.on_bootstrap_timer(now);
         if self.election.fire(now) {
-            self.on_election_timeout(now, out);
+            self.on_election_timeout(now);
         }
-        self.expire_pending_reads(now, out);
-        self.on_leader_tick(now, out);
+        self.expire_pending_reads(now);
+        self.on_leader_tick(now);
     }
 
-    /// Makes the current term and vote durable.
-    fn persist_hard_state(&self, out: &mut Vec<Output>) {
-        out.push(Output::Persist(Record::HardState {
-            term: self.term,
-            vote: self.vote,
-        }));
-    }
-
-    /// Reports role, term and leader if they changed.
-    fn announce(&mut self, out: &mut Vec<Output>) {
-        let soft_state = self.soft_state();
-        let before = self.announced;
-        if soft_state != before {
-            self.announced = soft_state;
-            out.push(Output::Changed(soft_state));
-            if (soft_state.term, soft_state.leader) != (before.term, before.leader) {
-                self.drop_unconfirmed_reads(Unconfirmed::LeaderChanged, out);
-            }
+    fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
+        if self.is_leap(&message) {
+            return self.fault(from, PeerFault::TermLeap);
+        }
+        if self.ignores_while_rebuilding(now, from, &message) {
+            return;
+        }
+        match message {
+            Message::PreVote(ask) => self.on_pre_vote(now, from, ask),
+            Message::PreVoteReply(reply) => self.on_pre_vote_reply(now, from, reply),
+            Message::Vote(ask) => self.on_vote(now, from, ask),
+            Message::VoteReply(reply) => self.on_vote_reply(now, from, reply),
+            Message::Append(append) => self.on_append(now, from, append),
+            Message::AppendReply(reply) => self.on_append_reply(now, from, reply),
+            Message::TimeoutNow(call) => self.on_timeout_now(now, from, call),
+            Message::InstallSnapshot(install) => self.on_install_snapshot(now, from, install),
+            Message::SnapshotReply(reply) => self.on_snapshot_reply(now, from, reply),
+            Message::ReadIndex(ask) => self.on_read_index(now, from, ask),
+            Message::ReadIndexReply(reply) => self.on_read_index_reply(from, &reply),
+            Message::LeaderStepDown(message) => self.on_leader_step_down(now, from, &message),
+            Message::NewLog(ask) => self.on_new_log(from, ask),
+            Message::NewLogReply(reply) => self.on_new_log_reply(now, from, reply),
+            Message::VoterQuery(query) => self.on_voter_query(from, query),
+            Message::VoterInfo(info) => self.on_voter_info(from, info),
         }
     }
-}
 
-fn fault(from: NodeId, fault: PeerFault) -> Output {
-    Output::Note(Notice::PeerFault { from, fault })
+    fn is_leader(&self) -> bool {
+        matches!(self.state, RaftState::Leader(_))
+    }
+
+    fn send(&mut self, to: NodeId, message: Message) {
+        self.out.push(Output::Send { to, message });
+    }
+
+    /// Sends a message once everything persisted so far is durable.
+    fn promise(&mut self, to: NodeId, message: Message) {
+        self.out.push(Output::Promise { to, message });
+    }
+
+    fn persist(&mut self, record: Record) {
+        self.out.push(Output::Persist(record));
+    }
+
+    fn note(&mut self, notice: Notice) {
+        self.out.push(Output::Note(notice));
+    }
+
+    /// Reports that a peer broke a rule.
+    fn fault(&mut self, from: NodeId, fault: PeerFault) {
+        self.note(Notice::PeerFault { from, fault });
+    }
 }

@@ -18,36 +18,37 @@ use super::{Snapshot, SnapshotPart};
 use crate::id::LogIndex;
 use crate::time::Time;
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 enum ProgressState {
+    #[default]
     Probe,
     Replicate,
     Snapshot(SnapshotTransfer),
 }
 
 /// The leader's knowledge of one follower.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Progress {
-    matched: LogIndex,
-    next: LogIndex,
+    pub(super) matched: LogIndex,
+    pub(super) next: LogIndex,
     state: ProgressState,
     /// The last index of each unanswered message with entries; in order, bounded by the
     /// configuration.
     in_flight: VecDeque<LogIndex>,
     /// The highest index that any message claimed or carried: no honest answer exceeds it.
-    sent: LogIndex,
+    pub(super) sent: LogIndex,
     /// The first round after the last step back.
     since: u64,
     /// The last round that was sent when `matched` was raised: only a later one can tell that the
     /// match is lost.
     proven: u64,
-    last_contact: Option<Time>,
+    pub(super) last_contact: Option<Time>,
     /// The highest round it answered.
-    answered: u64,
+    pub(super) answered: u64,
     /// The last commit index sent to it.
     commit_sent: LogIndex,
     /// Until then it gets every heartbeat, since it is to become a voter.
-    every_heartbeat_until: Option<Time>,
+    pub(super) every_heartbeat_until: Option<Time>,
     /// Transfers of leadership to it that timed out: it may be draining.
     pub(super) transfers_timed_out: u32,
 }
@@ -56,35 +57,10 @@ impl Progress {
     /// A follower to be probed from `next`. A granted vote counts as contact.
     pub(super) fn new(next: LogIndex, last_contact: Option<Time>) -> Progress {
         Progress {
-            matched: LogIndex(0),
             next,
-            state: ProgressState::Probe,
-            in_flight: VecDeque::new(),
-            sent: LogIndex(0),
-            since: 0,
-            proven: 0,
             last_contact,
-            answered: 0,
-            commit_sent: LogIndex(0),
-            every_heartbeat_until: None,
-            transfers_timed_out: 0,
+            ..Progress::default()
         }
-    }
-
-    pub(super) fn matched(&self) -> LogIndex {
-        self.matched
-    }
-
-    pub(super) fn next(&self) -> LogIndex {
-        self.next
-    }
-
-    pub(super) fn sent(&self) -> LogIndex {
-        self.sent
-    }
-
-    pub(super) fn last_contact(&self) -> Option<Time> {
-        self.last_contact
     }
 
     /// Whether it answered within `timeout`.
@@ -92,32 +68,23 @@ impl Progress {
         self.last_contact.is_some_and(|at| now.since(at) < timeout)
     }
 
-    /// Sends it every heartbeat until then, though it has no vote.
-    pub(super) fn probe_learners(&mut self, until: Time) {
-        self.every_heartbeat_until = Some(until);
-    }
-
     pub(super) fn gets_every_heartbeat(&self, now: Time) -> bool {
         self.every_heartbeat_until.is_some_and(|until| now < until)
     }
 
-    pub(super) fn answered(&self) -> u64 {
-        self.answered
-    }
-
     /// Whether one more message with entries may go out now.
     pub(super) fn has_room(&self, in_flight_max: usize) -> bool {
-        self.state == ProgressState::Replicate && self.in_flight.len() < in_flight_max.max(1)
+        !self.is_catching_up() && self.in_flight.len() < in_flight_max.max(1)
     }
 
     /// Whether it is not known yet to hold a part of the log that the entries to come follow.
     pub(super) fn is_catching_up(&self) -> bool {
-        self.state != ProgressState::Replicate
+        !matches!(self.state, ProgressState::Replicate)
     }
 
     /// Whether nothing that carries entries is on its way.
     pub(super) fn is_idle(&self) -> bool {
-        self.state == ProgressState::Replicate && self.in_flight.is_empty()
+        !self.is_catching_up() && self.in_flight.is_empty()
     }
 
     /// The node answered this round, whatever it said.
@@ -135,7 +102,7 @@ impl Progress {
     pub(super) fn on_sent(&mut self, last: LogIndex, entries: usize, commit: LogIndex) {
         self.commit_sent = self.commit_sent.max(commit);
         self.sent = self.sent.max(last);
-        if self.state == ProgressState::Replicate && entries > 0 {
+        if !self.is_catching_up() && entries > 0 {
             self.next = last.next();
             self.in_flight.push_back(last);
         }
@@ -154,7 +121,7 @@ impl Progress {
         let is_caught_up = match &self.state {
             ProgressState::Probe => round >= self.since,
             ProgressState::Replicate => false,
-            ProgressState::Snapshot(snapshot_transfer) => index >= snapshot_transfer.index(),
+            ProgressState::Snapshot(transfer) => index >= transfer.index(),
         };
         if is_caught_up {
             self.state = ProgressState::Replicate;
@@ -163,8 +130,8 @@ impl Progress {
 
     /// The next entry is no longer kept: what it needs is this snapshot.
     pub(super) fn begin_snapshot(&mut self, snapshot: &Snapshot, round_last: u64) {
-        let is_transferred = matches!(self.state, ProgressState::Snapshot(_));
-        if is_transferred && !self.can_switch_to(snapshot) {
+        let transfer = self.snapshot_transfer();
+        if transfer.is_some_and(|it| !it.can_switch_to(snapshot)) {
             return;
         }
         self.probe_from(self.next, round_last);
@@ -172,38 +139,10 @@ impl Progress {
         self.state = ProgressState::Snapshot(SnapshotTransfer::of(snapshot));
     }
 
-    /// Whether nothing has arrived of another snapshot, which may as well be this one.
-    pub(super) fn can_switch_to(&self, snapshot: &Snapshot) -> bool {
-        match &self.state {
-            ProgressState::Snapshot(transfer) => {
-                !transfer.is_begun() && transfer.index() != snapshot.meta().index
-            }
-            ProgressState::Probe | ProgressState::Replicate => false,
-        }
-    }
-
-    /// The question how much of a snapshot has arrived, if one is being delivered.
-    pub(super) fn snapshot_probe(&self) -> Option<SnapshotPart> {
-        match &self.state {
-            ProgressState::Snapshot(snapshot_transfer) => Some(snapshot_transfer.snapshot_probe()),
-            ProgressState::Probe | ProgressState::Replicate => None,
-        }
-    }
-
-    /// So much of the snapshot of `index` has arrived. False if no honest follower says so.
-    pub(super) fn on_held(&mut self, round: u64, index: LogIndex, held: u64) -> bool {
+    /// The snapshot on its way to the follower, if there is one.
+    pub(super) fn snapshot_transfer(&mut self) -> Option<&mut SnapshotTransfer> {
         match &mut self.state {
-            ProgressState::Snapshot(snapshot_transfer) if snapshot_transfer.index() == index => {
-                snapshot_transfer.on_held(round, held)
-            }
-            ProgressState::Snapshot(_) | ProgressState::Probe | ProgressState::Replicate => true,
-        }
-    }
-
-    /// The next part of the snapshot, if more may be on its way; it will travel in `round`.
-    pub(super) fn next_part(&mut self, round: u64, bytes: usize) -> Option<SnapshotPart> {
-        match &mut self.state {
-            ProgressState::Snapshot(snapshot_transfer) => snapshot_transfer.next_part(round, bytes),
+            ProgressState::Snapshot(transfer) => Some(transfer),
             ProgressState::Probe | ProgressState::Replicate => None,
         }
     }
@@ -233,13 +172,14 @@ impl Progress {
     }
 
     /// Nothing that is on its way may be relied on. A dead follower counts for no majority, however
-    /// short ago it has answered.
+    /// recently it answered.
     pub(super) fn on_down(&mut self, round_last: u64, dead: bool) {
         self.last_contact = self.last_contact.filter(|_| !dead);
         match &mut self.state {
             ProgressState::Probe => {}
             ProgressState::Replicate => self.probe_from(self.matched.next(), round_last),
-            ProgressState::Snapshot(snapshot_transfer) => snapshot_transfer.on_down(),
+            // The follower must say again what it holds.
+            ProgressState::Snapshot(transfer) => transfer.is_asked = false,
         }
     }
 
@@ -261,7 +201,7 @@ impl Progress {
 /// Parts that may be on their way.
 const PARTS_IN_FLIGHT: u64 = 8;
 
-/// How far it is.
+/// How much of a snapshot a follower has.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SnapshotTransfer {
     snapshot: Snapshot,
@@ -289,14 +229,9 @@ impl SnapshotTransfer {
         self.snapshot.meta().index
     }
 
-    /// Some of it is there, or on its way.
-    fn is_begun(&self) -> bool {
-        self.sent > 0
-    }
-
-    /// The connection broke: the follower must be asked again.
-    pub(super) fn on_down(&mut self) {
-        self.is_asked = false;
+    /// Whether this is another snapshot, of which nothing has arrived or is on its way.
+    pub(super) fn can_switch_to(&self, snapshot: &Snapshot) -> bool {
+        self.sent == 0 && self.index() != snapshot.meta().index
     }
 
     /// Carries nothing: the answer tells how much has arrived.

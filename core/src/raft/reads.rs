@@ -22,6 +22,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::replication::LeaderState;
 use super::{Config, Message, Output, Raft, RaftState, ReadIndex, ReadIndexReply};
 use crate::id::{LogIndex, NodeId, Ticket};
 use crate::time::{Deadline, Time, Wake};
@@ -32,7 +33,7 @@ const READS_MAX: usize = 4096;
 /// A read waits at most this many times the longest election timeout; at the leader one time more.
 const READ_TIMEOUT_FACTOR: u32 = 4;
 
-/// Who reads.
+/// The origin of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Reader {
     /// The host.
@@ -70,81 +71,68 @@ pub(super) struct Read {
 }
 
 impl Raft {
-    pub(super) fn on_read(&mut self, now: Time, ticket: Ticket, out: &mut Vec<Output>) {
+    pub(super) fn on_read(&mut self, now: Time, ticket: Ticket) {
         match self.leader {
-            Some(leader) if leader != self.me => self.ask_leader(now, leader, ticket, out),
-            Some(_) | None => self.confirm(now, Reader::Host(ticket), out),
+            Some(leader) if leader != self.me => self.ask_leader(now, leader, ticket),
+            Some(_) | None => self.confirm(now, Reader::Host(ticket)),
         }
     }
 
     /// Another node asks the leader for a read index.
-    pub(super) fn on_read_index(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        ask: ReadIndex,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_read_index(&mut self, now: Time, from: NodeId, ask: ReadIndex) {
         if from != self.me {
             if let RaftState::Leader(state) = &mut self.state {
                 state.last_reads.insert(from, now);
             }
-            self.confirm(now, Reader::Peer(from, ask), out);
+            self.confirm(now, Reader::Peer(from, ask));
         }
     }
 
     /// Finds out whether this node still leads, and determines the read index.
-    fn confirm(&mut self, now: Time, reader: Reader, out: &mut Vec<Output>) {
+    fn confirm(&mut self, now: Time, reader: Reader) {
         let is_settled = self.has_committed_in_term();
-        let is_hasty = mutant!(ReadsUnconfirmed);
         if is_settled && self.has_lease(now) {
             self.stats.leased_reads += 1;
-            return out.push(reader.answer(Ok(self.commit)));
+            return self.out.push(reader.answer(Ok(self.commit)));
         }
-        let (me, commit) = (self.me, self.commit);
-        let Some((state, context)) = self.as_leader() else {
-            return out.push(reader.answer(Err(Unconfirmed::NoLeader)));
+        let RaftState::Leader(state) = &mut self.state else {
+            return self.out.push(reader.answer(Err(Unconfirmed::NoLeader)));
         };
-        if is_hasty {
-            return out.push(reader.answer(Ok(commit)));
+        if mutant!(ReadsUnconfirmed) {
+            return self.out.push(reader.answer(Ok(self.commit)));
         }
         if state.reads.len() >= READS_MAX {
-            return out.push(reader.answer(Err(Unconfirmed::TooManyReads)));
+            return self.out.push(reader.answer(Err(Unconfirmed::TooManyReads)));
         }
-        let asked = is_settled.then_some((state.round, commit));
+        let (came, asked) = (now, is_settled.then_some((state.round, self.commit)));
         state.reads.push_back(Read {
             reader,
-            came: now,
+            came,
             asked,
         });
-        if context.voters.is_only(me) {
-            return self.answer_reads(out);
-        }
-        if is_settled {
+        if self.voters.is_only(self.me) {
+            self.answer_reads();
+        } else if is_settled {
             state.read_check.set(now);
         }
     }
 
     /// The first entry of the term is committed: what waited for it is asked for now.
-    pub(super) fn confirm_waiting_reads(&mut self, out: &mut Vec<Output>) {
-        let is_settled = self.has_committed_in_term();
-        let commit = self.commit;
-        let Some((state, context)) = self.as_leader() else {
-            return;
-        };
-        let asked = (state.round, commit);
-        let waiting = state.reads.iter_mut().filter(|it| it.asked.is_none());
-        let mut waiting = waiting.peekable();
-        if !is_settled || waiting.peek().is_none() {
-            return;
+    pub(super) fn confirm_waiting_reads(&mut self) {
+        if self.has_committed_in_term()
+            && let RaftState::Leader(state) = &mut self.state
+            && state.reads.iter().any(|it| it.asked.is_none())
+        {
+            for read in &mut state.reads {
+                read.asked.get_or_insert((state.round, self.commit));
+            }
+            self.send_to_voters();
+            self.answer_reads();
         }
-        waiting.for_each(|it| it.asked = Some(asked));
-        state.send_to_those(|it, _| context.voters.contains(it), false, &context, out);
-        self.answer_reads(out);
     }
 
     /// Answers the reads that a majority has confirmed (I1).
-    pub(super) fn answer_reads(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn answer_reads(&mut self) {
         let RaftState::Leader(state) = &mut self.state else {
             return;
         };
@@ -157,30 +145,27 @@ impl Raft {
             && round < confirmed
         {
             state.reads.pop_front();
-            out.push(reader.answer(Ok(index)));
+            self.out.push(reader.answer(Ok(index)));
+        }
+    }
+}
+
+impl LeaderState {
+    /// Refuses the reads that have waited for too long (I2). The oldest is first.
+    pub(super) fn expire_reads(&mut self, now: Time, config: &Config, out: &mut Vec<Output>) {
+        let timeout = config.election_timeout_max * READ_TIMEOUT_FACTOR;
+        while let Some(Read { reader, came, .. }) = self.reads.front().copied()
+            && now.since(came) >= timeout
+        {
+            self.reads.pop_front();
+            out.push(reader.answer(Err(Unconfirmed::Late)));
         }
     }
 
-    /// Refuses what has waited for too long (I2). They stand in the order in which they came.
-    pub(super) fn expire_reads(&mut self, now: Time, out: &mut Vec<Output>) {
-        let timeout = self.config.election_timeout_max * READ_TIMEOUT_FACTOR;
-        if let RaftState::Leader(state) = &mut self.state {
-            while let Some(Read { reader, came, .. }) = state.reads.front().copied()
-                && now.since(came) >= timeout
-            {
-                state.reads.pop_front();
-                out.push(reader.answer(Err(Unconfirmed::Late)));
-            }
-        }
-    }
-
-    /// The leader steps down (I2).
+    /// Refuses all reads, because the leader steps down (I2).
     pub(super) fn refuse_reads(&mut self, out: &mut Vec<Output>) {
-        if let RaftState::Leader(state) = &mut self.state {
-            let reads = core::mem::take(&mut state.reads).into_iter();
-            let why = Unconfirmed::LeaderChanged;
-            out.extend(reads.map(|Read { reader, .. }| reader.answer(Err(why))));
-        }
+        let refusal = Err(Unconfirmed::LeaderChanged);
+        out.extend(self.reads.drain(..).map(|it| it.reader.answer(refusal)));
     }
 }
 
@@ -232,10 +217,8 @@ impl Lease {
 
     /// A moment before everything was sent that a majority has answered, if it answered `round`.
     pub(super) fn begun(&self, round: u64) -> Option<Time> {
-        let mut heartbeats = self.heartbeats.iter().rev().filter(|_| !self.is_over);
-        heartbeats
-            .find(|(last, _)| *last < round)
-            .map(|(_, at)| *at)
+        let heartbeat = self.heartbeats.iter().rfind(|(last, _)| *last < round);
+        heartbeat.map(|(_, at)| *at).filter(|_| !self.is_over)
     }
 }
 
@@ -348,10 +331,10 @@ pub(super) struct PendingReads {
 }
 
 impl Raft {
-    fn ask_leader(&mut self, now: Time, leader: NodeId, ticket: Ticket, out: &mut Vec<Output>) {
+    fn ask_leader(&mut self, now: Time, leader: NodeId, ticket: Ticket) {
         if self.pending_reads.open.len() >= READS_MAX {
             let why = Unconfirmed::TooManyReads;
-            return out.push(Output::ReadRefused { ticket, why });
+            return self.out.push(Output::ReadRefused { ticket, why });
         }
         let random = &mut self.random;
         let pending_reads = &mut self.pending_reads;
@@ -365,17 +348,10 @@ impl Raft {
             index: None,
         });
         self.stats.reads_asked += 1;
-        let message = Message::ReadIndex(ReadIndex { boot, number });
-        let to = leader;
-        out.push(Output::Send { to, message });
+        self.send(leader, Message::ReadIndex(ReadIndex { boot, number }));
     }
 
-    pub(super) fn on_read_index_reply(
-        &mut self,
-        from: NodeId,
-        reply: &ReadIndexReply,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_read_index_reply(&mut self, from: NodeId, reply: &ReadIndexReply) {
         // A question is forgotten with the leader it went to.
         if Some(reply.boot) != self.pending_reads.boot || self.leader != Some(from) {
             return;
@@ -388,22 +364,22 @@ impl Raft {
         let Some(index) = reply.index else {
             let (ticket, why) = (open[at].ticket, Unconfirmed::ByLeader);
             open.remove(at);
-            return out.push(Output::ReadRefused { ticket, why });
+            return self.out.push(Output::ReadRefused { ticket, why });
         };
         open[at].index = Some(match mutant!(ReadsBeforeApplied) {
             true => index.min(self.commit),
             false => index,
         });
-        self.answer_pending_reads(out);
+        self.answer_pending_reads();
     }
 
     /// More is committed, or the leader has answered.
-    pub(super) fn answer_pending_reads(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn answer_pending_reads(&mut self) {
         let commit = self.commit;
         self.pending_reads.open.retain(|it| match it.index {
             Some(index) if index <= commit => {
                 let ticket = it.ticket;
-                out.push(Output::Readable { ticket, index });
+                self.out.push(Output::Readable { ticket, index });
                 false
             }
             Some(_) | None => true,
@@ -411,24 +387,24 @@ impl Raft {
     }
 
     /// The leader that was asked will not answer (F2).
-    pub(super) fn drop_unconfirmed_reads(&mut self, why: Unconfirmed, out: &mut Vec<Output>) {
+    pub(super) fn drop_unconfirmed_reads(&mut self, why: Unconfirmed) {
         self.pending_reads.open.retain(|it| {
             if it.index.is_none() {
                 let ticket = it.ticket;
-                out.push(Output::ReadRefused { ticket, why });
+                self.out.push(Output::ReadRefused { ticket, why });
             }
             it.index.is_some()
         });
     }
 
     /// Refuses what has waited for too long (F2).
-    pub(super) fn expire_pending_reads(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn expire_pending_reads(&mut self, now: Time) {
         while let Some(due) = self.pending_reads_deadline()
             && due.at <= now
             && let Some(PendingRead { ticket, .. }) = self.pending_reads.open.pop_front()
         {
             let why = Unconfirmed::Late;
-            out.push(Output::ReadRefused { ticket, why });
+            self.out.push(Output::ReadRefused { ticket, why });
         }
     }
 

@@ -13,10 +13,8 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::log::Log;
-use super::replication::{self, LeaderState, SendContext};
 use super::{
-    AppendOutcome, InstallSnapshot, Message, Notice, Output, PeerFault, RECORD_BYTES, Raft,
-    RaftState, Record, SnapshotReply, fault,
+    InstallSnapshot, Message, Notice, Output, PeerFault, RECORD_BYTES, Raft, Record, SnapshotReply,
 };
 use crate::id::{LogIndex, NodeId, Term};
 use crate::payload::Payload;
@@ -64,7 +62,7 @@ pub struct Snapshot {
 /// Some of a snapshot's bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SnapshotPart {
-    /// Of which.
+    /// The snapshot that it belongs to.
     pub of: SnapshotMeta,
     /// How many bytes stand before these.
     pub offset: u64,
@@ -86,7 +84,7 @@ impl Snapshot {
         Snapshot { meta, state }
     }
 
-    /// Which it is.
+    /// Its index, term, voters and checksum.
     #[must_use]
     pub const fn meta(&self) -> &SnapshotMeta {
         &self.meta
@@ -141,7 +139,7 @@ impl Assembly {
         &self.of
     }
 
-    /// Bytes there are.
+    /// The number of bytes that have arrived.
     #[must_use]
     pub fn held(&self) -> u64 {
         self.bytes.len() as u64
@@ -203,11 +201,16 @@ impl Raft {
         is_long && self.begin_snapshot()
     }
 
-    /// Somebody wants a snapshot.
-    pub(super) fn on_take_snapshot(&mut self, out: &mut Vec<Output>) {
-        let last = self.snapshot.as_ref().map(|it| it.meta().index);
-        if self.commit > last.unwrap_or_default() && self.begin_snapshot() {
-            out.push(Output::SnapshotDue { index: self.commit });
+    /// The last entry that the last snapshot covers; 0 without a snapshot.
+    fn snapshot_index(&self) -> LogIndex {
+        let snapshot = self.snapshot.as_ref();
+        snapshot.map_or(LogIndex(0), |it| it.meta.index)
+    }
+
+    /// Begins a snapshot on request, if entries were committed since the last one.
+    pub(super) fn on_take_snapshot(&mut self) {
+        if self.commit > self.snapshot_index() && self.begin_snapshot() {
+            self.out.push(Output::SnapshotDue { index: self.commit });
         }
     }
 
@@ -221,13 +224,10 @@ impl Raft {
         is_due
     }
 
-    /// The state is written down.
-    pub(super) fn on_compact(&mut self, index: LogIndex, state: Payload, out: &mut Vec<Output>) {
+    /// Makes a snapshot of the state as of `index`, and compacts the log.
+    pub(super) fn on_compact(&mut self, index: LogIndex, state: Payload) {
         (self.is_due, self.was_refused) = (false, false);
-        let last = self
-            .snapshot
-            .as_ref()
-            .map_or(LogIndex(0), |it| it.meta().index);
+        let last = self.snapshot_index();
         let term = self.log.term_at(index).filter(|_| index <= self.commit);
         let (Some(term), true) = (term, index > last) else {
             return;
@@ -239,26 +239,28 @@ impl Raft {
         let snapshot = Snapshot::new(index, term, voters, state);
         self.stats.snapshots_taken += 1;
         let bytes = snapshot.meta().len;
-        out.push(Output::Note(Notice::SnapshotTaken { index, bytes }));
-        self.persist_snapshot(&snapshot, out);
+        self.note(Notice::SnapshotTaken { index, bytes });
+        self.persist_snapshot(&snapshot);
         self.snapshot = Some(snapshot);
         // Only what the snapshot before this one stands for.
         self.log.drop_up_to(last);
     }
 
     /// Makes a snapshot durable, and with it all that the records before it say of the log.
-    fn persist_snapshot(&self, snapshot: &Snapshot, out: &mut Vec<Output>) {
-        let parts = snapshot.parts(RECORD_BYTES);
-        out.extend(parts.map(|part| Output::Persist(Record::Snapshot(part))));
-        // The records before go with this one's last: it must be said again before that.
-        let token = self.rebuild.map(|rebuild| rebuild.token);
-        out.extend(token.map(|token| Output::Persist(Record::Rebuild { token })));
+    fn persist_snapshot(&mut self, snapshot: &Snapshot) {
+        for part in snapshot.parts(RECORD_BYTES) {
+            self.persist(Record::Snapshot(part));
+        }
+        // The snapshot's last record replaces all earlier records, so this one is repeated first.
+        if let Some(token) = self.rebuild_token() {
+            self.persist(Record::Rebuild { token });
+        }
         let mut next = snapshot.meta().index.next();
         loop {
             let entries = self.log.batch(next, usize::MAX, RECORD_BYTES);
             next = entries.last().map_or(next, |entry| entry.index.next());
             let is_last = next > self.log.last_index();
-            out.push(Output::Persist(Record::LogTail { entries, is_last }));
+            self.persist(Record::LogTail { entries, is_last });
             if is_last {
                 return;
             }
@@ -282,36 +284,27 @@ impl Raft {
         now: Time,
         from: NodeId,
         install: InstallSnapshot,
-        out: &mut Vec<Output>,
     ) {
-        let InstallSnapshot {
-            term,
-            round,
-            commit,
-            part,
-        } = install;
+        let (term, round, part) = (install.term, install.round, install.part);
         if term < self.term {
-            return self.reject_old_leader(from, out);
+            return self.reject_old_leader(from);
         }
-        let another_leads = self.leader.is_some_and(|leader| leader != from);
-        let is_second =
-            term == self.term && (another_leads || matches!(self.state, RaftState::Leader(_)));
-        if from == self.me || is_second {
-            return out.push(fault(from, PeerFault::ConflictingLeader));
+        if from == self.me || self.is_second_leader(from, term) {
+            return self.fault(from, PeerFault::ConflictingLeader);
         }
         let Some(empty) = Assembly::of(&part.of).filter(|_| part.of.term <= term) else {
-            return out.push(fault(from, PeerFault::WrongSnapshot));
+            return self.fault(from, PeerFault::WrongSnapshot);
         };
-        if !self.obeys(now, from, term, out) {
+        if !self.obeys(now, from, term) {
             return;
         }
-        self.on_leader_contact(now, from, term, out);
-        self.leader_commit = commit;
+        self.on_leader_contact(now, from, term);
+        self.leader_commit = install.commit;
         let (index, last) = (part.of.index, part.of.term);
         if index <= self.commit || self.log.term_at(index) == Some(last) {
-            self.commit_up_to(index, out);
-            self.conclude_rebuild(now, out);
-            return self.promise_match(from, round, index, out);
+            self.commit_up_to(index);
+            self.conclude_rebuild(now);
+            return self.promise_match(from, round, index);
         }
         let was = self.assembly.take().filter(|it| *it.meta() == part.of);
         let mut assembly = was.unwrap_or(empty);
@@ -319,12 +312,12 @@ impl Raft {
         assembly.add(&part);
         if assembly.is_whole() && !was_whole {
             match assembly.finish() {
-                Some(snapshot) => out.push(Output::Assembled {
+                Some(snapshot) => self.out.push(Output::Assembled {
                     from,
                     round,
                     snapshot,
                 }),
-                None => return out.push(fault(from, PeerFault::WrongSnapshot)),
+                None => return self.fault(from, PeerFault::WrongSnapshot),
             }
         }
         let reply = SnapshotReply {
@@ -335,113 +328,50 @@ impl Raft {
         };
         // A whole one whose state cannot be read stays, so that it is not sent again and again.
         self.assembly = Some(assembly);
-        let message = Message::SnapshotReply(reply);
-        out.push(Output::Send { to: from, message });
+        self.send(from, Message::SnapshotReply(reply));
     }
 
     /// The state can be read: the snapshot takes the place of the log.
-    pub(super) fn on_install(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        round: u64,
-        snapshot: Snapshot,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_install(&mut self, now: Time, from: NodeId, round: u64, snapshot: Snapshot) {
         let (index, bytes) = (snapshot.meta().index, snapshot.meta().len);
         if index <= self.commit {
             return;
         }
         self.assembly = None;
         self.stats.snapshots_installed += 1;
-        out.push(Output::Note(Notice::SnapshotInstalled {
-            from,
-            index,
-            bytes,
-        }));
+        self.note(Notice::SnapshotInstalled { from, index, bytes });
         self.log = Log::after(snapshot.meta(), Vec::new());
         self.commit = index;
-        self.answer_pending_reads(out);
+        self.answer_pending_reads();
         (self.bytes_since_snapshot, self.is_due) = (0, false);
         self.was_refused = false;
-        self.persist_snapshot(&snapshot, out);
+        self.persist_snapshot(&snapshot);
         self.snapshot = Some(snapshot);
-        self.conclude_rebuild(now, out);
-        self.adopt_voters(now, out);
-        self.update_role(now, out);
-        self.promise_match(from, round, index, out);
+        self.conclude_rebuild(now);
+        self.adopt_voters(now);
+        self.update_role(now);
+        self.promise_match(from, round, index);
     }
 
-    /// What is equal up to `index`, durably.
-    pub(super) fn promise_match(
-        &self,
-        to: NodeId,
-        round: u64,
-        index: LogIndex,
-        out: &mut Vec<Output>,
-    ) {
-        let message = self.append_reply(round, AppendOutcome::Matched { index });
-        out.push(match mutant!(AckBeforeDurable) {
-            true => Output::Send { to, message },
-            false => Output::Promise { to, message },
-        });
-    }
-
-    pub(super) fn on_snapshot_reply(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        reply: SnapshotReply,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_snapshot_reply(&mut self, now: Time, from: NodeId, reply: SnapshotReply) {
         if reply.term > self.term {
-            return self.on_later_term(now, from, reply.term, out);
+            return self.on_later_term(now, from, reply.term);
         }
-        let term = self.term;
-        let Some((state, _)) = self.as_leader() else {
+        let is_current = reply.term == self.term;
+        let Some((progress, context)) = self.follower(from).filter(|_| is_current) else {
             return;
         };
-        let round_last = state.round;
-        let Some(progress) = state.followers.get_mut(&from) else {
-            return;
-        };
-        if reply.term < term {
-            return;
-        }
-        if reply.round > round_last || !progress.on_held(reply.round, reply.index, reply.held) {
-            return out.push(fault(from, PeerFault::ImpossibleMatch));
+        let transfer = progress.snapshot_transfer();
+        let transfer = transfer.filter(|it| it.index() == reply.index);
+        let is_possible = reply.round <= *context.round
+            && transfer.is_none_or(|it| it.on_held(reply.round, reply.held));
+        if !is_possible {
+            return self.fault(from, PeerFault::ImpossibleMatch);
         }
         progress.on_answer(now, reply.round);
-        self.answer_reads(out);
-        if let Some((state, context)) = self.as_leader() {
-            state.send_snapshot_parts(from, &context, out);
-        }
-    }
-}
-
-impl LeaderState {
-    /// Sends what the window of a delivery takes.
-    fn send_snapshot_parts(
-        &mut self,
-        to: NodeId,
-        context: &SendContext<'_>,
-        out: &mut Vec<Output>,
-    ) {
-        let Some(progress) = self.followers.get_mut(&to) else {
-            return;
-        };
-        if context
-            .snapshot
-            .is_some_and(|it| progress.can_switch_to(it))
-        {
-            // The follower has lost what had arrived.
-            return self.send(to, false, context, out);
-        }
-        let bytes = context.config.bytes_per_append_max;
-        while let Some(part) = progress.next_part(self.round + 1, bytes) {
-            self.round += 1;
-            let message = replication::install(self.round, part, context);
-            out.push(Output::Send { to, message });
+        self.answer_reads();
+        if let Some((progress, mut context)) = self.follower(from) {
+            context.stream_snapshot(from, progress);
         }
     }
 }

@@ -19,7 +19,7 @@ use super::{
     Cause, Message, Notice, Output, Raft, RaftState, TimeoutNow, TransferCause, TransferRefused,
 };
 use crate::id::NodeId;
-use crate::time::{Deadline, Time, Timer, Wake};
+use crate::time::{Deadline, Time, Wake};
 
 /// A leadership transfer under way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -29,49 +29,58 @@ pub(super) struct Transfer {
     /// The host waits for an answer.
     is_asked: bool,
     is_timeout_now_sent: bool,
-    give_up: Timer,
+    give_up_at: Time,
 }
 
 impl Transfer {
-    pub(super) fn deadline(&self) -> Option<Deadline> {
-        self.give_up.deadline(Wake::Transfer)
+    pub(super) fn deadline(&self) -> Deadline {
+        let (at, why) = (self.give_up_at, Wake::Transfer);
+        Deadline { at, why }
+    }
+
+    /// The leader steps down; `leader` leads now, if known.
+    pub(super) fn on_step_down(&self, leader: Option<NodeId>, cause: Cause, out: &mut Vec<Output>) {
+        // After `TimeoutNow` a higher term is the target's: nobody else campaigns against a live
+        // leader.
+        let is_done = self.is_timeout_now_sent && matches!(cause, Cause::HigherTerm(_));
+        match is_done && leader.is_none_or(|leader| leader == self.to) {
+            true => self.report_end(Ok(()), out),
+            false => self.report_end(Err(TransferRefused::Deposed), out),
+        }
+    }
+
+    fn report_end(&self, outcome: Result<(), TransferRefused>, out: &mut Vec<Output>) {
+        let to = self.to;
+        out.push(Output::Note(Notice::TransferEnded { to, outcome }));
+        if self.is_asked {
+            out.push(Output::Transferred(outcome.map(|()| to)));
+        }
     }
 }
 
 impl Raft {
-    pub(super) fn on_transfer(&mut self, now: Time, to: Option<NodeId>, out: &mut Vec<Output>) {
-        let outcome = self.choose_transfer_target(now, to);
-        match outcome {
-            Ok(target) => self.begin_transfer(now, target, TransferCause::Asked, out),
-            Err(refused) => out.push(Output::Transferred(Err(refused))),
+    pub(super) fn on_transfer(&mut self, now: Time, to: Option<NodeId>) {
+        match self.choose_transfer_target(now, to) {
+            Ok(target) => self.begin_transfer(now, target, TransferCause::Asked),
+            Err(refused) => self.out.push(Output::Transferred(Err(refused))),
         }
     }
 
-    /// Nothing that waits for the disk makes progress, so another voter should lead.
-    pub(super) fn on_disk_stalled(&mut self, now: Time, out: &mut Vec<Output>) {
-        match self.choose_transfer_target(now, None) {
-            Ok(target) => self.begin_transfer(now, target, TransferCause::DiskStalled, out),
-            Err(TransferRefused::Pending { .. }) => {
-                if let RaftState::Leader(state) = &mut self.state
-                    && let Some(transfer) = &mut state.transfer
-                {
-                    // If it fails, this node must step down.
-                    transfer.why = TransferCause::DiskStalled;
-                }
-            }
-            // Without a target it goes on leading, which is better than no leader.
-            Err(_) => {}
+    /// Nothing that waits for the disk makes progress, so another voter should lead. Without a
+    /// target this node goes on leading, which is better than no leader.
+    pub(super) fn on_disk_stalled(&mut self, now: Time) {
+        if let RaftState::Leader(state) = &mut self.state
+            && let Some(transfer) = &mut state.transfer
+        {
+            // If the transfer under way fails, this node must step down.
+            transfer.why = TransferCause::DiskStalled;
+        } else if let Ok(target) = self.choose_transfer_target(now, None) {
+            self.begin_transfer(now, target, TransferCause::DiskStalled);
         }
     }
 
     /// The leader transfers leadership to this node.
-    pub(super) fn on_timeout_now(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        call: TimeoutNow,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_timeout_now(&mut self, now: Time, from: NodeId, call: TimeoutNow) {
         // A node that should not lead ignores the transfer.
         let is_due = call.term == self.term
             && self.leader == Some(from)
@@ -79,75 +88,43 @@ impl Raft {
             && !self.should_not_lead(self.me);
         if is_due && matches!(self.state, RaftState::Follower) && self.term.0 < u64::MAX {
             self.stats.elections_by_transfer += 1;
-            self.become_candidate(now, Cause::LeadershipTransferred, true, out);
+            self.become_candidate(now, Cause::LeadershipTransferred, true);
         }
     }
 
     /// Sends `TimeoutNow` once the target holds the whole log (I1).
-    pub(super) fn send_timeout_now_if_ready(&mut self, out: &mut Vec<Output>) {
-        let is_hasty = mutant!(TransfersToUnpreparedTarget);
-        let Some((state, context)) = self.as_leader() else {
-            return;
-        };
-        let Some(transfer) = &mut state.transfer else {
-            return;
-        };
-        let progress = state.followers.get(&transfer.to);
+    pub(super) fn send_timeout_now_if_ready(&mut self) {
         // After a broken connection the target must acknowledge its log again.
-        let is_ready = |it: &Progress| it.is_idle() && it.matched() == context.log.last_index();
-        let is_ready = progress.is_some_and(is_ready);
-        if (is_ready || is_hasty) && !transfer.is_timeout_now_sent {
+        let is_ready = |it: &Progress| it.is_idle() && it.matched == self.log.last_index();
+        if let RaftState::Leader(state) = &mut self.state
+            && let Some(transfer) = &mut state.transfer
+            && !transfer.is_timeout_now_sent
+            && (state.followers.get(&transfer.to).is_some_and(is_ready)
+                || mutant!(TransfersToUnpreparedTarget))
+        {
             transfer.is_timeout_now_sent = true;
             state.lease.end();
-            let message = Message::TimeoutNow(TimeoutNow { term: context.term });
-            out.push(Output::Send {
-                to: transfer.to,
-                message,
-            });
+            let to = transfer.to;
+            self.send(to, Message::TimeoutNow(TimeoutNow { term: self.term }));
         }
     }
 
     /// Ends a transfer whose target does not take over in time (I2).
-    pub(super) fn check_transfer(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn check_transfer(&mut self, now: Time) {
         let RaftState::Leader(state) = &mut self.state else {
             return;
         };
-        let is_over = |transfer: &mut Transfer| transfer.give_up.fire(now);
-        let Some(transfer) = state.transfer.take_if(is_over) else {
+        let Some(transfer) = state.transfer.take_if(|it| it.give_up_at <= now) else {
             return;
         };
         if let Some(progress) = state.followers.get_mut(&transfer.to) {
             progress.transfers_timed_out += 1;
         }
         state.transfer_after = now + self.config.election_timeout_max * 2;
-        report_transfer_end(&transfer, Err(TransferRefused::TimedOut), out);
+        transfer.report_end(Err(TransferRefused::TimedOut), &mut self.out);
         if transfer.why == TransferCause::DiskStalled {
-            self.step_down(now, Cause::DiskStalled, out);
+            self.step_down(now, Cause::DiskStalled);
         }
-    }
-
-    /// This node steps down; `leader` leads now, if known.
-    pub(super) fn end_transfer(
-        &mut self,
-        leader: Option<NodeId>,
-        cause: Cause,
-        out: &mut Vec<Output>,
-    ) {
-        let RaftState::Leader(state) = &mut self.state else {
-            return;
-        };
-        let Some(transfer) = state.transfer.take() else {
-            return;
-        };
-        // After `TimeoutNow` a higher term is the target's: nobody else campaigns against a live
-        // leader.
-        let is_done = transfer.is_timeout_now_sent && matches!(cause, Cause::HigherTerm(_));
-        let is_another = leader.is_some_and(|leader| leader != transfer.to);
-        let outcome = match is_done && !is_another {
-            true => Ok(()),
-            false => Err(TransferRefused::Deposed),
-        };
-        report_transfer_end(&transfer, outcome, out);
     }
 
     /// The transfer target: `to` if it can take over, or the best voter when `to` is `None`.
@@ -174,14 +151,13 @@ impl Raft {
             None => {
                 let timeout = self.config.election_timeout_max;
                 let followers = state.followers.iter();
-                let is_fit =
-                    |node: &NodeId| self.voters.contains(*node) && !self.should_not_lead(*node);
-                let candidates =
-                    followers.filter(|(node, it)| is_fit(node) && it.is_reachable(now, timeout));
+                let candidates = followers.filter(|(node, it)| {
+                    self.may_take_over(**node) && it.is_reachable(now, timeout)
+                });
                 let best = candidates.max_by_key(|(node, it)| {
-                    let holds_committed = it.matched() >= self.commit;
+                    let holds_committed = it.matched >= self.commit;
                     let failures = Reverse(it.transfers_timed_out);
-                    (holds_committed, failures, it.matched(), Reverse(**node))
+                    (holds_committed, failures, it.matched, Reverse(**node))
                 });
                 best.map(|(node, _)| *node)
                     .ok_or(TransferRefused::NoReachableVoter)
@@ -189,33 +165,19 @@ impl Raft {
         }
     }
 
-    fn begin_transfer(&mut self, now: Time, to: NodeId, why: TransferCause, out: &mut Vec<Output>) {
+    fn begin_transfer(&mut self, now: Time, to: NodeId, why: TransferCause) {
         self.stats.transfers += 1;
-        let mut give_up = Timer::stopped();
-        give_up.set(now + self.config.election_timeout_max);
         if let RaftState::Leader(state) = &mut self.state {
             state.transfer = Some(Transfer {
                 to,
                 why,
                 is_asked: why == TransferCause::Asked,
                 is_timeout_now_sent: false,
-                give_up,
+                give_up_at: now + self.config.election_timeout_max,
             });
         }
-        out.push(Output::Note(Notice::TransferBegun { to, why }));
-        self.send_timeout_now_if_ready(out);
-    }
-}
-
-fn report_transfer_end(
-    transfer: &Transfer,
-    outcome: Result<(), TransferRefused>,
-    out: &mut Vec<Output>,
-) {
-    let to = transfer.to;
-    out.push(Output::Note(Notice::TransferEnded { to, outcome }));
-    if transfer.is_asked {
-        out.push(Output::Transferred(outcome.map(|()| to)));
+        self.note(Notice::TransferBegun { to, why });
+        self.send_timeout_now_if_ready();
     }
 }
 
@@ -244,7 +206,7 @@ fn report_transfer_end(
 pub(super) const LAST_RESORT: u32 = 4;
 
 impl Raft {
-    /// What is known of a node, or of this one.
+    /// Records whether a node, perhaps this one, is a witness.
     pub(super) fn on_witness(&mut self, now: Time, node: NodeId, is_witness: bool) {
         match is_witness {
             true => self.witnesses.insert(node),
@@ -265,7 +227,7 @@ impl Raft {
         self.restart_election_timer(now, self.me);
     }
 
-    /// Whether a node is to leave; true when that is news.
+    /// Records whether a node is to leave; true if that changed.
     pub(super) fn note_leaving(&mut self, node: NodeId, is_leaving: bool) -> bool {
         match is_leaving {
             true => self.leaving.insert(node),
@@ -287,6 +249,11 @@ impl Raft {
         is_draining || self.witnesses.contains(&node) || self.leaving.contains(&node)
     }
 
+    /// Whether a node may be a transfer target (W3).
+    pub(super) fn may_take_over(&self, node: NodeId) -> bool {
+        self.voters.contains(node) && !self.should_not_lead(node)
+    }
+
     /// How much longer than others this node waits before it campaigns (W1).
     pub(super) fn election_delay(&self) -> Duration {
         let delay = self.config.election_priority_delay;
@@ -297,33 +264,25 @@ impl Raft {
     }
 
     /// Transfers leadership if this node should not lead (W2).
-    pub(super) fn transfer_if_should_not_lead(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn transfer_if_should_not_lead(&mut self, now: Time) {
         if !self.should_not_lead(self.me) || mutant!(WitnessKeepsLeadership) {
             return;
         }
-        // Before it commits an entry of its own term it cannot tell which voter is up to date.
-        let has_begun = self.has_committed_in_term();
-        let Some(target) = self.up_to_date_target(now).filter(|_| has_begun) else {
+        let target = self.choose_transfer_target(now, None);
+        let (RaftState::Leader(state), Ok(target)) = (&self.state, target) else {
             return;
         };
+        let progress = state.followers.get(&target);
+        let holds_committed = progress.is_some_and(|it| it.matched >= self.commit);
+        // Before it commits an entry of its own term it cannot tell which voter is up to date.
+        if now < state.transfer_after || !self.has_committed_in_term() || !holds_committed {
+            return;
+        }
         let why = match self.witnesses.contains(&self.me) {
             true => TransferCause::Witness,
             false if self.leaving.contains(&self.me) => TransferCause::Leaving,
             false => TransferCause::Draining,
         };
-        self.begin_transfer(now, target, why, out);
-    }
-
-    /// The most up-to-date voter that holds all committed entries.
-    fn up_to_date_target(&self, now: Time) -> Option<NodeId> {
-        let target = self.choose_transfer_target(now, None).ok()?;
-        let RaftState::Leader(state) = &self.state else {
-            return None;
-        };
-        if now < state.transfer_after {
-            return None;
-        }
-        let progress = state.followers.get(&target)?;
-        (progress.matched() >= self.commit).then_some(target)
+        self.begin_transfer(now, target, why);
     }
 }
