@@ -21,48 +21,30 @@ use crate::time::{Deadline, Time, Timer, Wake};
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// What this node does about its own roles.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct OwnRoles {
-    lease: Duration,
     is_draining: bool,
     is_drained: bool,
     /// When the question under way was asked.
     asked: Option<Time>,
-    /// When the last question was asked that was answered by yes.
-    confirmed: Option<Time>,
+    /// When the last confirmed question was asked: the lease counts from then (I1).
+    pub(super) confirmed: Option<Time>,
     renew: Timer,
 }
 
 impl OwnRoles {
-    pub(super) fn new(lease: Duration) -> OwnRoles {
-        OwnRoles {
-            lease,
-            is_draining: false,
-            is_drained: false,
-            asked: None,
-            confirmed: None,
-            renew: Timer::stopped(),
-        }
-    }
-
     pub(super) fn deadline(&self) -> Option<Deadline> {
         self.renew.deadline(Wake::Placement)
     }
 
-    /// Until when this node may act on the roles that it holds.
-    pub(super) fn lease_end(&self) -> Option<Time> {
-        let asked = self.confirmed?;
-        Some(asked + (self.lease - self.lease / 10))
-    }
-
     /// The leader has confirmed what this node has applied, or could not be asked.
-    pub(super) fn on_answer(&mut self, now: Time, is_confirmed: bool) {
+    pub(super) fn on_answer(&mut self, now: Time, is_confirmed: bool, lease: Duration) {
         let asked = self.asked.take();
         self.renew.set(now + AGAIN);
         if let Some(asked) = asked.filter(|_| is_confirmed) {
             self.confirmed = Some(asked);
             // After a late answer at once: little of the lease is left.
-            self.renew.set(now.max(asked + self.lease / 8));
+            self.renew.set(now.max(asked + lease / 8));
         }
     }
 

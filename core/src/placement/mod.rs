@@ -6,7 +6,7 @@
 //! anything acknowledged before. Gossip is a hint: that a node is dead costs it a role or a vote
 //! only by an entry of the log.
 //!
-//! Who is alive, who votes, who is removed and who holds a role is read from those who own it, by
+//! Who is alive, who votes, who is removed and who holds a role is read from its owner, through
 //! [`Cluster`]. Placement itself remembers only what it has proposed, and since when voters are
 //! gone. So one notification, [`Input::Changed`], serves all changes.
 //!
@@ -51,6 +51,10 @@ use voters::VoterManagement;
 /// A proposal that is neither applied nor refused by then is made again. It may have been appended
 /// late, since a leader appends nothing during a transfer of leadership.
 const RETRY: Duration = Duration::from_secs(2);
+
+/// A leader that has just started knows nobody yet. It gives an unknown holder of a role or of
+/// sessions this long to appear.
+const UNKNOWN_HOLDER_GRACE: Duration = Duration::from_secs(5);
 
 /// What placement reads, each part at its owner.
 #[derive(Clone, Debug)]
@@ -133,13 +137,45 @@ impl<'a> Cluster<'a> {
         member.filter(|member| member.state.is_live() || node == self.me.node)
     }
 
+    /// Whether this very boot is a live member.
+    fn is_live(&self, peer: Peer) -> bool {
+        self.live_member(peer.node)
+            .is_some_and(|it| it.peer() == peer)
+    }
+
     /// Whether a node is removed or is leaving.
     fn is_unwanted(&self, node: NodeId) -> bool {
         self.state.removed().contains_key(&node) || self.leaving.contains(&node)
     }
 }
 
-/// What placement is told.
+/// One pass of the leader over roles, voters, sessions and restarts.
+struct Review<'a> {
+    now: Time,
+    /// Since when this node leads.
+    leading: Time,
+    cluster: &'a Cluster<'a>,
+    out: &'a mut Vec<Output>,
+    /// When the next pass is due.
+    deadline: Option<Deadline>,
+}
+
+impl Review<'_> {
+    fn propose(&mut self, command: Command) {
+        self.out.push(Output::Propose(command));
+    }
+
+    /// Asks for another pass at `at` or earlier.
+    fn again_at(&mut self, at: Time) {
+        self.wake(at, Wake::Placement);
+    }
+
+    fn wake(&mut self, at: Time, why: Wake) {
+        self.deadline = Deadline::earliest(self.deadline, Some(Deadline { at, why }));
+    }
+}
+
+/// The inputs of placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Time has passed.
@@ -164,9 +200,9 @@ pub enum Output {
     Drain(bool),
     /// Send requests to another node while one is left, or to this one again.
     Avoid {
-        /// Which.
+        /// The node that drains, or did.
         peer: Peer,
-        /// Whether.
+        /// True to avoid it, false to use it again.
         is_draining: bool,
     },
     /// Tell the host.
@@ -188,9 +224,9 @@ pub enum Notice {
     FailedOver(Failover),
     /// What a host that would go on without a quorum is advised to do, and why.
     Advice {
-        /// With this node.
+        /// What to do with this node.
         verdict: Verdict,
-        /// By which rule.
+        /// The rule that decided it.
         strategy: Strategy,
         /// The members that count.
         members: BTreeSet<NodeId>,
@@ -213,10 +249,16 @@ pub struct Stats {
 }
 
 /// The placement machine of one node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Placer {
+    /// The roles of the configuration.
+    configured: Vec<RoleSpec>,
+    /// How long a node may act on a role after it asked whether it still holds it.
+    lease: Duration,
     /// Since when this node leads.
     leading: Option<Time>,
+    /// When the leader reviews again, or ends a pause.
+    leader_deadline: Option<Deadline>,
     /// The pause in force, and when it ends.
     pause: Option<(LogIndex, Time)>,
     resume: Timer,
@@ -226,8 +268,8 @@ pub struct Placer {
     restarts: Restarts,
     own_roles: OwnRoles,
     advisor: Advisor,
-    /// The last plan that the host was told of.
-    told: Option<RestartPlan>,
+    /// The last plan reported to the host.
+    reported: Option<RestartPlan>,
     /// The last entry that the log had at the start of this node.
     recovered: LogIndex,
     /// The nodes that requests avoid.
@@ -248,20 +290,12 @@ impl Placer {
         recovered: LogIndex,
     ) -> Placer {
         Placer {
-            leading: None,
-            pause: None,
-            resume: Timer::stopped(),
-            roles: Roles::new(roles, lease),
-            voters: VoterManagement::new(config),
-            sessions: SessionPlacement::default(),
-            restarts: Restarts::default(),
-            own_roles: OwnRoles::new(lease),
+            configured: roles,
+            lease,
+            voters: VoterManagement::new(&config),
             advisor: Advisor::new(strategy),
-            told: None,
             recovered,
-            avoided: BTreeSet::new(),
-            timeline: Timeline::default(),
-            stats: Stats::default(),
+            ..Placer::default()
         }
     }
 
@@ -269,7 +303,7 @@ impl Placer {
     pub fn step(&mut self, now: Time, input: Input, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         match input {
             Input::Tick | Input::Changed => {}
-            Input::RolesConfirmed(is_confirmed) => self.own_roles.on_answer(now, is_confirmed),
+            Input::RolesConfirmed(yes) => self.own_roles.on_answer(now, yes, self.lease),
             Input::Refused(why) => {
                 if !self.voters.on_refused(now, why) {
                     return;
@@ -278,27 +312,38 @@ impl Placer {
         }
         self.own_roles.review(now, cluster, out);
         self.advisor.review(now, cluster, out);
-        self.report(cluster, out);
+        self.report_draining(cluster, out);
+        self.report_restart(cluster, out);
         self.report_failover(now, cluster, out);
-        self.leading = match cluster.is_leading {
-            true => self.leading.or(Some(now)),
-            false => None,
+        self.voters.observe(now, cluster);
+        self.leading = cluster.is_leading.then(|| self.leading.unwrap_or(now));
+        let is_paused = self.review_pause(now, cluster, out);
+        let Some(leading) = self.leading.filter(|_| !is_paused) else {
+            // A follower proposes nothing, and neither does a leader in a pause.
+            self.roles.step_down();
+            self.voters.step_down();
+            (self.sessions, self.restarts) = Default::default();
+            self.leader_deadline = self.resume.deadline(Wake::Placement);
+            return;
         };
-        // In a pause the machines work as those of a follower: they notice, and propose nothing.
-        let mut commands = Vec::new();
-        let is_paused = self.is_paused(now, cluster, &mut commands);
-        let leading = self.leading.filter(|_| !is_paused);
-        self.roles.review(now, leading, cluster, &mut commands);
-        self.voters.review(now, leading, cluster, &mut commands);
-        self.sessions.review(now, leading, cluster, &mut commands);
-        self.restarts.review(now, leading, cluster, &mut commands);
-        out.extend(commands.into_iter().map(Output::Propose));
+        let review = &mut Review {
+            now,
+            leading,
+            cluster,
+            out,
+            deadline: None,
+        };
+        self.roles.review(&self.configured, self.lease, review);
+        self.voters.review(review);
+        self.sessions.review(review);
+        self.restarts.review(review);
+        self.leader_deadline = review.deadline;
     }
 
     /// Until when this node may act on the roles that it holds.
     #[must_use]
     pub fn lease_end(&self) -> Option<Time> {
-        self.own_roles.lease_end()
+        Some(self.own_roles.confirmed? + (self.lease - self.lease / 10))
     }
 
     /// Counters so far.
@@ -310,21 +355,12 @@ impl Placer {
     /// When to be stepped next.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
-        let timers = [
-            self.roles.deadline(),
-            self.voters.deadline(),
-            self.sessions.deadline(),
-            self.restarts.deadline(),
-            self.own_roles.deadline(),
-            self.advisor.deadline(),
-            self.resume.deadline(Wake::Placement),
-        ];
-        timers.into_iter().flatten().min()
+        let own = Deadline::earliest(self.own_roles.deadline(), self.advisor.deadline());
+        Deadline::earliest(self.leader_deadline, own)
     }
 
     fn report_failover(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
-        let roles = &self.roles;
-        let are_granted = |leader| roles.are_with_leader(leader, cluster);
+        let are_granted = |leader| roles::are_with_leader(&self.configured, leader, cluster);
         let (leader, last_contact) = (cluster.leader, cluster.last_contact);
         let failover = self.timeline.review(now, leader, last_contact, are_granted);
         if let Some(failover) = failover {
@@ -334,46 +370,41 @@ impl Placer {
         }
     }
 
-    /// Passes on what the log says about nodes that drain and restart.
-    fn report(&mut self, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
+    /// Reports the nodes that have begun or ceased to drain.
+    fn report_draining(&mut self, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         let placement = cluster.state.placement();
         let turn = placement.running_restart().and_then(|plan| plan.current);
         let draining = placement.draining.iter();
-        let draining = draining.map(|(node, boot)| Peer {
-            node: *node,
-            boot: *boot,
-        });
+        let draining = draining.map(|(&node, &boot)| Peer { node, boot });
         let avoided: BTreeSet<Peer> = draining.chain(turn).collect();
-        if avoided != self.avoided {
-            let changed = avoided.symmetric_difference(&self.avoided);
-            out.extend(changed.map(|peer| Output::Avoid {
-                peer: *peer,
-                is_draining: avoided.contains(peer),
-            }));
-            self.avoided = avoided;
+        for &peer in avoided.symmetric_difference(&self.avoided) {
+            let is_draining = avoided.contains(&peer);
+            out.push(Output::Avoid { peer, is_draining });
         }
-        let plan = &placement.restart;
-        if *plan != self.told {
-            let is_known = self.told.as_ref().map(|it| it.id) == plan.as_ref().map(|it| it.id);
-            let last = match is_known {
-                true => cluster.state.applied(),
-                false => plan.as_ref().map_or(LogIndex(0), |it| it.id),
-            };
-            let has_ended = plan.as_ref().is_some_and(|it| it.end.is_some());
-            // Ended before this start: it is read from the log again.
-            if has_ended && last <= self.recovered {
-                return self.told.clone_from(plan);
-            }
-            let ends_well = |plan: &RestartPlan| plan.end == Some(RestartEnd::Finished);
-            self.stats.rolling_restarts += u64::from(plan.as_ref().is_some_and(ends_well));
-            self.told.clone_from(plan);
-            let plan = plan.iter().cloned();
-            out.extend(plan.map(|plan| Output::Notify(Notice::Restart(plan))));
+        self.avoided = avoided;
+    }
+
+    /// Reports the progress of a rolling restart.
+    fn report_restart(&mut self, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
+        let restart = &cluster.state.placement().restart;
+        if *restart == self.reported {
+            return;
+        }
+        let before = core::mem::replace(&mut self.reported, restart.clone());
+        let Some(plan) = restart else { return };
+        let last = match before.is_some_and(|it| it.id == plan.id) {
+            true => cluster.state.applied(),
+            false => plan.id,
+        };
+        // A plan that ended before this start is only read from the log again.
+        if plan.end.is_none() || last > self.recovered {
+            self.stats.rolling_restarts += u64::from(plan.end == Some(RestartEnd::Finished));
+            out.push(Output::Notify(Notice::Restart(plan.clone())));
         }
     }
 
-    /// Whether a pause is in force. The leader ends it when its time is over.
-    fn is_paused(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Command>) -> bool {
+    /// Ends a pause whose time is over. True while this node leads and a pause is in force.
+    fn review_pause(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) -> bool {
         let pause = cluster.state.placement().pause;
         let Some((at, lasts)) = pause.filter(|_| self.leading.is_some()) else {
             self.pause = None;
@@ -384,12 +415,10 @@ impl Placer {
         let (_, end) = *self.pause.insert(known.unwrap_or((at, now + lasts)));
         if now < end {
             self.resume.set(end);
-            return true;
-        }
-        if !self.resume.is_set() || self.resume.fire(now) {
+        } else if !self.resume.is_set() || self.resume.fire(now) {
             self.resume.set(now + RETRY);
             let resume = PlacementCommand::Resume { pause: at };
-            out.push(Command::Placement(resume));
+            out.push(Output::Propose(Command::Placement(resume)));
         }
         true
     }

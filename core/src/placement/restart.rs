@@ -12,19 +12,17 @@
 //!   or more with one to spare. Nodes that are unwell already count.
 //! * I2. The plan ends at the first condition that does not hold in time, and says which.
 
-use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Cluster, RETRY};
+use super::{Cluster, RETRY, Review};
 use crate::control::{Command, PlacementCommand, RestartEnd, RestartPlan};
 use crate::id::{LogIndex, NodeId, Peer};
 use crate::membership::{Member, State};
 use crate::quorum::majority;
-use crate::time::{Deadline, Time, Timer, Wake};
+use crate::time::Time;
 
-/// From one look at the nodes to the next: a suspicion, or a follower that has caught up, is no
-/// change that placement is notified of.
-const LOOK: Duration = Duration::from_millis(100);
+/// How often the leader checks the nodes: placement is not notified when a follower catches up.
+const POLL: Duration = Duration::from_millis(100);
 
 /// In clusters of this many voters, one more than a majority must be well.
 const SPARE_FROM: usize = 5;
@@ -37,25 +35,13 @@ pub(super) struct Restarts {
     /// Since when the restarted node is back and well.
     well: Option<Time>,
     proposed: Option<Time>,
-    review: Timer,
 }
 
 impl Restarts {
-    pub(super) fn deadline(&self) -> Option<Deadline> {
-        self.review.deadline(Wake::Placement)
-    }
-
     /// Goes on with the plan that runs.
-    pub(super) fn review(
-        &mut self,
-        now: Time,
-        leading: Option<Time>,
-        cluster: &Cluster<'_>,
-        out: &mut Vec<Command>,
-    ) {
-        self.review.stop();
-        let plan = cluster.state.placement().running_restart();
-        let Some(plan) = plan.filter(|_| leading.is_some()) else {
+    pub(super) fn review(&mut self, review: &mut Review) {
+        let Review { now, cluster, .. } = *review;
+        let Some(plan) = cluster.state.placement().running_restart() else {
             *self = Restarts::default();
             return;
         };
@@ -68,75 +54,51 @@ impl Restarts {
             }
         };
         if let Some(proposed) = self.proposed.filter(|at| now.since(*at) < RETRY) {
-            return self.review.set(proposed + RETRY);
+            return review.again_at(proposed + RETRY);
         }
-        let give_up = since + plan.order.timeout;
-        let next = match self.verify(now, plan, cluster) {
-            Verified::Yes => next(plan, cluster),
-            Verified::At(at) => return self.review.set(at.min(now + LOOK)),
-            Verified::No(node) => Err(RestartEnd::NotBack { node }),
+        let next = match plan.current.filter(|_| !mutant!(RestartHurries)) {
+            None => next(plan, cluster),
+            Some(old) if has_restarted(old, cluster) && is_well(old.node, cluster) => {
+                let verified = *self.well.get_or_insert(now) + plan.order.verify;
+                if now < verified {
+                    return review.again_at(verified.min(now + POLL));
+                }
+                next(plan, cluster)
+            }
+            Some(old) => {
+                self.well = None;
+                Err(RestartEnd::NotBack { node: old.node })
+            }
         };
+        let (plan, give_up) = (plan.id, since + plan.order.timeout);
         let command = match next {
-            Ok(Some(peer)) => PlacementCommand::RestartNode {
-                plan: plan.id,
-                peer,
-            },
-            Ok(None) => end(plan, RestartEnd::Finished),
-            Err(why) if give_up <= now => end(plan, why),
-            Err(_) => return self.review.set(now + LOOK),
+            Ok(peer) => PlacementCommand::RestartNode { plan, peer },
+            Err(end) if end == RestartEnd::Finished || give_up <= now => {
+                PlacementCommand::EndRestart { plan, end }
+            }
+            Err(_) => return review.again_at(now + POLL),
         };
         self.proposed = Some(now);
-        self.review.set(now + RETRY);
-        out.push(Command::Placement(command));
-    }
-
-    /// Whether the node that had its turn is back, and has been well for long enough.
-    fn verify(&mut self, now: Time, plan: &RestartPlan, cluster: &Cluster<'_>) -> Verified {
-        let Some(old) = plan.current.filter(|_| !mutant!(RestartHurries)) else {
-            return Verified::Yes;
-        };
-        let member = cluster.membership.member(old.node);
-        let is_new = member.is_some_and(|member| member.peer().boot > old.boot);
-        if !is_new || !is_well(old.node, cluster) {
-            self.well = None;
-            return Verified::No(old.node);
-        }
-        let until = *self.well.get_or_insert(now) + plan.order.verify;
-        match until <= now {
-            true => Verified::Yes,
-            false => Verified::At(until),
-        }
+        review.again_at(now + RETRY);
+        review.propose(Command::Placement(command));
     }
 }
 
-enum Verified {
-    Yes,
-    /// It will be then, if it stays well.
-    At(Time),
-    /// It is not back, or not well.
-    No(NodeId),
+fn has_restarted(old: Peer, cluster: &Cluster<'_>) -> bool {
+    let member = cluster.membership.member(old.node);
+    member.is_some_and(|member| member.peer().boot > old.boot)
 }
 
-fn end(plan: &RestartPlan, end: RestartEnd) -> PlacementCommand {
-    let plan = plan.id;
-    PlacementCommand::EndRestart { plan, end }
-}
-
-/// Whose turn is next; nobody's when all are restarted; or why the cluster cannot spare it (I1).
-fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Option<Peer>, RestartEnd> {
+/// The node to restart next, or why there is none: all are done, or the cluster needs it (I1).
+fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     // One that has restarted by itself in the meantime is not restarted again.
-    let is_due = |peer: &&Peer| {
-        let member = cluster.membership.member(peer.node);
-        member.is_none_or(|member| member.peer().boot <= peer.boot)
-    };
+    let is_due = |peer: &&Peer| !has_restarted(**peer, cluster);
     let waiting = plan.order.nodes.iter().filter(is_due);
     let order = |peer: &&Peer| {
         let votes = cluster.voters.contains(peer.node);
         (peer.node == cluster.me.node, votes, peer.node)
     };
-    let Some(next) = waiting.min_by_key(order).copied() else {
-        return Ok(None);
-    };
+    let next = *waiting.min_by_key(order).ok_or(RestartEnd::Finished)?;
     let node = next.node;
     if !is_well(node, cluster) {
         return Err(RestartEnd::NotBack { node });
@@ -148,7 +110,7 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Option<Peer>, Resta
     let needed = majority(voters.len()) + spare;
     let is_spared = !cluster.voters.is_joint() && (!voters.contains(&node) || well >= needed);
     if is_spared || mutant!(RestartHurries) {
-        return Ok(Some(next));
+        return Ok(next);
     }
     let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
     Err(RestartEnd::TooFewVoters {

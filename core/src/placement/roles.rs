@@ -7,16 +7,16 @@
 //! * I2: a role moves off a holder only if that boot of the node is dead, left or drains, or — for
 //!   [`Placement::Leader`] — if leadership moved. The old holder need not know: its epoch is
 //!   refused from the grant on. An unknown boot may be alive: a leader that has just started knows
-//!   nobody yet. So it counts as gone only after `ACQUAINTANCE`.
+//!   nobody yet. So it counts as gone only after `UNKNOWN_HOLDER_GRACE`.
 //! * I3: no role is placed on a witness, which holds nothing to serve it with. While one leads,
 //!   a role of the leader stays where it is; one that a host puts on a witness moves off it.
 //! * I4: an exclusive role is first taken from its holder by an entry of its own. It is granted
 //!   again when the holder or another voter has released it, since the holder has stopped for
 //!   certain, or when its lease and a tenth are over, from when it last asked this leader whether
-//!   it still holds the role. An earlier leader has
-//!   confirmed nothing that was asked after this one was elected. A holder counts its lease from
-//!   before it asked, so it has stopped by then, whatever it has heard. One that does not ask has
-//!   stopped too, and loses the role, also if it seems to be alive.
+//!   it still holds the role. An earlier leader has confirmed nothing that was asked after this one
+//!   was elected. A holder counts its lease from before it asked, so it has stopped by then,
+//!   whatever it has received. One that does not ask has stopped too, and loses the role even if it
+//!   seems to be alive.
 //!
 //! Example of a choice: n2, n3 and n4 report positions 90, 90 and 70, and n3 has priority 5. The
 //! role goes to n3: n4 lacks data, and n2 has the default priority of 1.
@@ -24,17 +24,13 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use super::{Cluster, RETRY};
-use crate::control::{Command, Placement, PlacementCommand, RoleSpec, RoleState};
+use super::{Cluster, RETRY, Review, UNKNOWN_HOLDER_GRACE};
+use crate::control::{Command, Placement, PlacementCommand, RoleSpec};
 use crate::id::{Epoch, NodeId, Peer, RoleName};
-use crate::time::{Deadline, Time, Timer, Wake};
-
-/// A leader that does not know a holder gives it this long to appear.
-const ACQUAINTANCE: Duration = Duration::from_secs(5);
+use crate::time::Time;
 
 /// A node that lost a role because it was gone gets none for this long, if another one can have it:
 /// a slow node would gain and lose roles in circles. So does one that gave back an exclusive role,
@@ -82,162 +78,97 @@ impl Candidate {
     }
 }
 
-/// The roles to place, and what is proposed for them.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// What the leader remembers about roles.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Roles {
-    /// Those of the configuration. One that is created at run time under the same name overrides.
-    specs: Vec<RoleSpec>,
     /// When a change was proposed, and which epoch it is to replace.
     under_way: BTreeMap<RoleName, (Time, Epoch)>,
-    lease: Duration,
     /// Who holds each exclusive role, and when its lease began at the latest, if it has not asked
     /// since. Of a role that was taken from its holder: nobody, and when that one's lease began.
     leases: BTreeMap<RoleName, (Option<Peer>, Time)>,
     /// When nodes lost a role because they were gone, or gave back an exclusive one.
     lost: BTreeMap<NodeId, Time>,
-    review: Timer,
 }
 
 impl Roles {
-    pub(super) fn new(specs: Vec<RoleSpec>, lease: Duration) -> Roles {
-        Roles {
-            specs,
-            under_way: BTreeMap::new(),
-            lease,
-            leases: BTreeMap::new(),
-            lost: BTreeMap::new(),
-            review: Timer::stopped(),
-        }
-    }
-
-    pub(super) fn deadline(&self) -> Option<Deadline> {
-        self.review.deadline(Wake::Placement)
+    pub(super) fn step_down(&mut self) {
+        self.leases.clear();
+        self.under_way.clear();
     }
 
     /// Grants the roles that are not where they should be.
-    pub(super) fn review(
-        &mut self,
-        now: Time,
-        leading: Option<Time>,
-        cluster: &Cluster<'_>,
-        out: &mut Vec<Command>,
-    ) {
-        self.review.stop();
-        let Some(leading) = leading else {
-            self.leases.clear();
-            return self.under_way.clear();
-        };
+    pub(super) fn review(&mut self, configured: &[RoleSpec], lease: Duration, review: &mut Review) {
+        let Review { now, cluster, .. } = *review;
         self.under_way.retain(|role, (since, replaced)| {
             let state = cluster.state.role(role).unwrap_or_default();
             now.since(*since) < RETRY && state.epoch == *replaced
         });
         self.lost.retain(|_, at| now.since(*at) < COOLDOWN);
-        let specs: Vec<RoleSpec> = self.specs(cluster).cloned().collect();
-        let mut review_at = None;
-        for spec in &specs {
-            match self.place(now, leading, spec, cluster) {
-                Placed::Well => {}
-                Placed::NotBefore(at) => {
-                    review_at = Some(review_at.map_or(at, |first: Time| first.min(at)));
-                }
-                Placed::By(command) => out.push(command),
-            }
+        for spec in specs(configured, cluster) {
+            self.place(spec, lease, review);
         }
-        let oldest = self.under_way.values().map(|(since, _)| *since).min();
-        let retry_at = oldest.map(|oldest| oldest + RETRY);
-        if let Some(at) = retry_at.into_iter().chain(review_at).min() {
-            self.review.set(at);
+        for (since, _) in self.under_way.values() {
+            review.again_at(*since + RETRY);
         }
     }
 
-    /// All roles to place.
-    fn specs<'a>(&'a self, cluster: &Cluster<'a>) -> impl Iterator<Item = &'a RoleSpec> {
-        let created = &cluster.state.placement().roles;
-        let is_overridden = |spec: &&RoleSpec| created.iter().any(|it| it.name == spec.name);
-        let configured = self.specs.iter().filter(move |spec| !is_overridden(spec));
-        configured.chain(created)
-    }
-
-    /// Whether this node holds all roles that live with the leader.
-    pub(super) fn are_with_leader(&self, leader: NodeId, cluster: &Cluster<'_>) -> bool {
-        let mut specs = self.specs(cluster);
-        specs.all(|spec| {
-            let holder = cluster.state.role(&spec.name).and_then(|role| role.holder);
-            let is_there = holder.is_some_and(|holder| holder.node == leader);
-            spec.placement == Placement::Voter || is_there
-        })
-    }
-
-    fn place(
-        &mut self,
-        now: Time,
-        leading: Time,
-        spec: &RoleSpec,
-        cluster: &Cluster<'_>,
-    ) -> Placed {
+    fn place(&mut self, spec: &RoleSpec, lease: Duration, review: &mut Review) {
+        let Review { now, cluster, .. } = *review;
         let state = cluster.state.role(&spec.name).unwrap_or_default();
-        let stopped = spec
-            .exclusive
-            .then(|| self.lease_end(now, &spec.name, state.holder, cluster));
-        let is_under_way = self.under_way.contains_key(&spec.name) && !mutant!(TwoGrantsUnderWay);
-        if is_under_way {
-            return Placed::Well;
-        }
-        if is_well_placed(spec, state, cluster) {
-            match stopped.filter(|_| state.holder != Some(cluster.me)) {
-                None => return Placed::Well,
-                Some(stopped) if now < stopped => return Placed::NotBefore(stopped),
-                Some(_) => {}
-            }
-        }
-        let acquainted = stopped.unwrap_or(leading + ACQUAINTANCE);
-        if now < acquainted && is_holder_unknown(spec, state, cluster) {
-            return Placed::NotBefore(acquainted);
-        }
         let (role, expected) = (spec.name.clone(), state.epoch);
-        if let Some(stopped) = stopped {
-            if state.holder.is_some() {
+        // When the holder of an exclusive role has stopped, if it does not ask again (I4).
+        let lease_end = || self.lease_start(&role, state.holder, review) + lease + lease / 10;
+        let stopped = spec.exclusive.then(lease_end);
+        if self.under_way.contains_key(&role) && !mutant!(TwoGrantsUnderWay) {
+            return;
+        }
+        if let Some(holder) = state.holder {
+            if is_well_placed(spec, holder, cluster) {
+                match stopped.filter(|_| holder != cluster.me) {
+                    None => return,
+                    Some(stopped) if now < stopped => return review.again_at(stopped),
+                    Some(_) => {}
+                }
+            }
+            let grace_end = stopped.unwrap_or(review.leading + UNKNOWN_HOLDER_GRACE);
+            if now < grace_end && is_unknown(spec, holder, cluster) {
+                return review.again_at(grace_end);
+            }
+            if spec.exclusive {
                 self.under_way.insert(role.clone(), (now, expected));
                 let expire = PlacementCommand::ExpireRole { role, expected };
-                return Placed::By(Command::Placement(expire));
+                return review.propose(Command::Placement(expire));
             }
-            let is_expired = cluster.state.placement().expired.contains(&role);
-            if now < stopped && is_expired && !mutant!(ExclusiveRoleHurries) {
-                return Placed::NotBefore(stopped);
-            }
+        } else if let Some(stopped) = stopped.filter(|stopped| now < *stopped)
+            && cluster.state.placement().expired.contains(&role)
+            && !mutant!(ExclusiveRoleHurries)
+        {
+            return review.again_at(stopped);
         }
         let Some(holder) = self.candidate(spec, cluster) else {
             // Placement is not notified of a better report.
-            return Placed::NotBefore(now + RETRY);
+            return review.again_at(now + RETRY);
         };
-        if let Some(old) = state.holder
-            && cluster.live_member(old.node).map(|it| it.peer()) != Some(old)
-        {
+        if let Some(old) = state.holder.filter(|old| !cluster.is_live(*old)) {
             self.lost.insert(old.node, now);
         }
         self.under_way.insert(role.clone(), (now, expected));
-        Placed::By(Command::GrantRole {
+        review.propose(Command::GrantRole {
             role,
             holder,
             expected,
-        })
+        });
     }
 
-    /// When the holder of an exclusive role, or the one it was taken from, has stopped if it does
-    /// not ask again (I4).
-    fn lease_end(
-        &mut self,
-        now: Time,
-        role: &RoleName,
-        holder: Option<Peer>,
-        cluster: &Cluster<'_>,
-    ) -> Time {
+    /// When the lease of an exclusive role began at the latest: that of its holder, or of the node
+    /// that it was taken from.
+    fn lease_start(&mut self, role: &RoleName, holder: Option<Peer>, review: &Review) -> Time {
+        let Review { now, cluster, .. } = *review;
         let began = |holder: Option<Peer>, at_least: Time| {
             let asked = holder.and_then(|it| cluster.asked?.get(&it.node).copied());
             asked.map_or(at_least, |asked| asked.max(at_least))
         };
-        let known = self.leases.get(role).copied();
-        let since = match known {
+        let since = match self.leases.get(role).copied() {
             Some((known, since)) if known == holder => since,
             Some((Some(last), since)) if holder.is_none() => {
                 self.lost.insert(last.node, now);
@@ -246,7 +177,7 @@ impl Roles {
             Some(_) | None => now,
         };
         self.leases.insert(role.clone(), (holder, since));
-        began(holder, since) + self.lease + self.lease / 10
+        began(holder, since)
     }
 
     /// The best live voter: most advanced, not lately gone, of the highest priority, in the zone
@@ -270,30 +201,35 @@ impl Roles {
             let was_lost = self.lost.contains_key(&peer.node);
             // The data comes first: what a holder lacks is lost.
             let fitness = (Reverse(position), was_lost, Reverse(priority), is_elsewhere);
-            (priority > 0).then(|| ((fitness, load(&peer), peer.node), peer))
+            (priority > 0).then(|| (fitness, load(&peer), peer))
         };
         let voters = cluster.voters.iter();
         let voters = voters.filter_map(|node| rank(serving(node, cluster)?));
-        voters.min_by_key(|(rank, _)| *rank).map(|(_, peer)| peer)
+        voters.min().map(|(_, _, peer)| peer)
     }
 }
 
-/// What is to be done about a role.
-enum Placed {
-    /// Nothing.
-    Well,
-    /// Nothing yet.
-    NotBefore(Time),
-    By(Command),
+/// All roles to place. One that is created at run time overrides a configured one of its name.
+fn specs<'a>(
+    configured: &'a [RoleSpec],
+    cluster: &'a Cluster,
+) -> impl Iterator<Item = &'a RoleSpec> {
+    let created = &cluster.state.placement().roles;
+    let is_kept = |spec: &&RoleSpec| created.iter().all(|it| it.name != spec.name);
+    configured.iter().filter(is_kept).chain(created)
 }
 
-fn is_well_placed(spec: &RoleSpec, state: RoleState, cluster: &Cluster<'_>) -> bool {
-    let Some(holder) = state.holder else {
-        return false;
-    };
-    let is_live = cluster.live_member(holder.node).map(|it| it.peer()) == Some(holder);
+/// Whether the leader holds all roles that live with it.
+pub(super) fn are_with_leader(configured: &[RoleSpec], leader: NodeId, cluster: &Cluster) -> bool {
+    specs(configured, cluster).all(|spec| {
+        let holder = cluster.state.role(&spec.name).and_then(|role| role.holder);
+        spec.placement == Placement::Voter || holder.is_some_and(|it| it.node == leader)
+    })
+}
+
+fn is_well_placed(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool {
     // The host of a node that drains stops what the role protects, and releases it.
-    if spec.exclusive && is_live && cluster.state.placement().is_draining(holder) {
+    if spec.exclusive && cluster.is_live(holder) && cluster.state.placement().is_draining(holder) {
         return true;
     }
     match spec.placement {
@@ -304,16 +240,10 @@ fn is_well_placed(spec: &RoleSpec, state: RoleState, cluster: &Cluster<'_>) -> b
 }
 
 /// Whether the holder may be alive though this node does not know it yet.
-fn is_holder_unknown(spec: &RoleSpec, state: RoleState, cluster: &Cluster<'_>) -> bool {
-    let Some(holder) = state.holder else {
-        return false;
-    };
+fn is_unknown(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool {
     let known = cluster.membership.member(holder.node);
-    match spec.placement {
-        Placement::Leader => false,
-        Placement::Voter if mutant!(MovesRoleOfLiveHolder) => false,
-        Placement::Voter => known.is_none_or(|member| member.peer().boot < holder.boot),
-    }
+    let is_unknown = known.is_none_or(|member| member.peer().boot < holder.boot);
+    is_unknown && spec.placement == Placement::Voter && !mutant!(MovesRoleOfLiveHolder)
 }
 
 /// The live boot of a node that roles may be placed on (I3).

@@ -8,124 +8,96 @@
 //! * I1: a living owner keeps its buckets. One that drains hands them over by itself; the leader
 //!   gives a drained node nothing, and its copies to others.
 //! * I2: an owner that the leader does not know may live: a leader that has just started knows
-//!   nobody yet. So it counts as gone only after [`ACQUAINTANCE`].
+//!   nobody yet. So it counts as gone only after [`UNKNOWN_HOLDER_GRACE`].
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use core::time::Duration;
 
-use super::{Cluster, RETRY};
+use super::{RETRY, Review, UNKNOWN_HOLDER_GRACE};
 use crate::control::sessions::{BUCKETS, Bucket, Buckets, PLACED_MAX, Placement};
 use crate::control::{Command, SessionCommand};
 use crate::fingerprint::scramble;
 use crate::id::{Epoch, NodeId, Peer};
 use crate::membership::{Member, State};
-use crate::time::{Deadline, Time, Timer, Wake};
+use crate::time::Time;
 
-/// A leader that does not know an owner gives it this long to appear.
-const ACQUAINTANCE: Duration = Duration::from_secs(5);
-
-/// When the leader looks at the buckets again.
+/// What the leader has proposed about the buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct SessionPlacement {
     /// The first bucket of the last proposal, as it was, and since when that is under way.
     proposed: Option<(Time, u16, Epoch)>,
-    review: Timer,
 }
 
 impl SessionPlacement {
-    /// Proposes where buckets go, if this node leads and any must.
-    pub(super) fn review(
-        &mut self,
-        now: Time,
-        leading: Option<Time>,
-        cluster: &Cluster<'_>,
-        out: &mut Vec<Command>,
-    ) {
-        self.review.stop();
+    /// Proposes where buckets go, if any must move.
+    pub(super) fn review(&mut self, review: &mut Review) {
+        let Review { now, cluster, .. } = *review;
         let buckets = cluster.state.buckets();
-        let Some(since) = leading.filter(|_| buckets.is_started()) else {
+        if !buckets.is_started() {
             self.proposed = None;
             return;
-        };
-        let epoch_of = |number| buckets.get(number).map_or(Epoch(0), |it| it.epoch);
-        let is_under_way = |(at, number, epoch): &(Time, u16, Epoch)| {
-            now < *at + RETRY && epoch_of(*number) == *epoch
-        };
-        if let Some((at, ..)) = self.proposed.filter(is_under_way) {
-            return self.review.set(at + RETRY);
         }
-        let is_acquainted = now >= since + ACQUAINTANCE;
+        if let Some((at, number, epoch)) = self.proposed
+            && now < at + RETRY
+            && buckets.get(number).map_or(Epoch(0), |it| it.epoch) == epoch
+        {
+            return review.again_at(at + RETRY);
+        }
+        let grace_end = review.leading + UNKNOWN_HOLDER_GRACE;
         // A member that may be invented gets nothing. It keeps what an earlier leader gave it.
         let holds = |node| buckets.holders().keys().any(|it| it.node == node);
         let counts = |it: &Member| !cluster.membership.is_hearsay(it.node) || holds(it.node);
         let members = cluster.membership.members().filter(counts);
-        let members = members.map(|it| (it.node, it));
-        let members: BTreeMap<NodeId, Member> = members.collect();
-        let mut plan = Plan::new(&members, buckets, is_acquainted);
+        let members = members.map(|it| (it.node, it)).collect();
+        let mut plan = Plan::new(&members, buckets, now >= grace_end);
         let placement = cluster.state.placement();
         let peers = members.values().map(Member::peer);
         plan.draining = peers.filter(|it| placement.is_draining(*it)).collect();
-        if !is_acquainted && plan.misses_somebody {
-            self.review.set(since + ACQUAINTANCE);
-        }
+        let is_waiting = now < grace_end && plan.has_unknown_holder();
         let buckets = plan.placements(buckets);
-        let first = buckets.first().map(|it| (now, it.bucket, it.expected));
-        self.proposed = first;
-        if first.is_some() {
-            self.review.set(now + RETRY);
-            out.push(Command::Sessions(SessionCommand::Place { buckets }));
+        self.proposed = buckets.first().map(|it| (now, it.bucket, it.expected));
+        if self.proposed.is_some() {
+            review.again_at(now + RETRY);
+            review.propose(Command::Sessions(SessionCommand::Place { buckets }));
+        } else if is_waiting {
+            review.again_at(grace_end);
         }
-    }
-
-    pub(super) fn deadline(&self) -> Option<Deadline> {
-        self.review.deadline(Wake::Placement)
     }
 }
 
 /// What is known of those that hold buckets, or may.
 struct Plan<'a> {
     members: &'a BTreeMap<NodeId, Member>,
-    is_acquainted: bool,
+    /// Unknown holders count as gone (I2).
+    is_grace_over: bool,
     /// Buckets per process, as owner and as backup.
     held: BTreeMap<Peer, [usize; 2]>,
-    /// Somebody that holds buckets is not known.
-    misses_somebody: bool,
     draining: BTreeSet<Peer>,
 }
 
 impl<'a> Plan<'a> {
-    fn new(
-        members: &'a BTreeMap<NodeId, Member>,
-        buckets: &Buckets,
-        is_acquainted: bool,
-    ) -> Plan<'a> {
-        let held = buckets.holders().clone();
-        let is_known = |peer: &Peer| {
-            let member = members.get(&peer.node);
-            member.is_some_and(|it| it.peer().boot >= peer.boot)
-        };
+    fn new(members: &'a BTreeMap<NodeId, Member>, buckets: &Buckets, is_grace_over: bool) -> Self {
         Plan {
             members,
-            is_acquainted,
-            misses_somebody: !held.keys().all(is_known),
+            is_grace_over,
+            held: buckets.holders().clone(),
             draining: BTreeSet::new(),
-            held,
         }
     }
 
+    fn has_unknown_holder(&self) -> bool {
+        self.held.keys().any(|peer| {
+            let member = self.members.get(&peer.node);
+            member.is_none_or(|it| it.peer().boot < peer.boot)
+        })
+    }
+
     fn placements(mut self, buckets: &Buckets) -> Vec<Placement> {
-        let mut placements = Vec::new();
         if self.is_settled() {
-            return placements;
+            return Vec::new();
         }
-        for number in 0..BUCKETS {
-            if placements.len() == PLACED_MAX {
-                break;
-            }
-            placements.extend(self.place(number, buckets.get(number)));
-        }
-        placements
+        let moves = (0..BUCKETS).filter_map(|number| self.place(number, buckets.get(number)));
+        moves.take(PLACED_MAX).collect()
     }
 
     /// Whether every bucket stays as it is, as nearly always.
@@ -149,9 +121,8 @@ impl<'a> Plan<'a> {
             return None;
         }
         let is_owned = owner.is_some();
-        let owner = owner
-            .or(backup)
-            .or_else(|| self.candidate(number, 0, None))?;
+        let kept = owner.or(backup);
+        let owner = kept.or_else(|| self.candidate(number, 0, None))?;
         let backup = self.candidate(number, 1, Some(owner));
         if is_owned && backup.is_none() && bucket.is_some_and(|it| it.backup.is_none()) {
             return None;
@@ -175,7 +146,7 @@ impl<'a> Plan<'a> {
             Some(member) if member.peer() == peer => {
                 matches!(member.state, State::Alive | State::Suspect)
             }
-            Some(_) | None => !self.is_acquainted,
+            Some(_) | None => !self.is_grace_over,
         }
     }
 
@@ -348,7 +319,7 @@ mod tests {
         let known = members(&[2, 3], &[]);
         let buckets = state.buckets();
         let plan = Plan::new(&known, buckets, false);
-        assert!(plan.misses_somebody);
+        assert!(plan.has_unknown_holder());
         assert_eq!(plan.placements(buckets), []);
         assert_eq!(state.applied(), LogIndex(4));
         assert_eq!(settle(&mut state, &known), 4);

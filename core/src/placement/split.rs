@@ -35,7 +35,7 @@ pub const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// If they have changed again and again for this long, everybody is advised to stop.
 pub const UNSTABLE_MAX: Duration = Duration::from_millis(17_500);
 /// How often the members and the quorum are looked at while any member is lost.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 
 /// Who goes on when some members cannot be reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub enum Strategy {
 }
 
 /// What a node knows of the members.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct View {
     /// All members, dead ones too, unless they left or were removed.
     pub members: BTreeSet<NodeId>,
@@ -85,11 +85,9 @@ pub fn decide(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy, now
         return Verdict::GoOn;
     }
     if now.since(view.changed) < STABLE_AFTER {
-        let is_too_long = now.since(view.unstable) >= UNSTABLE_MAX;
-        return if is_too_long {
-            Verdict::Stop
-        } else {
-            Verdict::Wait
+        return match now.since(view.unstable) >= UNSTABLE_MAX {
+            true => Verdict::Stop,
+            false => Verdict::Wait,
         };
     }
     let goes_on = match strategy {
@@ -99,44 +97,35 @@ pub fn decide(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy, now
         Strategy::KeepMajority => 2 * here > all,
         Strategy::DownAll => false,
     };
-    if goes_on {
-        Verdict::GoOn
-    } else {
-        Verdict::Stop
+    match goes_on {
+        true => Verdict::GoOn,
+        false => Verdict::Stop,
     }
 }
 
 /// Notes changes of the members, and reports each new verdict with what it is based on.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Advisor {
     strategy: Strategy,
     view: View,
     reachable: BTreeSet<NodeId>,
-    /// This node had a quorum at the last look.
+    /// This node had a quorum at the last poll.
     had_quorum: bool,
-    advised: Verdict,
-    look: Timer,
+    /// The last advice was to stop.
+    is_stopped: bool,
+    poll: Timer,
 }
 
 impl Advisor {
     pub(super) fn new(strategy: Strategy) -> Advisor {
         Advisor {
             strategy,
-            view: View {
-                members: BTreeSet::new(),
-                has_quorum: false,
-                changed: Time::ZERO,
-                unstable: Time::ZERO,
-            },
-            reachable: BTreeSet::new(),
-            had_quorum: false,
-            advised: Verdict::GoOn,
-            look: Timer::stopped(),
+            ..Advisor::default()
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Deadline> {
-        self.look.deadline(Wake::Placement)
+        self.poll.deadline(Wake::Placement)
     }
 
     pub(super) fn review(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
@@ -147,7 +136,7 @@ impl Advisor {
         // so no other member can stop everybody by coming and going, or by inventing ones that do.
         let counts_nodes = self.strategy != Strategy::LogBacked;
         let matters = |node: &NodeId| counts_nodes || cluster.voters.contains(*node);
-        if !has_lost && self.advised == Verdict::GoOn {
+        if !has_lost && !self.is_stopped {
             let was_any_lost = || self.view.members.difference(&self.reachable).any(matters);
             if !self.reachable.is_empty() && (counts_nodes || was_any_lost()) {
                 // All are back, which is a change as well.
@@ -156,20 +145,18 @@ impl Advisor {
             }
             // The quorum may be lost later than the suspicion came.
             return match has_suspects {
-                true => self.look.set(now + LOOK),
-                false => self.look.stop(),
+                true => self.poll.set(now + POLL),
+                false => self.poll.stop(),
             };
         }
-        if self.look.is_set() && !self.look.fire(now) {
+        if self.poll.is_set() && !self.poll.fire(now) {
             return;
         }
         let removed = cluster.state.removed();
-        let members = cluster.membership.members();
-        let members =
-            members.filter(|it| it.state != State::Left && !removed.contains_key(&it.node));
         let (mut all, mut reachable) = (BTreeSet::new(), BTreeSet::new());
-        for member in members {
-            if matters(&member.node) || !cluster.membership.is_hearsay(member.node) {
+        for member in cluster.membership.members() {
+            let stays = member.state != State::Left && !removed.contains_key(&member.node);
+            if stays && (matters(&member.node) || !cluster.membership.is_hearsay(member.node)) {
                 all.insert(member.node);
                 if member.state == State::Alive || member.state.is_live() && cluster.has_quorum {
                     reachable.insert(member.node);
@@ -186,13 +173,13 @@ impl Advisor {
             self.view.changed = now;
         }
         (self.view.members, self.reachable) = (all, reachable);
-        // One look that falls into an election does not lose the quorum.
+        // One poll that falls into an election does not lose the quorum.
         let had_quorum = core::mem::replace(&mut self.had_quorum, cluster.has_quorum);
         self.view.has_quorum = cluster.has_quorum || had_quorum;
-        self.look.set(now + LOOK);
+        self.poll.set(now + POLL);
         let verdict = decide(&self.view, &self.reachable, self.strategy, now);
-        if verdict != self.advised && verdict != Verdict::Wait {
-            self.advised = verdict;
+        if verdict != Verdict::Wait && self.is_stopped != (verdict == Verdict::Stop) {
+            self.is_stopped = !self.is_stopped;
             out.push(Output::Notify(Notice::Advice {
                 verdict,
                 strategy: self.strategy,

@@ -66,8 +66,7 @@ impl Fixture {
     }
 
     fn deadline(&self) -> Option<Deadline> {
-        let placer = &self.placer;
-        Deadline::earliest(placer.roles.deadline(), placer.voters.deadline())
+        self.placer.leader_deadline
     }
 
     fn cluster(&self) -> Cluster<'_> {

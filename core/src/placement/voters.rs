@@ -27,16 +27,16 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Cluster, RETRY};
+use super::{Cluster, RETRY, Review};
 use crate::control::Command;
 use crate::id::{NodeId, Zone};
 use crate::membership::{Member, State};
 use crate::settings::{secs, settings};
-use crate::time::{Deadline, Time, Timer, Wake};
+use crate::time::{Time, Wake};
 use crate::voters::{ChangeRefused, VOTERS_MAX, VoterChange, Voters};
 
 /// A learner that could not become a voter, because it lags or is not reached, is passed over for
-/// so long.
+/// this long.
 pub(super) const NOT_READY: Duration = Duration::from_millis(250);
 
 /// A restart looks like a leave of the old boot first, so a voter that left has this long to come
@@ -56,9 +56,11 @@ settings! {
 }
 
 /// Which voters are gone, and what is proposed about it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct VoterManagement {
-    config: Config,
+    /// With 0 the voters change only when a host asks for it.
+    target: usize,
+    replace_after: Duration,
     /// Since when each voter that is dead or has left is gone.
     gone: BTreeMap<NodeId, Time>,
     /// Who voted at the last review.
@@ -69,24 +71,19 @@ pub(super) struct VoterManagement {
     not_ready: BTreeMap<NodeId, Time>,
     /// When a change was proposed, and the voters it is to replace.
     proposed: Option<(Time, Voters)>,
-    review: Timer,
 }
 
 impl VoterManagement {
-    pub(super) fn new(config: Config) -> VoterManagement {
+    pub(super) fn new(config: &Config) -> VoterManagement {
         VoterManagement {
-            config,
-            gone: BTreeMap::new(),
-            voters: BTreeSet::new(),
-            kept_for: BTreeMap::new(),
-            not_ready: BTreeMap::new(),
-            proposed: None,
-            review: Timer::stopped(),
+            target: config.target,
+            replace_after: config.replace_after,
+            ..VoterManagement::default()
         }
     }
 
-    pub(super) fn deadline(&self) -> Option<Deadline> {
-        self.review.deadline(Wake::VoterManagement)
+    pub(super) fn step_down(&mut self) {
+        self.proposed = None;
     }
 
     /// Raft refuses a change. True when another one is to be proposed at once.
@@ -113,46 +110,38 @@ impl VoterManagement {
     }
 
     /// Proposes the change of the voters that is due.
-    pub(super) fn review(
-        &mut self,
-        now: Time,
-        leading: Option<Time>,
-        cluster: &Cluster<'_>,
-        out: &mut Vec<Command>,
-    ) {
-        self.review.stop();
-        self.note_gone(now, cluster);
-        self.note_demoted(now, cluster);
-        let Some(leading) = leading else {
-            self.proposed = None;
-            return;
-        };
+    pub(super) fn review(&mut self, review: &mut Review) {
+        let Review { now, cluster, .. } = *review;
         if cluster.voters.is_joint() {
             return;
         }
-        let proposed = self.proposed.as_ref();
-        let pending = proposed.filter(|(at, old)| now.since(*at) < RETRY && old == cluster.voters);
-        if let Some((at, _)) = pending {
-            self.review.set(*at + RETRY);
-            return;
+        if let Some((at, old)) = &self.proposed
+            && now.since(*at) < RETRY
+            && old == cluster.voters
+        {
+            return review.wake(*at + RETRY, Wake::VoterManagement);
         }
         self.not_ready.retain(|_, until| now < *until);
-        let (dead, next_death) = self.dead(now, leading, cluster);
+        let (mut dead, mut later) = (BTreeSet::new(), Vec::new());
+        for &node in cluster.voters.now() {
+            match self.replace_at(node, review) {
+                Some(at) if at <= now => _ = dead.insert(node),
+                at => later.extend(at),
+            }
+        }
         if let Some(change) = self.change(&dead, cluster) {
             self.proposed = Some((now, cluster.voters.clone()));
-            self.review.set(now + RETRY);
-            out.push(Command::ChangeVoters(change));
-        } else if let Some(at) = next_death
-            .into_iter()
-            .chain(self.not_ready.values().copied())
-            .chain(self.kept_for.values().copied())
-            .min()
-        {
-            self.review.set(at);
+            review.wake(now + RETRY, Wake::VoterManagement);
+            return review.propose(Command::ChangeVoters(change));
+        }
+        let waits = self.not_ready.values().chain(self.kept_for.values());
+        for at in waits.chain(&later) {
+            review.wake(*at, Wake::VoterManagement);
         }
     }
 
-    fn note_gone(&mut self, now: Time, cluster: &Cluster<'_>) {
+    /// Notes which voters are gone and which have lost their vote; followers do so too.
+    pub(super) fn observe(&mut self, now: Time, cluster: &Cluster<'_>) {
         let is_gone = |node: NodeId| cluster.live_member(node).is_none();
         self.gone
             .retain(|node, _| cluster.voters.contains(*node) && is_gone(*node));
@@ -161,12 +150,9 @@ impl VoterManagement {
                 self.gone.entry(node).or_insert(now);
             }
         }
-    }
-
-    fn note_demoted(&mut self, now: Time, cluster: &Cluster<'_>) {
         let voters = cluster.voters.now();
         if self.voters != *voters {
-            let until = now + self.config.replace_after;
+            let until = now + self.replace_after;
             let demoted = self.voters.difference(voters);
             self.kept_for.extend(demoted.map(|node| (*node, until)));
             self.voters.clone_from(voters);
@@ -178,45 +164,27 @@ impl VoterManagement {
         });
     }
 
-    /// The voters that are gone for long enough, and when the next one will be.
-    fn dead(
-        &self,
-        now: Time,
-        leading: Time,
-        cluster: &Cluster<'_>,
-    ) -> (BTreeSet<NodeId>, Option<Time>) {
-        let (mut dead, mut next) = (BTreeSet::new(), None);
-        for node in cluster.voters.now() {
-            let is_unwanted = cluster.is_unwanted(*node);
-            if !is_unwanted && (self.is_by_hand() || cluster.live_member(*node).is_some()) {
-                continue;
-            }
-            // An unknown voter counts as gone since this node leads.
-            let since = self.gone.get(node).copied().unwrap_or(leading);
-            let until = match has_left(*node, cluster) {
-                _ if is_unwanted => now,
-                true => since + RESTART,
-                false => since + self.config.replace_after,
-            };
-            if until <= now {
-                dead.insert(*node);
-            } else {
-                next = Some(next.map_or(until, |next: Time| next.min(until)));
-            }
+    /// When a voter is to be replaced; `None` while it stays.
+    fn replace_at(&self, node: NodeId, review: &Review) -> Option<Time> {
+        if review.cluster.is_unwanted(node) {
+            return Some(review.now);
         }
-        (dead, next)
-    }
-
-    /// Whether the voters change only when a host asks for it.
-    fn is_by_hand(&self) -> bool {
-        self.config.target == 0
+        if self.target == 0 || review.cluster.live_member(node).is_some() {
+            return None;
+        }
+        // An unknown voter counts as gone since this node leads.
+        let since = self.gone.get(&node).copied().unwrap_or(review.leading);
+        Some(match has_left(node, review.cluster) {
+            true => since + RESTART,
+            false => since + self.replace_after,
+        })
     }
 
     /// The change that is due, if any (I2).
     fn change(&self, dead: &BTreeSet<NodeId>, cluster: &Cluster<'_>) -> Option<VoterChange> {
         let count = cluster.voters.now().len();
         let wanted = if count.is_multiple_of(2) { 1 } else { 2 };
-        if dead.is_empty() && count + wanted > self.config.target {
+        if dead.is_empty() && count + wanted > self.target {
             return None;
         }
         let mut spares = self.spares(cluster);
@@ -226,31 +194,25 @@ impl VoterManagement {
                 return Some(swap);
             }
         }
-        let is_outcast = |node: &&NodeId| cluster.is_unwanted(**node) || has_left(**node, cluster);
-        let outcasts = dead.iter().filter(is_outcast).copied();
-        let mut outcasts: BTreeSet<NodeId> = outcasts.collect();
-        if outcasts.len() == count {
+        let must_go = |node: &NodeId| cluster.is_unwanted(*node) || has_left(*node, cluster);
+        let mut fewer = VoterChange {
+            add: BTreeSet::new(),
+            remove: dead.iter().copied().filter(must_go).collect(),
+        };
+        if fewer.remove.len() == count {
             // The last voter is the leader.
-            outcasts.remove(&cluster.me.node);
+            fewer.remove.remove(&cluster.me.node);
         }
-        if !outcasts.is_empty() && outcasts.len() < count {
-            // The host wants them gone, also where that costs an even number.
-            let add = BTreeSet::new();
-            return Some(VoterChange {
-                add,
-                remove: outcasts,
-            });
+        if (1..count).contains(&fewer.remove.len()) {
+            // The host wants them gone, even if that leaves an even number.
+            return Some(fewer);
         }
         if !dead.is_empty() {
-            // With fewer voters, as many are needed less: 5 of which 2 are dead stand no further
-            // failure, the other 3 stand one.
+            // Fewer voters need a smaller majority: 5 of which 2 are dead tolerate no further
+            // failure, the other 3 alone tolerate one.
+            fewer.remove = dead.iter().copied().take(wanted).collect();
             let leaves_enough = count >= wanted + 2 && dead.len() >= wanted;
-            let fewer = VoterChange {
-                add: BTreeSet::new(),
-                remove: dead.iter().copied().take(wanted).collect(),
-            };
-            let leaves_enough = leaves_enough && is_well_composed(&fewer, cluster);
-            return leaves_enough.then_some(fewer);
+            return (leaves_enough && is_well_composed(&fewer, cluster)).then_some(fewer);
         }
         if wanted == 1 && !self.kept_for.is_empty() {
             spares.retain(|it| self.kept_for.contains_key(&it.node));
@@ -262,7 +224,7 @@ impl VoterManagement {
 
     /// Live learners that may become voters.
     fn spares(&self, cluster: &Cluster<'_>) -> Vec<Member> {
-        if self.is_by_hand() {
+        if self.target == 0 {
             return Vec::new();
         }
         let learners = cluster.live().filter(|it| {
@@ -299,7 +261,15 @@ fn swap(
 ) -> VoterChange {
     let mut add = BTreeSet::new();
     for _ in 0..count {
-        add.extend(next_voter(spares, dead, &add, cluster));
+        // The learner with data whose zone has the fewest votes; the lowest id among equals.
+        let kept = cluster.voters.now().difference(dead).chain(&add);
+        let kept = kept.filter_map(|node| cluster.live_member(*node));
+        let zones: Vec<Option<Zone>> = kept.map(|member| member.zone).collect();
+        let votes_in = |zone: &Option<Zone>| zones.iter().filter(|it| *it == zone).count();
+        let is_free = |it: &&Member| !it.is_witness && !add.contains(&it.node);
+        let free = spares.iter().filter(is_free);
+        let best = free.min_by_key(|it| (votes_in(&it.zone), it.node));
+        add.extend(best.map(|it| it.node));
     }
     let change_to = |add: BTreeSet<NodeId>| {
         let remove = dead.iter().copied().take(add.len()).collect();
@@ -319,22 +289,4 @@ fn swap(
         true => with_witness,
         false => change,
     }
-}
-
-/// The learner that is no witness whose zone has the fewest votes, the lowest id among equals.
-fn next_voter(
-    spares: &[Member],
-    dead: &BTreeSet<NodeId>,
-    chosen: &BTreeSet<NodeId>,
-    cluster: &Cluster<'_>,
-) -> Option<NodeId> {
-    let kept = cluster.voters.now().difference(dead).chain(chosen);
-    let zones: Vec<Option<Zone>> = kept
-        .filter_map(|node| Some(cluster.live_member(*node)?.zone))
-        .collect();
-    let votes_in = |zone: &Option<Zone>| zones.iter().filter(|it| *it == zone).count();
-    let spares = spares.iter();
-    let spares = spares.filter(|it| !it.is_witness && !chosen.contains(&it.node));
-    let best = spares.min_by_key(|it| (votes_in(&it.zone), it.node));
-    best.map(|it| it.node)
 }
