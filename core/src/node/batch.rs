@@ -1,12 +1,11 @@
 //! Proposals that arrive at the same moment reach consensus together: in one record, and in one
 //! message for each follower.
 //!
-//! While some wait the node is due, so the driver ticks it once nothing else is ready. A lone
-//! proposal waits for nobody, a crowd shares what it costs, and no timer says how long to wait for
-//! a crowd.
+//! While proposals wait, the node's deadline is now, so the driver ticks it as soon as no other
+//! event is ready. A single proposal is not delayed, many share the cost, and no timer is needed.
 //!
 //! * I1. They reach consensus in the order in which they came, whatever else is proposed.
-//! * I2. No more wait than one message takes.
+//! * I2. A batch fits one message.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -25,7 +24,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Takes one more. All of them come out if no other one may wait with them (I2).
+    /// Adds a command, and returns the batch if that fills it (I2).
     pub(super) fn push(&mut self, data: Payload, bounds: &raft::Config) -> Option<raft::Input> {
         self.bytes = self.bytes.saturating_add(data.len());
         self.commands.push(data);

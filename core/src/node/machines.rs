@@ -21,7 +21,7 @@ use super::dispatch::Work;
 use super::{Action, Answer, Node, Refusal};
 use crate::control::{MachineCommand, Refused};
 use crate::durable::{contents, snapshot_encoding};
-use crate::id::{ClientId, LogIndex, MachineName, Ticket};
+use crate::id::{ClientId, LogIndex, MachineName};
 use crate::payload::Payload;
 use crate::raft::{self, SNAPSHOT_BYTES_MAX};
 use crate::time::Time;
@@ -66,7 +66,7 @@ pub enum MachineWork {
 pub(super) struct Saving {
     index: LogIndex,
     control: Vec<u8>,
-    /// What has come of each, and whether that is all.
+    /// The bytes that each has saved so far, and whether they are complete.
     machines: BTreeMap<MachineName, (Vec<u8>, bool)>,
     /// They are too large together: nothing of this snapshot is kept, and no further part taken.
     is_refused: bool,
@@ -75,7 +75,9 @@ pub(super) struct Saving {
 impl Saving {
     /// Whether `bytes` more fit. No node would load a longer snapshot, not even this one.
     fn has_room(&self, bytes: usize) -> bool {
-        let len = self.len().saturating_add(bytes) as u64;
+        let machines = self.machines.values().map(|(state, _)| state.len());
+        let len = machines.fold(self.control.len(), usize::saturating_add);
+        let len = len.saturating_add(bytes) as u64;
         !self.is_refused && len <= SNAPSHOT_BYTES_MAX - NAMES_BYTES_MAX
     }
 
@@ -84,11 +86,6 @@ impl Saving {
         let is_first = !core::mem::replace(&mut self.is_refused, true);
         (self.control, self.machines) = Default::default();
         is_first.then_some(Work::Raft(raft::Input::SnapshotRefused))
-    }
-
-    fn len(&self) -> usize {
-        let machines = self.machines.values().map(|(bytes, _)| bytes.len());
-        machines.fold(self.control.len(), usize::saturating_add)
     }
 }
 
@@ -101,22 +98,19 @@ impl Node {
         actions: &mut Vec<Action>,
     ) {
         let state = self.control.state();
-        assert_eq!(
-            state.applied(),
-            index,
-            "a snapshot holds what its index says"
-        );
+        let applied = state.applied();
+        assert_eq!(applied, index, "a snapshot holds what its index says");
         let machines = state.machines().cloned();
-        self.saving = Some(Saving {
+        let saving = self.saving.insert(Saving {
             index,
             control: snapshot_encoding::encode(state),
             machines: machines.map(|name| (name, (Vec::new(), false))).collect(),
             is_refused: false,
         });
-        if let Some(saving) = self.saving.as_mut().filter(|it| !it.has_room(0)) {
+        if !saving.has_room(0) {
             return next.extend(saving.refuse());
         }
-        if state.machines().next().is_some() {
+        if !saving.machines.is_empty() {
             actions.push(Action::Machines(MachineWork::Save { index }));
         }
         next.extend(self.saved());
@@ -130,8 +124,7 @@ impl Node {
         part: &[u8],
         is_last: bool,
     ) -> (Result<Answer, Refusal>, Option<Work>) {
-        let saving = self.saving.as_mut().filter(|it| it.index == index);
-        let Some(saving) = saving else {
+        let Some(saving) = self.saving.as_mut().filter(|it| it.index == index) else {
             // A leader's snapshot has come first.
             return (Ok(Answer::Noted), None);
         };
@@ -147,8 +140,7 @@ impl Node {
 
     /// The snapshot, once every machine is saved.
     fn saved(&mut self) -> Option<Work> {
-        let is_whole =
-            |saving: &mut Saving| saving.machines.values().all(|(_, is_whole)| *is_whole);
+        let is_whole = |it: &mut Saving| it.machines.values().all(|(_, is_whole)| *is_whole);
         let saving = self.saving.take_if(is_whole)?;
         let machines = saving.machines.into_iter();
         let machines = machines.map(|(name, (bytes, _))| (name, bytes)).collect();
@@ -163,15 +155,11 @@ impl Node {
         if self.backups.is_empty() {
             return;
         }
-        let refused = self.saving.as_ref().filter(|it| it.is_refused);
-        if let Some(refused) = refused.map(|it| it.index) {
-            let too_large = self
-                .backups
-                .extract_if(.., |(_, needed)| *needed <= refused);
-            actions.extend(too_large.map(|(ticket, _)| Action::Reply {
-                ticket,
-                answer: Err(Refusal::Invalid(Refused::Full)),
-            }));
+        if let Some(refused) = self.saving.as_ref().filter(|it| it.is_refused) {
+            for (ticket, _) in self.backups.extract_if(.., |(_, at)| *at <= refused.index) {
+                let answer = Err(Refusal::Invalid(Refused::Full));
+                actions.push(Action::Reply { ticket, answer });
+            }
         }
         let is_free = self.saving.as_ref().is_none_or(|it| it.is_refused);
         if is_free && !self.backups.is_empty() {
@@ -179,15 +167,11 @@ impl Node {
         }
         let snapshot = self.raft.snapshot();
         let index = snapshot.map_or(LogIndex(0), |it| it.meta().index);
-        let (ready, waiting) = core::mem::take(&mut self.backups)
-            .into_iter()
-            .partition(|(_, needed)| *needed <= index);
-        self.backups = waiting;
-        let ready: Vec<(Ticket, LogIndex)> = ready;
-        actions.extend(ready.into_iter().map(|(ticket, _)| Action::Reply {
-            ticket,
-            answer: self.backup_part(0).ok_or(Refusal::Unknown),
-        }));
+        let ready = self.backups.extract_if(.., |(_, at)| *at <= index);
+        for (ticket, _) in ready.collect::<Vec<_>>() {
+            let answer = self.backup_part(0).ok_or(Refusal::Unknown);
+            actions.push(Action::Reply { ticket, answer });
+        }
     }
 
     /// The last snapshot from an offset on.
@@ -203,8 +187,7 @@ impl Node {
         actions: &mut Vec<Action>,
     ) {
         if !states.is_empty() {
-            let restore = MachineWork::Restore { index, states };
-            actions.push(Action::Machines(restore));
+            actions.push(Action::Machines(MachineWork::Restore { index, states }));
         }
     }
 }
