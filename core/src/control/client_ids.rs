@@ -19,6 +19,13 @@ use crate::sum::xxh3_of;
 const OUTSIDE: u64 = 1 << 63;
 /// The bits of an id that say who takes it.
 const HOLDER: u64 = 0xffff << 48;
+/// The bits of an id that number it within a pool.
+const SLOT: u64 = 0xffff;
+
+/// The number of an id within its pool.
+pub(super) fn slot_of(client: ClientId) -> u16 {
+    (client.0 & SLOT) as u16
+}
 
 /// Who takes an id, as one of 65 536.
 pub(super) fn holder_of(client: ClientId) -> u64 {
@@ -45,15 +52,13 @@ pub fn may_use(node: NodeId, client: ClientId, request: RequestId) -> bool {
 /// `nonce` is its own random number; nobody else finds another `holder` with the same id by chance.
 #[must_use]
 pub fn outside_client(holder: &str, nonce: u64) -> ClientId {
-    let (name, own) = (
-        xxh3_of(0, holder.as_bytes()),
-        xxh3_of(nonce, holder.as_bytes()),
-    );
+    let name = xxh3_of(0, holder.as_bytes());
+    let own = xxh3_of(nonce, holder.as_bytes());
     ClientId(OUTSIDE | self::holder(name) | own & !HOLDER)
 }
 
 /// The client ids of one boot.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ClientIdPool {
     /// The upper 48 bits of this boot's client numbers.
     base: u64,
@@ -63,37 +68,28 @@ pub(super) struct ClientIdPool {
 }
 
 impl ClientIdPool {
-    const CLIENT_ID_MASK: u64 = 0xffff;
-
     /// A pool of ids of a node that share 32 bits of a random `word`.
     pub(super) fn new(node: NodeId, word: u64) -> ClientIdPool {
-        let base = holder(node.0) | word & !(HOLDER | ClientIdPool::CLIENT_ID_MASK);
         ClientIdPool {
-            base,
-            opened: 0,
-            free: Vec::new(),
-            last_request: RequestId(0),
+            base: holder(node.0) | word & !(HOLDER | SLOT),
+            ..ClientIdPool::default()
         }
     }
 
     /// A free client id and the next request number; `None` when 65 535 proposals are under way.
     pub(super) fn take(&mut self) -> Option<(ClientId, RequestId)> {
-        let slot = match self.free.pop() {
-            Some(slot) => slot,
-            None => {
-                self.opened = self.opened.checked_add(1)?;
-                self.opened
-            }
-        };
+        let slot = self.free.pop().or_else(|| {
+            self.opened = self.opened.checked_add(1)?;
+            Some(self.opened)
+        })?;
         self.last_request = self.last_request.next();
         Some((ClientId(self.base | u64::from(slot)), self.last_request))
     }
 
     /// Returns a client id to the pool; ids of other boots are ignored.
     pub(super) fn give_back(&mut self, client: ClientId) {
-        let slot = u16::try_from(client.0 & ClientIdPool::CLIENT_ID_MASK).unwrap_or(0);
-        if client.0 & !ClientIdPool::CLIENT_ID_MASK == self.base && slot != 0 && slot <= self.opened
-        {
+        let slot = slot_of(client);
+        if client.0 & !SLOT == self.base && (1..=self.opened).contains(&slot) {
             self.free.push(slot);
         }
     }

@@ -1,6 +1,7 @@
 //! The commands of the control log and their typed results.
 
 use alloc::string::String;
+use alloc::sync::Arc;
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -25,58 +26,96 @@ pub const VALUE_MAX: usize = 16 * 1024;
 /// once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Envelope {
-    /// Who asks.
+    /// The client that asks.
     pub client: ClientId,
     /// Which of its requests. A retry repeats the number, also when it names a newer epoch.
     pub request: RequestId,
-    /// What is asked.
+    /// The command.
     pub command: Command,
 }
 
+/// One try of a request: the client, its request, and the epoch that the command names.
+pub(super) type Key = (ClientId, RequestId, Epoch);
+
+// The positions of `Command::Write`, `Command::Machine` and `Order::Apply`.
+const WRITE: u32 = 2;
+const MACHINE: u32 = 10;
+const APPLY: u32 = 0;
+
 impl Envelope {
-    /// Decodes the data of a log entry, with the same result as [`codec::decode`]. The two frequent
-    /// commands end with bytes of the host, up to a megabyte. Those are shared with the entry, so
-    /// no node copies them when it applies it.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn of_entry(data: &Payload) -> Result<Envelope, DecodeError> {
-        // The positions of `Command::Write`, `Command::Machine` and `Order::Apply`.
-        const WRITE: u32 = 2;
-        const MACHINE: u32 = 10;
-        const APPLY: u32 = 0;
-        let Some(((client, request, variant), fields)) = codec::borrow_first::<(_, _, u32)>(data)
-        else {
-            return Err(DecodeError::Malformed);
-        };
-        let command = if variant == WRITE
-            && let Some(((role, epoch, key, value), [])) =
-                codec::borrow_first::<(_, _, &str, &[u8])>(fields)
-        {
-            Command::Write {
-                role,
-                epoch,
-                key: key.into(),
-                value: data.tail(value.len()),
-            }
-        } else if variant == MACHINE
-            && let Some(((machine, guard, APPLY, bytes), [])) =
-                codec::borrow_first::<(_, _, u32, &[u8])>(fields)
-        {
-            let order = Order::Apply(data.tail(bytes.len()));
-            Command::Machine(MachineCommand {
-                machine,
-                guard,
-                order,
-            })
-        } else {
-            return codec::decode(data);
-        };
-        Ok(Envelope {
+    /// Something for [`Envelope::read_entry`] to overwrite.
+    pub(crate) const BLANK: Envelope = Envelope {
+        client: ClientId(0),
+        request: RequestId(0),
+        command: Command::Barrier,
+    };
+
+    pub(super) fn shared((client, request): (ClientId, RequestId), command: Command) -> Arc<Self> {
+        Arc::new(Envelope {
             client,
             request,
             command,
         })
+    }
+
+    pub(super) fn key(&self) -> Key {
+        (self.client, self.request, self.command.epoch())
+    }
+
+    /// Decodes the data of a log entry, with the same result as [`codec::decode`].
+    pub(crate) fn of_entry(data: &Payload) -> Result<Envelope, DecodeError> {
+        let mut envelope = Envelope::BLANK;
+        envelope.read_entry(data).map(|()| envelope)
+    }
+
+    /// Decodes the data of a log entry in place; after an error the envelope means nothing.
+    ///
+    /// The two frequent commands end with bytes of the host, up to a megabyte. Those are shared
+    /// with the entry, so no node copies them. A write after a write also reuses the buffer of the
+    /// key, and checks the name of the role only if it differs. It allocates nothing.
+    pub(crate) fn read_entry(&mut self, data: &Payload) -> Result<(), DecodeError> {
+        let header = codec::borrow_first::<(_, _, u32)>(data);
+        let ((client, request, variant), fields) = header.ok_or(DecodeError::Malformed)?;
+        (self.client, self.request) = (client, request);
+        if variant == WRITE
+            && let Command::Write {
+                role,
+                epoch,
+                key,
+                value,
+            } = &mut self.command
+            && let Some(((new_role, new_epoch, new_key, new_value), [])) =
+                codec::borrow_first::<(&[u8], _, &str, &[u8])>(fields)
+        {
+            if new_role != role.as_str().as_bytes() {
+                (*role, _) = codec::borrow_first(fields).ok_or(DecodeError::Malformed)?;
+            }
+            key.clear();
+            key.push_str(new_key);
+            (*epoch, *value) = (new_epoch, data.tail(new_value.len()));
+        } else if variant == WRITE
+            && let Some(((role, epoch, key, value), [])) =
+                codec::borrow_first::<(_, _, &str, &[u8])>(fields)
+        {
+            self.command = Command::Write {
+                role,
+                epoch,
+                key: key.into(),
+                value: data.tail(value.len()),
+            };
+        } else if variant == MACHINE
+            && let Some(((machine, guard, APPLY, bytes), [])) =
+                codec::borrow_first::<(_, _, u32, &[u8])>(fields)
+        {
+            self.command = Command::Machine(MachineCommand {
+                machine,
+                guard,
+                order: Order::Apply(data.tail(bytes.len())),
+            });
+        } else {
+            *self = codec::decode(data)?;
+        }
+        Ok(())
     }
 }
 
@@ -211,33 +250,18 @@ impl Command {
     /// # Errors
     /// [`Refused::OutOfBounds`], as applying it would find.
     pub fn check(&self) -> Result<(), Refused> {
-        match self {
-            Command::Write {
-                role: _,
-                epoch: _,
-                key,
-                value,
-            } => {
-                let fits = !key.is_empty() && key.len() <= KEY_MAX && value.len() <= VALUE_MAX;
-                if fits {
-                    Ok(())
-                } else {
-                    Err(Refused::OutOfBounds)
-                }
-            }
+        let fits = match self {
+            Command::Write { key, value, .. } => is_register(key, value),
             Command::ChangeVoters(change) | Command::ForceVoters(change) => {
                 let fits = change.add.len() <= VOTERS_MAX && change.remove.len() <= VOTERS_MAX;
-                match fits && change.add.is_disjoint(&change.remove) {
-                    true => Ok(()),
-                    false => Err(Refused::OutOfBounds),
-                }
+                fits && change.add.is_disjoint(&change.remove)
             }
-            Command::Machine(command) => match command.len() <= MACHINE_COMMAND_MAX {
-                true => Ok(()),
-                false => Err(Refused::OutOfBounds),
+            Command::Machine(command) => match &command.order {
+                Order::Apply(data) => data.len() <= MACHINE_COMMAND_MAX,
+                Order::Check { .. } => true,
             },
-            Command::Transactions(command) => command.check(),
-            Command::Sessions(command) => command.check(),
+            Command::Transactions(command) => return command.check(),
+            Command::Sessions(command) => return command.check(),
             Command::GrantRole { .. }
             | Command::ReleaseRole { .. }
             | Command::Barrier
@@ -247,9 +271,15 @@ impl Command {
             | Command::Placement(_)
             | Command::RaiseLevel { .. }
             | Command::SetStrategy(_)
-            | Command::Recover { .. } => Ok(()),
-        }
+            | Command::Recover { .. } => true,
+        };
+        fits.then_some(()).ok_or(Refused::OutOfBounds)
     }
+}
+
+/// Whether a key and a value are within the bounds of a register.
+pub(super) fn is_register(key: &str, value: &[u8]) -> bool {
+    (1..=KEY_MAX).contains(&key.len()) && value.len() <= VALUE_MAX
 }
 
 /// The outcome of a command, equal on every node.
@@ -357,39 +387,27 @@ pub enum Refused {
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refused::StaleEpoch {
-                current,
-                holder: Some(holder),
-            } => {
-                write!(f, "stale epoch: {holder} holds the role under {current}")
-            }
-            Refused::StaleEpoch {
-                current,
-                holder: None,
-            } => {
-                write!(f, "stale epoch: the role is at {current} and has no holder")
-            }
+            Refused::StaleEpoch { current, holder } => match holder {
+                Some(holder) => write!(f, "stale epoch: {holder} holds the role under {current}"),
+                None => write!(f, "stale epoch: the role is at {current} and has no holder"),
+            },
             Refused::UnknownRole => f.write_str("the role was never granted"),
-            Refused::OutOfBounds => {
-                write!(
-                    f,
-                    "keys have 1 to {KEY_MAX} bytes, values at most {VALUE_MAX}, commands of a \
-                     state machine at most {MACHINE_COMMAND_MAX}; a change of the voters adds and \
-                     removes at most {VOTERS_MAX} nodes, none of them both"
-                )
-            }
+            Refused::OutOfBounds => write!(
+                f,
+                "keys have 1 to {KEY_MAX} bytes, values at most {VALUE_MAX}, commands of a \
+                 state machine at most {MACHINE_COMMAND_MAX}; a change of the voters adds and \
+                 removes at most {VOTERS_MAX} nodes, none of them both"
+            ),
             Refused::Full => f.write_str("the control state is full"),
             Refused::Voters(why) => write!(f, "the voters are not changed: {why}"),
             Refused::RemovesVoter => f.write_str(
                 "the node votes, and `voter_management.target` is 0: first take its vote with \
                  ChangeVoters",
             ),
-            Refused::AddsRemoved { node } => {
-                write!(
-                    f,
-                    "{node} is removed from the cluster and cannot vote: add it first"
-                )
-            }
+            Refused::AddsRemoved { node } => write!(
+                f,
+                "{node} is removed from the cluster and cannot vote: add it first"
+            ),
             Refused::Backlog => f.write_str("too much waits to be committed"),
             Refused::Level(why) => write!(f, "the feature level is not raised: {why}"),
             Refused::NeedsVoter { leader } => write!(
@@ -508,6 +526,10 @@ mod tests {
             for bytes in all {
                 let read = Envelope::of_entry(&Payload::copy_from(&bytes));
                 assert_eq!(read, codec::decode(&bytes), "{bytes:?}");
+                let mut last = Envelope::BLANK;
+                last.command = write("primary", 3, "other", b"earlier");
+                let in_place = last.read_entry(&Payload::copy_from(&bytes));
+                assert_eq!(in_place.map(|()| last), read, "{bytes:?}");
             }
         }
     }

@@ -9,8 +9,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::command::{Effect, Outcome, Refused};
-use super::state::State;
 use crate::id::{Epoch, LogIndex, MachineName, RoleName};
 use crate::payload::Payload;
 
@@ -22,7 +20,7 @@ pub const MACHINE_COMMAND_MAX: usize = 1 << 20;
 /// A command for a state machine of the host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MachineCommand {
-    /// Which one.
+    /// The state machine.
     pub machine: MachineName,
     /// It takes effect only while this holds.
     pub guard: Option<Guard>,
@@ -45,15 +43,6 @@ pub enum Order {
     },
 }
 
-impl MachineCommand {
-    pub(super) fn len(&self) -> usize {
-        match &self.order {
-            Order::Apply(data) => data.len(),
-            Order::Check { .. } => 0,
-        }
-    }
-}
-
 /// A role is held under this epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Guard {
@@ -61,24 +50,4 @@ pub struct Guard {
     pub role: RoleName,
     /// Its epoch.
     pub epoch: Epoch,
-}
-
-impl State {
-    /// The state machines that the log holds commands for, up to here.
-    pub fn machines(&self) -> impl Iterator<Item = &MachineName> {
-        self.machines.iter()
-    }
-
-    pub(super) fn order(&mut self, command: &MachineCommand) -> Outcome {
-        if let Some(Guard { role, epoch }) = &command.guard {
-            self.check_epoch(role, *epoch)?;
-        }
-        if !self.machines.contains(&command.machine) {
-            if self.machines.len() >= MACHINES_MAX {
-                return Err(Refused::Full);
-            }
-            self.machines.insert(command.machine.clone());
-        }
-        Ok(Effect::Ordered)
-    }
 }

@@ -11,17 +11,19 @@
 //! epoch 5 by n1 and then under epoch 9 by n2. The leader appends both, the first is refused, and
 //! that refusal answers n1 alone; n2 goes on waiting until its own try is applied.
 //!
+//! A leader also makes internal proposals: the placement of roles, changes of the voters. Nobody
+//! waits for their answer. It drops them when it steps down, since the next leader makes its own.
+//!
 //! * I1: every proposal is answered exactly once: applied, or `Unknown` after its timeout.
 //! * I2: an answer tells what the log says, never that something was merely appended.
 //!
 //! Deliberately absent: reads through the log.
 
-mod applying;
 mod client_ids;
 mod command;
-mod internal_proposals;
 mod machines;
 mod message;
+mod pending;
 mod permission;
 mod placement;
 pub mod sessions;
@@ -36,6 +38,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+pub use client_ids::{may_use, outside_client};
 pub use command::{Command, Effect, Envelope, KEY_MAX, Outcome, Refused, VALUE_MAX};
 pub use machines::{Guard, MACHINE_COMMAND_MAX, MACHINES_MAX, MachineCommand, Order};
 pub use message::{Answer, Forward, Message};
@@ -60,13 +63,14 @@ use crate::seed::Random;
 use crate::settings::{ms, secs, settings};
 use crate::time::{Deadline, Time, Timer, Wake};
 use client_ids::ClientIdPool;
-pub use client_ids::{may_use, outside_client};
+use command::Key;
+use pending::{Pending, Proposal};
 
 /// Forwarded proposals a leader works on at a time; beyond that it stays silent and is asked again.
 const FORWARDED_MAX: usize = 16 * 1024;
 
-/// Questions about transactions in doubt for which there is room when others are `Busy`: those may
-/// wait for a lock that such a transaction holds.
+/// Extra room for proposals that resolve transactions in doubt. The proposals that fill the normal
+/// room may wait for a lock that such a transaction holds.
 const RECOVERY_RESERVE: usize = 64;
 
 settings! {
@@ -86,14 +90,14 @@ settings! {
     }
 }
 
-/// What the control plane is told.
+/// The inputs of the control plane.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Time has passed.
     Tick,
     /// This node wants a command in the log.
     Propose {
-        /// Under which the answer goes out.
+        /// Identifies the answer.
         ticket: Ticket,
         /// The client and request of a host that retries by itself; otherwise this machine numbers
         /// it.
@@ -106,9 +110,9 @@ pub enum Input {
     InternalProposal(Command),
     /// A message of another node.
     Received {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
-        /// What it says.
+        /// The message.
         message: Message,
     },
     /// Who leads, as far as is known.
@@ -119,7 +123,7 @@ pub enum Input {
     Refused {
         /// What was proposed.
         envelope: Arc<Envelope>,
-        /// Why not.
+        /// The reason.
         refused: Refused,
     },
     /// A snapshot of the leader takes the place of the state.
@@ -138,9 +142,9 @@ pub enum Output {
     },
     /// Send to a node; may be lost.
     Send {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
     /// Answer a proposal of this node.
@@ -161,7 +165,7 @@ pub enum Output {
     Machine {
         /// The entry.
         index: LogIndex,
-        /// Whose last request it is.
+        /// The client that proposed it.
         client: ClientId,
         /// The command.
         command: MachineCommand,
@@ -185,7 +189,7 @@ pub enum Output {
 pub enum ProposalResult {
     /// It stands in the log.
     Applied {
-        /// Where.
+        /// Its entry.
         index: LogIndex,
         /// What it did.
         outcome: Outcome,
@@ -196,11 +200,10 @@ pub enum ProposalResult {
     Busy,
 }
 
-/// One try of a request: who asks, which request, and the epoch that its command names.
-type Key = (ClientId, RequestId, Epoch);
-
-fn key_of(envelope: &Envelope) -> Key {
-    (envelope.client, envelope.request, envelope.command.epoch())
+impl From<Applied> for ProposalResult {
+    fn from(Applied { index, outcome }: Applied) -> ProposalResult {
+        ProposalResult::Applied { index, outcome }
+    }
 }
 
 /// Counters; plain numbers.
@@ -218,28 +221,6 @@ pub struct Stats {
     pub refused: u64,
 }
 
-/// A proposal of this node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Waiting {
-    /// The tickets to answer; none for an internal proposal.
-    ticket: Option<Ticket>,
-    /// Those that asked for the same meanwhile.
-    repeated: Vec<Ticket>,
-    envelope: Arc<Envelope>,
-    /// Times it was forwarded to a leader.
-    tries: u64,
-    /// When it is answered with "unknown".
-    give_up_at: Time,
-    /// This node leads, and has appended it.
-    is_appended: bool,
-}
-
-impl Waiting {
-    fn is_internal(&self) -> bool {
-        self.ticket.is_none()
-    }
-}
-
 /// The control machine of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Control {
@@ -250,8 +231,8 @@ pub struct Control {
     last_leader: Option<NodeId>,
     state: State,
     client_ids: ClientIdPool,
-    waiting: BTreeMap<Key, Waiting>,
-    /// None of them is given up before this fires.
+    pending: Pending,
+    /// No proposal times out before this fires.
     give_up_timer: Timer,
     forward_timer: Timer,
     /// What else this leader has appended and not yet applied, and who proposed it.
@@ -271,7 +252,7 @@ impl Control {
             last_leader: None,
             state,
             client_ids: ClientIdPool::new(me, random.word()),
-            waiting: BTreeMap::new(),
+            pending: Pending::default(),
             give_up_timer: Timer::stopped(),
             forward_timer: Timer::stopped(),
             forwarded: BTreeMap::new(),
@@ -288,31 +269,65 @@ impl Control {
                 request,
                 command,
             } => {
-                self.on_propose(now, ticket, request, command, out);
-            }
-            Input::InternalProposal(command) => self.on_internal_proposal(now, command, out),
-            Input::Received {
-                from,
-                message: Message::Forward(forward),
-            } => {
-                self.on_forward(from, forward, out);
-            }
-            Input::Received {
-                from,
-                message: Message::Answer(answer),
-            } => {
-                if self.last_leader == Some(from) {
-                    let key = (answer.client, answer.request, answer.epoch);
-                    self.on_leader_answer(key, answer.index, answer.outcome, out);
+                if let Some(result) = self.on_propose(now, ticket, request, command, out) {
+                    out.push(Output::Reply { ticket, result });
                 }
             }
+            Input::InternalProposal(command) => self.on_internal_proposal(now, command, out),
+            Input::Received { from, message } => match message {
+                Message::Forward(forward) => self.on_forward(from, forward.envelope, out),
+                Message::Answer(answer) if self.last_leader == Some(from) => {
+                    let key = (answer.client, answer.request, answer.epoch);
+                    let (index, outcome) = (answer.index, answer.outcome);
+                    self.on_leader_answer(key, Applied { index, outcome }, out);
+                }
+                Message::Answer(_) => {}
+            },
             Input::NotAppended(envelope) => {
-                self.forwarded.remove(&key_of(&envelope));
-                self.on_not_appended(key_of(&envelope));
+                self.forwarded.remove(&envelope.key());
+                self.on_not_appended(envelope.key());
             }
-            Input::Refused { envelope, refused } => self.on_refused(&envelope, refused, out),
+            Input::Refused { envelope, refused } => {
+                self.on_not_appended(envelope.key());
+                let (index, outcome) = (LogIndex(0), Err(refused));
+                self.answer(envelope.key(), Applied { index, outcome }, out);
+            }
             Input::Leader(leader) => self.on_leader(now, leader, out),
             Input::Restored(state) => self.on_restored(*state, out),
+        }
+    }
+
+    /// Applies the next committed entry; `None` for one without a command. This is no [`Input`]:
+    /// the entry stays where it is.
+    pub fn apply(&mut self, entry: LogIndex, envelope: Option<&Envelope>, out: &mut Vec<Output>) {
+        let Some(envelope) = envelope else {
+            return self.state.skip(entry);
+        };
+        let ended = self.state.transactions().ended_by(&envelope.command);
+        let mut applied = self.state.apply(entry, envelope);
+        self.stats.applied += 1;
+        match &applied.outcome {
+            // A repeated request has the index of its first entry, where it took effect.
+            Ok(effect) if applied.index == entry => self.report(entry, envelope, effect, out),
+            Ok(_) => {}
+            Err(_) => self.stats.refused += 1,
+        }
+        if let Some(process) = ended.filter(|_| applied.outcome.is_ok()) {
+            let epoch = self.state.epoch_of(applied.index);
+            out.push(Output::Coordinators([(process, epoch)].into()));
+        }
+        if self.pending.len() == 0 && self.forwarded.is_empty() {
+            // Nobody waits here, as usual on a follower.
+            return;
+        }
+        let key = envelope.key();
+        self.answer_proposer(key, &applied, out);
+        if let Some(own) = self.pending.remove(key) {
+            // Another node may have used the number of this proposal for something else.
+            if !core::ptr::eq(&*own.envelope, envelope) && *own.envelope != *envelope {
+                applied.outcome = Err(Refused::Superseded);
+            }
+            self.reply(&own, &applied.into(), out);
         }
     }
 
@@ -338,28 +353,24 @@ impl Control {
 
     fn on_tick(&mut self, now: Time, out: &mut Vec<Output>) {
         if self.give_up_timer.fire(now) {
-            self.give_up_late(now, out);
+            for key in self.pending.keys(|it| it.give_up_at <= now) {
+                // Its entry may still commit: a repetition must not be appended again.
+                if self.is_appended(key) {
+                    self.forwarded.insert(key, self.me);
+                }
+                self.stats.unknown += 1;
+                self.end(key, ProposalResult::Unknown, out);
+            }
+            if let Some(next) = self.pending.iter_mut().map(|it| it.give_up_at).min() {
+                self.give_up_timer.set(next);
+            }
         }
         if self.forward_timer.fire(now) {
             self.forward_all(now, out);
         }
     }
 
-    fn give_up_late(&mut self, now: Time, out: &mut Vec<Output>) {
-        let late = self.waiting.iter().filter(|(_, it)| it.give_up_at <= now);
-        for key in late.map(|(key, _)| *key).collect::<Vec<Key>>() {
-            // Its entry may still commit: a repetition must not be appended again.
-            if self.is_appended(key) {
-                self.forwarded.insert(key, self.me);
-            }
-            self.stats.unknown += 1;
-            self.end(key, ProposalResult::Unknown, out);
-        }
-        if let Some(next) = self.waiting.values().map(|it| it.give_up_at).min() {
-            self.give_up_timer.set(next);
-        }
-    }
-
+    /// Returns the result if the proposal ends at once.
     fn on_propose(
         &mut self,
         now: Time,
@@ -367,28 +378,44 @@ impl Control {
         request: Option<(ClientId, RequestId)>,
         command: Command,
         out: &mut Vec<Output>,
-    ) {
+    ) -> Option<ProposalResult> {
         self.stats.proposed += 1;
-        let epoch = command.epoch();
-        let key = request.map(|(client, request)| (client, request, epoch));
-        let remembered = request.and_then(|it| self.state.remembered(it, &command));
-        if let Some((index, outcome)) = remembered {
-            let result = ProposalResult::Applied { index, outcome };
-            return out.push(Output::Reply { ticket, result });
-        }
-        let repeated = key.and_then(|key| self.waiting.get_mut(&key));
-        if let Some(waiting) = repeated {
-            if waiting.repeated.len() + 1 < self.config.proposals_max {
-                waiting.repeated.push(ticket);
-            } else {
-                out.push(Output::Reply {
-                    ticket,
-                    result: ProposalResult::Busy,
-                });
+        let mut limit = self.config.proposals_max;
+        if let Some((client, request)) = request {
+            let key = (client, request, command.epoch());
+            if let Some(applied) = self.state.remembered(key, &command) {
+                return Some(applied.into());
             }
-            return;
+            if let Some(first) = self.pending.get_mut(key) {
+                if first.repeated.len() + 1 >= limit {
+                    return Some(ProposalResult::Busy);
+                }
+                first.repeated.push(ticket);
+                return None;
+            }
         }
-        self.propose(now, Some(ticket), request, command, out);
+        if let Command::Transactions(TransactionCommand::Resolve { .. }) = command {
+            limit += RECOVERY_RESERVE;
+        }
+        if self.pending.len() < limit
+            && let Some(request) = request.or_else(|| self.client_ids.take())
+        {
+            self.propose(now, Some(ticket), Envelope::shared(request, command), out);
+            return None;
+        }
+        Some(ProposalResult::Busy)
+    }
+
+    /// Ignores an internal proposal that is pending already. `proposals_max` does not count here:
+    /// many callers must not delay the placement of roles.
+    fn on_internal_proposal(&mut self, now: Time, command: Command, out: &mut Vec<Output>) {
+        let is_same = |it: &mut Proposal| it.ticket.is_none() && it.envelope.command == command;
+        if self.leader == Some(self.me) && !self.pending.iter_mut().any(is_same) {
+            self.stats.proposed += 1;
+            if let Some(request) = self.client_ids.take() {
+                self.propose(now, None, Envelope::shared(request, command), out);
+            }
+        }
     }
 
     /// Stores a proposal and forwards it.
@@ -396,38 +423,15 @@ impl Control {
         &mut self,
         now: Time,
         ticket: Option<Ticket>,
-        request: Option<(ClientId, RequestId)>,
-        command: Command,
+        envelope: Arc<Envelope>,
         out: &mut Vec<Output>,
     ) {
-        let is_recovery = matches!(
-            command,
-            Command::Transactions(TransactionCommand::Resolve { .. })
-        );
-        let reserve = if is_recovery { RECOVERY_RESERVE } else { 0 };
-        // A crowd of callers must not delay the placement of roles.
-        let is_internal = ticket.is_none();
-        let room = is_internal || self.waiting.len() < self.config.proposals_max + reserve;
-        let request = room.then(|| request.or_else(|| self.client_ids.take()));
-        let Some((client, request)) = request.flatten() else {
-            let busy = |ticket| Output::Reply {
-                ticket,
-                result: ProposalResult::Busy,
-            };
-            return out.extend(ticket.map(busy));
-        };
-        let envelope = Arc::new(Envelope {
-            client,
-            request,
-            command,
-        });
-        let key = key_of(&envelope);
-        let give_up_at = now + self.config.proposal_timeout;
-        if self.waiting.is_empty() {
+        let (key, give_up_at) = (envelope.key(), now + self.config.proposal_timeout);
+        if self.pending.len() == 0 {
             self.forward_timer.set(now + self.config.forward_interval);
             self.give_up_timer.set(give_up_at);
         }
-        let mut waiting = Waiting {
+        let mut proposal = Proposal {
             ticket,
             repeated: Vec::new(),
             envelope,
@@ -435,60 +439,73 @@ impl Control {
             give_up_at,
             is_appended: false,
         };
-        self.forward(key, &mut waiting, out);
-        self.waiting.insert(key, waiting);
+        self.forward(key, &mut proposal, out);
+        self.pending.insert(key, proposal);
+    }
+
+    /// Repeats every unanswered proposal to the leader.
+    fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
+        let mut pending = core::mem::take(&mut self.pending);
+        for key in pending.keys(|_| true) {
+            if let Some(proposal) = pending.get_mut(key) {
+                self.forward(key, proposal, out);
+                self.forward_timer.set(now + self.config.forward_interval);
+            }
+        }
+        self.pending = pending;
+    }
+
+    /// A leader does not repeat to itself what it has appended: its entries commit, or it stops
+    /// leading and the next leader is asked.
+    fn forward(&mut self, key: Key, proposal: &mut Proposal, out: &mut Vec<Output>) {
+        let Some(to) = self.leader else { return };
+        self.stats.forwarded_count += 1;
+        proposal.tries += 1;
+        let (envelope, proposer) = (proposal.envelope.clone(), self.me);
+        if to != self.me {
+            let message = Message::Forward(Forward { envelope });
+            out.push(Output::Send { to, message });
+        } else if !proposal.is_appended && !self.forwarded.contains_key(&key) {
+            proposal.is_appended = true;
+            out.push(Output::Append { envelope, proposer });
+        }
     }
 
     /// Only a leader appends; any other node ignores the proposal, and its proposer repeats it.
     /// What is done already need not be appended again, and a change of the voters must not be: it
     /// would take effect before the dedup table is asked.
-    fn on_forward(&mut self, from: NodeId, forward: Forward, out: &mut Vec<Output>) {
+    fn on_forward(&mut self, proposer: NodeId, envelope: Arc<Envelope>, out: &mut Vec<Output>) {
         if self.leader != Some(self.me) {
             return;
         }
-        let key = key_of(&forward.envelope);
-        let request = (key.0, key.1);
-        let repeated = self.state.repeated(request, &forward.envelope.command);
-        if let Some((index, outcome)) = repeated {
-            self.forwarded.insert(key, from);
-            return self.answer(key, index, outcome, out);
+        let key = envelope.key();
+        if let Some(applied) = self.state.repeated(&envelope) {
+            self.forwarded.insert(key, proposer);
+            return self.answer(key, applied, out);
         }
         // A repetition while the first is still in flight must not be appended again. The answer
         // goes to the first node alone: another one may have asked for something else.
         if self.forwarded.len() < FORWARDED_MAX && !self.is_appended(key) {
-            self.forwarded.insert(key, from);
+            self.forwarded.insert(key, proposer);
             if mutant!(AnswersWhenAppended) {
-                out.push(self.premature_answer(from, key));
+                let outcome = Ok(Effect::Written { version: 1 });
+                let index = self.state.applied().next();
+                out.push(send_answer(proposer, key, Applied { index, outcome }));
             }
-            let (envelope, proposer) = (forward.envelope, from);
             out.push(Output::Append { envelope, proposer });
         }
     }
 
     /// Whether this leader has appended a proposal, and not yet applied it.
-    fn is_appended(&self, key: Key) -> bool {
-        self.forwarded.contains_key(&key) || self.waiting.get(&key).is_some_and(|it| it.is_appended)
+    fn is_appended(&mut self, key: Key) -> bool {
+        let own = self.pending.get_mut(key);
+        own.is_some_and(|it| it.is_appended) || self.forwarded.contains_key(&key)
     }
 
     fn on_not_appended(&mut self, key: Key) {
-        if let Some(waiting) = self.waiting.get_mut(&key) {
-            waiting.is_appended = false;
+        if let Some(proposal) = self.pending.get_mut(key) {
+            proposal.is_appended = false;
         }
-    }
-
-    /// The wrong answer of the mutant `answers-when-appended`.
-    fn premature_answer(&self, to: NodeId, (client, request, epoch): Key) -> Output {
-        let index = self.state.applied().next();
-        let outcome = Ok(Effect::Written { version: 1 });
-        let answer = Answer {
-            client,
-            request,
-            epoch,
-            index,
-            outcome,
-        };
-        let message = Message::Answer(answer);
-        Output::Send { to, message }
     }
 
     fn on_leader(&mut self, now: Time, leader: Option<NodeId>, out: &mut Vec<Output>) {
@@ -498,70 +515,158 @@ impl Control {
         self.leader = leader;
         self.last_leader = leader.or(self.last_leader);
         self.forwarded.clear();
-        for waiting in self.waiting.values_mut() {
-            waiting.is_appended = false;
+        for proposal in self.pending.iter_mut() {
+            proposal.is_appended = false;
         }
-        self.drop_internal_proposals(leader, out);
+        if leader != Some(self.me) {
+            for internal in self.pending.keys(|it| it.ticket.is_none()) {
+                self.end(internal, ProposalResult::Unknown, out);
+            }
+        }
         if leader.is_some() {
             self.forward_all(now, out);
         }
     }
 
-    fn end(&mut self, key: Key, result: ProposalResult, out: &mut Vec<Output>) {
-        if let Some(waiting) = self.waiting.remove(&key) {
-            self.reply(waiting, result, out);
+    /// Reports what a command has changed.
+    fn report(&self, index: LogIndex, envelope: &Envelope, effect: &Effect, out: &mut Vec<Output>) {
+        let (state, epoch) = (&self.state, self.state.epoch_of(index));
+        match (effect, &envelope.command) {
+            (
+                _,
+                Command::GrantRole { role, .. }
+                | Command::ReleaseRole { role, .. }
+                | Command::Placement(PlacementCommand::ExpireRole { role, .. }),
+            ) => {
+                let role = role.clone();
+                let held = state.role(&role);
+                out.extend(held.map(|state| Output::RoleChanged { role, state }));
+            }
+            (Effect::Ordered, Command::Machine(command)) => out.push(Output::Machine {
+                index,
+                client: envelope.client,
+                command: command.clone(),
+            }),
+            (Effect::PlacementChanged, _) => out.push(Output::PlacementChanged),
+            (Effect::Removed { .. } | Effect::Admitted, _) => out.push(Output::RemovedChanged),
+            (Effect::LevelRaised, _) => out.push(Output::LevelRaised(state.level())),
+            (Effect::StrategySet, _) => out.extend(state.strategy().map(Output::StrategySet)),
+            (Effect::Sessions(_), _) => {
+                out.push(Output::BucketsChanged(state.buckets().changed_at(epoch)));
+            }
+            (_, Command::Transactions(TransactionCommand::Open { coordinator })) => {
+                out.push(Output::Coordinators([(*coordinator, epoch)].into()));
+            }
+            _ => {}
         }
     }
 
-    /// Answers the tickets of a proposal that waits no longer.
-    fn reply(&mut self, waiting: Waiting, result: ProposalResult, out: &mut Vec<Output>) {
-        self.client_ids.give_back(waiting.envelope.client);
-        if self.waiting.is_empty() {
+    /// The entries up to the snapshot were not applied here one by one: roles may have moved, and
+    /// own proposals may have taken effect.
+    fn on_restored(&mut self, state: State, out: &mut Vec<Output>) {
+        let before = core::mem::replace(&mut self.state, state);
+        for (role, state) in self.state.roles() {
+            if before.role(role) != Some(*state) {
+                let (role, state) = (role.clone(), *state);
+                out.push(Output::RoleChanged { role, state });
+            }
+        }
+        if before.removed() != self.state.removed() {
+            out.push(Output::RemovedChanged);
+        }
+        if before.placement() != self.state.placement() {
+            out.push(Output::PlacementChanged);
+        }
+        if before.level() != self.state.level() {
+            out.push(Output::LevelRaised(self.state.level()));
+        }
+        if before.strategy() != self.state.strategy() {
+            out.extend(self.state.strategy().map(Output::StrategySet));
+        }
+        if before.buckets() != self.state.buckets() {
+            let all = self.state.buckets().all().iter();
+            let all = all.map(|(number, bucket)| (*number, *bucket)).collect();
+            out.push(Output::BucketsChanged(all));
+        }
+        if before.transactions() != self.state.transactions() {
+            let all = self.state.transactions().coordinators().collect();
+            out.push(Output::Coordinators(all));
+        }
+        for key in self.pending.keys(|_| true) {
+            if let Some(own) = self.pending.get_mut(key)
+                && let Some(applied) = self.state.remembered(key, &own.envelope.command)
+            {
+                self.end(key, applied.into(), out);
+            }
+        }
+    }
+
+    /// Answers all waiting proposers, here and on other nodes.
+    fn answer(&mut self, key: Key, applied: Applied, out: &mut Vec<Output>) {
+        self.answer_proposer(key, &applied, out);
+        self.on_leader_answer(key, applied, out);
+    }
+
+    /// Answers the node that forwarded a proposal, if one did.
+    fn answer_proposer(&mut self, key: Key, applied: &Applied, out: &mut Vec<Output>) {
+        if let Some(to) = self.forwarded.remove(&key).filter(|to| *to != self.me) {
+            out.push(send_answer(to, key, applied.clone()));
+        }
+    }
+
+    /// The leader's answer to an own proposal. A rejection is certain only if the proposal was
+    /// forwarded once: otherwise another leader may have appended it. In that case the node waits
+    /// until there is room, and gives up what this leader will never append.
+    fn on_leader_answer(&mut self, key: Key, applied: Applied, out: &mut Vec<Output>) {
+        let is_certain = self.pending.get_mut(key).is_some_and(|it| it.tries == 1);
+        let result = match applied.outcome {
+            Err(Refused::Backlog) if !is_certain => return,
+            Err(Refused::Backlog) => ProposalResult::Busy,
+            Err(
+                Refused::NeedsVoter { .. }
+                | Refused::Level(_)
+                | Refused::AddsRemoved { .. }
+                | Refused::RemovesVoter,
+            ) if !is_certain && applied.index == LogIndex(0) => ProposalResult::Unknown,
+            Ok(_) | Err(_) => applied.into(),
+        };
+        self.end(key, result, out);
+    }
+
+    fn end(&mut self, key: Key, result: ProposalResult, out: &mut Vec<Output>) {
+        if let Some(proposal) = self.pending.remove(key) {
+            self.reply(&proposal, &result, out);
+        }
+    }
+
+    /// Answers the tickets of a proposal that has left `pending`.
+    fn reply(&mut self, proposal: &Proposal, result: &ProposalResult, out: &mut Vec<Output>) {
+        self.client_ids.give_back(proposal.envelope.client);
+        if self.pending.len() == 0 {
             self.forward_timer.stop();
             self.give_up_timer.stop();
         }
-        if result == ProposalResult::Unknown && mutant!(GivesUpSilently) {
+        if mutant!(GivesUpSilently) && *result == ProposalResult::Unknown {
             return;
         }
-        let again = waiting.ticket.filter(|_| mutant!(AnswersTwice));
-        let tickets = waiting.ticket.into_iter().chain(again);
-        for ticket in tickets.chain(waiting.repeated) {
+        let again = proposal.ticket.iter().filter(|_| mutant!(AnswersTwice));
+        let tickets = proposal.ticket.iter().chain(again);
+        for &ticket in tickets.chain(&proposal.repeated) {
             let result = result.clone();
             out.push(Output::Reply { ticket, result });
         }
     }
+}
 
-    /// Repeats every unanswered proposal to the leader.
-    fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
-        let mut all = core::mem::take(&mut self.waiting);
-        for (key, waiting) in &mut all {
-            self.forward(*key, waiting, out);
-        }
-        self.waiting = all;
-        if !self.waiting.is_empty() {
-            self.forward_timer.set(now + self.config.forward_interval);
-        }
-    }
-
-    /// A leader does not repeat to itself what it has appended: its entries commit, or it stops
-    /// leading and the next leader is asked.
-    fn forward(&mut self, key: Key, waiting: &mut Waiting, out: &mut Vec<Output>) {
-        let Some(leader) = self.leader else { return };
-        self.stats.forwarded_count += 1;
-        waiting.tries += 1;
-        let envelope = waiting.envelope.clone();
-        if leader != self.me {
-            let message = Message::Forward(Forward { envelope });
-            out.push(Output::Send {
-                to: leader,
-                message,
-            });
-        } else if !waiting.is_appended && !self.forwarded.contains_key(&key) {
-            waiting.is_appended = true;
-            let proposer = self.me;
-            out.push(Output::Append { envelope, proposer });
-        }
-    }
+fn send_answer(to: NodeId, (client, request, epoch): Key, applied: Applied) -> Output {
+    let message = Message::Answer(Answer {
+        client,
+        request,
+        epoch,
+        index: applied.index,
+        outcome: applied.outcome,
+    });
+    Output::Send { to, message }
 }
 
 #[cfg(test)]
@@ -570,10 +675,10 @@ mod tests {
     use crate::id::Peer;
     use crate::seed::{Seed, Stream};
 
-    pub(super) const ME: NodeId = NodeId(1);
-    pub(super) const OTHER: NodeId = NodeId(2);
+    const ME: NodeId = NodeId(1);
+    const OTHER: NodeId = NodeId(2);
 
-    pub(super) fn control() -> Control {
+    fn control() -> Control {
         let config = Config {
             forward_interval: Duration::from_millis(100),
             proposal_timeout: Duration::from_secs(1),
@@ -584,7 +689,7 @@ mod tests {
         Control::new(config, ME, State::default(), random)
     }
 
-    pub(super) fn step(control: &mut Control, millis: u64, input: Input) -> Vec<Output> {
+    fn step(control: &mut Control, millis: u64, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
         control.step(Time::from_millis(millis), input, &mut out);
         out
@@ -625,7 +730,7 @@ mod tests {
         out
     }
 
-    pub(super) fn append(envelope: Envelope, proposer: NodeId) -> Output {
+    fn append(envelope: Envelope, proposer: NodeId) -> Output {
         let envelope = Arc::new(envelope);
         Output::Append { envelope, proposer }
     }
@@ -998,5 +1103,135 @@ mod tests {
             commit(&mut control, 2, &envelope),
             [Output::RoleChanged { role, state }]
         );
+    }
+
+    #[test]
+    fn restored_state_reports_roles_and_answers_applied_proposals() {
+        let config = Config {
+            forward_interval: Duration::from_millis(250),
+            proposal_timeout: Duration::from_secs(10),
+            proposals_max: 2,
+            ..Config::LAN
+        };
+        let random = Seed::from_number(1).stream(Stream::Control);
+        let mut control = Control::new(config, NodeId(1), State::default(), random);
+        let mut step = |input| {
+            let mut out = Vec::new();
+            control.step(Time::ZERO, input, &mut out);
+            out
+        };
+        let key = |client| (ClientId(client), RequestId(1));
+        for client in [7, 8] {
+            step(Input::Propose {
+                ticket: Ticket(client),
+                request: Some(key(client)),
+                command: Command::Barrier,
+            });
+        }
+        let mut state = State::default();
+        let role = RoleName::new("primary").unwrap();
+        let holder = Peer {
+            node: NodeId(2),
+            boot: 1,
+        };
+        let grant = Command::GrantRole {
+            role: role.clone(),
+            holder,
+            expected: Epoch(0),
+        };
+        for (index, client, command) in [(1, 9, grant), (2, 7, Command::Barrier)] {
+            let (client, request) = key(client);
+            let envelope = Envelope {
+                client,
+                request,
+                command,
+            };
+            state.apply(LogIndex(index), &envelope);
+        }
+        let granted = RoleState {
+            epoch: Epoch(1),
+            holder: Some(holder),
+        };
+        let told = Output::RoleChanged {
+            role,
+            state: granted,
+        };
+        let outcome = Ok(Effect::Passed);
+        let result = ProposalResult::Applied {
+            index: LogIndex(2),
+            outcome,
+        };
+        let answered = Output::Reply {
+            ticket: Ticket(7),
+            result,
+        };
+        assert_eq!(
+            step(Input::Restored(state.clone().into())),
+            [told, answered]
+        );
+        assert_eq!(step(Input::Restored(state.into())), [], "nothing new");
+    }
+
+    fn propose_internally(control: &mut Control, millis: u64) -> Vec<Envelope> {
+        let out = step(control, millis, Input::InternalProposal(Command::Barrier));
+        let appended = out.into_iter().filter_map(|output| match output {
+            Output::Append { envelope, .. } => Some(Envelope::clone(&envelope)),
+            Output::Send { .. }
+            | Output::Reply { .. }
+            | Output::RoleChanged { .. }
+            | Output::Machine { .. }
+            | Output::RemovedChanged
+            | Output::PlacementChanged
+            | Output::LevelRaised(_)
+            | Output::StrategySet(_)
+            | Output::BucketsChanged(_)
+            | Output::Coordinators(_) => None,
+        });
+        appended.collect()
+    }
+
+    #[test]
+    fn internal_proposals_are_dropped_when_the_leader_steps_down() {
+        let mut control = control();
+        assert_eq!(propose_internally(&mut control, 0), [], "it does not lead");
+        step(&mut control, 1, Input::Leader(Some(ME)));
+        let given = propose_internally(&mut control, 2);
+        assert_eq!(given.len(), 1);
+        assert_eq!(propose_internally(&mut control, 3), [], "it waits already");
+        let out = step(&mut control, 4, Input::Leader(Some(OTHER)));
+        assert_eq!(out, [], "not handed over, and nobody is answered");
+        assert_eq!(control.deadline(), None);
+        step(&mut control, 5, Input::Leader(Some(ME)));
+        let again = propose_internally(&mut control, 6);
+        assert_ne!(again, given, "another one");
+    }
+
+    #[test]
+    fn internal_proposal_is_appended_though_as_many_others_wait_as_may() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        for ticket in 1..=3 {
+            let (ticket, command) = (Ticket(ticket), Command::Barrier);
+            let request = None;
+            let input = Input::Propose {
+                ticket,
+                request,
+                command,
+            };
+            step(&mut control, 1, input);
+        }
+        assert_eq!(control.pending.len(), control.config.proposals_max);
+        assert_eq!(propose_internally(&mut control, 2).len(), 1);
+    }
+
+    #[test]
+    fn internal_proposal_is_retried_until_it_is_appended() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        let given = propose_internally(&mut control, 1).remove(0);
+        step(&mut control, 1, Input::NotAppended(given.clone().into()));
+        assert_eq!(propose_internally(&mut control, 50), []);
+        let out = step(&mut control, 101, Input::Tick);
+        assert_eq!(out, [append(given, ME)]);
     }
 }

@@ -80,9 +80,9 @@ pub enum PlacementCommand {
         /// Compare-and-set guard.
         expected: Epoch,
     },
-    /// Move no role and no vote for so long.
+    /// Move no role and no vote for a while.
     Pause {
-        /// How long.
+        /// The length of the pause.
         lasts: Duration,
     },
     /// End a pause.
@@ -92,12 +92,12 @@ pub enum PlacementCommand {
     },
     /// Take leadership and roles from a boot of a node, and give it none.
     Drain {
-        /// Which boot.
+        /// The boot.
         peer: Peer,
     },
     /// It may lead and hold roles again.
     EndDrain {
-        /// Which boot.
+        /// The boot.
         peer: Peer,
     },
     /// Restart these boots one after the other.
@@ -106,14 +106,14 @@ pub enum PlacementCommand {
     RestartNode {
         /// The entry that began the plan.
         plan: LogIndex,
-        /// Which boot.
+        /// The boot.
         peer: Peer,
     },
     /// The plan is over.
     EndRestart {
         /// The entry that began it.
         plan: LogIndex,
-        /// Why.
+        /// How it ended.
         end: RestartEnd,
     },
 }
@@ -136,7 +136,7 @@ pub struct RestartPlan {
     pub id: LogIndex,
     /// What it is to do; `nodes` holds those whose turn has not come.
     pub order: RestartOrder,
-    /// Whose turn it is.
+    /// The boot that restarts now.
     pub current: Option<Peer>,
     /// How many are restarted, and back and well.
     pub done: u32,
@@ -160,7 +160,7 @@ pub enum RestartEnd {
     },
     /// A node did not come back, or was not well.
     NotBack {
-        /// Which.
+        /// The node.
         node: NodeId,
     },
     /// Somebody asked for it.
@@ -236,14 +236,16 @@ impl PlacementState {
         command: &PlacementCommand,
     ) -> Result<(), Refused> {
         match command {
-            PlacementCommand::CreateRole(spec) => self.create_role(spec)?,
-            PlacementCommand::ExpireRole { role, expected: _ } => {
-                self.expired.insert(role.clone());
+            PlacementCommand::CreateRole(spec) => {
+                match self.roles.iter().position(|it| it.name == spec.name) {
+                    Some(known) => self.roles[known] = spec.clone(),
+                    None if self.roles.len() >= CREATED_ROLES_MAX => return Err(Refused::Full),
+                    None => self.roles.push(spec.clone()),
+                }
             }
+            PlacementCommand::ExpireRole { role, .. } => _ = self.expired.insert(role.clone()),
             PlacementCommand::Pause { lasts } => self.pause = Some((index, *lasts)),
-            PlacementCommand::Resume { pause } => {
-                self.pause.take_if(|(at, _)| at == pause);
-            }
+            PlacementCommand::Resume { pause } => _ = self.pause.take_if(|(at, _)| at == pause),
             PlacementCommand::Drain { peer } => {
                 let is_new = !self.draining.contains_key(&peer.node);
                 if is_new && self.draining.len() >= DRAINING_MAX {
@@ -273,15 +275,6 @@ impl PlacementState {
                 plan.current = None;
                 plan.end = Some(*end);
             }
-        }
-        Ok(())
-    }
-
-    fn create_role(&mut self, spec: &RoleSpec) -> Result<(), Refused> {
-        match self.roles.iter().position(|it| it.name == spec.name) {
-            Some(known) => self.roles[known] = spec.clone(),
-            None if self.roles.len() >= CREATED_ROLES_MAX => return Err(Refused::Full),
-            None => self.roles.push(spec.clone()),
         }
         Ok(())
     }

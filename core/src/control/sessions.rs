@@ -28,7 +28,7 @@ pub const PLACED_MAX: usize = 256;
 /// A process that holds the sessions of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Replica {
-    /// Which.
+    /// The process.
     pub peer: Peer,
     /// The entry since which it holds them without a gap.
     pub since: Epoch,
@@ -46,11 +46,15 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// What a process is in this bucket.
+    /// The replica of a process, if it is the owner or the backup.
     #[must_use]
     pub fn replica(&self, peer: Peer) -> Option<Replica> {
-        let replicas = [Some(self.owner), self.backup];
-        replicas.into_iter().flatten().find(|it| it.peer == peer)
+        self.replicas().find(|it| it.peer == peer)
+    }
+
+    /// The owner, then the backup.
+    fn replicas(&self) -> impl Iterator<Item = Replica> {
+        [self.owner].into_iter().chain(self.backup)
     }
 }
 
@@ -74,7 +78,7 @@ pub enum SessionCommand {
     Start,
     /// Place buckets, at most [`PLACED_MAX`]. Those whose epoch is another one by now stay.
     Place {
-        /// Where.
+        /// Their new owners and backups.
         buckets: Vec<Placement>,
     },
     /// The owner of these buckets, at most [`PLACED_MAX`], hands them over: it changes places with
@@ -111,7 +115,7 @@ pub enum SessionEffect {
     Started,
     /// This many buckets have changed.
     Placed {
-        /// How many.
+        /// The number of buckets.
         buckets: u16,
     },
 }
@@ -152,20 +156,14 @@ impl Buckets {
 
     fn insert(&mut self, number: u16, bucket: Bucket) {
         let before = self.placed.insert(number, bucket);
-        let parts = |it: Bucket| [Some(it.owner), it.backup].into_iter().enumerate();
-        for (part, replica) in parts(bucket) {
-            if let Some(replica) = replica {
-                self.holders.entry(replica.peer).or_default()[part] += 1;
-            }
+        for (part, replica) in bucket.replicas().enumerate() {
+            self.holders.entry(replica.peer).or_default()[part] += 1;
         }
-        for (part, replica) in before.into_iter().flat_map(parts) {
-            let Some(peer) = replica.map(|it| it.peer) else {
-                continue;
-            };
-            if let Some(held) = self.holders.get_mut(&peer) {
+        for (part, replica) in before.iter().flat_map(Bucket::replicas).enumerate() {
+            if let Some(held) = self.holders.get_mut(&replica.peer) {
                 held[part] -= 1;
                 if *held == [0, 0] {
-                    self.holders.remove(&peer);
+                    self.holders.remove(&replica.peer);
                 }
             }
         }
@@ -185,19 +183,15 @@ impl Buckets {
                 return SessionEffect::Started;
             }
             SessionCommand::Place { buckets } => {
-                let placed = buckets.iter().filter(|it| self.place(epoch, it));
-                placed.count()
+                buckets.iter().filter(|it| self.place(epoch, it)).count()
             }
             SessionCommand::HandOver { from, buckets } => {
-                let handed = buckets
-                    .iter()
-                    .filter(|it| self.hand_over(epoch, *from, **it));
-                handed.count()
+                let hand_over = |it: &&(u16, Epoch)| self.hand_over(epoch, *from, **it);
+                buckets.iter().filter(hand_over).count()
             }
         };
-        SessionEffect::Placed {
-            buckets: u16::try_from(changed).unwrap_or(u16::MAX),
-        }
+        let buckets = u16::try_from(changed).unwrap_or(u16::MAX);
+        SessionEffect::Placed { buckets }
     }
 
     fn place(&mut self, epoch: Epoch, placement: &Placement) -> bool {
@@ -219,34 +213,23 @@ impl Buckets {
     }
 
     fn hand_over(&mut self, epoch: Epoch, from: Peer, (number, expected): (u16, Epoch)) -> bool {
-        let is_own = |it: &&Bucket| it.epoch == expected && it.owner.peer == from;
-        let Some(bucket) = self.placed.get(&number).filter(is_own) else {
-            return false;
-        };
-        let Some(backup) = bucket.backup else {
-            return false;
-        };
-        let bucket = Bucket {
-            epoch,
-            owner: backup,
-            backup: Some(bucket.owner),
-        };
-        self.insert(number, bucket);
-        true
+        if let Some(mut bucket) = self.placed.get(&number).copied()
+            && (bucket.epoch, bucket.owner.peer) == (expected, from)
+            && let Some(backup) = &mut bucket.backup
+        {
+            core::mem::swap(&mut bucket.owner, backup);
+            self.insert(number, Bucket { epoch, ..bucket });
+            return true;
+        }
+        false
     }
 
-    /// Adds one of a snapshot; whether it can belong there.
+    /// Adds a bucket of a snapshot. False if it cannot belong there.
     pub(super) fn add(&mut self, number: u16, bucket: Bucket, applied: Epoch) -> bool {
-        let is_new = self
-            .placed
-            .last_key_value()
-            .is_none_or(|(last, _)| *last < number);
-        let backup = bucket.backup.map(|it| it.peer.node);
+        let is_next = self.placed.keys().next_back() < Some(&number);
+        let is_apart = bucket.backup.map(|it| it.peer.node) != Some(bucket.owner.peer.node);
         self.insert(number, bucket);
-        is_new
-            && number < BUCKETS
-            && bucket.epoch <= applied
-            && backup != Some(bucket.owner.peer.node)
+        is_next && is_apart && number < BUCKETS && bucket.epoch <= applied
     }
 }
 

@@ -4,12 +4,13 @@
 //! * I2: items that no log can lead to are rejected: out of order, or beyond a bound.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
 use super::PlacementState;
-use super::command::{KEY_MAX, VALUE_MAX};
+use super::command::is_register;
 use super::machines::MACHINES_MAX;
 use super::sessions::{Bucket, Buckets};
 use super::state::{
@@ -57,39 +58,26 @@ pub enum SnapshotItem {
 impl State {
     /// All it holds, in an order that depends on nothing else.
     pub fn items(&self) -> impl Iterator<Item = SnapshotItem> + '_ {
-        let roles = self.roles.iter();
-        let roles = roles.map(|(name, role)| SnapshotItem::Role(name.clone(), *role));
-        let registers = self.registers.iter();
-        let registers = registers.map(|(key, it)| SnapshotItem::Register(key.clone(), it.clone()));
-        let forgets = mutant!(SnapshotForgetsClients);
-        let clients = self.clients.iter().filter(move |_| !forgets);
-        let clients = clients.map(|(client, it)| SnapshotItem::Client(*client, it.clone()));
-        let removed = self.removed.iter();
-        let removed = removed.map(|(node, at)| SnapshotItem::Removed(*node, *at));
-        let level = Some(self.level).filter(|level| *level > Level::FIRST);
-        let level = level.into_iter().map(SnapshotItem::Level);
-        let machines = self.machines.iter().cloned().map(SnapshotItem::Machine);
-        let coordinators = self.transactions.coordinators.iter();
-        let coordinators =
-            coordinators.map(|(epoch, it)| SnapshotItem::Coordinator(*epoch, it.clone()));
-        let forgotten = Some(self.transactions.forgotten).filter(|it| *it > Epoch::default());
-        let forgotten = forgotten
-            .into_iter()
-            .map(SnapshotItem::ForgottenCoordinator);
-        let sessions = self.buckets.is_started.then_some(SnapshotItem::Sessions);
-        let buckets = self.buckets.placed.iter();
-        let buckets = buckets.map(|(number, it)| SnapshotItem::Bucket(*number, *it));
-        let services = forgotten.chain(coordinators);
-        let services = services.chain(sessions).chain(buckets);
-        let rest = registers.chain(clients).chain(removed).chain(machines);
-        let strategy = self.strategy.into_iter().map(SnapshotItem::Strategy);
-        let placement = Some(&self.placement).filter(|it| ***it != PlacementState::default());
-        let placement = placement.into_iter().cloned().map(SnapshotItem::Placement);
-        let rest = rest.chain(strategy).chain(placement);
-        let rest = rest.chain(services);
+        let level = (self.level > Level::FIRST).then_some(SnapshotItem::Level(self.level));
         let generation = Some(self.generation).filter(|it| *it > Generation::default());
-        let generation = generation.into_iter().map(SnapshotItem::Generation);
-        level.chain(generation).chain(roles).chain(rest)
+        let clients = items_of(&self.clients, SnapshotItem::Client);
+        let placement = Some(&self.placement).filter(|it| ***it != PlacementState::default());
+        let forgotten = Some(self.transactions.forgotten).filter(|it| *it > Epoch::default());
+        let coordinators = &self.transactions.coordinators;
+        level
+            .into_iter()
+            .chain(generation.map(SnapshotItem::Generation))
+            .chain(items_of(&self.roles, SnapshotItem::Role))
+            .chain(items_of(&self.registers, SnapshotItem::Register))
+            .chain(clients.filter(|_| !mutant!(SnapshotForgetsClients)))
+            .chain(items_of(&self.removed, SnapshotItem::Removed))
+            .chain(self.machines.iter().cloned().map(SnapshotItem::Machine))
+            .chain(self.strategy.map(SnapshotItem::Strategy))
+            .chain(placement.cloned().map(SnapshotItem::Placement))
+            .chain(forgotten.map(SnapshotItem::ForgottenCoordinator))
+            .chain(items_of(coordinators, SnapshotItem::Coordinator))
+            .chain(self.buckets.is_started.then_some(SnapshotItem::Sessions))
+            .chain(items_of(&self.buckets.placed, SnapshotItem::Bucket))
     }
 
     /// A state that has applied the log up to `applied` and holds nothing yet.
@@ -101,50 +89,24 @@ impl State {
         }
     }
 
-    /// Adds a piece; whether it can belong there (I2).
+    /// Adds the next item. False if it cannot belong there (I2); discard the state then.
     #[must_use]
     pub fn add(&mut self, item: SnapshotItem) -> bool {
         let applied = self.applied;
         let last_epoch = self.epoch_of(applied);
         match item {
             SnapshotItem::Role(name, role) => {
-                let is_new = self
-                    .roles
-                    .last_key_value()
-                    .is_none_or(|(last, _)| *last < name);
-                let fits = self.roles.len() < ROLES_MAX && role.epoch <= last_epoch;
-                self.roles.insert(name, role);
-                is_new && fits
+                role.epoch <= last_epoch && append(&mut self.roles, name, role, ROLES_MAX)
             }
             SnapshotItem::Register(key, register) => {
-                let is_new = self
-                    .registers
-                    .last_key_value()
-                    .is_none_or(|(last, _)| *last < key);
-                let fits = self.registers.len() < REGISTERS_MAX
-                    && (1..=KEY_MAX).contains(&key.len())
-                    && register.value.len() <= VALUE_MAX
-                    && register.epoch <= last_epoch;
-                self.registers.insert(key, register);
-                is_new && fits
+                let fits = is_register(&key, &register.value) && register.epoch <= last_epoch;
+                fits && append(&mut self.registers, key, register, REGISTERS_MAX)
             }
             SnapshotItem::Client(client, last) => {
-                let is_new = self
-                    .clients
-                    .last_key_value()
-                    .is_none_or(|(last, _)| *last < client);
-                let fits = self.clients.len() < CLIENTS_MAX && last.index <= applied;
-                self.clients.insert(client, last);
-                is_new && fits
+                last.index <= applied && append(&mut self.clients, client, last, CLIENTS_MAX)
             }
             SnapshotItem::Removed(node, at) => {
-                let is_new = self
-                    .removed
-                    .last_key_value()
-                    .is_none_or(|(last, _)| *last < node);
-                let fits = self.removed.len() < REMOVED_MAX && at <= applied;
-                self.removed.insert(node, at);
-                is_new && fits
+                at <= applied && append(&mut self.removed, node, at, REMOVED_MAX)
             }
             SnapshotItem::Machine(name) => {
                 let is_new = self.machines.last().is_none_or(|last| *last < name);
@@ -173,11 +135,8 @@ impl State {
             SnapshotItem::Strategy(strategy) => self.strategy.replace(strategy).is_none(),
             SnapshotItem::Coordinator(epoch, coordinator) => {
                 let held = &mut self.transactions.coordinators;
-                let is_new = held.last_key_value().is_none_or(|(last, _)| *last < epoch);
-                let fits =
-                    held.len() < COORDINATORS_MAX && coordinator.is_possible(epoch, last_epoch);
-                held.insert(epoch, coordinator);
-                is_new && fits
+                let fits = coordinator.is_possible(epoch, last_epoch);
+                fits && append(held, epoch, coordinator, COORDINATORS_MAX)
             }
             SnapshotItem::ForgottenCoordinator(epoch) => {
                 let is_first = self.transactions == Transactions::default();
@@ -192,4 +151,18 @@ impl State {
             SnapshotItem::Bucket(number, bucket) => self.buckets.add(number, bucket, last_epoch),
         }
     }
+}
+
+fn items_of<K: Clone, V: Clone>(
+    map: &BTreeMap<K, V>,
+    item: fn(K, V) -> SnapshotItem,
+) -> impl Iterator<Item = SnapshotItem> {
+    map.iter()
+        .map(move |(key, it)| item(key.clone(), it.clone()))
+}
+
+/// Inserts a value. False if its key is not the highest, or the map held `max` values already.
+fn append<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V, max: usize) -> bool {
+    let is_next = map.last_key_value().is_none_or(|(last, _)| *last < key);
+    is_next && map.len() < max && map.insert(key, value).is_none()
 }

@@ -20,7 +20,8 @@ use core::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use super::client_ids::holder_of;
-use super::command::{Command, Effect, Envelope, Outcome, Refused};
+use super::command::{Command, Effect, Envelope, Key, Outcome, Refused};
+use super::machines::{Guard, MACHINES_MAX, MachineCommand};
 use super::placement::{PlacementCommand, PlacementState};
 use super::sessions::Buckets;
 use super::strategy::Strategy;
@@ -37,8 +38,8 @@ pub const ROLES_MAX: usize = 1024;
 pub const REGISTERS_MAX: usize = 4096;
 /// Removed nodes the state holds.
 pub const REMOVED_MAX: usize = 4096;
-/// This many clients' last outcomes are remembered at least: those of the half that wrote last, and
-/// of the others first those whose holder has few.
+/// The state remembers the last outcomes of at least this many clients. Half of them are those that
+/// wrote last; for the other half it prefers clients whose holder uses few ids.
 pub(super) const CLIENTS_MIN: usize = 8192;
 /// With more clients than this the state forgets some, down to eight ninths of that.
 pub const CLIENTS_MAX: usize = CLIENTS_MIN + CLIENTS_MIN / 8;
@@ -74,29 +75,25 @@ pub struct Remembered {
 }
 
 impl Remembered {
-    /// What a request gets that is not its client's next one: it must not take effect again.
-    fn repeated(
-        &self,
-        applied: LogIndex,
-        request: RequestId,
-        command: &Command,
-    ) -> Option<(LogIndex, Outcome)> {
-        match self.request > request && !mutant!(NoDedup) {
-            true => Some((applied, Err(Refused::Superseded))),
-            false => self.answer(request, command),
+    /// The result for a request at `index` that is not its client's next one, and so must not take
+    /// effect.
+    fn repeated(&self, index: LogIndex, envelope: &Envelope) -> Option<Applied> {
+        if self.request > envelope.request && !mutant!(NoDedup) {
+            let outcome = Err(Refused::Superseded);
+            return Some(Applied { index, outcome });
         }
+        self.answer(envelope.request, &envelope.command)
     }
 
-    /// What a request gets, if it is this one.
-    fn answer(&self, request: RequestId, command: &Command) -> Option<(LogIndex, Outcome)> {
-        if self.request != request || mutant!(NoDedup) {
-            return None;
-        }
-        let outcome = match self.content == command.content() {
-            true => self.outcome.clone(),
-            false => Err(Refused::Superseded),
-        };
-        Some((self.index, outcome))
+    /// The result for a request, if it is this one.
+    fn answer(&self, request: RequestId, command: &Command) -> Option<Applied> {
+        (self.request == request && !mutant!(NoDedup)).then(|| Applied {
+            index: self.index,
+            outcome: match self.content == command.content() {
+                true => self.outcome.clone(),
+                false => Err(Refused::Superseded),
+            },
+        })
     }
 }
 
@@ -140,7 +137,31 @@ impl State {
         self.applied = index;
         // No command reads the clients. Without them in `self`, one search serves both uses.
         let mut clients = core::mem::take(&mut self.clients);
-        let applied = self.apply_once(index, envelope, clients.entry(envelope.client));
+        let last = clients.entry(envelope.client);
+        let applied = if let Entry::Occupied(last) = &last
+            && let Some(applied) = last.get().repeated(index, envelope)
+        {
+            applied
+        } else {
+            let outcome = self.execute(index, &envelope.command);
+            // Example: n1 writes request 7 under epoch 5 while epoch 9 is granted to n2. The write
+            // is refused, the client retries request 7 at n2 under epoch 9, and that must take
+            // effect.
+            let is_final = is_final_for_epoch(self.epoch_of(index), &envelope.command, &outcome);
+            if !is_final || mutant!(RemembersStaleRefusals) {
+                let remembered = Remembered {
+                    request: envelope.request,
+                    content: envelope.command.content(),
+                    index,
+                    outcome: outcome.clone(),
+                };
+                match last {
+                    Entry::Occupied(mut last) => *last.get_mut() = remembered,
+                    Entry::Vacant(first) => _ = first.insert(remembered),
+                }
+            }
+            Applied { index, outcome }
+        };
         self.clients = clients;
         if self.clients.len() > CLIENTS_MAX {
             self.forget_clients();
@@ -148,54 +169,15 @@ impl State {
         applied
     }
 
-    fn apply_once(
-        &mut self,
-        index: LogIndex,
-        envelope: &Envelope,
-        last: Entry<'_, ClientId, Remembered>,
-    ) -> Applied {
-        let (request, command) = (envelope.request, &envelope.command);
-        if let Entry::Occupied(last) = &last
-            && let Some((index, outcome)) = last.get().repeated(index, request, command)
-        {
-            return Applied { index, outcome };
-        }
-        let outcome = self.execute(index, command);
-        // Example: n1 writes request 7 under epoch 5 while epoch 9 is granted to n2. The write is
-        // refused, the client retries request 7 at n2 under epoch 9, and that must take effect.
-        let epoch = self.epoch_of(index);
-        if !is_final_for_epoch(epoch, command, &outcome) || mutant!(RemembersStaleRefusals) {
-            let remembered = Remembered {
-                request,
-                content: command.content(),
-                index,
-                outcome: outcome.clone(),
-            };
-            match last {
-                Entry::Occupied(mut last) => *last.get_mut() = remembered,
-                Entry::Vacant(first) => _ = first.insert(remembered),
-            }
-        }
-        Applied { index, outcome }
+    /// The result for a request that is not its client's next one.
+    pub(super) fn repeated(&self, envelope: &Envelope) -> Option<Applied> {
+        let last = self.clients.get(&envelope.client)?;
+        last.repeated(self.applied, envelope)
     }
 
-    /// What a request gets that is not its client's next one.
-    pub(super) fn repeated(
-        &self,
-        (client, request): (ClientId, RequestId),
-        command: &Command,
-    ) -> Option<(LogIndex, Outcome)> {
-        let last = self.clients.get(&client)?;
-        last.repeated(self.applied, request, command)
-    }
-
-    /// The outcome of a request, if it is its client's last one.
-    #[must_use]
-    pub fn remembered(
-        &self,
-        (client, request): (ClientId, RequestId),
-        command: &Command,
-    ) -> Option<(LogIndex, Outcome)> {
+    /// The result of a request, if it is its client's last one.
+    pub(super) fn remembered(&self, key: Key, command: &Command) -> Option<Applied> {
+        let (client, request, _) = key;
         self.clients.get(&client)?.answer(request, command)
     }
 
@@ -227,6 +209,11 @@ impl State {
     #[must_use]
     pub fn removed(&self) -> &BTreeMap<NodeId, LogIndex> {
         &self.removed
+    }
+
+    /// The state machines that the log holds commands for, up to here.
+    pub fn machines(&self) -> impl Iterator<Item = &MachineName> {
+        self.machines.iter()
     }
 
     /// What the log says about placement.
@@ -285,18 +272,15 @@ impl State {
                 holder,
                 expected,
             } => {
-                let holder = Some(*holder);
-                self.replace_role(role, *expected, RoleState { epoch, holder })?;
-                self.placement.expired.remove(role);
+                self.set_holder(role, *expected, epoch, Some(*holder))?;
                 Ok(Effect::Granted { epoch })
             }
             Command::ReleaseRole { role, expected } => {
-                self.release(epoch, role, *expected)?;
-                self.placement.expired.remove(role);
+                self.set_holder(role, *expected, epoch, None)?;
                 Ok(Effect::Released { epoch })
             }
             Command::Placement(command @ PlacementCommand::ExpireRole { role, expected }) => {
-                self.release(epoch, role, *expected)?;
+                self.set_holder(role, *expected, epoch, None)?;
                 self.placement.apply(index, command)?;
                 Ok(Effect::Released { epoch })
             }
@@ -336,38 +320,34 @@ impl State {
         }
     }
 
-    fn release(&mut self, epoch: Epoch, role: &RoleName, expected: Epoch) -> Result<(), Refused> {
-        if !self.roles.contains_key(role) {
-            return Err(Refused::UnknownRole);
-        }
-        let holder = None;
-        self.replace_role(role, expected, RoleState { epoch, holder })
-    }
-
-    fn replace_role(
+    /// Grants or releases a role under `epoch`, by compare-and-set.
+    fn set_holder(
         &mut self,
         role: &RoleName,
         expected: Epoch,
-        new: RoleState,
+        epoch: Epoch,
+        holder: Option<Peer>,
     ) -> Result<(), Refused> {
-        let current = self.roles.get(role).copied().unwrap_or_default();
+        let known = self.role(role);
+        if known.is_none() && holder.is_none() {
+            return Err(Refused::UnknownRole);
+        }
+        let current = known.unwrap_or_default();
         if current.epoch != expected && !mutant!(GrantWithoutCompareAndSet) {
             return Err(stale(current));
         }
-        if !self.roles.contains_key(role) && self.roles.len() >= ROLES_MAX {
+        if known.is_none() && self.roles.len() >= ROLES_MAX {
             return Err(Refused::Full);
         }
-        assert!(
-            new.epoch > current.epoch,
-            "I1: each entry has a higher epoch"
-        );
-        self.roles.insert(role.clone(), new);
+        assert!(epoch > current.epoch, "I1: each entry has a higher epoch");
+        self.roles.insert(role.clone(), RoleState { epoch, holder });
+        self.placement.expired.remove(role);
         Ok(())
     }
 
     /// Whether the role is held under this epoch (I2).
-    pub(super) fn check_epoch(&self, role: &RoleName, epoch: Epoch) -> Result<(), Refused> {
-        let current = self.roles.get(role).copied().ok_or(Refused::UnknownRole)?;
+    fn check_epoch(&self, role: &RoleName, epoch: Epoch) -> Result<(), Refused> {
+        let current = self.role(role).ok_or(Refused::UnknownRole)?;
         let is_other = current.epoch != epoch && !mutant!(WriteWithoutEpochCheck);
         match is_other || current.holder.is_none() {
             true => Err(stale(current)),
@@ -377,24 +357,29 @@ impl State {
 
     fn write(&mut self, role: &RoleName, epoch: Epoch, key: &str, value: &Payload) -> Outcome {
         self.check_epoch(role, epoch)?;
-        let written = |version| Register {
-            version,
-            epoch,
-            value: value.clone(),
-        };
         let is_full = self.registers.len() >= REGISTERS_MAX;
-        let version = match self.registers.get_mut(key) {
-            Some(register) => {
-                *register = written(register.version + 1);
-                register.version
-            }
+        let register = match self.registers.get_mut(key) {
+            Some(register) => register,
             None if is_full => return Err(Refused::Full),
-            None => {
-                self.registers.insert(key.into(), written(1));
-                1
-            }
+            None => self.registers.entry(key.into()).or_default(),
         };
+        let version = register.version + 1;
+        (register.version, register.epoch, register.value) = (version, epoch, value.clone());
         Ok(Effect::Written { version })
+    }
+
+    /// Gives a command for a state machine of the host its place in the log.
+    fn order(&mut self, command: &MachineCommand) -> Outcome {
+        if let Some(Guard { role, epoch }) = &command.guard {
+            self.check_epoch(role, *epoch)?;
+        }
+        if !self.machines.contains(&command.machine) {
+            if self.machines.len() >= MACHINES_MAX {
+                return Err(Refused::Full);
+            }
+            self.machines.insert(command.machine.clone());
+        }
+        Ok(Effect::Ordered)
     }
 
     fn remove(&mut self, index: LogIndex, node: NodeId) -> Outcome {
@@ -439,11 +424,8 @@ impl State {
 /// that lies before this entry and is not in force never will be: a duplicate of the command is
 /// refused again without being remembered.
 fn is_final_for_epoch(now: Epoch, command: &Command, outcome: &Outcome) -> bool {
-    let is_refused = matches!(
-        outcome,
-        Err(Refused::StaleEpoch { .. } | Refused::UnknownRole)
-    );
-    is_refused && command.epoch() < now
+    let is_stale = |why: &Refused| matches!(why, Refused::StaleEpoch { .. } | Refused::UnknownRole);
+    outcome.as_ref().is_err_and(is_stale) && command.epoch() < now
 }
 
 fn stale(current: RoleState) -> Refused {

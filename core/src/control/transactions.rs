@@ -78,11 +78,8 @@ impl FromStr for TransactionId {
         let parts = text.strip_prefix('e').and_then(|text| text.split_once('-'));
         let (epoch, number) = parts.ok_or(NoTransactionId)?;
         let parse = |text: &str| text.parse().map_err(|_| NoTransactionId);
-        let id = TransactionId {
-            epoch: Epoch(parse(epoch)?),
-            number: parse(number)?,
-        };
-        Ok(id)
+        let (epoch, number) = (Epoch(parse(epoch)?), parse(number)?);
+        Ok(TransactionId { epoch, number })
     }
 }
 
@@ -96,7 +93,7 @@ pub enum TransactionCommand {
     },
     /// Commit a transaction, unless it is decided otherwise.
     Commit {
-        /// Which.
+        /// The transaction.
         transaction: TransactionId,
     },
     /// Abort those of these transactions that are undecided, and say what became of each.
@@ -226,17 +223,16 @@ impl Transactions {
                 numbers,
                 closes,
             } => {
-                if let Some(coordinator) = self.coordinators.get_mut(epoch).filter(|_| *closes) {
-                    coordinator.is_open = false;
+                let (epoch, mut room) = (*epoch, 0);
+                if let Some(coordinator) = self.coordinators.get_mut(&epoch) {
+                    coordinator.is_open &= !closes;
                 }
-                let ids = numbers.iter().map(|number| TransactionId {
-                    epoch: *epoch,
-                    number: *number,
-                });
-                let mut room = 0;
+                let ids = numbers
+                    .iter()
+                    .map(|&number| TransactionId { epoch, number });
                 let decisions = ids.map(|id| self.decide(id, false, &mut room));
                 let decisions = decisions.collect::<Result<_, _>>()?;
-                Ok(self.decided(*epoch, decisions))
+                Ok(self.decided(epoch, decisions))
             }
             TransactionCommand::Settle {
                 epoch,
@@ -270,10 +266,8 @@ impl Transactions {
     /// Decisions held, over all coordinators.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.coordinators
-            .values()
-            .map(|it| it.decisions.len())
-            .sum()
+        let all = self.coordinators.values();
+        all.map(|it| it.decisions.len()).sum()
     }
 
     /// Whether no decision is held.
@@ -284,8 +278,8 @@ impl Transactions {
 
     fn open(&mut self, epoch: Epoch, process: Peer) -> Result<TransactionEffect, Refused> {
         self.close(process.node);
-        if self.coordinators.len() >= COORDINATORS_MAX && !self.forget_oldest() {
-            return Err(Refused::Full);
+        if self.coordinators.len() >= COORDINATORS_MAX {
+            self.forget(self.oldest_ended().ok_or(Refused::Full)?);
         }
         let coordinator = Coordinator {
             process,
@@ -368,10 +362,9 @@ impl Transactions {
         };
         let except: BTreeSet<u64> = except.iter().copied().collect();
         let is_acknowledged = |number: &u64| *number < before && !except.contains(number);
-        let latest = before
-            .saturating_sub(DECISIONS_MAX as u64)
-            .max(coordinator.settled)..before;
-        let latest = latest.rev().filter(is_acknowledged);
+        let first = before.saturating_sub(DECISIONS_MAX as u64);
+        let latest = (first.max(coordinator.settled)..before).rev();
+        let latest = latest.filter(is_acknowledged);
         let presumed = latest.filter(|number| !coordinator.decisions.contains_key(number));
         let presumed = presumed.take(ABORTED_MAX);
         let decided = coordinator.decisions.iter();
@@ -397,8 +390,8 @@ impl Transactions {
         let _full = self.make_room(epoch);
     }
 
-    /// Makes room for decisions about an epoch; for how many there is. What is dropped is of the
-    /// node of that epoch if it holds its share, and never of an epoch that goes on.
+    /// Makes room for decisions about an epoch, and returns how many fit. If the node of that epoch
+    /// holds its share, only that node loses decisions. An open epoch is never forgotten.
     fn make_room(&mut self, epoch: Epoch) -> Result<usize, Refused> {
         let node = self.coordinator(epoch).map(|it| it.node);
         loop {
@@ -421,39 +414,34 @@ impl Transactions {
             };
             // An epoch that has ended implies what it has aborted.
             let all = self.coordinators.values_mut().filter(|it| is_meant(it));
-            if let Some(most) = all
-                .max_by_key(|it| aborted(it))
-                .filter(|it| aborted(it) > 0)
-            {
+            let most = all.max_by_key(|it| aborted(it));
+            if let Some(most) = most.filter(|it| aborted(it) > 0) {
                 most.is_open = false;
                 let settled = most.settled;
                 let is_needed = |number: &u64, commits: &mut bool| *commits || *number < settled;
                 most.decisions.retain(is_needed);
                 continue;
             }
-            let mut all = self.coordinators.iter();
-            let oldest =
-                all.find(|(_, it)| is_meant(it) && !it.is_open && !it.decisions.is_empty());
-            let oldest = oldest.map(|(epoch, _)| *epoch).ok_or(Refused::Full)?;
-            self.forget(oldest);
+            let mut ended = self.coordinators.iter().filter(|(_, it)| !it.is_open);
+            let oldest = ended.find(|(_, it)| is_meant(it) && !it.decisions.is_empty());
+            self.forget(*oldest.ok_or(Refused::Full)?.0);
         }
     }
 
-    /// Drops a coordinator that has ended, with its decisions: the oldest of the node that has most
-    /// of them.
-    fn forget_oldest(&mut self) -> bool {
+    /// The oldest ended epoch of the node that has most of them.
+    fn oldest_ended(&self) -> Option<Epoch> {
         let mut ended: BTreeMap<NodeId, (usize, Reverse<Epoch>)> = BTreeMap::new();
         for (epoch, it) in self.coordinators.iter().filter(|(_, it)| !it.is_open) {
             let of_node = ended.entry(it.process.node);
             of_node.or_insert((0, Reverse(*epoch))).0 += 1;
         }
-        let most = ended.into_values().max();
-        most.is_some_and(|(_, Reverse(oldest))| self.forget(oldest))
+        ended.into_values().max().map(|(_, Reverse(oldest))| oldest)
     }
 
-    fn forget(&mut self, epoch: Epoch) -> bool {
+    /// Drops a coordinator with its decisions.
+    fn forget(&mut self, epoch: Epoch) {
         self.forgotten = self.forgotten.max(epoch);
-        self.coordinators.remove(&epoch).is_some()
+        self.coordinators.remove(&epoch);
     }
 }
 

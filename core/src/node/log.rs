@@ -1,6 +1,5 @@
 //! The node's use of the control log: proposals, committed entries, reads.
 
-use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -10,7 +9,9 @@ use super::dispatch::{Work, send};
 use super::machines::MachineWork;
 use super::rebuild::REBUILD;
 use super::{Action, Answer, Node, Refusal};
-use crate::control::{self, Envelope, ProposalResult, Refused, TransactionCommand};
+use crate::control::{
+    self, Command, Envelope, Output, ProposalResult, Refused, TransactionCommand,
+};
 use crate::durable;
 use crate::durable::contents::Contents;
 use crate::id::{LogIndex, NodeId, Ticket};
@@ -24,6 +25,9 @@ use crate::{balance, placement, raft};
 
 /// The ticket of the reads that confirm the roles of this node; drivers count theirs from 1.
 pub(super) const OWN_ROLES: Ticket = Ticket(u64::MAX - 1);
+
+/// Tells placement that the control state has changed.
+const REVIEW_PLACEMENT: Work = Work::Placement(placement::Input::Changed);
 
 /// Uncommitted `Settle` commands of one node. Each can take a millisecond to apply, so thousands
 /// would stall every voter. The coordinator's next one covers one that is refused.
@@ -64,11 +68,10 @@ impl Node {
         let Some(read) = self.reading.remove(&ticket) else {
             return;
         };
-        let answer = match read {
+        let answer = Ok(match read {
             Some(key) => Answer::Register(state.register(&key).cloned()),
             None => Answer::ReadConfirmed,
-        };
-        let answer = Ok(answer);
+        });
         actions.push(Action::Reply { ticket, answer });
     }
 
@@ -90,7 +93,7 @@ impl Node {
         }
     }
 
-    /// A leader's snapshot is there: it is installed if this version can read it.
+    /// Installs a leader's snapshot, if this version can read it.
     pub(super) fn on_assembled(
         &mut self,
         from: NodeId,
@@ -99,30 +102,29 @@ impl Node {
         next: &mut Vec<Work>,
         actions: &mut Vec<Action>,
     ) {
-        match durable::read(&snapshot) {
-            Ok(Contents { state, machines }) => {
-                if let Some(incompatible) = self.config.levels.incompatibility_with(state.level()) {
-                    return self.halt(incompatible, actions);
-                }
-                // Proposals that the state answers find their replies in the machines (I2 there).
-                Node::restore_machines(snapshot.meta().index, machines, actions);
-                next.push(control::Input::Restored(state.into()).into());
-                next.push(Work::Raft(raft::Input::Install {
-                    from,
-                    round,
-                    snapshot,
-                }));
-            }
+        let index = snapshot.meta().index;
+        let Contents { state, machines } = match durable::read(&snapshot) {
+            Ok(contents) => contents,
             Err(error) => {
-                let index = snapshot.meta().index;
                 let notice = Notice::UnreadableSnapshot { from, index, error };
-                actions.push(Action::Notify(notice));
+                return actions.push(Action::Notify(notice));
             }
+        };
+        if let Some(incompatible) = self.config.levels.incompatibility_with(state.level()) {
+            return self.halt(incompatible, actions);
         }
+        // Proposals that the state answers find their replies in the machines (I2 there).
+        Node::restore_machines(index, machines, actions);
+        next.push(control::Input::Restored(state.into()).into());
+        next.push(Work::Raft(raft::Input::Install {
+            from,
+            round,
+            snapshot,
+        }));
     }
 
-    /// Applies committed entries in order, until one leads to something else: that comes before the
-    /// rest. So what an entry changes has taken effect everywhere when the next one is applied.
+    /// Applies committed entries in order, until one causes other work, which comes before the
+    /// rest. So all subsystems have seen the effect of an entry when the next one is applied.
     pub(super) fn apply(
         &mut self,
         now: Time,
@@ -131,58 +133,49 @@ impl Node {
         actions: &mut Vec<Action>,
     ) {
         let earlier = next.len();
+        let raft::SoftState { role, term, .. } = self.raft.soft_state();
+        let mut decoded = Envelope::BLANK;
         while next.len() == earlier && self.halted.is_none() {
-            let index = self.control.state().applied().next();
+            let last = self.control.state().applied();
+            let index = last.next();
             if index > up_to {
                 let reads = self.early_reads.drain(..);
                 return next.extend(reads.map(|(ticket, index)| Work::Read { ticket, index }));
             }
-            self.apply_entry(now, index, next, actions);
+            let Some(entry) = self.raft.entry(index) else {
+                unreachable!("a committed entry is kept until it is applied")
+            };
+            // A leader places roles and votes from the first committed entry of its term on, and
+            // looks at them again whenever a change of the voters is committed.
+            let places = role == raft::Role::Leader
+                && entry.term == term
+                && (entry.voters.is_some() || self.raft.term_at(last) != Some(term));
+            // A change of the voters takes effect when it is over.
+            let is_joint = entry.voters.as_ref().is_some_and(|it| it.is_joint());
+            let own;
+            let envelope = if entry.data.is_empty() || is_joint {
+                None
+            } else if let Some(proposal) = self.proposed.take(&entry.data) {
+                own = proposal;
+                Some(&*own)
+            } else if let Err(error) = decoded.read_entry(&entry.data) {
+                actions.push(Action::Notify(Notice::UnknownEntry { index, error }));
+                None
+            } else {
+                Some(&decoded)
+            };
+            if let Some(incompatible) = self.incompatibility_with(envelope) {
+                self.halt(incompatible, actions);
+                break;
+            }
+            let out = &mut self.buffers.control;
+            self.control.apply(index, envelope, out);
+            self.on_control_outputs(now, next, actions);
+            if places {
+                next.push(REVIEW_PLACEMENT);
+            }
         }
         next.push(Work::Apply { up_to });
-    }
-
-    fn apply_entry(
-        &mut self,
-        now: Time,
-        index: LogIndex,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
-        let Some(entry) = self.raft.entry(index) else {
-            unreachable!("a committed entry is kept until it is applied")
-        };
-        let soft_state = self.raft.soft_state();
-        let is_led = soft_state.role == raft::Role::Leader && entry.term == soft_state.term;
-        let begins_term = self.raft.term_at(LogIndex(index.0 - 1)) != Some(entry.term);
-        // A leader places roles and votes from the first committed entry of its term on, and looks
-        // at them again whenever a change of the voters is committed.
-        let places = is_led && (begins_term || entry.voters.is_some());
-        // A change of the voters takes effect when it is over.
-        let is_half = entry.voters.as_ref().is_some_and(|it| it.is_joint());
-        let has_command = !entry.data.is_empty() && !is_half;
-        let own = has_command.then(|| self.proposed.take(&entry.data));
-        let decoded;
-        let envelope = match &own {
-            None => None,
-            Some(Some(own)) => Some(&**own),
-            Some(None) => {
-                decoded = Envelope::of_entry(&entry.data);
-                if let Err(error) = decoded.as_ref().map_err(Clone::clone) {
-                    actions.push(Action::Notify(Notice::UnknownEntry { index, error }));
-                }
-                decoded.as_ref().ok()
-            }
-        };
-        if let Some(incompatible) = self.incompatibility_with(envelope) {
-            return self.halt(incompatible, actions);
-        }
-        self.control
-            .apply(index, envelope, &mut self.buffers.control);
-        self.on_control_outputs(now, next, actions);
-        if places {
-            next.push(Work::Placement(placement::Input::Changed));
-        }
     }
 
     pub(super) fn step_control(
@@ -210,20 +203,17 @@ impl Node {
     fn on_control(
         &mut self,
         now: Time,
-        output: control::Output,
+        output: Output,
         next: &mut Vec<Work>,
         actions: &mut Vec<Action>,
     ) {
         match output {
-            control::Output::Append { envelope, proposer } => {
-                self.on_append(envelope, proposer, next)
+            Output::Append { envelope, proposer } => self.on_append(envelope, proposer, next),
+            Output::Send { to, message } => next.push(send(to, Message::Control(message))),
+            Output::Reply { ticket, result } if ticket == REBUILD => {
+                next.extend(self.on_demotion_answer(now, &result));
             }
-            control::Output::Send { to, message } => next.push(send(to, Message::Control(message))),
-            control::Output::Reply {
-                ticket: REBUILD,
-                result,
-            } => next.extend(self.on_demotion_answer(now, &result)),
-            control::Output::Reply { ticket, result } => {
+            Output::Reply { ticket, result } => {
                 let answer = match result {
                     ProposalResult::Applied { index, outcome } => {
                         Ok(Answer::Applied { index, outcome })
@@ -233,17 +223,17 @@ impl Node {
                 };
                 actions.push(Action::Reply { ticket, answer });
             }
-            control::Output::RoleChanged { role, state } => {
+            Output::RoleChanged { role, state } => {
                 let (holder, epoch) = (state.holder, state.epoch);
                 actions.push(Action::Notify(Notice::RoleChanged {
                     role: role.clone(),
                     holder,
                     epoch,
                 }));
-                next.push(Work::Placement(placement::Input::Changed));
+                next.push(REVIEW_PLACEMENT);
                 next.push(Work::Balance(balance::Input::RoleChanged { role, state }));
             }
-            control::Output::Machine {
+            Output::Machine {
                 index,
                 client,
                 command,
@@ -252,25 +242,20 @@ impl Node {
                 client,
                 command,
             })),
-            control::Output::RemovedChanged => {
-                next.push(Work::Placement(placement::Input::Changed));
-                next.push(Work::UpdateRemoved);
-            }
-            control::Output::PlacementChanged => {
-                next.push(Work::Placement(placement::Input::Changed));
-            }
-            control::Output::LevelRaised(level) => self.on_level_raised(level, next, actions),
-            control::Output::StrategySet(strategy) => {
+            Output::RemovedChanged => next.extend([REVIEW_PLACEMENT, Work::UpdateRemoved]),
+            Output::PlacementChanged => next.push(REVIEW_PLACEMENT),
+            Output::LevelRaised(level) => self.on_level_raised(level, next, actions),
+            Output::StrategySet(strategy) => {
                 next.push(Work::Balance(balance::Input::Strategy(strategy)));
             }
-            control::Output::BucketsChanged(buckets) => {
+            Output::BucketsChanged(buckets) => {
                 if !buckets.is_empty() {
                     actions.push(Action::Notify(Notice::SessionsPlaced(buckets)));
                 }
-                next.push(Work::Placement(placement::Input::Changed));
+                next.push(REVIEW_PLACEMENT);
             }
-            control::Output::Coordinators(opened) => {
-                actions.push(Action::Notify(Notice::Coordinators(opened)));
+            Output::Coordinators(opened) => {
+                actions.push(Action::Notify(Notice::Coordinators(opened)))
             }
         }
     }
@@ -294,9 +279,8 @@ impl Node {
         if !is_allowed {
             return Some(Refused::NeedsVoter { leader: me });
         }
-        let is_own_settle = |command: &control::Command| {
-            let control::Command::Transactions(TransactionCommand::Settle { epoch, .. }) = command
-            else {
+        let is_own_settle = |command: &Command| {
+            let Command::Transactions(TransactionCommand::Settle { epoch, .. }) = command else {
                 return false;
             };
             let coordinator = state.transactions().coordinator(*epoch);
@@ -307,31 +291,29 @@ impl Node {
             return Some(Refused::Backlog);
         }
         match command {
-            control::Command::ChangeVoters(change) | control::Command::ForceVoters(change) => {
-                let removed = self.control.state().removed();
-                let mut banned = change.add.iter().filter(|node| removed.contains_key(node));
-                banned
-                    .next()
-                    .map(|node| Refused::AddsRemoved { node: *node })
+            Command::ChangeVoters(change) | Command::ForceVoters(change) => {
+                let mut added = change.add.iter().copied();
+                let removed = added.find(|node| state.removed().contains_key(node));
+                removed.map(|node| Refused::AddsRemoved { node })
             }
-            control::Command::RemoveNode { node } => {
+            Command::RemoveNode { node } => {
                 let is_by_hand = self.config.voter_management.target == 0;
                 let votes = self.raft.voters().contains(*node);
                 (is_by_hand && votes).then_some(Refused::RemovesVoter)
             }
-            control::Command::RaiseLevel { to } => self.judge_raise(*to).map(Refused::Level),
-            control::Command::Recover { .. } => Some(Refused::Running),
-            control::Command::GrantRole { .. }
-            | control::Command::ReleaseRole { .. }
-            | control::Command::Write { .. }
-            | control::Command::AdmitNode { .. }
-            | control::Command::DemoteVoter { .. }
-            | control::Command::Machine(_)
-            | control::Command::SetStrategy(_)
-            | control::Command::Transactions(_)
-            | control::Command::Sessions(_)
-            | control::Command::Placement(_)
-            | control::Command::Barrier => None,
+            Command::RaiseLevel { to } => self.judge_raise(*to).map(Refused::Level),
+            Command::Recover { .. } => Some(Refused::Running),
+            Command::GrantRole { .. }
+            | Command::ReleaseRole { .. }
+            | Command::Write { .. }
+            | Command::AdmitNode { .. }
+            | Command::DemoteVoter { .. }
+            | Command::Machine(_)
+            | Command::SetStrategy(_)
+            | Command::Transactions(_)
+            | Command::Sessions(_)
+            | Command::Placement(_)
+            | Command::Barrier => None,
         }
     }
 
@@ -346,34 +328,33 @@ impl Node {
         let data = Payload::copy_from(&self.buffers.bytes);
         let kept = data.clone();
         let alone = match &envelope.command {
-            control::Command::ChangeVoters(change) => {
+            Command::ChangeVoters(change) => {
                 let change = change.clone();
                 raft::Input::Change { change, data }
             }
-            control::Command::ForceVoters(change) => {
+            Command::ForceVoters(change) => {
                 let change = change.clone();
                 raft::Input::ForceChange { change, data }
             }
-            control::Command::DemoteVoter { node } if self.raft.voters().contains(*node) => {
-                let (add, remove) = (BTreeSet::new(), BTreeSet::from([*node]));
-                let change = VoterChange { add, remove };
+            Command::DemoteVoter { node } if self.raft.voters().contains(*node) => {
+                let change = VoterChange::remove(*node);
                 raft::Input::Change { change, data }
             }
-            control::Command::GrantRole { .. }
-            | control::Command::ReleaseRole { .. }
-            | control::Command::RemoveNode { .. }
-            | control::Command::AdmitNode { .. }
-            | control::Command::DemoteVoter { .. }
-            | control::Command::SetStrategy(_)
-            | control::Command::Placement(_)
-            | control::Command::Recover { .. }
-            | control::Command::Transactions(control::TransactionCommand::Resolve { .. })
-            | control::Command::RaiseLevel { .. } => raft::Input::ProposeInternal { data },
-            control::Command::Write { .. }
-            | control::Command::Machine(_)
-            | control::Command::Transactions(_)
-            | control::Command::Sessions(_)
-            | control::Command::Barrier => {
+            Command::GrantRole { .. }
+            | Command::ReleaseRole { .. }
+            | Command::RemoveNode { .. }
+            | Command::AdmitNode { .. }
+            | Command::DemoteVoter { .. }
+            | Command::SetStrategy(_)
+            | Command::Placement(_)
+            | Command::Recover { .. }
+            | Command::Transactions(TransactionCommand::Resolve { .. })
+            | Command::RaiseLevel { .. } => raft::Input::ProposeInternal { data },
+            Command::Write { .. }
+            | Command::Machine(_)
+            | Command::Transactions(_)
+            | Command::Sessions(_)
+            | Command::Barrier => {
                 self.proposed.push(kept, envelope);
                 let full = self.batch.push(data, &self.config.raft);
                 return next.extend(full.map(Work::Raft));
@@ -392,7 +373,7 @@ pub(super) fn rejected(envelope: Arc<Envelope>, why: raft::Rejection) -> control
             control::Input::NotAppended(envelope)
         }
         raft::Rejection::Backlog => {
-            let refused = control::Refused::Backlog;
+            let refused = Refused::Backlog;
             control::Input::Refused { envelope, refused }
         }
     }
