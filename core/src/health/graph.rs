@@ -3,7 +3,7 @@
 //! The graph is given by its missing edges, so the work grows with the members and the missing
 //! edges, not with all pairs.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -57,17 +57,14 @@ pub fn judge<'a>(
     lists: impl Iterator<Item = (NodeId, &'a BTreeSet<NodeId>)>,
     lost: &BTreeSet<NodeId>,
 ) -> PartitionStatus {
-    let mut unreachable: BTreeSet<Unreachable> = BTreeSet::new();
+    let mut unreachable = BTreeSet::new();
     for (observer, list) in lists.filter(|(observer, _)| live.contains(observer)) {
-        let subjects = list
-            .iter()
-            .filter(|subject| live.contains(subject) && **subject != observer);
-        unreachable.extend(subjects.map(|subject| Unreachable {
-            observer,
-            subject: *subject,
-        }));
+        let counts = |subject: &&NodeId| live.contains(subject) && **subject != observer;
+        let pair = |&subject| Unreachable { observer, subject };
+        unreachable.extend(list.iter().filter(counts).map(pair));
     }
-    let mut groups = components(me, live, &unreachable);
+    let fails = |observer, subject| unreachable.contains(&Unreachable { observer, subject });
+    let mut groups = components(me, live, |a, b| fails(a, b) || fails(b, a));
     // One lost node counts as a crash, unless it is half of the cluster.
     if lost.len() > 1 || !lost.is_empty() && lost.len() >= live.len() {
         groups.push(lost.iter().copied().collect());
@@ -78,26 +75,17 @@ pub fn judge<'a>(
     if unreachable.is_empty() {
         return PartitionStatus::Whole;
     }
-    let is_one_way = |pair: &&Unreachable| !unreachable.contains(&reversed(**pair));
-    let one_way: Vec<Unreachable> = unreachable.iter().filter(is_one_way).copied().collect();
-    if !one_way.is_empty() {
-        let pairs = one_way.into_iter().take(PAIRS_MAX).collect();
+    let all = || unreachable.iter().copied();
+    let one_way = all().filter(|pair| !fails(pair.subject, pair.observer));
+    let pairs: Vec<Unreachable> = one_way.take(PAIRS_MAX).collect();
+    if !pairs.is_empty() {
         return PartitionStatus::OneWay { pairs };
     }
-    let indirect: BTreeSet<NodeId> = unreachable.iter().map(|pair| pair.observer).collect();
-    let once = unreachable
-        .iter()
-        .filter(|pair| pair.observer < pair.subject);
+    let indirect: BTreeSet<NodeId> = all().map(|pair| pair.observer).collect();
+    let once = all().filter(|pair| pair.observer < pair.subject);
     PartitionStatus::Bridged {
-        pairs: once.copied().take(PAIRS_MAX).collect(),
+        pairs: once.take(PAIRS_MAX).collect(),
         indirect: indirect.into_iter().collect(),
-    }
-}
-
-fn reversed(pair: Unreachable) -> Unreachable {
-    Unreachable {
-        observer: pair.subject,
-        subject: pair.observer,
     }
 }
 
@@ -105,35 +93,27 @@ fn reversed(pair: Unreachable) -> Unreachable {
 fn components(
     me: NodeId,
     live: &BTreeSet<NodeId>,
-    unreachable: &BTreeSet<Unreachable>,
+    is_apart: impl Fn(NodeId, NodeId) -> bool,
 ) -> Vec<Vec<NodeId>> {
-    let mut apart: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
-    for pair in unreachable {
-        apart.entry(pair.observer).or_default().insert(pair.subject);
-        apart.entry(pair.subject).or_default().insert(pair.observer);
-    }
     let (mut groups, mut left) = (Vec::new(), live.clone());
-    let mut start = left.take(&me).or_else(|| left.pop_first());
-    while let Some(first) = start {
+    while let Some(first) = left.take(&me).or_else(|| left.pop_first()) {
         let (mut group, mut frontier) = (Vec::new(), Vec::from([first]));
         while let Some(node) = frontier.pop() {
             group.push(node);
             // Every node with an edge to `node` joins its group; the others stay.
-            let stays = apart.get(&node);
-            let is_reached = |other: &NodeId| !stays.is_some_and(|stays| stays.contains(other));
-            let reached: Vec<NodeId> = left.iter().copied().filter(is_reached).collect();
-            left.retain(|other| !is_reached(other));
-            frontier.extend(reached);
+            frontier.extend(left.iter().filter(|other| !is_apart(node, **other)));
+            left.retain(|other| is_apart(node, *other));
         }
         group.sort_unstable();
         groups.push(group);
-        start = left.pop_first();
     }
     groups
 }
 
 #[cfg(test)]
 mod tests {
+    use alloc::collections::BTreeMap;
+
     use super::*;
     use crate::seed::{Seed, Stream};
 

@@ -26,6 +26,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -37,7 +38,7 @@ use crate::time::Time;
 
 /// The message whose time is compared.
 const REFERENCE_BYTES: u64 = 16 * 1024;
-/// What nobody notices.
+/// A delay too short to matter; it is added to both times.
 const SLACK_US: u64 = 10_000;
 /// A lost packet is sent again after a round trip and this time (RFC 6298, as Linux has it).
 const REPETITION_US: u64 = 200_000;
@@ -87,7 +88,7 @@ pub struct Delays {
     pub transfer: Duration,
     /// Repetitions, on average.
     pub loss: Duration,
-    /// So much of it is explained by this node's own lateness, and does not count.
+    /// The part that this node's own lateness explains. It does not count.
     pub own: Duration,
 }
 
@@ -105,10 +106,12 @@ impl Delays {
         u64::try_from(sum).unwrap_or(u64::MAX)
     }
 
-    /// The quality of a link that needs so long, and needed `best_us` at its best.
+    /// How these delays compare with the link's best time, in thousandths.
     fn quality(&self, best_us: u64) -> u32 {
         let own = u64::try_from(self.own.as_micros()).unwrap_or(u64::MAX);
-        quality(best_us, self.sum_us().saturating_sub(own).max(best_us))
+        let time_us = self.sum_us().saturating_sub(own).max(best_us);
+        let (best, time) = (best_us + SLACK_US, time_us.saturating_add(SLACK_US));
+        u32::try_from(best.saturating_mul(1000) / time).unwrap_or(1000)
     }
 }
 
@@ -172,7 +175,7 @@ struct Link {
     relay: Option<NodeId>,
     /// What this node's own lateness adds to the time of a message, as of the last look.
     own_us: u64,
-    /// The peer is to be stopped soon.
+    /// The peer is being drained, so it is no relay.
     is_draining: bool,
 }
 
@@ -186,7 +189,7 @@ pub(super) struct LinkMonitor {
     changes: u64,
     /// How late this node handles its timers, smoothed, in microseconds.
     lateness_us: u64,
-    /// When it was late for longest of late, and how late.
+    /// The longest recent pause of this node: when it ended, and how long it was.
     pause: (Time, Duration),
 }
 
@@ -235,7 +238,7 @@ impl LinkMonitor {
         (link.state != LinkState::Bad).then(|| link.health(node))
     }
 
-    /// The node is no member any more.
+    /// Drops the link with a former member.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.changes += u64::from(self.links.remove(&node).is_some());
     }
@@ -258,25 +261,20 @@ impl LinkMonitor {
 
     /// The members to which another one forwards; with `has_direct` only those that are reached
     /// without it as well.
-    pub(super) fn relayed_by(
-        &self,
-        relay: NodeId,
-        has_direct: bool,
-    ) -> impl Iterator<Item = NodeId> {
-        let relayed = self.links.iter().filter(move |(_, link)| {
-            link.relay == Some(relay) && (link.is_connected || !has_direct)
-        });
+    pub(super) fn relayed_by(&self, by: NodeId, has_direct: bool) -> impl Iterator<Item = NodeId> {
+        let fits = move |link: &Link| link.relay == Some(by) && (link.is_connected || !has_direct);
+        let relayed = self.links.iter().filter(move |(_, link)| fits(link));
         relayed.map(|(node, _)| *node)
     }
 
-    /// A member is to be stopped soon, or not after all.
+    /// A member is being drained, or its drain ends.
     pub(super) fn set_draining(&mut self, node: NodeId, is_draining: bool) {
         if let Some(link) = self.links.get_mut(&node) {
             link.is_draining = is_draining;
         }
     }
 
-    /// How the members are reached to which there is a direct way, in their order.
+    /// The routes to the directly connected members, by id.
     pub(super) fn ways(&self) -> impl Iterator<Item = Way> {
         let direct = self.links.iter().filter(|(_, link)| link.is_connected);
         direct.map(|(node, link)| Way {
@@ -290,7 +288,7 @@ impl LinkMonitor {
         })
     }
 
-    /// This node handles a timer so late.
+    /// This node has handled a timer `late`.
     pub(super) fn on_late(&mut self, now: Time, late: Duration) {
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         // A single pause must not excuse what comes after it.
@@ -305,8 +303,8 @@ impl LinkMonitor {
         self.on_sample(now, node, took, Duration::ZERO);
     }
 
-    /// A round trip that ended `age` ago at most took so long. What took a relay says nothing of
-    /// the link.
+    /// Records a round trip that ended at most `age` ago. One through a relay says nothing of the
+    /// link, and is ignored.
     fn on_sample(&mut self, now: Time, node: NodeId, took: Duration, age: Duration) {
         let (paused_at, pause) = self.pause;
         let was_paused = pause * 2 >= took && now.since(paused_at) <= took + age;
@@ -338,18 +336,14 @@ impl LinkMonitor {
                 link.best = [0, link.best[0]];
             }
         }
-        let lateness_us = self.lateness_us;
         let mut findings = Findings::default();
         let mut silent = Vec::new();
         for (node, link) in &mut self.links {
-            if let Some(since) = link
-                .probed_at
-                .take_if(|since| now.since(*since) >= interval / 2)
-                && !was_late
-            {
+            let is_overdue = |since: &mut Time| now.since(*since) >= interval / 2;
+            if let Some(since) = link.probed_at.take_if(is_overdue).filter(|_| !was_late) {
                 link.window.add_missing(now.since(since));
             }
-            link.own_us = lateness_us * LATENESS;
+            link.own_us = self.lateness_us * LATENESS;
             if link.is_connected && now.since(link.measured_at) >= interval / 2 {
                 silent.push((link.measured_at, *node));
             }
@@ -386,7 +380,7 @@ impl Link {
 
     fn delays(&self) -> Delays {
         let (round_trip, deviation) = self.window.smoothed();
-        let micros = |count: u64| Duration::from_micros(count);
+        let micros = Duration::from_micros;
         let busy = self.bandwidth.filter(|bandwidth| !bandwidth.is_at_least);
         let transfer = busy.map_or(0, |bandwidth| {
             REFERENCE_BYTES * 1_000_000 / bandwidth.bytes_per_second.max(1)
@@ -438,38 +432,25 @@ impl Link {
         let time = delays.sum_us();
         // What is lost is never the best that a link is capable of.
         let lossless = time - u64::try_from(delays.loss.as_micros()).unwrap_or(0);
-        let best = &mut self.best[0];
-        *best = if *best == 0 {
-            lossless
-        } else {
-            lossless.min(*best)
-        };
+        if self.best[0] == 0 || lossless < self.best[0] {
+            self.best[0] = lossless;
+        }
         let next = next_state(self.state, delays.quality(self.best_us(time)));
-        let needed = if next > self.state {
-            LOOKS_DOWN
-        } else {
-            LOOKS_UP
+        let needed = match next.cmp(&self.state) {
+            Ordering::Greater => LOOKS_DOWN,
+            Ordering::Less => LOOKS_UP,
+            Ordering::Equal => {
+                self.looks = 0;
+                return false;
+            }
         };
-        self.looks = if next == self.state {
-            0
-        } else {
-            self.looks + 1
-        };
+        self.looks += 1;
         let is_due = self.looks >= needed;
         if is_due {
             (self.state, self.looks) = (next, 0);
         }
         is_due
     }
-}
-
-/// How a time compares with the best one, in thousandths.
-fn quality(best_us: u64, time_us: u64) -> u32 {
-    let (best, time) = (
-        best_us.min(time_us) + SLACK_US,
-        time_us.saturating_add(SLACK_US),
-    );
-    u32::try_from(best.saturating_mul(1000) / time).unwrap_or(1000)
 }
 
 /// The state that a quality speaks for, one level away at most.

@@ -1,22 +1,22 @@
-//! Which way the messages of the hosts take to a member: directly, or through one other member
+//! Which route the messages of the hosts take to a member: directly, or through one other member
 //! where that is clearly faster.
 //!
-//! Every member publishes its round trips, so each node knows how long every way through one other
-//! member takes. It compares them every `route_interval`. A way must save a fifth and 1 ms, three
-//! times in a row.
+//! Every member publishes its round trips, so each node knows how long every route through one
+//! other member takes. It compares them every `route_interval`. A route must save a fifth and 1 ms,
+//! three times in a row.
 //!
 //! Example: from n1 to n5 and back it takes 80 ms. n1 reaches n3 in 10 ms, and n3 publishes that it
 //! reaches n5 in 12 ms. After three looks n1 opens a connection with n5 that n3 forwards, and the
-//! hosts' messages take 22 ms. The nodes themselves go on talking directly, so that n3 decides over
-//! nobody's leader, and the direct way goes on being measured. It serves the hosts again at once
+//! hosts' messages take 22 ms. The nodes themselves go on talking directly, so that no election
+//! depends on n3, and the direct route goes on being measured. It serves the hosts again at once
 //! when n3 is gone, and after three looks when it is nearly as fast.
 //!
 //! What one node publishes is a hint, and may be a lie to get at traffic. So a link counts as the
 //! slower of what its two ends publish.
 //!
 //! Invariants: I1 of two members the one with the lower id chooses, so that they never choose two
-//! ways. I2 a relay connects directly: no way has two relays, and none leads in a circle. I3 a way
-//! is chosen once in `route_interval` at most.
+//! routes. I2 a relay connects directly: no route has two relays, and none leads in a circle. I3 a
+//! route is chosen once in `route_interval` at most.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -27,55 +27,40 @@ use crate::id::NodeId;
 
 /// Round trips are in units of 10 µs here. This one is unknown, or as long as can be.
 const FAR: u16 = u16::MAX;
-/// A way that saves less than 1 ms is not worth the work of a relay.
+/// A route that saves less than 1 ms is not worth the work of a relay.
 const SAVED_MIN: u16 = 100;
-/// Looks in a row at which another way must be better.
+/// Looks in a row at which another route must be better.
 const LOOKS: u32 = 3;
 
 /// When the round trips that two ends publish differ by this and a factor of two, one of them lies
 /// or measures badly.
 const DISPUTED: u16 = 1_000;
 
-/// How long a link takes, the slower of what both ends publish, in the upper half; and the place of
-/// its other end in the table. All links are read at each look, so they are small.
+/// A link of a member. Each comparison of routes reads all links, so they are small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Entry(u32);
-
-impl Entry {
-    fn new(place: u16, latency: u16) -> Entry {
-        Entry(u32::from(latency) << 16 | u32::from(place))
-    }
-
-    fn place(self) -> u16 {
-        (self.0 & 0xffff) as u16
-    }
-
-    fn latency(self) -> u16 {
-        (self.0 >> 16) as u16
-    }
+struct Link {
+    /// The place of the other end in the table.
+    to: u16,
+    /// The slower of the round trips that the two ends publish.
+    latency: u16,
 }
 
 /// The links of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Row {
-    links: Vec<Entry>,
-    /// Of each, the latency and the quality that this member publishes.
+    links: Vec<Link>,
+    /// For each link, the latency and the quality that this member publishes.
     published: Vec<(u16, u8)>,
 }
 
 impl Row {
     fn find(&self, to: u16) -> Option<usize> {
-        self.links.iter().position(|link| link.place() == to)
-    }
-
-    fn push(&mut self, link: Entry, published: (u16, u8)) {
-        self.links.push(link);
-        self.published.push(published);
+        self.links.iter().position(|link| link.to == to)
     }
 }
 
-/// How the members are linked, as they publish it. Each member has a place, so that comparing ways
-/// searches for nobody.
+/// How the members are linked, as they publish it. Each member has a place, an index, so
+/// that comparing routes needs no search.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LinkTable {
     places: BTreeMap<NodeId, u16>,
@@ -89,11 +74,11 @@ pub struct LinkTable {
 pub struct Way {
     /// The member.
     pub node: NodeId,
-    /// How long the direct way takes.
+    /// How long the direct route takes.
     pub latency: u16,
-    /// The member may forward. One that is to be stopped soon may not.
+    /// The member may be a relay: it is not being drained.
     pub forwards: bool,
-    /// Who forwards the messages of the hosts, if anybody does.
+    /// The member that forwards the messages of the hosts, if any.
     pub relay: Option<NodeId>,
 }
 
@@ -108,7 +93,7 @@ impl LinkTable {
         }
     }
 
-    /// A node is no member any more. The last one in the table takes its place.
+    /// Removes a former member. The last one in the table takes its place.
     pub fn remove(&mut self, node: NodeId) {
         let Some(place) = self.places.remove(&node) else {
             return;
@@ -126,7 +111,7 @@ impl LinkTable {
                 row.published.remove(at);
             }
             if let Some(at) = row.find(last) {
-                row.links[at] = Entry::new(place, row.links[at].latency());
+                row.links[at].to = place;
             }
         }
     }
@@ -138,19 +123,20 @@ impl LinkTable {
             return 0;
         };
         for old in core::mem::take(&mut self.rows[usize::from(owner)]).links {
-            self.agree(old.place(), owner, 0);
+            self.agree(old.to, owner, 0);
         }
         let (mut row, mut disputed) = (Row::default(), 0);
         for link in links {
-            let Some(&place) = self.places.get(&link.node).filter(|place| **place != owner) else {
+            let Some(&to) = self.places.get(&link.node).filter(|place| **place != owner) else {
                 continue;
             };
             // Nothing comes through a link without quality.
             let published = if link.quality == 0 { FAR } else { link.latency };
-            let back = self.agree(place, owner, published).unwrap_or(published);
+            let back = self.agree(to, owner, published).unwrap_or(published);
             let (latency, least) = (published.max(back), published.min(back));
             disputed += u64::from(latency != FAR && latency - least > least.max(DISPUTED));
-            row.push(Entry::new(place, latency), (published, link.quality));
+            row.links.push(Link { to, latency });
+            row.published.push((published, link.quality));
         }
         self.rows[usize::from(owner)] = row;
         disputed
@@ -162,7 +148,7 @@ impl LinkTable {
         let row = &mut self.rows[usize::from(owner)];
         let at = row.find(to)?;
         let (published, _) = row.published[at];
-        row.links[at] = Entry::new(to, published.max(least));
+        row.links[at].latency = published.max(least);
         Some(published)
     }
 
@@ -172,7 +158,7 @@ impl LinkTable {
         rows.flat_map(|(owner, row)| {
             let links = row.links.iter().zip(&row.published);
             links.map(|(link, &(latency, quality))| {
-                let node = self.nodes[usize::from(link.place())];
+                let node = self.nodes[usize::from(link.to)];
                 let link = PublishedLink {
                     node,
                     quality,
@@ -183,17 +169,16 @@ impl LinkTable {
         })
     }
 
-    /// How long the way from one member to another takes, as both say.
+    /// How long the route from one member to another takes, as both say.
     pub(super) fn latency(&self, from: NodeId, to: NodeId) -> u16 {
-        let places = (self.places.get(&from), self.places.get(&to));
-        let (Some(from), Some(to)) = places else {
+        let (Some(from), Some(to)) = (self.places.get(&from), self.places.get(&to)) else {
             return FAR;
         };
         let row = &self.rows[usize::from(*from)];
-        row.find(*to).map_or(FAR, |at| row.links[at].latency())
+        row.find(*to).map_or(FAR, |at| row.links[at].latency)
     }
 
-    /// How long the way to each relay takes, by place. `ways` are in the order of their nodes.
+    /// How long the route to each relay takes, by place. `ways` are in the order of their nodes.
     fn to_relays(&self, ways: &[Way]) -> Vec<u16> {
         let mut to_relays = vec![FAR; self.nodes.len()];
         let mut places = self.places.iter().peekable();
@@ -206,7 +191,7 @@ impl LinkTable {
         to_relays
     }
 
-    /// The fastest way to each member through one other, by place: how long it takes, and below
+    /// The fastest route to each member through one other, by place: how long it takes, and below
     /// that, in 16 bits, the place of the relay, so that the least is the best.
     fn fastest(&self, to_relays: &[u16]) -> Vec<u64> {
         let mut fastest = vec![u64::MAX; to_relays.len()];
@@ -216,8 +201,8 @@ impl LinkTable {
             }
             let here = u64::from(*here) << 16 | relay;
             for link in &row.links {
-                let way = here + u64::from(link.0 & 0xffff_0000);
-                if let Some(fastest) = fastest.get_mut(usize::from(link.place())) {
+                let way = here + (u64::from(link.latency) << 16);
+                if let Some(fastest) = fastest.get_mut(usize::from(link.to)) {
                     *fastest = way.min(*fastest);
                 }
             }
@@ -226,17 +211,17 @@ impl LinkTable {
     }
 }
 
-/// The choice of ways.
+/// The choice of routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Routes {
-    /// Looks in a row that spoke for another way to a member, in the order of the members.
+    /// Looks in a row that spoke for another route to a member, in the order of the members.
     looks: Vec<(NodeId, u32)>,
 }
 
 impl Routes {
-    /// Compares all ways. `ways` are those to the members that `me` reaches directly, in their
-    /// order. Returns the members to which another way is to be taken, and through whom; `None` is
-    /// the direct one.
+    /// Compares all routes. `ways` are those to the members that `me` reaches directly, in their
+    /// order. Returns the members to which another route is to be taken, each with its relay;
+    /// `None` is the direct route.
     pub fn look(
         &mut self,
         me: NodeId,
@@ -259,10 +244,8 @@ impl Routes {
             let is_settled = match way.relay {
                 None => !is_better(takes, way.latency),
                 Some(relay) => {
-                    let here = table
-                        .places
-                        .get(&relay)
-                        .map_or(FAR, |at| to_relays[usize::from(*at)]);
+                    let place = table.places.get(&relay);
+                    let here = place.map_or(FAR, |place| to_relays[usize::from(*place)]);
                     let now = here.saturating_add(table.latency(relay, way.node));
                     is_better(now, way.latency) && !is_better(takes, now)
                 }
@@ -284,7 +267,7 @@ impl Routes {
     }
 }
 
-/// Whether a way is clearly faster than another one.
+/// Whether a route is clearly faster than another one.
 fn is_better(way: u16, than: u16) -> bool {
     let saved = than.saturating_sub(way);
     saved >= SAVED_MIN && u32::from(saved) * 5 >= u32::from(than)

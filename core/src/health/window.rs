@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 /// Round trips that are kept.
 pub const WINDOW: usize = 100;
-/// What takes so much longer than usual was sent twice.
+/// A round trip that takes this much longer than usual included a retransmission.
 const RETRANSMISSION_US: u32 = 200_000;
 /// This many late round trips in a row mean a longer path, not retransmissions.
 const LATE_RUN: u32 = 8;
@@ -64,7 +64,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// A round trip took so long.
+    /// Records a finished round trip.
     pub(super) fn add(&mut self, took: Duration) {
         let took = micros(took);
         let is_late = !self.ring.is_empty() && took > self.late_after();
@@ -144,11 +144,9 @@ fn micros(span: Duration) -> u32 {
 /// and quotients are scaled by ten thousand.
 fn wilson(lost: u64, count: u64) -> Loss {
     if count == 0 {
-        let (permille, low, high) = (0, 0, 1000);
         return Loss {
-            permille,
-            low,
-            high,
+            high: 1000,
+            ..Loss::default()
         };
     }
     let whole = count * 10_000 + Z_SQUARED;
