@@ -13,7 +13,7 @@ pub const AFFINITY_IDLE: Duration = Duration::from_secs(3600);
 /// Keys that are remembered. One more takes the place of the one that has been idle longest.
 pub const AFFINITY_MAX: usize = 65_536;
 
-/// Which boot of which node does the requests of a key.
+/// Which boot of which node serves the requests of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Affinity {
     nodes: BTreeMap<u64, Peer>,
@@ -21,7 +21,7 @@ pub struct Affinity {
 }
 
 impl Affinity {
-    /// Who has done the requests of a key.
+    /// The node that has served the requests of a key.
     pub fn find(&mut self, now: Time, key: u64) -> Option<Peer> {
         while let Some(idle) = self.idle.fire(now) {
             self.nodes.remove(&idle);
@@ -29,26 +29,14 @@ impl Affinity {
         self.nodes.get(&key).copied()
     }
 
-    /// A node does them from now on.
+    /// Assigns a key to a node, and restarts its idle time.
     pub fn keep(&mut self, now: Time, key: u64, peer: Peer) {
         if self.nodes.insert(key, peer).is_none() && self.nodes.len() > AFFINITY_MAX {
-            // All times are now and later, so this is the one that ends first.
+            // The timer that ends first belongs to the key that has been idle longest.
             let oldest = self.idle.fire(Time(u64::MAX));
             oldest.and_then(|oldest| self.nodes.remove(&oldest));
         }
         self.idle.set(key, now + AFFINITY_IDLE);
-    }
-
-    /// How many keys are remembered.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.nodes.len()
-    }
-
-    /// Whether none is.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.nodes.is_empty()
     }
 }
 
@@ -74,11 +62,11 @@ mod tests {
         );
         assert_eq!(affinity.find(hour + Duration::from_nanos(8), 2), None);
         assert_eq!(affinity.find(hour + Duration::from_nanos(9), 1), None);
-        assert!(affinity.is_empty());
+        assert!(affinity.nodes.is_empty());
         for key in 0..=AFFINITY_MAX as u64 {
             affinity.keep(Time(key), key, peer(3));
         }
-        assert_eq!(affinity.len(), AFFINITY_MAX);
+        assert_eq!(affinity.nodes.len(), AFFINITY_MAX);
         assert_eq!(affinity.find(Time::ZERO, 0), None, "the oldest made room");
         assert_eq!(affinity.find(Time::ZERO, 1), Some(peer(3)));
     }

@@ -93,13 +93,8 @@ impl fmt::Display for Candidate {
 
 impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Choice { version, word, .. } = self;
-        write!(
-            f,
-            "routes v{version}, random {word:#x}, {}: ",
-            self.strategy
-        )?;
-        write!(f, "chose {}", self.chosen)?;
+        write!(f, "routes v{}, random {:#x}, ", self.version, self.word)?;
+        write!(f, "{}: chose {}", self.strategy, self.chosen)?;
         match &self.rival {
             Some(rival) => write!(f, " before {rival}"),
             None => Ok(()),
@@ -123,7 +118,7 @@ pub(super) fn weights_of(strategy: Strategy) -> Weights {
     }
 }
 
-/// What a request costs at a node anyway.
+/// The part of a request's cost that no measurement changes.
 pub(super) fn fixed_cost(weights: Weights, distance: Distance) -> i32 {
     i32::from(weights.locality) * DISTANCE_COSTS[distance as usize]
 }

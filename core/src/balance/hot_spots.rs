@@ -1,6 +1,6 @@
 //! Hot spots: tables and keys that more than 1000 requests a second ask for, over a minute.
 //!
-//! Space-Saving (Metwally et al. 2005) counts in a fixed number of counters: who has none takes
+//! Space-Saving (Metwally et al. 2005) counts in a fixed number of counters: a new subject takes
 //! the smallest one over, with its count, and remembers how much of it is not its own. So a count
 //! is never too small, and too large by at most the [`COUNTERS`]th part of all requests.
 //!
@@ -24,6 +24,8 @@ const LEAVE_TENTHS: u64 = 7;
 const BUCKET: Duration = Duration::from_secs(10);
 const BUCKETS: usize = 6;
 const WINDOW_SECONDS: u64 = BUCKET.as_secs() * BUCKETS as u64;
+/// The requests of a minute that make a table or key hot.
+const HOT_COUNT: u64 = HOT_PER_SECOND * WINDOW_SECONDS;
 
 /// A table, or one key of it, that became hot or has cooled down.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,7 +46,7 @@ type Subject = (String, Option<u64>);
 struct Counter {
     subject: Subject,
     count: u64,
-    /// How much of the count may be others'.
+    /// How much of the count may belong to earlier subjects of this counter.
     error: u64,
 }
 
@@ -74,22 +76,14 @@ impl HotSpots {
         let Some(bucket) = self.buckets.back_mut() else {
             return false;
         };
-        let of_table = if table.is_empty() {
-            0
-        } else {
-            add(bucket, table, None)
-        };
-        let of_key = key.map_or(0, |_| add(bucket, table, key));
+        let of_table = (!table.is_empty()).then(|| add(bucket, table, None));
+        let of_key = key.map(|_| add(bucket, table, key));
         // A flood is hot before its bucket is full.
-        if [of_table, of_key].contains(&(HOT_PER_SECOND * WINDOW_SECONDS)) {
+        if [of_table, of_key].contains(&Some(HOT_COUNT)) {
             self.judge(changes);
         }
-        let is_hot = |key| {
-            self.hot
-                .keys()
-                .any(|(name, it)| name == table && *it == key)
-        };
-        !self.hot.is_empty() && (is_hot(None) || key.is_some() && is_hot(key))
+        let mut hot = self.hot.keys();
+        hot.any(|(name, hot_key)| name == table && (hot_key.is_none() || *hot_key == key))
     }
 
     /// A bucket is full: looks at the minute before it.
@@ -112,12 +106,10 @@ impl HotSpots {
             *sum = (sum.0 + counter.count - counter.error, sum.1 + counter.count);
         }
         let mut hot = BTreeMap::new();
-        for ((table, key), (at_least, at_most)) in sums {
-            let subject = (table.clone(), *key);
-            let was_hot = self.hot.contains_key(&subject);
-            let stays = was_hot && at_most * 10 >= HOT_PER_SECOND * WINDOW_SECONDS * LEAVE_TENTHS;
-            if stays || at_least >= HOT_PER_SECOND * WINDOW_SECONDS {
-                hot.insert(subject, at_least / WINDOW_SECONDS);
+        for (subject, (at_least, at_most)) in sums {
+            let stays = self.hot.contains_key(subject) && at_most * 10 >= HOT_COUNT * LEAVE_TENTHS;
+            if stays || at_least >= HOT_COUNT {
+                hot.insert(subject.clone(), at_least / WINDOW_SECONDS);
             }
         }
         let change = |((table, key), per_second): (&Subject, &u64), is_hot| HotSpot {
@@ -134,7 +126,7 @@ impl HotSpots {
     }
 }
 
-/// Counts, and returns how many of the count are its own for sure.
+/// Counts a request, and returns a lower bound of its subject's requests in this bucket.
 fn add(bucket: &mut Vec<Counter>, table: &str, key: Option<u64>) -> u64 {
     let is_it = |it: &&mut Counter| it.subject.1 == key && it.subject.0 == table;
     if let Some(counter) = bucket.iter_mut().find(is_it) {
@@ -143,15 +135,12 @@ fn add(bucket: &mut Vec<Counter>, table: &str, key: Option<u64>) -> u64 {
     }
     let subject = (String::from(table), key);
     if bucket.len() < COUNTERS {
-        let (count, error) = (1, 0);
         bucket.push(Counter {
             subject,
-            count,
-            error,
+            count: 1,
+            error: 0,
         });
-        return 1;
-    }
-    if let Some(least) = bucket.iter_mut().min_by_key(|it| it.count) {
+    } else if let Some(least) = bucket.iter_mut().min_by_key(|it| it.count) {
         (least.subject, least.error) = (subject, least.count);
         least.count += 1;
     }

@@ -27,7 +27,7 @@ pub const CAPACITY_MAX: u16 = 1000;
 /// What a node offers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Offer {
-    /// How many requests it can do beside another one that offers 100.
+    /// Its share of the requests, relative to a node that offers 100.
     pub capacity: u16,
     /// Its data centre.
     pub datacenter: Option<Zone>,
@@ -52,7 +52,7 @@ impl Default for Offer {
 /// A change of what this node offers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Change {
-    /// How many requests it can do beside another one that offers 100, from 1 to [`CAPACITY_MAX`].
+    /// Its share of the requests, relative to a node that offers 100: from 1 to [`CAPACITY_MAX`].
     Capacity(u16),
     /// Whether it wants no further requests.
     Draining(bool),
@@ -69,13 +69,7 @@ impl Offer {
     /// The role that owns a table, if the node has the table. The longest name that fits decides.
     #[must_use]
     pub fn find(&self, table: &str) -> Option<Option<&RoleName>> {
-        let exact = self.tables.get(table);
-        let found = exact.or_else(|| {
-            let fitting = |(name, _): &(&String, _)| is_prefix(name, table);
-            let longest = self.tables.iter().filter(fitting);
-            longest.max_by_key(|(name, _)| name.len()).map(|it| it.1)
-        });
-        found.map(Option::as_ref)
+        lookup(&self.tables, table).map(Option::as_ref)
     }
 
     pub(super) fn apply(&mut self, change: Change) {
@@ -100,17 +94,23 @@ impl Offer {
         }
     }
 
-    /// Total: what cannot be read offers nothing in particular.
+    /// Bytes that cannot be decoded stand for the default offer.
     pub(super) fn decode(bytes: &[u8]) -> Offer {
         if bytes.len() > VALUE_BYTES_MAX {
             return Offer::default();
         }
-        let offer: Offer = codec::decode(bytes).unwrap_or_default();
-        Offer {
-            capacity: offer.capacity.clamp(1, CAPACITY_MAX),
-            ..offer
-        }
+        let mut offer: Offer = codec::decode(bytes).unwrap_or_default();
+        offer.capacity = offer.capacity.clamp(1, CAPACITY_MAX);
+        offer
     }
+}
+
+/// What `names` holds for a table: under its own name, or else under the longest `prefix*` of it.
+pub(super) fn lookup<'a, T>(names: &'a BTreeMap<String, T>, table: &str) -> Option<&'a T> {
+    names.get(table).or_else(|| {
+        let fitting = names.iter().filter(|(name, _)| is_prefix(name, table));
+        fitting.max_by_key(|(name, _)| name.len()).map(|it| it.1)
+    })
 }
 
 /// Whether `name` ends in `*` and `table` begins with the rest.

@@ -51,14 +51,7 @@ impl Request {
     /// Whether it names nothing that only some nodes have.
     #[inline]
     pub(super) fn is_for_any(&self) -> bool {
-        let Request {
-            role,
-            reads,
-            writes,
-            to_owner,
-            ..
-        } = self;
-        role.is_none() && reads.is_empty() && writes.is_empty() && !to_owner
+        self.role.is_none() && self.reads.is_empty() && self.writes.is_empty() && !self.to_owner
     }
 
     /// A request that only the holder of a role may do.
@@ -120,7 +113,7 @@ pub enum NoTarget {
     Draining,
     /// Every node that could do it is too busy for its priority.
     Overloaded {
-        /// When to ask again: by then they have told anew how busy they are.
+        /// When to ask again: by then their reports have expired.
         retry_after: Duration,
     },
 }
