@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use cpu_time::ThreadTime;
-use quorate_core::balance::{Balance, Input, Request, Routes, Snapshot, Viewpoint};
+use quorate_core::balance::{Balance, Request, Routes, Snapshot, Viewpoint};
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::time::Time;
 use tower::Service;
@@ -35,14 +35,11 @@ const NANOS: Measure = Measure {
 fn snapshot(nodes: u64) -> Arc<Snapshot> {
     let mut balance = Balance::default();
     for node in 1..=nodes {
-        balance.step(Input::Alive {
-            peer: Peer {
-                node: NodeId(node),
-                boot: 1,
-            },
-            address: SocketAddr::from(([10, 0, 0, 1], 7000)),
-            zone: None,
-        });
+        let peer = Peer {
+            node: NodeId(node),
+            boot: 1,
+        };
+        balance.add(peer, SocketAddr::from(([10, 0, 0, 1], 7000)), None);
     }
     balance.snapshot()
 }

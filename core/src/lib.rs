@@ -81,7 +81,7 @@ mod sum;
 pub mod time;
 pub mod voters;
 
-// Layer 1: the subsystems, which do not import each other.
+// Layer 1: the subsystems. Gossip and health read membership; no other imports another.
 pub mod control;
 pub mod gossip;
 pub mod health;

@@ -47,6 +47,9 @@ const LAYERS: [&[&str]; 6] = [
     &["recording", "lib"],
 ];
 
+/// The only imports within layer 1: these two read the member list instead of copying it.
+const READ_MEMBERSHIP: [&str; 2] = ["gossip", "health"];
+
 const LINE_CHARS_MAX: usize = 100;
 
 /// Words that must not appear in the code of `core`, and why.
@@ -90,7 +93,10 @@ fn upward_imports(module: &str, source: &str) -> Vec<String> {
     let sideways = matches!(own, Some(0 | 3));
     let allowed = |name: &str| {
         let theirs = layer(name);
-        name == module || theirs.is_some() && (theirs < own || sideways && theirs == own)
+        let reads_members = name == "membership" && READ_MEMBERSHIP.contains(&module);
+        name == module
+            || reads_members
+            || theirs.is_some() && (theirs < own || sideways && theirs == own)
     };
     imports(source)
         .into_iter()

@@ -511,11 +511,7 @@ mod tests {
         let offer = says.change_offer(change).expect("it is short");
         let mut balance = Balance::default();
         for peer in (1..=nodes).map(peer) {
-            balance.step(Input::Alive {
-                peer,
-                address: SocketAddr::from(([10, 0, 0, 1], 7000)),
-                zone: None,
-            });
+            balance.add(peer, SocketAddr::from(([10, 0, 0, 1], 7000)), None);
             let offer = Some(offer.clone());
             balance.step(Input::Offered { peer, offer });
         }

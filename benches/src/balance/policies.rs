@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_core::balance::{Balance, InFlight, Input, Report, Request, Routes, Viewpoint};
 use quorate_core::control::Strategy;
 use quorate_core::id::{NodeId, Peer};
+use quorate_core::membership::MemberEvent;
 use quorate_core::time::Time;
 
 use super::simulation::{Nanos, Random};
@@ -49,12 +50,8 @@ fn peer(server: usize) -> Peer {
     }
 }
 
-fn alive(server: usize) -> Input {
-    Input::Alive {
-        peer: peer(server),
-        address: SocketAddr::from(([10, 0, 0, 1], 7000)),
-        zone: None,
-    }
+fn add(balance: &mut Balance, server: usize) {
+    balance.add(peer(server), SocketAddr::from(([10, 0, 0, 1], 7000)), None);
 }
 
 impl Ours {
@@ -62,7 +59,7 @@ impl Ours {
         let mut balance = Balance::default();
         balance.step(Input::Strategy(strategy));
         for server in 0..servers {
-            balance.step(alive(server));
+            add(&mut balance, server);
         }
         let mut random = Random::new(seed ^ 77);
         let new = |_| {
@@ -119,12 +116,13 @@ impl Policy for Ours {
     }
 
     fn join(&mut self, now: Nanos, server: usize) {
-        self.balance.step(alive(server));
+        add(&mut self.balance, server);
         self.publish(Time(START + now));
     }
 
     fn leave(&mut self, now: Nanos, server: usize) {
-        self.balance.step(Input::Gone(peer(server)));
+        let left = MemberEvent::Left { peer: peer(server) };
+        self.balance.step(Input::Member(left));
         self.publish(Time(START + now));
     }
 }

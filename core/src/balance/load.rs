@@ -20,38 +20,38 @@ const FAILURES_MAX: u32 = 5;
 const EJECTION: Duration = Duration::from_secs(10);
 const EJECTIONS_MAX: u32 = 30;
 
-/// A node that is busier, in permille, does only what is urgent.
+/// A node that is busier than this, in permille, gets only urgent requests.
 pub(super) const BUSY: u16 = 850;
-/// How long that counts: nodes tell how busy they are with each reply.
+/// How long a report of that counts. Each reply brings a new one.
 pub(super) const BUSY_FOR: Duration = Duration::from_secs(1);
 
 /// What a node says with each of its replies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Report {
-    /// Requests that it has taken and not answered, of all requesters.
+    /// Requests of all routers that it has accepted and not answered yet.
     pub pending: u16,
     /// How busy its host says it is.
     pub busy: Permille,
 }
 
-/// The measurements. `H` is what the adapter keeps with each node, such as its clock. Of two
-/// threads that measure at once one may lose its sample: the next one comes soon.
-#[derive(Debug)]
-pub struct Load<H> {
-    /// What a request costs there, but for those in flight.
+/// The measurements. When two threads measure at once, one may lose its sample: the next one comes
+/// soon.
+#[derive(Debug, Default)]
+pub(super) struct Load {
+    /// The cost of a request at the node, without the requests in flight.
     cost: AtomicI32,
     /// How much a request in flight counts, in 256ths: less where the capacity is larger.
     counts: AtomicU32,
-    /// How much those of others count together.
+    /// How much the requests of other routers count together.
     others: AtomicU32,
-    /// Until then something may speak against the node, and a choice looks closer.
+    /// Until then a soft filter may apply to the node, so a pick takes the slow path.
     careful_until: AtomicU64,
 
     /// 256 times the binary logarithm of the mean latency in nanoseconds; 0 when unknown.
     latency: AtomicI32,
-    /// The same of all nodes of the router.
+    /// The same, averaged over all nodes of the router.
     ordinary: Arc<AtomicI32>,
-    /// What others have in flight there.
+    /// Requests of other routers in flight at the node.
     pending: AtomicU32,
     /// How busy the node says it is, in permille.
     busy: AtomicU32,
@@ -60,7 +60,7 @@ pub struct Load<H> {
     /// When the latency or the requests of others were measured.
     measured: AtomicU64,
 
-    /// What the node costs anyway, and the weights of latency and load.
+    /// The cost of the distance to the node, and the weights of latency and load.
     fixed: AtomicI32,
     by_latency: AtomicI32,
     by_load: AtomicI32,
@@ -71,147 +71,79 @@ pub struct Load<H> {
     /// When the latest request began.
     latest: AtomicU64,
     chosen: AtomicU64,
-    /// What the adapter keeps here.
-    pub host: H,
+}
+
+/// The load of a node, and what the adapter keeps with it, such as its clock.
+#[derive(Debug)]
+struct Shared<H> {
+    load: Load,
+    host: H,
 }
 
 /// Holds the load of a node. All tables share the entry, and beside it only requests in flight hold
-/// the load: so the references to it, less this one, are their number, which cannot leak.
+/// the load. So the reference count, less one, is the number of those requests, and cannot leak.
 #[derive(Debug)]
-pub(super) struct Entry<H> {
-    load: Arc<Load<H>>,
-}
+pub(super) struct Entry<H>(Arc<Shared<H>>);
 
 impl<H> Entry<H> {
     pub(super) fn new(host: H, ordinary: &Arc<AtomicI32>) -> Entry<H> {
         let load = Load {
-            cost: AtomicI32::default(),
-            counts: AtomicU32::default(),
-            others: AtomicU32::default(),
-            careful_until: AtomicU64::default(),
-            latency: AtomicI32::default(),
             ordinary: Arc::clone(ordinary),
-            pending: AtomicU32::default(),
-            busy: AtomicU32::default(),
-            reported: AtomicU64::default(),
-            measured: AtomicU64::default(),
-            fixed: AtomicI32::default(),
-            by_latency: AtomicI32::default(),
-            by_load: AtomicI32::default(),
-            failures_in_a_row: AtomicU32::default(),
-            ejections: AtomicU32::default(),
-            ejected_until: AtomicU64::default(),
-            latest: AtomicU64::default(),
-            chosen: AtomicU64::default(),
-            host,
+            ..Load::default()
         };
-        Entry {
-            load: Arc::new(load),
-        }
+        Entry(Arc::new(Shared { load, host }))
+    }
+
+    #[inline]
+    pub(super) fn load(&self) -> &Load {
+        &self.0.load
     }
 
     /// Requests of this router in flight.
     #[inline]
     pub(super) fn in_flight(&self) -> usize {
-        Arc::strong_count(&self.load) - 1
+        Arc::strong_count(&self.0) - 1
     }
 
-    /// All requests in flight as far as is known, as many as they are for an ordinary node.
+    /// All known requests in flight, scaled to a node of the default capacity.
     #[inline]
     fn connections(&self) -> usize {
-        let counts = self.load.counts.load(Relaxed) as usize;
-        (self.load.others.load(Relaxed) as usize + self.in_flight() * counts) >> 8
+        let counts = self.load().counts.load(Relaxed) as usize;
+        (self.load().others.load(Relaxed) as usize + self.in_flight() * counts) >> 8
     }
 
-    /// What a request costs there, unless that takes longer to say.
+    /// The cost of a request at the node; `None` when [`LOGS`] is too short for its connections.
     #[inline]
     pub(super) fn quick_cost(&self, by_connections: i32) -> Option<i32> {
         let log = LOGS.get(self.connections())?;
-        Some(self.load.cost.load(Relaxed) + by_connections * i32::from(*log))
+        Some(self.load().cost.load(Relaxed) + by_connections * i32::from(*log))
     }
 
-    /// What a request costs there.
+    /// The cost of a request at the node.
     pub(super) fn cost(&self, by_connections: i32) -> i32 {
         self.quick_cost(by_connections).unwrap_or_else(|| {
             let log = log2(self.connections() as u128 + 1);
-            self.load.cost.load(Relaxed) + by_connections * log
+            self.load().cost.load(Relaxed) + by_connections * log
         })
-    }
-
-    /// Whether something may speak against the node, so that a choice must look closer.
-    #[inline]
-    pub(super) fn needs_care(&self, now: Time) -> bool {
-        self.load.careful_until.load(Relaxed) > now.as_nanos()
-    }
-
-    /// The mean latency, as 256 times its logarithm; 0 when unknown.
-    pub(super) fn latency(&self) -> i32 {
-        self.load.latency.load(Relaxed)
-    }
-
-    /// What others have in flight there by now.
-    pub(super) fn pending(&self, now: Time) -> u32 {
-        self.load.pending_at(now)
-    }
-
-    pub(super) fn busy(&self) -> Permille {
-        Permille::new(u16::try_from(self.load.busy.load(Relaxed)).unwrap_or(1000))
-    }
-
-    /// Whether it has said within the last second that it is busier.
-    pub(super) fn is_busier(&self, than: u16, now: Time) -> bool {
-        let reported = Time(self.load.reported.load(Relaxed));
-        self.busy().get() > than && now.since(reported) < BUSY_FOR
-    }
-
-    /// Another table is in force: it has weights, a fixed cost, a capacity, and its own reasons to
-    /// look closer.
-    pub(super) fn renew(
-        &self,
-        now: Time,
-        weights: Weights,
-        (fixed, capacity): (i32, u16),
-        careful_until: Time,
-    ) {
-        let load = &*self.load;
-        let counts = 256 * u32::from(CAPACITY_DEFAULT) / u32::from(capacity.max(1));
-        load.counts.store(counts, Relaxed);
-        load.fixed.store(fixed, Relaxed);
-        load.by_latency.store(weights.latency.into(), Relaxed);
-        load.by_load.store(weights.resources.into(), Relaxed);
-        load.sum_up(now);
-        let mut until = careful_until.as_nanos();
-        until = until.max(load.ejected_until.load(Relaxed));
-        if self.is_busier(BUSY, now) {
-            until = until.max((now + BUSY_FOR).as_nanos());
-        }
-        load.careful_until.store(until, Relaxed);
-    }
-
-    pub(super) fn is_ejected(&self, now: Time) -> bool {
-        self.load.ejected_until.load(Relaxed) > now.as_nanos()
-    }
-
-    pub(super) fn chosen(&self) -> u64 {
-        self.load.chosen.load(Relaxed)
     }
 
     /// Counts a request from now on.
     #[inline]
     pub(super) fn begin(&self, now: Time) -> InFlight<H> {
-        let load = Arc::clone(&self.load);
+        let shared = Arc::clone(&self.0);
+        let load = &shared.load;
         load.latest.store(now.as_nanos(), Relaxed);
         // Two threads at once may count one: it is for a gauge, and an exact count costs more than
         // the whole choice.
-        load.chosen.store(load.chosen.load(Relaxed) + 1, Relaxed);
-        InFlight { load, since: now }
+        load.chosen.store(load.chosen() + 1, Relaxed);
+        InFlight { shared, since: now }
     }
 }
 
 /// A request in flight: it counts as such until this is dropped.
 #[derive(Debug)]
 pub struct InFlight<H> {
-    load: Arc<Load<H>>,
+    shared: Arc<Shared<H>>,
     since: Time,
 }
 
@@ -219,46 +151,36 @@ impl<H> InFlight<H> {
     /// What the adapter keeps with the node.
     #[must_use]
     pub fn host(&self) -> &H {
-        &self.load.host
+        &self.shared.host
     }
 
-    /// When the request began.
-    #[must_use]
-    pub fn since(&self) -> Time {
-        self.since
-    }
-
-    /// The node has done the request. It may have told how it is.
+    /// The node has served the request. Its reply may carry a report.
     pub fn done(self, now: Time, report: Option<Report>) {
-        let took = log2(now.since(self.since).as_nanos());
+        let load = &self.shared.load;
         if let Some(report) = report {
-            // Of the requests that the node has, these are this router's.
-            let own = Arc::strong_count(&self.load) - 1;
+            // The node counts this router's requests too.
+            let own = Arc::strong_count(&self.shared) - 1;
             let others = usize::from(report.pending).saturating_sub(own);
-            self.load.reported(now, others, report.busy);
+            load.on_report(now, others, report.busy);
         }
-        self.load.measured(now, took);
-        if self.load.failures_in_a_row.load(Relaxed) != 0 {
-            self.load.failures_in_a_row.store(0, Relaxed);
-            self.load.ejections.store(0, Relaxed);
-        }
+        load.on_success(now, log2(now.since(self.since).as_nanos()));
         self.forget();
     }
 
-    /// The node has not done the request, or it is unknown whether it has.
+    /// The node has not served the request, or it is unknown whether it has.
     pub fn failed(self, now: Time) {
+        let load = &self.shared.load;
         let took = log2(now.since(self.since).as_nanos());
         // A node that fails fast must not look fast: each failure makes it look twice as slow.
-        let known = self.load.latency.load(Relaxed);
-        self.load.raise(now, took.max(known + 256));
-        self.load.count_failure(now);
+        load.raise(now, took.max(load.latency() + 256));
+        load.count_failure(now);
         self.forget();
     }
 
     /// The node had no room for the request: it is busy, not broken.
     pub fn refused(self, now: Time) {
-        let known = self.load.latency.load(Relaxed);
-        self.load.raise(now, known + 256);
+        let load = &self.shared.load;
+        load.raise(now, load.latency() + 256);
         self.forget();
     }
 
@@ -272,29 +194,85 @@ impl<H> InFlight<H> {
 /// request began there: otherwise a node that hangs would look idle.
 impl<H> Drop for InFlight<H> {
     fn drop(&mut self) {
-        let latest = Time(self.load.latest.load(Relaxed));
+        let latest = Time(self.shared.load.latest.load(Relaxed));
         let at_least = latest.since(self.since);
         if at_least > Duration::ZERO {
-            self.load.raise(latest, log2(at_least.as_nanos()));
+            self.shared.load.raise(latest, log2(at_least.as_nanos()));
         }
     }
 }
 
-impl<H> Load<H> {
+impl Load {
+    /// Whether a soft filter may apply to the node, so that a pick must take the slow path.
+    #[inline]
+    pub(super) fn needs_care(&self, now: Time) -> bool {
+        self.careful_until.load(Relaxed) > now.as_nanos()
+    }
+
+    /// The mean latency, as 256 times its logarithm; 0 when unknown.
+    #[inline]
+    pub(super) fn latency(&self) -> i32 {
+        self.latency.load(Relaxed)
+    }
+
+    #[inline]
+    pub(super) fn busy(&self) -> Permille {
+        Permille::new(u16::try_from(self.busy.load(Relaxed)).unwrap_or(1000))
+    }
+
+    /// Whether the node has reported within the last second that it is busier.
+    #[inline]
+    pub(super) fn is_busier(&self, than: u16, now: Time) -> bool {
+        let reported = Time(self.reported.load(Relaxed));
+        self.busy().get() > than && now.since(reported) < BUSY_FOR
+    }
+
+    #[inline]
+    pub(super) fn is_ejected(&self, now: Time) -> bool {
+        self.ejected_until.load(Relaxed) > now.as_nanos()
+    }
+
+    /// How many requests were begun at the node.
+    #[inline]
+    pub(super) fn chosen(&self) -> u64 {
+        self.chosen.load(Relaxed)
+    }
+
+    /// Takes over what a new routing table says. Its own soft filters apply until `careful`.
+    pub(super) fn renew(
+        &self,
+        now: Time,
+        weights: Weights,
+        (fixed, capacity): (i32, u16),
+        careful: Time,
+    ) {
+        let counts = 256 * u32::from(CAPACITY_DEFAULT) / u32::from(capacity.max(1));
+        self.counts.store(counts, Relaxed);
+        self.fixed.store(fixed, Relaxed);
+        self.by_latency.store(weights.latency.into(), Relaxed);
+        self.by_load.store(weights.resources.into(), Relaxed);
+        self.sum_up(now);
+        let mut until = careful.as_nanos().max(self.ejected_until.load(Relaxed));
+        if self.is_busier(BUSY, now) {
+            until = until.max((now + BUSY_FOR).as_nanos());
+        }
+        self.careful_until.store(until, Relaxed);
+    }
+
     fn age(&self, now: Time) -> Duration {
         now.since(Time(self.measured.load(Relaxed)))
     }
 
-    /// What others have in flight there by now: half of it is over every half second.
-    fn pending_at(&self, now: Time) -> u32 {
+    /// Requests of other routers in flight by now: their number halves every half second.
+    pub(super) fn pending_at(&self, now: Time) -> u32 {
         let halves = self.age(now).as_millis() / 500;
         self.pending.load(Relaxed) >> halves.min(31)
     }
 
-    /// The node has answered, and told how it is.
-    fn reported(&self, now: Time, others: usize, busy: Permille) {
-        self.pending
-            .store(u32::try_from(others).unwrap_or(0), Relaxed);
+    /// A reply has brought a report.
+    fn on_report(&self, now: Time, others: usize, busy: Permille) {
+        let others = u32::try_from(others).unwrap_or(0);
+        self.pending.store(others, Relaxed);
         self.busy.store(busy.get().into(), Relaxed);
         self.reported.store(now.as_nanos(), Relaxed);
         self.measured.store(now.as_nanos(), Relaxed);
@@ -304,19 +282,23 @@ impl<H> Load<H> {
         }
     }
 
-    /// In the mean latency the latest one counts an eighth if it is slower, half of that if not.
-    fn measured(&self, now: Time, sample: i32) {
-        let latency = match self.latency.load(Relaxed) {
+    /// A sample moves the mean latency by an eighth if it is slower, by a sixteenth if not.
+    fn on_success(&self, now: Time, sample: i32) {
+        let latency = match self.latency() {
             0 => sample,
             mean if sample > mean => mean + (sample - mean) / 8,
             mean => mean + (sample - mean) / 16,
         };
         self.learn(now, latency);
+        if self.failures_in_a_row.load(Relaxed) != 0 {
+            self.failures_in_a_row.store(0, Relaxed);
+            self.ejections.store(0, Relaxed);
+        }
     }
 
-    /// It would have taken at least so long.
+    /// Raises the mean latency to at least `latency`.
     fn raise(&self, now: Time, latency: i32) {
-        if self.latency.load(Relaxed) < latency {
+        if self.latency() < latency {
             self.learn(now, latency);
         }
     }
@@ -331,7 +313,7 @@ impl<H> Load<H> {
     /// Sums the cost up. A node whose latency is unknown costs as much as an ordinary one, and an
     /// old measurement makes less of a difference.
     fn sum_up(&self, now: Time) {
-        let latency = self.latency.load(Relaxed);
+        let latency = self.latency();
         if self.ordinary.load(Relaxed) == 0 {
             self.ordinary.store(latency, Relaxed);
         }
@@ -352,8 +334,7 @@ impl<H> Load<H> {
 
     fn count_failure(&self, now: Time) {
         let in_a_row = self.failures_in_a_row.load(Relaxed) + 1;
-        let is_ejected = self.ejected_until.load(Relaxed) > now.as_nanos();
-        if in_a_row < FAILURES_MAX || is_ejected {
+        if in_a_row < FAILURES_MAX || self.is_ejected(now) {
             self.failures_in_a_row.store(in_a_row, Relaxed);
             return;
         }

@@ -4,7 +4,7 @@
 //! role under which epoch, and what each node offers ([`Offer`]). An adapter makes [`Routes`] of
 //! it, which any thread asks without a lock. What changes with every request (how many are in
 //! flight, how long they take, how busy the node says it is) is measured by the router itself or
-//! comes back with replies: what gossip could tell of it is too old to be of use, and would send
+//! comes back with replies: gossip would deliver it too late to be of use, and would send
 //! all routers to the same node at once.
 //!
 //! ```text
@@ -35,7 +35,7 @@ use core::net::SocketAddr;
 pub use affinity::{AFFINITY_IDLE, AFFINITY_MAX, Affinity};
 pub use choice::{Candidate, Choice, Distance, Verdict};
 pub use hot_spots::{COUNTERS, HOT_PER_SECOND, HotSpot, HotSpots};
-pub use load::{InFlight, Load, Report};
+pub use load::{InFlight, Report};
 pub use offer::{CAPACITY_DEFAULT, CAPACITY_MAX, Change, OFFER_KEY, Offer};
 pub use request::{NoTarget, Request};
 pub use routes::{Pick, Routes, Viewpoint};
@@ -43,6 +43,7 @@ pub use routes::{Pick, Routes, Viewpoint};
 use crate::control::{RoleState, Strategy};
 use crate::gossip::StateRefused;
 use crate::id::{Epoch, Peer, RoleName, Zone};
+use crate::membership::MemberEvent;
 use crate::payload::Payload;
 
 /// A node that requests may go to.
@@ -54,7 +55,7 @@ pub struct Target {
     pub address: SocketAddr,
     /// Its failure domain.
     pub zone: Option<Zone>,
-    /// A soft reason not to ask it.
+    /// Membership suspects it: it gets requests only if no other node fits.
     pub suspected: bool,
     /// The control log has it drained.
     pub is_drained: bool,
@@ -104,7 +105,7 @@ impl Snapshot {
         self.roles.get(role).copied()
     }
 
-    /// Where a boot stands among the targets.
+    /// The index of a boot among the targets.
     fn place(&self, peer: Peer) -> Option<usize> {
         self.targets.binary_search_by_key(&peer, |it| it.peer).ok()
     }
@@ -113,55 +114,32 @@ impl Snapshot {
 /// What balance receives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// A node is a live member.
-    Alive {
-        /// The node and its boot.
-        peer: Peer,
-        /// Where it listens.
-        address: SocketAddr,
-        /// Its failure domain.
-        zone: Option<Zone>,
-    },
-    /// It is suspected, or no longer.
-    Suspected {
-        /// Who.
-        peer: Peer,
-        /// Whether.
-        suspected: bool,
-    },
-    /// The control log has it drained, or no longer.
+    /// The member list has changed. A member that joins becomes a target.
+    Member(MemberEvent),
+    /// The control log drains a node, or ends its drain.
     Drained {
-        /// Who.
+        /// The boot of the node.
         peer: Peer,
-        /// Whether.
+        /// False when the drain ends.
         is_drained: bool,
     },
-    /// It listens elsewhere now.
-    Moved {
-        /// Who.
-        peer: Peer,
-        /// Where.
-        address: SocketAddr,
-    },
-    /// It is dead or has left.
-    Gone(Peer),
-    /// It says this about itself, perhaps before it is known to be alive.
+    /// Gossip brings a node's offer, perhaps before the node has joined.
     Offered {
-        /// Who.
+        /// The boot that published it.
         peer: Peer,
         /// The value of [`OFFER_KEY`].
         offer: Option<Payload>,
     },
-    /// Gossip has dropped what it said.
+    /// Gossip has dropped all that a boot published.
     Forgotten(Peer),
-    /// The log says so.
+    /// The control log has granted or released a role.
     RoleChanged {
         /// The role.
         role: RoleName,
         /// Its new state.
         state: RoleState,
     },
-    /// The log says so.
+    /// The control log has set the cluster's strategy.
     Strategy(Strategy),
 }
 
@@ -182,14 +160,9 @@ impl Balance {
     /// A machine that knows nobody. This node is in `datacenter`.
     #[must_use]
     pub fn new(datacenter: Option<Zone>) -> Balance {
-        let own = Offer {
-            datacenter,
-            ..Offer::default()
-        };
-        Balance {
-            own,
-            ..Balance::default()
-        }
+        let mut balance = Balance::default();
+        balance.own.datacenter = datacenter;
+        balance
     }
 
     /// What this node offers, for gossip to spread.
@@ -215,37 +188,13 @@ impl Balance {
     /// Handles one input; true when a new snapshot is due.
     pub fn step(&mut self, input: Input) -> bool {
         match input {
-            Input::Alive {
-                peer,
-                address,
-                zone,
-            } => self.put(Target {
-                peer,
-                address,
-                zone,
-                suspected: false,
-                is_drained: self.drained.contains(&peer),
-                offer: self.offers.get(&peer).cloned().unwrap_or_default(),
-            }),
-            Input::Suspected { peer, suspected } => self.change(peer, |target| {
-                target.suspected = suspected;
-            }),
+            Input::Member(event) => self.on_member_event(event),
             Input::Drained { peer, is_drained } => {
                 match is_drained {
                     true => self.drained.insert(peer),
                     false => self.drained.remove(&peer),
                 };
                 self.change(peer, |target| target.is_drained = is_drained)
-            }
-            Input::Moved { peer, address } => self.change(peer, |target| {
-                target.address = address;
-            }),
-            Input::Gone(peer) => {
-                let place = self.table.place(peer);
-                place.is_some_and(|place| {
-                    Arc::make_mut(&mut self.table).targets.remove(place);
-                    true
-                })
             }
             Input::Offered { peer, offer } => {
                 let offer = Arc::new(Offer::decode(offer.as_deref().unwrap_or_default()));
@@ -284,34 +233,50 @@ impl Balance {
         Arc::clone(&self.table)
     }
 
-    /// A target is this from now on. True if that is news.
+    /// Makes a live member a target; true when a new snapshot is due.
+    pub fn add(&mut self, peer: Peer, address: SocketAddr, zone: Option<Zone>) -> bool {
+        self.put(Target {
+            peer,
+            address,
+            zone,
+            suspected: false,
+            is_drained: self.drained.contains(&peer),
+            offer: self.offers.get(&peer).cloned().unwrap_or_default(),
+        })
+    }
+
+    fn on_member_event(&mut self, event: MemberEvent) -> bool {
+        let peer = event.peer();
+        match event {
+            MemberEvent::Joined(member) => self.add(peer, member.address, member.zone),
+            MemberEvent::Suspected { .. } => self.change(peer, |it| it.suspected = true),
+            MemberEvent::Refuted { .. } => self.change(peer, |it| it.suspected = false),
+            MemberEvent::Moved { address, .. } => self.change(peer, |it| it.address = address),
+            MemberEvent::Died { .. } | MemberEvent::Left { .. } => {
+                let place = self.table.place(peer);
+                let removed = place.map(|it| Arc::make_mut(&mut self.table).targets.remove(it));
+                removed.is_some()
+            }
+        }
+    }
+
+    /// Adds a target, or replaces any boot of its node. True if that changes the table.
     fn put(&mut self, target: Target) -> bool {
         let targets = &self.table.targets;
-        // Of one node, one boot is alive.
-        let place = targets.partition_point(|it| it.peer.node < target.peer.node);
-        let known = targets
-            .get(place)
-            .filter(|it| it.peer.node == target.peer.node);
-        if known == Some(&target) {
-            return false;
-        }
-        let is_known = known.is_some();
-        let targets = &mut Arc::make_mut(&mut self.table).targets;
-        if is_known {
-            targets[place] = target;
-        } else {
-            targets.insert(place, target);
+        match targets.binary_search_by_key(&target.peer.node, |it| it.peer.node) {
+            Ok(place) if targets[place] == target => return false,
+            Ok(place) => Arc::make_mut(&mut self.table).targets[place] = target,
+            Err(place) => Arc::make_mut(&mut self.table).targets.insert(place, target),
         }
         true
     }
 
+    /// Changes the target of this boot, if there is one. True if that changes the table.
     fn change(&mut self, peer: Peer, how: impl FnOnce(&mut Target)) -> bool {
-        let place = self.table.place(peer);
-        let known = place.and_then(|place| self.table.targets.get(place));
-        let Some(mut target) = known.cloned() else {
-            return false;
-        };
-        how(&mut target);
-        self.put(target)
+        self.table.place(peer).is_some_and(|place| {
+            let mut target = self.table.targets[place].clone();
+            how(&mut target);
+            self.put(target)
+        })
     }
 }

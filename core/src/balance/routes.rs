@@ -4,13 +4,13 @@
 //! nodes, and one word. It runs in three steps:
 //!
 //! 1. **Hard filters** name the group: the owner of what is changed, or the nodes that have what is
-//!    read and are not being drained. They never fall.
+//!    read and are not being drained. They always apply.
 //! 2. The word names two candidates of the group: the node whose turn it is, and a random rival.
-//!    Who is in turn does the request, unless the rival is clearly cheaper. So equal nodes get
-//!    equal shares to the request, and no node ever gets what all routers have to give: to take the
-//!    best of all by what they said a second ago would send it there.
+//!    The first does the request, unless the rival is clearly cheaper. So equal nodes get equal
+//!    shares, and the routers do not all rush to one node, as they would if each took the best of
+//!    all by what the nodes reported a second ago.
 //! 3. **Soft filters** (suspicion, failures, slow start, a busy node) make it draw again, a few
-//!    times, then in the next data centre. When that finds nobody, they fall.
+//!    times, then in the next data centre. When that finds no node, they are dropped.
 //!
 //! Example: nine nodes, and it is n4's turn. It has 3 requests in flight that take 8 ms each; the
 //! rival n7 has 1 of 10 ms. The product of (3 + 1) and 8 is larger than that of (1 + 1) and 10: n7
@@ -25,18 +25,19 @@ use core::time::Duration;
 
 use super::choice::{Candidate, Choice, Distance, Verdict, factor, fixed_cost, weights_of};
 use super::load::{BUSY, BUSY_FOR, Entry, InFlight, exp2};
-use super::offer::is_prefix;
+use super::offer::{is_prefix, lookup};
 use super::request::{NoTarget, Request};
 use super::turns::Turns;
 use super::{Snapshot, Target};
 use crate::control::{Strategy, Weights};
 use crate::fingerprint::scramble;
-use crate::id::{Epoch, NodeId, Peer, Zone};
+use crate::id::{Epoch, NodeId, Peer, RoleName, Zone};
 use crate::time::Time;
 use crate::transport::Priority;
 
 /// A node that joins gets its full share after this time.
 const SLOW_START: Duration = Duration::from_secs(30);
+const NEVER: Time = Time(u64::MAX);
 /// How often candidates are drawn in one data centre before the next one is tried.
 const DRAWS: u64 = 8;
 /// Up to this many nodes, a linear scan finds the one with the fewest connections.
@@ -48,7 +49,7 @@ const MOVING_MARGIN: i32 = 512;
 /// Nodes whose latency differs from the mean by less than this factor take turns alike.
 const ALIKE: i32 = 256;
 
-/// Who asks: a node, where it is, and where its requests may go beyond that.
+/// Where the routing node is, and where its requests may go beyond that.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Viewpoint {
     /// Its failure domain.
@@ -66,20 +67,20 @@ pub struct Routes<H> {
     weights: Weights,
     /// A rival does the request if its cost is lower by more than this.
     margin: i32,
-    /// Any node has everything, and not all of them are compared.
+    /// The fast path applies: no node names tables, and a pick compares only two nodes.
     is_quick: bool,
     /// The latency that counts as ordinary, as 256 times its logarithm. The loads share it.
     ordinary: Arc<AtomicI32>,
     began: Time,
-    /// Of each target of the snapshot, in its order.
-    nodes: Vec<Node<H>>,
+    /// One for each target of the snapshot. A node's index in both is its *place*.
+    pub(super) nodes: Vec<Node<H>>,
     pub(super) any: Group,
     tables: BTreeMap<String, Table>,
 }
 
 #[derive(Debug)]
-struct Node<H> {
-    entry: Arc<Entry<H>>,
+pub(super) struct Node<H> {
+    pub(super) entry: Arc<Entry<H>>,
     /// When its slow start is over.
     warm_at: Time,
     distance: Distance,
@@ -94,7 +95,8 @@ pub(super) struct Group {
     lacks_draining: bool,
 }
 
-#[derive(Debug, Default)]
+/// The nodes that have a table.
+#[derive(Debug)]
 struct Table {
     owner: Owner,
     /// All that have it but its owner.
@@ -103,15 +105,21 @@ struct Table {
     all: Group,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 enum Owner {
     /// No role owns it.
-    #[default]
     Nobody,
     /// Nobody alive holds the role, or the holder does not have the table.
-    Missing(crate::id::RoleName),
-    Node(usize, Epoch),
+    Missing(RoleName),
+    Node(Holder),
 }
+
+/// The place of a role's holder, and the epoch of its grant.
+type Holder = (usize, Epoch);
+
+const OVERLOADED: NoTarget = NoTarget::Overloaded {
+    retry_after: BUSY_FOR,
+};
 
 /// A chosen node.
 #[derive(Debug)]
@@ -128,11 +136,7 @@ pub struct Pick<'a, H> {
 type Drawn = [usize; 2];
 
 impl<'a, H> Pick<'a, H> {
-    fn node(&self) -> &'a Node<H> {
-        &self.routes.nodes[self.drawn[0]]
-    }
-
-    /// Whom to ask.
+    /// The node to send the request to.
     #[must_use]
     #[inline]
     pub fn target(&self) -> &'a Target {
@@ -143,14 +147,14 @@ impl<'a, H> Pick<'a, H> {
     #[must_use]
     #[inline]
     pub fn distance(&self) -> Distance {
-        self.node().distance
+        self.routes.nodes[self.drawn[0]].distance
     }
 
     /// Counts the request as in flight.
     #[must_use]
     #[inline]
     pub fn begin(&self, now: Time) -> InFlight<H> {
-        self.node().entry.begin(now)
+        self.routes.nodes[self.drawn[0]].entry.begin(now)
     }
 
     /// Why this one: the candidates follow from the table and the word, and are looked at again.
@@ -174,7 +178,7 @@ struct Asked {
     now: Time,
     word: u64,
     priority: Priority,
-    /// It has just not done the request.
+    /// The node that has just failed to serve the request.
     tried: Option<NodeId>,
 }
 
@@ -220,13 +224,31 @@ impl<H> Routes<H> {
         let strategy = strategy.unwrap_or(snapshot.strategy());
         let weights = weights_of(strategy);
         self.ordinary.store(self.mean_latency(), Relaxed);
+        // A router that has just begun cannot tell which nodes are new: none gets a slow start.
+        let can_tell = now.since(self.began) > SLOW_START;
+        let warm_at = if can_tell {
+            now + SLOW_START
+        } else {
+            Time::ZERO
+        };
         let mut known = self.peers().zip(&self.nodes).peekable();
         let nodes = snapshot.targets().iter().map(|target| {
             while known.next_if(|(peer, _)| *peer < target.peer).is_some() {}
-            let before = known.next_if(|(peer, _)| *peer == target.peer);
-            self.node(target, before.map(|it| it.1), now, weights, &host)
+            let (entry, warm_at) = match known.next_if(|(peer, _)| *peer == target.peer) {
+                Some((_, before)) => (Arc::clone(&before.entry), before.warm_at),
+                None => (Arc::new(Entry::new(host(target), &self.ordinary)), warm_at),
+            };
+            let (distance, is_suspected) = (self.distance(target), target.suspected);
+            let careful_until = if is_suspected { NEVER } else { warm_at };
+            let cost = (fixed_cost(weights, distance), target.offer.capacity);
+            entry.load().renew(now, weights, cost, careful_until);
+            Node {
+                entry,
+                warm_at,
+                distance,
+                is_suspected,
+            }
         });
-        let nodes = nodes.collect();
         let mut routes = Routes {
             viewpoint: Arc::clone(&self.viewpoint),
             strategy,
@@ -239,7 +261,7 @@ impl<H> Routes<H> {
             is_quick: false,
             ordinary: Arc::clone(&self.ordinary),
             began: self.began,
-            nodes,
+            nodes: nodes.collect(),
             any: Group::default(),
             tables: BTreeMap::new(),
             snapshot,
@@ -251,43 +273,9 @@ impl<H> Routes<H> {
         routes
     }
 
-    fn node(
-        &self,
-        target: &Target,
-        before: Option<&Node<H>>,
-        now: Time,
-        weights: Weights,
-        host: &impl Fn(&Target) -> H,
-    ) -> Node<H> {
-        let distance = self.distance(target);
-        // Of those that a router meets when it begins itself, none is known to be new.
-        let warm_at = match before {
-            Some(before) => before.warm_at,
-            None if now.since(self.began) > SLOW_START => now + SLOW_START,
-            None => Time::ZERO,
-        };
-        let entry = before.map_or_else(
-            || Arc::new(Entry::new(host(target), &self.ordinary)),
-            |it| Arc::clone(&it.entry),
-        );
-        let careful_until = if target.suspected {
-            Time(u64::MAX)
-        } else {
-            warm_at
-        };
-        let cost = (fixed_cost(weights, distance), target.offer.capacity);
-        entry.renew(now, weights, cost, careful_until);
-        Node {
-            entry,
-            warm_at,
-            distance,
-            is_suspected: target.suspected,
-        }
-    }
-
-    /// Of the nodes whose latency is known, as 256 times its logarithm; 0 if none is.
+    /// The mean over the nodes whose latency is known, as 256 times its logarithm; 0 if none is.
     fn mean_latency(&self) -> i32 {
-        let latencies = self.nodes.iter().map(|it| it.entry.latency());
+        let latencies = self.nodes.iter().map(|it| it.entry.load().latency());
         let known = latencies.filter(|latency| *latency > 0);
         let (sum, count) = known.fold((0, 0), |(sum, count), it| (sum + i64::from(it), count + 1));
         i32::try_from(sum / count.max(1)).unwrap_or(0)
@@ -320,23 +308,10 @@ impl<H> Routes<H> {
         self.snapshot.targets().iter().map(|it| it.peer)
     }
 
-    /// Of each node, how many requests it was chosen for.
+    /// How many requests each node was chosen for.
     pub fn chosen(&self) -> impl Iterator<Item = (Peer, u64)> + '_ {
-        let counts = self.nodes.iter().map(|it| it.entry.chosen());
+        let counts = self.nodes.iter().map(|it| it.entry.load().chosen());
         self.peers().zip(counts)
-    }
-
-    /// Of each node, how many requests of this router are in flight there.
-    pub fn in_flight(&self) -> impl Iterator<Item = (Peer, usize)> + '_ {
-        let counts = self.nodes.iter().map(|it| it.entry.in_flight());
-        self.peers().zip(counts)
-    }
-
-    /// Begins a request at this very node.
-    #[cfg(test)]
-    pub(super) fn begin_at(&self, peer: Peer, now: Time) -> InFlight<H> {
-        let place = self.snapshot.place(peer).expect("it is alive");
-        self.nodes[place].entry.begin(now)
     }
 }
 
@@ -350,9 +325,7 @@ impl<H> Routes<H> {
         let mut lacks_draining = false;
         let order = &self.viewpoint.datacenters;
         for place in places {
-            let Some(target) = targets.get(place) else {
-                continue;
-            };
+            let target = &targets[place];
             if target.is_draining() {
                 lacks_draining = true;
                 continue;
@@ -365,23 +338,22 @@ impl<H> Routes<H> {
             let key = (rank.unwrap_or(usize::MAX), datacenter);
             by_datacenter.entry(key).or_default().push(place);
         }
-        let tiers = by_datacenter
-            .into_iter()
-            .map(|((rank, _), places)| match self.strategy {
-                Strategy::RoundRobin => Turns::new(places.into_iter().map(|place| (place, 1))),
-                Strategy::LocalityAware if rank == 0 => self.by_zone(&places),
-                Strategy::Adaptive(_) => self.by_speed(&places),
-                Strategy::LocalityAware
-                | Strategy::WeightedRoundRobin
-                | Strategy::LeastConnections => {
-                    let capacity = |place: usize| u32::from(targets[place].offer.capacity);
-                    Turns::new(places.into_iter().map(|place| (place, capacity(place))))
-                }
-            });
+        let turns = |((rank, _), places): ((usize, _), Vec<usize>)| match self.strategy {
+            Strategy::RoundRobin => Turns::weighted(&places, |_| 1),
+            Strategy::LocalityAware if rank == 0 => self.by_zone(&places),
+            Strategy::Adaptive(_) => self.by_speed(&places),
+            Strategy::LocalityAware | Strategy::WeightedRoundRobin | Strategy::LeastConnections => {
+                Turns::weighted(&places, |place| self.capacity(place))
+            }
+        };
         Group {
-            tiers: tiers.collect(),
+            tiers: by_datacenter.into_iter().map(turns).collect(),
             lacks_draining,
         }
+    }
+
+    fn capacity(&self, place: usize) -> u64 {
+        self.snapshot.targets()[place].offer.capacity.into()
     }
 
     /// A node that is much faster than the others takes more turns, and a much slower one fewer: by
@@ -389,20 +361,15 @@ impl<H> Routes<H> {
     /// nodes of which half are ten times slower, most candidates would otherwise be slow ones.
     fn by_speed(&self, places: &[usize]) -> Turns {
         let ordinary = self.ordinary.load(Relaxed);
-        let weight = |place: &usize| {
-            let faster = match self.nodes[*place].entry.latency() {
+        Turns::weighted(places, |place| {
+            let faster = match self.nodes[place].entry.load().latency() {
                 0 => 0,
                 latency => (ordinary - latency).clamp(-1024, 1024),
             };
             let faster = if faster.abs() < ALIKE { 0 } else { faster / 2 };
             // 1024 stands for one.
-            let times = exp2(2560 + faster);
-            let capacity = u64::from(self.snapshot.targets()[*place].offer.capacity);
-            u32::try_from(capacity * times / 1024)
-                .unwrap_or(u32::MAX)
-                .max(1)
-        };
-        Turns::new(places.iter().map(|place| (*place, weight(place))))
+            (self.capacity(place) * exp2(2560 + faster) / 1024).max(1)
+        })
     }
 
     /// Every node of a zone sends its requests. The own zone does as much of them as its share of
@@ -415,48 +382,36 @@ impl<H> Routes<H> {
         const WHOLE: u64 = 10_000;
         let targets = self.snapshot.targets();
         let own = self.viewpoint.datacenters.first();
-        let senders = targets
-            .iter()
-            .filter(|it| it.offer.datacenter.as_ref() == own);
-        // Of each zone: its capacity, and how many nodes send there.
-        let mut zones: BTreeMap<Option<&Zone>, (u64, u64)> = BTreeMap::new();
-        let (mut capacity, mut sending) = (0, 0);
-        for target in senders {
-            zones.entry(target.zone.as_ref()).or_default().1 += 1;
-            sending += 1;
+        let is_sender = |target: &&Target| target.offer.datacenter.as_ref() == own;
+        // For each zone: its capacity, and how many of its nodes send requests.
+        let mut zones: BTreeMap<&Option<Zone>, (u64, u64)> = BTreeMap::new();
+        for target in targets.iter().filter(is_sender) {
+            zones.entry(&target.zone).or_default().1 += 1;
         }
-        for target in places.iter().map(|place| &targets[*place]) {
-            zones.entry(target.zone.as_ref()).or_default().0 += u64::from(target.offer.capacity);
-            capacity += u64::from(target.offer.capacity);
+        for &place in places {
+            zones.entry(&targets[place].zone).or_default().0 += self.capacity(place);
         }
-        let (capacity, sending) = (capacity.max(1), sending.max(1));
-        let share = |of: u64, all: u64| of * WHOLE / all;
-        let spare =
-            |(has, sends): (u64, u64)| share(has, capacity).saturating_sub(share(sends, sending));
-        let home = zones
-            .get(&self.viewpoint.zone.as_ref())
-            .copied()
-            .unwrap_or_default();
-        let (has, sends) = (share(home.0, capacity), share(home.1, sending).max(1));
-        let kept = (has * WHOLE / sends).min(WHOLE);
-        let all_spare: u64 = zones.values().copied().map(spare).sum();
-        let weight = |place: usize| {
-            let target = &targets[place];
-            let zone = zones
-                .get(&target.zone.as_ref())
-                .copied()
-                .unwrap_or_default();
-            let part = if target.zone == self.viewpoint.zone {
+        let capacity = zones.values().map(|it| it.0).sum::<u64>().max(1);
+        let senders = zones.values().map(|it| it.1).sum::<u64>().max(1);
+        let shares = |zone: &Option<Zone>| {
+            let (has, sends) = zones.get(zone).copied().unwrap_or_default();
+            (has * WHOLE / capacity, sends * WHOLE / senders)
+        };
+        let spare = |(has, sends): (u64, u64)| has.saturating_sub(sends);
+        let all_spare: u64 = zones.keys().map(|zone| spare(shares(zone))).sum();
+        let (has, sends) = shares(&self.viewpoint.zone);
+        let kept = (has * WHOLE / sends.max(1)).min(WHOLE);
+        let turns = Turns::weighted(places, |place| {
+            let zone = &targets[place].zone;
+            let part = if *zone == self.viewpoint.zone {
                 kept
             } else {
-                (WHOLE - kept) * spare(zone) / all_spare.max(1)
+                (WHOLE - kept) * spare(shares(zone)) / all_spare.max(1)
             };
-            let weight = part * u64::from(target.offer.capacity) / zone.0.max(1);
-            u32::try_from(weight).unwrap_or(u32::MAX)
-        };
-        let turns = Turns::new(places.iter().map(|place| (*place, weight(*place))));
+            part * self.capacity(place) / zones[zone].0.max(1)
+        });
         if turns.places().is_empty() {
-            return Turns::new(places.iter().map(|place| (*place, 1)));
+            return Turns::weighted(places, |_| 1);
         }
         turns
     }
@@ -477,81 +432,77 @@ impl<H> Routes<H> {
                 fitting.for_each(|(_, places)| _ = places.insert(place));
             }
         }
-        let table = |name: &str, places: BTreeSet<usize>| {
-            let having = places.into_iter().filter_map(|place| {
-                let role = targets[place].offer.find(name)?;
-                Some((place, role))
-            });
-            let having: Vec<_> = having.collect();
-            let held = having.iter().filter_map(|(place, role)| {
-                let (holder, epoch) = self.snapshot.holder((*role)?)?;
-                (holder == targets[*place].peer).then_some((epoch, *place))
-            });
-            let owner = match held.max() {
-                Some((epoch, place)) => Owner::Node(place, epoch),
-                None => match having.iter().find_map(|(_, role)| *role) {
-                    Some(role) => Owner::Missing(role.clone()),
-                    None => Owner::Nobody,
-                },
-            };
-            let places = having.iter().map(|(place, _)| *place);
-            let is_replica = |place: &usize| !matches!(owner, Owner::Node(it, _) if it == *place);
-            Table {
-                replicas: self.group(places.clone().filter(is_replica)),
-                all: self.group(places),
-                owner,
-            }
+        let table = |(name, places): (&str, _)| (name.into(), self.index_table(name, &places));
+        rows.into_iter().map(table).collect()
+    }
+
+    /// Finds the owner of a table among the `places` that offer it: the holder of the latest epoch.
+    fn index_table(&self, name: &str, places: &BTreeSet<usize>) -> Table {
+        let targets = self.snapshot.targets();
+        let offered = |place: &usize| Some((*place, targets[*place].offer.find(name)?));
+        let having: Vec<_> = places.iter().filter_map(offered).collect();
+        let held = having.iter().filter_map(|&(place, role)| {
+            let (holder, epoch) = self.snapshot.holder(role?)?;
+            (holder == targets[place].peer).then_some((epoch, place))
+        });
+        let owner = match (held.max(), having.iter().find_map(|(_, role)| *role)) {
+            (Some((epoch, place)), _) => Owner::Node((place, epoch)),
+            (None, Some(role)) => Owner::Missing(role.clone()),
+            (None, None) => Owner::Nobody,
         };
-        rows.into_iter()
-            .map(|(name, places)| (name.into(), table(name, places)))
-            .collect()
+        let places = having.iter().map(|(place, _)| *place);
+        let is_replica = |place: &usize| !matches!(owner, Owner::Node((it, _)) if it == *place);
+        Table {
+            replicas: self.group(places.clone().filter(is_replica)),
+            all: self.group(places),
+            owner,
+        }
     }
 
     fn table(&self, name: &str) -> Option<&Table> {
-        self.tables.get(name).or_else(|| {
-            let fitting = self.tables.iter().filter(|(it, _)| is_prefix(it, name));
-            fitting.max_by_key(|(it, _)| it.len()).map(|it| it.1)
-        })
+        lookup(&self.tables, name)
     }
 
-    /// The only node that may do a request, if there is only one. A table that nobody has named is
-    /// with the node that owns all others.
-    fn owner(&self, request: &Request) -> Result<Option<(usize, Epoch)>, NoTarget> {
+    /// The live holder of a role.
+    fn holder(&self, role: &RoleName) -> Result<Holder, NoTarget> {
+        let held = self.snapshot.holder(role);
+        let placed = held.and_then(|(peer, epoch)| Some((self.snapshot.place(peer)?, epoch)));
+        placed.ok_or_else(|| NoTarget::NoHolder { role: role.clone() })
+    }
+
+    /// The only node that may do a request, if there is only one.
+    fn owner(&self, request: &Request) -> Result<Option<Holder>, NoTarget> {
         if let Some(role) = &request.role {
-            let held = self.snapshot.holder(role);
-            let placed = held.and_then(|(peer, epoch)| Some((self.snapshot.place(peer)?, epoch)));
-            let missing = || NoTarget::NoHolder { role: role.clone() };
-            return placed.map(Some).ok_or_else(missing);
+            return self.holder(role).map(Some);
         }
         if !request.to_owner && request.writes.is_empty() {
             return Ok(None);
         }
         if self.tables.is_empty() {
-            return self.owner_of_roles();
-        }
-        let written = request
-            .writes
-            .iter()
-            .map(|name| (name.as_str(), self.table(name)));
-        let written: Vec<_> = written.collect();
-        let mut named = request.writes.iter().chain(&request.reads);
-        let is_named = named.all(|name| self.table(name).is_some());
-        let every = self
-            .tables
-            .iter()
-            .map(|(name, table)| (name.as_str(), Some(table)));
-        let every = every.filter(|(_, table)| {
-            // What nobody may change asks for no owner.
-            let is_owned = table.is_some_and(|it| it.owner != Owner::Nobody);
-            is_owned && (request.to_owner || !is_named)
-        });
-        let mut only = None;
-        for (name, table) in written.into_iter().chain(every) {
-            let Some(table) = table else {
-                continue;
+            // The holder of the only role owns all tables. Without roles, every node does.
+            let mut roles = self.snapshot.roles().keys();
+            return match (roles.next(), roles.next()) {
+                (None, _) => Ok(None),
+                (Some(role), None) => self.holder(role).map(Some),
+                (Some(_), Some(_)) => Err(NoTarget::SeveralOwners),
             };
+        }
+        // A table that no node has named belongs to the node that owns all others.
+        let mut used = request.writes.iter().chain(&request.reads);
+        let owns_all = request.to_owner || used.any(|name| self.table(name).is_none());
+        self.common_owner(&request.writes, owns_all)
+    }
+
+    /// The one node that owns the `written` tables, and with `owns_all` every table that has an
+    /// owner.
+    fn common_owner(&self, written: &[String], owns_all: bool) -> Result<Option<Holder>, NoTarget> {
+        let named = |name| Some((name, self.table(String::as_str(name))?));
+        let is_needed = |(_, table): &(_, &Table)| owns_all && table.owner != Owner::Nobody;
+        let others = self.tables.iter().filter(is_needed);
+        let mut only: Option<Holder> = None;
+        for (name, table) in written.iter().filter_map(named).chain(others) {
             let owner = match &table.owner {
-                Owner::Node(place, epoch) => (*place, *epoch),
+                Owner::Node(owner) => *owner,
                 Owner::Missing(role) => return Err(NoTarget::NoHolder { role: role.clone() }),
                 Owner::Nobody => return Err(NoTarget::ReadOnlyTable { table: name.into() }),
             };
@@ -563,22 +514,10 @@ impl<H> Routes<H> {
         Ok(only)
     }
 
-    /// Where nobody has named tables, the holder of the only role owns them all; without roles,
-    /// every node does.
-    fn owner_of_roles(&self) -> Result<Option<(usize, Epoch)>, NoTarget> {
-        let mut roles = self.snapshot.roles().iter();
-        let Some((role, _)) = roles.next() else {
-            return Ok(None);
-        };
-        if roles.next().is_some() {
-            return Err(NoTarget::SeveralOwners);
-        }
-        self.owner(&Request::to_role(role.clone()))
-    }
-
-    /// Whether a target has all that a request reads.
-    fn has_all(&self, target: &Target, tables: &[String]) -> bool {
-        self.tables.is_empty() || tables.iter().all(|name| target.offer.find(name).is_some())
+    /// Whether a node has all tables that a request reads.
+    fn has_all(&self, place: usize, tables: &[String]) -> bool {
+        let has = |name: &String| self.snapshot.targets()[place].offer.find(name).is_some();
+        self.tables.is_empty() || tables.iter().all(has)
     }
 }
 
@@ -594,8 +533,8 @@ impl<H> Routes<H> {
         self.pick_another(request, now, word, None, false)
     }
 
-    /// The same, for a request that `tried` has just not done. If many ask for the same (`is_hot`),
-    /// all nodes that have it take part, however far away they are.
+    /// The same, for a request that `tried` has just failed to serve. If its table or key `is_hot`,
+    /// all nodes that have the table take part, the owner too.
     ///
     /// # Errors
     /// [`NoTarget`] says why there is none.
@@ -624,13 +563,13 @@ impl<H> Routes<H> {
         self.pick_with_care(request, asked(tried), is_hot)
     }
 
-    /// The choice as it mostly is: any node may do the request, few requests are in flight, and
+    /// The fast path: any node may do the request, few requests are in flight, and
     /// nothing speaks against the cheaper node.
     #[inline(always)]
     fn pick_quickly(&self, now: Time, word: u64) -> Option<Drawn> {
         let [first, rival] = self.any.tiers.first()?.draw(word);
         let (a, b) = (&self.nodes[first].entry, &self.nodes[rival].entry);
-        if a.needs_care(now) || b.needs_care(now) {
+        if a.load().needs_care(now) || b.load().needs_care(now) {
             return None;
         }
         let by_connections = i32::from(self.weights.connections);
@@ -643,7 +582,7 @@ impl<H> Routes<H> {
         })
     }
 
-    /// Only some may do the request, or something speaks against those that were looked at.
+    /// The slow path: only some nodes may do the request, or a soft filter may apply.
     #[inline(never)]
     fn pick_with_care(
         &self,
@@ -651,55 +590,30 @@ impl<H> Routes<H> {
         asked: Asked,
         is_hot: bool,
     ) -> Result<Pick<'_, H>, NoTarget> {
-        if let Some((place, epoch)) = self.owner(request)? {
-            return self.pick_owner(request, asked, place, epoch);
-        }
-        if self.tables.is_empty() {
-            return self.choose(&self.any, asked, &[]);
+        if let Some(owner) = self.owner(request)? {
+            return self.pick_owner(owner, &request.reads, asked);
         }
         let mut group = &self.any;
-        for table in request.reads.iter().rev() {
-            let Some(readers) = self.readers(table, is_hot) else {
-                return self.pick_for_unnamed(request, asked, table);
+        if self.tables.is_empty() {
+            return Ok(self.picked(self.choose(group, &[], &asked)?, None, asked));
+        }
+        // Backwards, so that the group of the first table remains.
+        for name in request.reads.iter().rev() {
+            let Some(table) = self.table(name) else {
+                // The owner of all named tables also has the others, such as those of the system.
+                let owner = self.common_owner(&[], true).ok().flatten();
+                let owner = owner.ok_or_else(|| NoTarget::UnknownTable { table: name.into() })?;
+                return self.pick_owner(owner, &[], asked);
             };
-            group = readers;
+            let has_owner = is_hot || table.replicas.tiers.is_empty();
+            group = if has_owner {
+                &table.all
+            } else {
+                &table.replicas
+            };
         }
-        self.choose(group, asked, request.reads.get(1..).unwrap_or_default())
-    }
-
-    /// Who reads a table, if somebody has named it.
-    #[inline]
-    fn readers(&self, table: &str, is_hot: bool) -> Option<&Group> {
-        let table = self.table(table)?;
-        let is_alone = table.replicas.tiers.is_empty();
-        Some(if is_hot || is_alone {
-            &table.all
-        } else {
-            &table.replicas
-        })
-    }
-
-    /// Who owns everything there is also has the tables that nobody has named, such as those of the
-    /// system.
-    fn pick_for_unnamed(
-        &self,
-        request: &Request,
-        asked: Asked,
-        table: &str,
-    ) -> Result<Pick<'_, H>, NoTarget> {
-        let mut everything = Request {
-            to_owner: true,
-            ..Request::default()
-        };
-        match self.owner(&everything) {
-            Ok(Some((place, epoch))) => {
-                everything.priority = request.priority;
-                self.pick_owner(&everything, asked, place, epoch)
-            }
-            Ok(None) | Err(_) => Err(NoTarget::UnknownTable {
-                table: table.into(),
-            }),
-        }
+        let others = request.reads.get(1..).unwrap_or_default();
+        Ok(self.picked(self.choose(group, others, &asked)?, None, asked))
     }
 
     /// Chooses the node that has done the earlier requests of the same affinity, if it still may,
@@ -714,8 +628,7 @@ impl<H> Routes<H> {
         peer: Peer,
     ) -> Option<Pick<'_, H>> {
         let place = self.snapshot.place(peer)?;
-        let target = self.snapshot.targets().get(place)?;
-        if target.is_draining() || !self.has_all(target, &request.reads) {
+        if self.snapshot.targets()[place].is_draining() || !self.has_all(place, &request.reads) {
             return None;
         }
         let another = self.pick(request, now, word).ok()?;
@@ -732,34 +645,24 @@ impl<H> Routes<H> {
 
     fn pick_owner(
         &self,
-        request: &Request,
+        (place, epoch): Holder,
+        reads: &[String],
         asked: Asked,
-        place: usize,
-        epoch: Epoch,
     ) -> Result<Pick<'_, H>, NoTarget> {
-        let Some(target) = self.snapshot.targets().get(place) else {
-            return Err(NoTarget::NoNode);
-        };
+        let offer = &self.snapshot.targets()[place].offer;
         let is_elsewhere =
-            |name: &&String| self.table(name).is_some() && target.offer.find(name).is_none();
-        if let Some(table) = request.reads.iter().find(is_elsewhere).cloned() {
+            |name: &&String| self.table(name).is_some() && offer.find(name).is_none();
+        if let Some(table) = reads.iter().find(is_elsewhere).cloned() {
             return Err(NoTarget::NotTogether { table });
         }
         if self.judge(place, &asked) == Verdict::Busy {
-            let retry_after = BUSY_FOR;
-            return Err(NoTarget::Overloaded { retry_after });
+            return Err(OVERLOADED);
         }
         Ok(self.picked([place; 2], Some(epoch), asked))
     }
 
-    fn choose(
-        &self,
-        group: &Group,
-        asked: Asked,
-        others: &[String],
-    ) -> Result<Pick<'_, H>, NoTarget> {
-        // A verdict outweighs every cost.
-        let rank = |place| ((self.judge(place, &asked) as i64) << 32) + i64::from(self.cost(place));
+    /// Draws from a group until it finds a fit node that also has the `others` tables.
+    fn choose(&self, group: &Group, others: &[String], asked: &Asked) -> Result<Drawn, NoTarget> {
         let mut fallback = None;
         for turns in &group.tiers {
             for nth in 0..DRAWS {
@@ -767,13 +670,13 @@ impl<H> Routes<H> {
                     0 => asked.word,
                     _ => scramble(asked.word ^ nth << 60),
                 };
-                let drawn = self.draw(turns, word, rank);
-                if !others.is_empty() && !self.has_all(&self.snapshot.targets()[drawn[0]], others) {
+                let drawn = self.draw(turns, word, asked);
+                if !self.has_all(drawn[0], others) {
                     continue;
                 }
-                let verdict = self.judge(drawn[0], &asked);
+                let verdict = self.judge(drawn[0], asked);
                 if verdict == Verdict::Fit {
-                    return Ok(self.picked(drawn, None, asked));
+                    return Ok(drawn);
                 }
                 if fallback.is_none_or(|(known, _)| verdict < known) {
                     fallback = Some((verdict, drawn));
@@ -781,39 +684,26 @@ impl<H> Routes<H> {
             }
         }
         match fallback {
-            // The soft filters fall, but for this one.
-            Some((verdict, drawn)) if verdict != Verdict::Busy => {
-                Ok(self.picked(drawn, None, asked))
-            }
-            _ => self.choose_by_scan(group, asked, others),
+            // All soft filters are dropped, except the one for busy nodes.
+            Some((verdict, drawn)) if verdict != Verdict::Busy => Ok(drawn),
+            _ => self.scan(group, others, asked),
         }
     }
 
-    /// The draws found only busy nodes, or none that has all tables. That must not be chance.
-    fn choose_by_scan(
-        &self,
-        group: &Group,
-        asked: Asked,
-        others: &[String],
-    ) -> Result<Pick<'_, H>, NoTarget> {
-        let targets = self.snapshot.targets();
-        let places = group.tiers.iter().flat_map(|turns| from(turns, asked.word));
-        let mut having = places
-            .filter(|place| self.has_all(&targets[*place], others))
-            .peekable();
-        let is_busy = having.peek().is_some();
-        if let Some(place) = having.find(|place| self.judge(*place, &asked) != Verdict::Busy) {
-            return Ok(self.picked([place; 2], None, asked));
-        }
-        if is_busy {
-            let retry_after = BUSY_FOR;
-            return Err(NoTarget::Overloaded { retry_after });
+    /// The draws found only busy nodes, or none with all tables. A scan rules out bad luck.
+    fn scan(&self, group: &Group, others: &[String], asked: &Asked) -> Result<Drawn, NoTarget> {
+        let places = group.tiers.iter().flat_map(|it| it.rotation(asked.word));
+        let mut is_any_busy = false;
+        for place in places.filter(|place| self.has_all(*place, others)) {
+            if self.judge(place, asked) != Verdict::Busy {
+                return Ok([place; 2]);
+            }
+            is_any_busy = true;
         }
         Err(match others.first() {
+            _ if is_any_busy => OVERLOADED,
             _ if group.lacks_draining => NoTarget::Draining,
-            Some(table) => NoTarget::NotTogether {
-                table: table.clone(),
-            },
+            Some(name) => NoTarget::NotTogether { table: name.into() },
             None => NoTarget::NoNode,
         })
     }
@@ -824,10 +714,12 @@ impl<H> Routes<H> {
 
     /// The node whose turn it is and a random rival; the rival first if it is cheaper by more than
     /// the margin.
-    fn draw(&self, turns: &Turns, word: u64, rank: impl Fn(usize) -> i64) -> Drawn {
+    fn draw(&self, turns: &Turns, word: u64, asked: &Asked) -> Drawn {
+        // A verdict outweighs every cost.
+        let rank = |place| ((self.judge(place, asked) as i64) << 32) + i64::from(self.cost(place));
         let [first, rival] = turns.draw(word);
         if self.compares_all(turns) {
-            let least = from(turns, word).min_by_key(|place| rank(*place));
+            let least = turns.rotation(word).min_by_key(|place| rank(*place));
             return [least.unwrap_or(first), first];
         }
         if rank(first) - rank(rival) > self.margin.into() {
@@ -856,33 +748,32 @@ impl<H> Routes<H> {
     fn look(&self, place: usize, asked: &Asked) -> Candidate {
         let node = &self.nodes[place];
         let own = u32::try_from(node.entry.in_flight()).unwrap_or(u32::MAX);
-        let latency = node.entry.latency();
+        let load = node.entry.load();
+        let latency = load.latency();
         Candidate {
             node: self.snapshot.targets()[place].peer.node,
-            connections: own.saturating_add(node.entry.pending(asked.now)),
+            connections: own.saturating_add(load.pending_at(asked.now)),
             distance: node.distance,
             verdict: self.judge(place, asked),
             latency: (latency > 0).then(|| Duration::from_nanos(exp2(latency))),
-            busy: node.entry.busy(),
+            busy: load.busy(),
         }
     }
 
     /// What speaks against a node.
     fn judge(&self, place: usize, asked: &Asked) -> Verdict {
         let node = &self.nodes[place];
-        let busy_max = busy_max(asked.priority);
-        if node.entry.is_busier(busy_max, asked.now) {
+        let is_tried = |tried| self.snapshot.targets()[place].peer.node == tried;
+        let load = node.entry.load();
+        if load.is_busier(busy_max(asked.priority), asked.now) {
             Verdict::Busy
-        } else if asked
-            .tried
-            .is_some_and(|tried| self.snapshot.targets()[place].peer.node == tried)
-        {
+        } else if asked.tried.is_some_and(is_tried) {
             Verdict::Tried
-        } else if node.entry.is_ejected(asked.now) {
+        } else if load.is_ejected(asked.now) {
             Verdict::Ejected
         } else if node.is_suspected {
             Verdict::Suspected
-        } else if node.warm_at > asked.now && !node.is_warm_enough(asked) {
+        } else if node.warm_at > asked.now && !is_warm_enough(node.warm_at, asked) {
             Verdict::Warming
         } else {
             Verdict::Fit
@@ -890,22 +781,11 @@ impl<H> Routes<H> {
     }
 }
 
-/// Each node once, from the one whose turn it is.
-fn from(turns: &Turns, word: u64) -> impl Iterator<Item = usize> + '_ {
-    let (places, turn) = (turns.places(), turns.turn(word) as u32);
-    let start = places.partition_point(|place| *place < turn);
-    let order = places[start..].iter().chain(&places[..start]);
-    order.map(|place| *place as usize)
-}
-
-impl<H> Node<H> {
-    /// In its slow start a node takes as many of its turns as time has passed, and at least a
-    /// tenth.
-    #[cold]
-    fn is_warm_enough(&self, asked: &Asked) -> bool {
-        let left = self.warm_at.since(asked.now).as_millis();
-        // The caller may have read its clock before the node joined.
-        let passed = 1000_u128.saturating_sub(left * 1000 / SLOW_START.as_millis());
-        u128::from(scramble(!asked.word) % 1000) < passed.max(100)
-    }
+/// In its slow start a node takes as many of its turns as time has passed, and at least a tenth.
+#[cold]
+fn is_warm_enough(warm_at: Time, asked: &Asked) -> bool {
+    let left = warm_at.since(asked.now).as_millis();
+    // The caller may have read its clock before the node joined.
+    let passed = 1000_u128.saturating_sub(left * 1000 / SLOW_START.as_millis());
+    u128::from(scramble(!asked.word) % 1000) < passed.max(100)
 }

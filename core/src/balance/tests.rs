@@ -9,6 +9,8 @@ use super::*;
 use crate::control::Weights;
 use crate::fixed::Permille;
 use crate::id::NodeId;
+use crate::membership::testing::{died, member, suspected};
+use crate::membership::{Member, State};
 use crate::seed::{Seed, Stream};
 use crate::time::Time;
 use crate::transport::Priority;
@@ -40,12 +42,19 @@ fn role(name: &str) -> RoleName {
 }
 
 fn alive(peer: Peer, zone: Option<Zone>) -> Input {
-    let address = SocketAddr::from(([10, 0, 0, 1], 7000));
-    Input::Alive {
-        peer,
-        address,
-        zone,
-    }
+    let member = member(peer, State::Alive);
+    Input::Member(MemberEvent::Joined(Member { zone, ..member }))
+}
+
+fn gone(peer: Peer) -> Input {
+    Input::Member(died(peer))
+}
+
+fn suspicion(peer: Peer, is_suspected: bool) -> Input {
+    Input::Member(match is_suspected {
+        true => suspected(peer),
+        false => MemberEvent::Refuted { peer },
+    })
 }
 
 fn offered(node: u64, changes: impl IntoIterator<Item = Change>) -> Input {
@@ -138,7 +147,13 @@ impl Table {
 
     /// A request that is in flight at this node, whichever node would be chosen.
     fn begin_at(&self, node: u64) -> InFlight<()> {
-        self.routes.begin_at(peer(node), self.now)
+        let place = self.routes.snapshot().place(peer(node)).unwrap();
+        self.routes.nodes[place].entry.begin(self.now)
+    }
+
+    /// How many requests of this router are in flight at each node.
+    fn in_flight(&self) -> impl Iterator<Item = usize> {
+        self.routes.nodes.iter().map(|it| it.entry.in_flight())
     }
 }
 
@@ -204,7 +219,7 @@ fn least_connections_picks_the_fewest_for_the_capacity() {
         "3 of 400 are fewer than 1 of 100"
     );
     drop(held);
-    assert!(table.routes.in_flight().all(|(_, count)| count == 0));
+    assert!(table.in_flight().all(|count| count == 0));
 }
 
 #[test]
@@ -306,10 +321,7 @@ fn ejected_node_returns_after_ten_seconds_and_goes_at_its_first_failure() {
 fn share_of_a_dead_node_does_not_fall_on_its_neighbour() {
     let mut table = Table::of(10);
     table.use_strategy(Strategy::RoundRobin);
-    table.learn([Input::Suspected {
-        peer: peer(4),
-        suspected: true,
-    }]);
+    table.learn([suspicion(peer(4), true)]);
     let shares = table.shares(&ANY(), 10_000, 10);
     assert_eq!(shares[3], 0);
     assert!(shares.iter().all(|share| *share < 1250), "{shares:?}");
@@ -319,7 +331,7 @@ fn share_of_a_dead_node_does_not_fall_on_its_neighbour() {
 fn node_that_the_log_drains_gets_no_request_also_when_it_is_no_longer_suspected() {
     let mut table = Table::of(3);
     let (peer, is_drained) = (peer(2), true);
-    let suspected = |suspected| Input::Suspected { peer, suspected };
+    let suspected = |suspected| suspicion(peer, suspected);
     table.learn([Input::Drained { peer, is_drained }]);
     table.learn([suspected(true), suspected(false), alive(peer, None)]);
     assert_eq!(table.shares(&ANY(), 300, 3)[1], 0);
@@ -331,15 +343,9 @@ fn node_that_the_log_drains_gets_no_request_also_when_it_is_no_longer_suspected(
 #[test]
 fn soft_filters_fall_when_nobody_else_is_left() {
     let mut table = Table::of(3);
-    table.learn([1, 2, 3].map(|node| Input::Suspected {
-        peer: peer(node),
-        suspected: true,
-    }));
+    table.learn([1, 2, 3].map(|node| suspicion(peer(node), true)));
     assert_eq!(table.shares(&ANY(), 300, 3), [100, 100, 100]);
-    table.learn([Input::Suspected {
-        peer: peer(2),
-        suspected: false,
-    }]);
+    table.learn([suspicion(peer(2), false)]);
     assert!(table.shares(&ANY(), 1000, 3)[1] > 990);
 }
 
@@ -363,8 +369,8 @@ fn restarted_node_begins_with_nothing_in_flight() {
     let mut table = Table::of(2);
     let held = [table.begin_at(2), table.begin_at(2)];
     let next = Peer { boot: 2, ..peer(2) };
-    table.learn([Input::Gone(peer(2)), alive(next, None)]);
-    let counts = |table: &Table| table.routes.in_flight().map(|it| it.1).collect::<Vec<_>>();
+    table.learn([gone(peer(2)), alive(next, None)]);
+    let counts = |table: &Table| table.in_flight().collect::<Vec<_>>();
     assert_eq!(counts(&table), [0, 0]);
     drop(held);
     assert_eq!(
@@ -382,14 +388,11 @@ fn role_and_its_epoch_are_a_hard_filter() {
         role: role("primary"),
     });
     assert_eq!(table.picked(&request, 0), nobody);
-    let suspect = Input::Suspected {
-        peer: peer(3),
-        suspected: true,
-    };
+    let suspect = suspicion(peer(3), true);
     table.learn([granted("primary", 3, 7), suspect]);
     let pick = table.pick(&request, 5).unwrap();
     assert_eq!((pick.target().peer, pick.epoch), (peer(3), Some(Epoch(7))));
-    table.learn([Input::Gone(peer(3))]);
+    table.learn([gone(peer(3))]);
     assert_eq!(table.picked(&request, 0), nobody, "never someone else");
 }
 
@@ -409,7 +412,7 @@ fn writes_follow_the_role_and_reads_go_to_the_others() {
     table.learn([granted("primary", 2, 9)]);
     assert_eq!(table.shares(&write, 10, 4), [0, 10, 0, 0]);
     assert_eq!(table.shares(&read, 10, 4), [5, 0, 5, 0]);
-    table.learn([Input::Gone(peer(1)), Input::Gone(peer(3))]);
+    table.learn([gone(peer(1)), gone(peer(3))]);
     assert_eq!(
         table.shares(&read, 10, 4),
         [0, 10, 0, 0],
@@ -620,10 +623,7 @@ fn requests_leave_their_data_centre_only_when_nobody_in_it_fits() {
     table.learn(offers.map(|(node, name)| offered_from(node, zone(name), [])));
     assert_eq!(table.shares(&ANY(), 10, 6), [0, 0, 0, 0, 5, 5]);
     let suspected = true;
-    let suspect = |node| Input::Suspected {
-        peer: peer(node),
-        suspected,
-    };
+    let suspect = |node| suspicion(peer(node), suspected);
     table.learn([suspect(5), suspect(6)]);
     let shares = table.shares(&ANY(), 100, 6);
     assert_eq!(
@@ -686,7 +686,7 @@ fn offers_are_kept_while_gossip_keeps_them() {
         200,
         "said before it was known to be alive"
     );
-    table.learn([Input::Gone(peer(3)), alive(peer(3), None)]);
+    table.learn([gone(peer(3)), alive(peer(3), None)]);
     assert_eq!(capacity(&table), 200, "declared dead by mistake");
     table.learn([Input::Forgotten(peer(3))]);
     assert_eq!(capacity(&table), CAPACITY_DEFAULT);
@@ -729,7 +729,7 @@ fn few_slow_requests_do_not_queue_while_other_nodes_are_idle() {
         let pick = table.pick(&ANY(), word * 3).unwrap();
         held.push(pick.begin(table.now));
     }
-    assert!(table.routes.in_flight().all(|(_, count)| count == 1));
+    assert!(table.in_flight().all(|count| count == 1));
 }
 
 #[test]
@@ -750,7 +750,7 @@ fn sessions_spread_again_after_a_rolling_restart() {
     };
     serve(&table, &mut sessions);
     for node in 1..=3 {
-        table.learn([Input::Gone(peer(node))]);
+        table.learn([gone(peer(node))]);
         serve(&table, &mut sessions);
         let boot = 2;
         table.learn([alive(Peer { boot, ..peer(node) }, None)]);
@@ -785,15 +785,15 @@ fn million_choices_with_cancels_timeouts_and_deaths_leak_no_count() {
             let node = 1 + random.below(12);
             let old = table.routes.snapshot().targets()[node as usize - 1].peer;
             let boot = old.boot + 1;
-            table.learn([Input::Gone(old), alive(Peer { boot, ..old }, None)]);
+            table.learn([gone(old), alive(Peer { boot, ..old }, None)]);
         }
         if word % 100_000 == 0 {
-            let counted: usize = table.routes.in_flight().map(|it| it.1).sum();
+            let counted: usize = table.in_flight().sum();
             assert!(counted <= held.len());
         }
     }
     held.clear();
-    assert!(table.routes.in_flight().all(|(_, count)| count == 0));
+    assert!(table.in_flight().all(|count| count == 0));
 }
 
 /// Servers of eight workers in simulated time, and routers that know nothing of each other. A

@@ -5,6 +5,7 @@
 //! is laid out when the table is made, so that a turn costs the same for any number of nodes.
 
 use alloc::vec::Vec;
+use core::iter::successors;
 
 /// The limit on the turns in a schedule, overall or per node. Shares are rounded to fit it.
 const TURNS_MAX: u64 = 2048;
@@ -47,6 +48,12 @@ impl Turns {
         }
     }
 
+    /// The same, with a function that gives the weight of each place.
+    pub(super) fn weighted(places: &[usize], weight: impl Fn(usize) -> u64) -> Turns {
+        let weighted = |&place| (place, u32::try_from(weight(place)).unwrap_or(u32::MAX));
+        Turns::new(places.iter().map(weighted))
+    }
+
     /// Each node once.
     pub(super) fn places(&self) -> &[u32] {
         &self.places
@@ -67,7 +74,7 @@ impl Turns {
         [first, other]
     }
 
-    /// A node with many turns has met itself.
+    /// Another rival for a node with many turns that has drawn itself.
     #[cold]
     fn other(&self, than: usize, random: u64) -> usize {
         let count = self.places.len();
@@ -75,6 +82,14 @@ impl Turns {
         let mut places = self.places.iter().cycle().skip(start).take(count);
         let other = places.find(|place| **place as usize != than);
         other.map_or(than, |place| *place as usize)
+    }
+
+    /// Each node once, beginning with the one whose turn it is.
+    pub(super) fn rotation(&self, number: u64) -> impl Iterator<Item = usize> {
+        let turn = self.turn(number);
+        let start = self.places.partition_point(|it| (*it as usize) < turn);
+        let (before, after) = self.places.split_at(start);
+        after.iter().chain(before).map(|place| *place as usize)
     }
 
     /// Whose turn it is.
@@ -106,12 +121,8 @@ fn spread(places: &[u32], shares: impl Iterator<Item = u64>) -> Vec<u32> {
     // The golden ratio spreads the turns of a heavy node most evenly.
     let is_coprime = |stride: &usize| common_divisor(*stride as u64, count as u64) == 1;
     let stride = (count * 618 / 1000 + 1..).find(is_coprime).unwrap_or(1);
-    let order = (0..count).scan(0, |position, _| {
-        let node = positions[*position];
-        *position = (*position + stride) % count;
-        Some(node)
-    });
-    order.collect()
+    let order = successors(Some(0), |position| Some((position + stride) % count));
+    order.take(count).map(|at| positions[at]).collect()
 }
 
 #[inline]

@@ -65,6 +65,7 @@ pub use state::{
 use crate::fingerprint::{self, Fingerprints, PARTS};
 use crate::fixed::digits;
 use crate::id::{NodeId, Peer};
+use crate::membership::{MemberEvent, Membership};
 use crate::payload::Payload;
 use crate::retransmit::RetransmitQueue;
 use crate::seed::Random;
@@ -77,7 +78,7 @@ const ANNOUNCE_FACTOR: u32 = 3;
 const ANNOUNCED_MAX: usize = 256;
 /// Versions in one summary of whole parts, on average.
 const SUMMARY_MAX: usize = 1024;
-/// No boot writes so often. A version that is further ahead is believed only of its owner:
+/// No boot writes so often. A version that is further ahead is accepted only from its owner:
 /// otherwise one lie would take a state to its last version, above which nothing can be written.
 const VERSION_LEAP_MAX: u64 = 1 << 32;
 /// After a member has joined, the next digest is due within this time.
@@ -98,18 +99,6 @@ settings! {
     }
 }
 
-/// The live members, suspects included, as the member list of this node has them.
-pub trait LiveMembers {
-    /// How many there are, without this node.
-    fn others(&self) -> usize;
-    /// Whether this boot of a node is one of them.
-    fn is_live(&self, peer: Peer) -> bool;
-    /// Whether this node has a connection to that member.
-    fn is_connected(&self, node: NodeId) -> bool;
-    /// Up to `count` distinct random ones, without this node.
-    fn sample(&self, count: usize, random: &mut Random) -> Vec<NodeId>;
-}
-
 /// What gossip is stepped with.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
@@ -119,10 +108,8 @@ pub enum Input {
     Started,
     /// The node leaves the cluster: it stops sending.
     Leaving,
-    /// A boot of another node became a live member.
-    Joined(Peer),
-    /// It died or left.
-    Gone(Peer),
+    /// The member list has changed.
+    Member(MemberEvent),
     /// A connection to a node is up.
     Connected(NodeId),
     /// A message over an authenticated connection.
@@ -263,13 +250,7 @@ impl Gossip {
     }
 
     /// Handles one input.
-    pub fn step(
-        &mut self,
-        now: Time,
-        input: Input,
-        members: &impl LiveMembers,
-        out: &mut Vec<Output>,
-    ) {
+    pub fn step(&mut self, now: Time, input: Input, members: &Membership, out: &mut Vec<Output>) {
         match input {
             Input::Tick => {}
             Input::Started => {
@@ -282,13 +263,15 @@ impl Gossip {
                 self.announce_timer.stop();
                 self.digest_timer.stop();
             }
-            Input::Joined(peer) => {
-                self.on_joined(now, peer, out);
-                if members.is_connected(peer.node) {
-                    self.verify(peer.node, out);
+            Input::Member(event) => match event {
+                MemberEvent::Joined(member) => self.on_joined(now, member.peer(), members, out),
+                MemberEvent::Died { peer, .. } | MemberEvent::Left { peer } => {
+                    self.on_gone(now, peer)
                 }
-            }
-            Input::Gone(peer) => self.on_gone(now, peer),
+                MemberEvent::Suspected { .. }
+                | MemberEvent::Refuted { .. }
+                | MemberEvent::Moved { .. } => {}
+            },
             Input::Connected(node) => self.verify(node, out),
             Input::Received { from, message } if self.is_started => {
                 self.stats.received += 1;
@@ -374,14 +357,6 @@ impl Gossip {
         version
     }
 
-    /// Puts a key into the state of a node, for the tests of those who read it.
-    #[cfg(test)]
-    pub(crate) fn set_entry(&mut self, owner: Peer, key: String, value: Payload) {
-        let state = self.states.entry(owner.node);
-        let state = state.or_insert_with(|| NodeState::new(owner));
-        state.write(key, Some(value));
-    }
-
     /// The keys that begin with `prefix` and have a value: of one node, or of all, by owner and
     /// key.
     pub fn entries<'a>(
@@ -392,10 +367,8 @@ impl Gossip {
         let nodes = of.map_or(NodeId(0)..=NodeId(u64::MAX), |node| node..=node);
         self.states.range(nodes).flat_map(move |(node, state)| {
             let is_live = self.departed.moment(node).is_none();
-            let wanted = state
-                .entries
-                .iter()
-                .filter(move |(key, _)| key.starts_with(prefix));
+            let entries = state.entries.iter();
+            let wanted = entries.filter(move |(key, _)| key.starts_with(prefix));
             wanted.filter_map(move |(key, entry)| {
                 Some(StateEntry {
                     owner: state.owner,
@@ -432,27 +405,36 @@ impl Gossip {
         self.stats
     }
 
-    fn on_joined(&mut self, now: Time, peer: Peer, out: &mut Vec<Output>) {
-        let old = self.states.get(&peer.node);
-        if let Some((owner, version)) = old.map(|old| (old.owner, old.version)) {
-            if !self.departed.stop(&peer.node) {
-                self.fingerprints.toggle(peer.node, version);
+    fn on_joined(&mut self, now: Time, peer: Peer, members: &Membership, out: &mut Vec<Output>) {
+        if let Some(old) = self.states.get(&peer.node) {
+            // The digest covers the state if its owner is live: that was so unless it had departed,
+            // and is so now unless another boot has joined.
+            let (was_live, is_live) = (!self.departed.stop(&peer.node), old.owner == peer);
+            if was_live != is_live {
+                self.fingerprints.toggle(peer.node, old.version);
             }
-            if owner == peer {
-                self.fingerprints.toggle(peer.node, version);
-            } else {
-                self.states.remove(&peer.node);
-                out.push(Output::Event(StateEvent::Forgotten { owner }));
+            if !is_live {
+                self.forget(peer.node, out);
             }
         }
         self.expedite_digest(now);
+        if members.is_connected(peer.node) {
+            self.verify(peer.node, out);
+        }
+    }
+
+    /// Drops a state that the digest no longer covers.
+    fn forget(&mut self, node: NodeId, out: &mut Vec<Output>) {
+        if let Some(NodeState { owner, .. }) = self.states.remove(&node) {
+            out.push(Output::Event(StateEvent::Forgotten { owner }));
+        }
     }
 
     /// Asks a node for all of its state: what others have said of it before may be made up.
     fn verify(&mut self, node: NodeId, out: &mut Vec<Output>) {
         let held = self.states.get(&node).filter(|_| self.is_started);
         if let Some(owner) = held.map(|it| it.owner) {
-            self.ask([(node, [(owner, 0)].into())].into(), out);
+            self.send_versions(node, [(owner, 0)].into(), out);
         }
     }
 
@@ -468,11 +450,9 @@ impl Gossip {
         }
     }
 
-    fn on_timers(&mut self, now: Time, members: &impl LiveMembers, out: &mut Vec<Output>) {
+    fn on_timers(&mut self, now: Time, members: &Membership, out: &mut Vec<Output>) {
         while let Some(node) = self.departed.fire(now) {
-            let state = self.states.remove(&node);
-            let forgotten = state.map(|state| StateEvent::Forgotten { owner: state.owner });
-            out.extend(forgotten.map(Output::Event));
+            self.forget(node, out);
         }
         // Alone, it sleeps until someone joins.
         if self.digest_timer.fire(now)
@@ -525,11 +505,15 @@ impl Gossip {
             .take((SUMMARY_MAX * PARTS / self.states.len().max(1)).max(1));
         let parts = listed.sum();
         if parts != 0 {
-            let states = self.states();
-            let listed = states.filter(|state| fingerprint::is_in(parts, state.owner.node));
-            let versions = listed.map(|state| (state.owner, state.version)).collect();
+            let versions = self.versions_in(parts).collect();
             self.send(from, Message::Summary(Summary { parts, versions }), out);
         }
+    }
+
+    /// The versions of the live nodes in some parts of the hash tree.
+    fn versions_in(&self, parts: u64) -> impl Iterator<Item = (Peer, u64)> {
+        let versions = self.states().map(|state| (state.owner, state.version));
+        versions.filter(move |(owner, _)| fingerprint::is_in(parts, owner.node))
     }
 
     /// Compares versions: sends updates where the peer is behind, and asks with a summary where
@@ -539,16 +523,14 @@ impl Gossip {
         now: Time,
         from: NodeId,
         summary: Summary,
-        members: &impl LiveMembers,
+        members: &Membership,
         out: &mut Vec<Output>,
     ) {
         let (parts, mut theirs) = (summary.parts, summary.versions);
         if parts != 0 {
-            let states = self.states();
-            let listed = states.filter(|state| fingerprint::is_in(parts, state.owner.node));
-            listed.for_each(|state| {
-                theirs.entry(state.owner).or_insert(0);
-            });
+            for (owner, _) in self.versions_in(parts) {
+                theirs.entry(owner).or_insert(0);
+            }
         }
         // From a random node on, so that one that writes much does not delay the others for ever.
         let mut theirs: Vec<(Peer, u64)> = theirs.into_iter().collect();
@@ -558,9 +540,7 @@ impl Gossip {
         for (owner, version) in theirs {
             let state = self.states.get(&owner.node).filter(|it| it.owner == owner);
             let own_version = state.map_or(0, |state| state.version);
-            if version < own_version
-                && let Some(state) = state
-            {
+            if let Some(state) = state.filter(|state| version < state.version) {
                 let mut update = state.since(version);
                 bytes += update.state.bytes();
                 if bytes > STATE_BYTES_MAX {
@@ -587,10 +567,13 @@ impl Gossip {
 
     fn ask(&mut self, behind: Behind, out: &mut Vec<Output>) {
         for (source, versions) in behind {
-            let parts = 0;
-            let summary = Summary { parts, versions };
-            self.send(source, Message::Summary(summary), out);
+            self.send_versions(source, versions, out);
         }
+    }
+
+    /// Sends a summary of single nodes: the receiver replies where it holds other versions.
+    fn send_versions(&mut self, to: NodeId, versions: BTreeMap<Peer, u64>, out: &mut Vec<Output>) {
+        self.send(to, Message::Summary(Summary { parts: 0, versions }), out);
     }
 
     fn on_updates(
@@ -598,7 +581,7 @@ impl Gossip {
         now: Time,
         from: NodeId,
         updates: Updates,
-        members: &impl LiveMembers,
+        members: &Membership,
         out: &mut Vec<Output>,
     ) {
         let mut is_new = false;
@@ -619,7 +602,7 @@ impl Gossip {
             }
             let held = self.states.get(&owner.node);
             let version = held.map_or(0, |it| it.version);
-            // Its owner says all of it, also what others had made up under the same version.
+            // The owner's whole state also replaces what others forged under the same version.
             let is_whole = from == owner.node && update.since == 0;
             let is_whole = is_whole && update.state.version >= version;
             let mut copy = match held {
@@ -714,8 +697,8 @@ impl Gossip {
     }
 
     /// One round of announcements.
-    fn announce(&mut self, now: Time, members: &impl LiveMembers, out: &mut Vec<Output>) {
-        let others = members.others();
+    fn announce(&mut self, now: Time, members: &Membership, out: &mut Vec<Output>) {
+        let others = members.live_others();
         if others == 0 {
             self.fresh.clear();
         }
@@ -723,11 +706,9 @@ impl Gossip {
         for to in members.sample(self.config.announce_fanout, &mut self.random) {
             let fresh = self.fresh.take(ANNOUNCED_MAX, limit).into_iter();
             let states = fresh.filter_map(|node| self.states.get(&node));
-            let versions: BTreeMap<Peer, u64> =
-                states.map(|state| (state.owner, state.version)).collect();
+            let versions: BTreeMap<_, _> = states.map(|it| (it.owner, it.version)).collect();
             if !versions.is_empty() {
-                let parts = 0;
-                self.send(to, Message::Summary(Summary { parts, versions }), out);
+                self.send_versions(to, versions, out);
             }
         }
         if !self.fresh.is_empty() {
@@ -746,12 +727,12 @@ impl Gossip {
     }
 }
 
-/// Whom to ask for newer states, and which versions are held of them.
+/// The nodes to ask for newer states, each with the versions that this node holds of those.
 type Behind = BTreeMap<NodeId, BTreeMap<Peer, u64>>;
 
 /// Which node to ask for a state that `from` reports `ahead` versions newer: its owner, if that is
 /// connected or the leap is implausible, otherwise `from`.
-fn source(from: NodeId, owner: Peer, ahead: u64, members: &impl LiveMembers) -> NodeId {
+fn source(from: NodeId, owner: Peer, ahead: u64, members: &Membership) -> NodeId {
     if members.is_connected(owner.node) || ahead > VERSION_LEAP_MAX {
         return owner.node;
     }

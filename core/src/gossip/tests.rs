@@ -6,6 +6,7 @@ use alloc::string::ToString;
 use alloc::vec;
 
 use super::*;
+use crate::membership::testing;
 use crate::seed::{Seed, Stream};
 use crate::wire::codec;
 
@@ -59,28 +60,20 @@ fn length(message: &Message) -> usize {
     bytes.len()
 }
 
-/// The other live members and their boots, and whether this node is connected with all of them.
-#[derive(Default)]
-struct Members(BTreeMap<NodeId, u64>, bool);
+fn joined(peer: Peer) -> Input {
+    Input::Member(testing::joined(peer))
+}
 
-impl LiveMembers for Members {
-    fn others(&self) -> usize {
-        self.0.len()
-    }
+fn gone(peer: Peer) -> Input {
+    Input::Member(testing::died(peer))
+}
 
-    fn is_live(&self, peer: Peer) -> bool {
-        self.0.get(&peer.node) == Some(&peer.boot)
-    }
-
-    fn is_connected(&self, _node: NodeId) -> bool {
-        self.1
-    }
-
-    fn sample(&self, count: usize, random: &mut Random) -> Vec<NodeId> {
-        let mut all: Vec<NodeId> = self.0.keys().copied().collect();
-        random.shuffle(&mut all);
-        all.truncate(count);
-        all
+impl Gossip {
+    /// Puts a key into the state of a node, for the tests of those who read it.
+    pub(crate) fn set_entry(&mut self, owner: Peer, key: String, value: Payload) {
+        let state = self.states.entry(owner.node);
+        let state = state.or_insert_with(|| NodeState::new(owner));
+        state.write(key, Some(value));
     }
 }
 
@@ -88,7 +81,7 @@ impl LiveMembers for Members {
 #[derive(Default)]
 struct Cluster {
     now: Time,
-    nodes: BTreeMap<NodeId, (Gossip, Members)>,
+    nodes: BTreeMap<NodeId, (Gossip, Membership)>,
     queue: VecDeque<(NodeId, NodeId, Message)>,
     events: Vec<(NodeId, StateEvent)>,
     faults: Vec<(NodeId, NodeId, PeerFault)>,
@@ -107,7 +100,7 @@ impl Cluster {
     /// From now on all are connected.
     fn connect(&mut self) {
         let all = self.nodes.values_mut();
-        all.for_each(|(_, members)| members.1 = true);
+        all.for_each(|(_, members)| testing::connect_all(members));
     }
 
     /// A node starts and becomes a live member everywhere.
@@ -115,11 +108,11 @@ impl Cluster {
         let others: Vec<Peer> = self.nodes.values().map(|(node, _)| node.me).collect();
         let seed = Seed::from_number(me.node.0).part(me.boot);
         let gossip = Gossip::new(config(), me, seed.stream(Stream::Gossip));
-        self.nodes.insert(me.node, (gossip, Members::default()));
+        self.nodes.insert(me.node, (gossip, testing::alone(me)));
         self.input(me.node, Input::Started);
         for other in others.into_iter().filter(|other| other.node != me.node) {
-            self.input(me.node, Input::Joined(other));
-            self.input(other.node, Input::Joined(me));
+            self.input(me.node, joined(other));
+            self.input(other.node, joined(me));
         }
     }
 
@@ -130,14 +123,8 @@ impl Cluster {
     fn input(&mut self, node: NodeId, input: Input) {
         let (mut out, now) = (Vec::new(), self.now);
         let (gossip, members) = self.nodes.get_mut(&node).unwrap();
-        match &input {
-            Input::Joined(peer) => drop(members.0.insert(peer.node, peer.boot)),
-            Input::Gone(peer) => drop(members.0.remove(&peer.node)),
-            Input::Tick
-            | Input::Started
-            | Input::Leaving
-            | Input::Connected(_)
-            | Input::Received { .. } => {}
+        if let Input::Member(event) = &input {
+            testing::apply(members, node, event);
         }
         gossip.step(now, input, members, &mut out);
         self.take(node, out);
@@ -275,7 +262,7 @@ fn a_difference_costs_what_differs() {
     let mut cluster = Cluster::of(2);
     for owner in (3..=1_000).map(|node| peer(node, 1)) {
         for node in [1, 2] {
-            cluster.input(NodeId(node), Input::Joined(owner));
+            cluster.input(NodeId(node), joined(owner));
             cluster.receive(node, 3, updates(vec![update(owner, 1, "zone", "eu-1")]));
         }
     }
@@ -318,8 +305,8 @@ fn two_halves_agree_within_a_few_rounds_after_a_partition() {
     cluster.run(ROUND);
     let pairs = (1..=5).flat_map(|a| (6..=10).map(move |b| (a, b)));
     for (a, b) in pairs.clone() {
-        cluster.input(NodeId(a), Input::Gone(peer(b, 1)));
-        cluster.input(NodeId(b), Input::Gone(peer(a, 1)));
+        cluster.input(NodeId(a), gone(peer(b, 1)));
+        cluster.input(NodeId(b), gone(peer(a, 1)));
         cluster.cut.push((NodeId(a), NodeId(b)));
     }
     cluster.set(2, "k", "new").unwrap();
@@ -330,8 +317,8 @@ fn two_halves_agree_within_a_few_rounds_after_a_partition() {
     assert_eq!(cluster.read(9, 2, "k"), None, "forgotten");
     cluster.cut.clear();
     for (a, b) in pairs {
-        cluster.input(NodeId(a), Input::Joined(peer(b, 1)));
-        cluster.input(NodeId(b), Input::Joined(peer(a, 1)));
+        cluster.input(NodeId(a), joined(peer(b, 1)));
+        cluster.input(NodeId(b), joined(peer(a, 1)));
     }
     cluster.run(ROUND * 3);
     assert!(cluster.agrees());
@@ -365,7 +352,7 @@ fn a_new_boot_begins_with_nothing() {
     cluster.run(ROUND);
     let owner = peer(2, 1);
     for node in [1, 3, 4, 5] {
-        cluster.input(NodeId(node), Input::Gone(owner));
+        cluster.input(NodeId(node), gone(owner));
     }
     cluster.join(peer(2, 2));
     assert!((1..=5).all(|node| cluster.read(node, 2, "k").is_none()));
@@ -387,7 +374,7 @@ fn the_state_of_a_dead_node_is_kept_for_the_retention_time() {
     cluster.run(ROUND);
     cluster.nodes.remove(&NodeId(3));
     let owner = peer(3, 1);
-    cluster.everyone(&Input::Gone(owner));
+    cluster.everyone(&gone(owner));
     assert_eq!(cluster.gossip(1).digest(), 0, "digests cover live nodes");
     let entry = cluster.gossip(1).entries(Some(NodeId(3)), "").next();
     assert!(!entry.unwrap().is_live);
@@ -407,8 +394,8 @@ fn a_member_that_returns_in_time_keeps_its_state() {
     cluster.run(ROUND);
     let digest = cluster.gossip(1).digest();
     cluster.events.clear();
-    cluster.input(NodeId(1), Input::Gone(peer(3, 1)));
-    cluster.input(NodeId(1), Input::Joined(peer(3, 1)));
+    cluster.input(NodeId(1), gone(peer(3, 1)));
+    cluster.input(NodeId(1), joined(peer(3, 1)));
     assert_eq!(cluster.gossip(1).digest(), digest);
     assert_eq!(cluster.events, []);
 }

@@ -17,9 +17,9 @@
 //! nothing else may do so for long, and so the list stays true.
 //!
 //! When no connection to a live member can be made, a third node that reaches both forwards the
-//! bytes of one ([`Output::DialThrough`]): in the example node 1 goes on hearing the leader 2. Such
-//! a member stays on the list, and is dialled directly until that succeeds. The messages of the
-//! hosts also take such a way where it is faster than the direct one ([`routes`]).
+//! bytes of one ([`Output::DialThrough`]): in the example node 1 still receives from the leader 2.
+//! Such a member stays on the list, and is dialled directly until that succeeds. The messages of
+//! the hosts also take such a route where it is faster than the direct one ([`routes`]).
 //!
 //! The result is a hint. A dead process and one that is cut off look the same from here: one lost
 //! node counts as a crash, several at a time, or half of the members, as a split.
@@ -52,6 +52,7 @@ pub use window::{Latency, Loss};
 use self::routes::{LinkTable, Routes, Way};
 use crate::histogram::Histogram;
 use crate::id::{NodeId, Peer};
+use crate::membership::{MemberEvent, Membership};
 use crate::payload::Payload;
 use crate::settings::{ms, secs, settings};
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
@@ -68,7 +69,7 @@ const LINKS_INTERVAL_MAX: Duration = Duration::from_secs(600);
 pub const UNREACHABLE_KEY: &str = "quorate/unreachable";
 /// Nodes on one list. A node that cannot reach more publishes the first ones.
 pub const UNREACHABLE_MAX: usize = 64;
-/// Peers of which one input may bring measurements.
+/// Measurements that one input may bring.
 const MEASUREMENTS_MAX: usize = 1024;
 /// A lost member that does not return counts as removed after this time.
 const LOST_FOR: Duration = Duration::from_secs(3600);
@@ -99,55 +100,29 @@ pub struct Relay {
     pub is_detour: bool,
 }
 
-/// What health reads of the members. Membership owns it.
-pub trait LiveMembers {
-    /// How many others are live.
-    fn others(&self) -> usize;
-    /// Whether this boot of another node is a live member.
-    fn is_live(&self, peer: Peer) -> bool;
-    /// Where another live member listens.
-    fn address(&self, node: NodeId) -> Option<SocketAddr>;
-    /// The other live members, by id, and where they listen.
-    fn all(&self) -> impl Iterator<Item = (NodeId, SocketAddr)>;
-}
-
 /// What health is stepped with.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Time has passed.
     Tick,
-    /// A boot of another node became a live member.
-    Joined(Peer),
-    /// A member died or left.
-    Gone {
-        /// The member.
-        node: NodeId,
-        /// It left, or a new boot of the node replaces it.
-        left: bool,
-    },
+    /// The member list has changed.
+    Member(MemberEvent),
     /// A connection to a node is up, and nobody forwards its bytes.
     Up(NodeId),
-    /// A connection to a node is up through another one.
-    UpThroughRelay {
-        /// The node.
-        node: NodeId,
-        /// Who forwards the bytes.
-        relay: NodeId,
-    },
-    /// The messages of the hosts take a detour to a node from now on, or none any more.
+    /// The messages of the hosts reach a node through a relay from now on, or directly again.
     Detour {
         /// The node.
         node: NodeId,
-        /// Who forwards them.
+        /// The member that forwards them.
         relay: Option<NodeId>,
     },
     /// The last connection to a node is gone.
     Down(NodeId),
-    /// A boot of a node is to be stopped soon, or not after all.
+    /// A node is being drained, or its drain ends. A draining node is no relay.
     Draining {
-        /// Which.
+        /// The boot of the node.
         peer: Peer,
-        /// Whether.
+        /// False when the drain ends.
         is_draining: bool,
     },
     /// Nobody answered at an address.
@@ -168,9 +143,9 @@ pub enum Input {
     },
     /// A member answered a probe.
     RoundTrip {
-        /// Which.
+        /// The member.
         node: NodeId,
-        /// After how long.
+        /// The time from the probe to its answer.
         took: Duration,
     },
     /// What the connections have measured by themselves.
@@ -188,14 +163,10 @@ pub enum Output {
     Dial(SocketAddr),
     /// Reach a member through another one, which forwards the bytes.
     DialThrough {
-        /// The other one.
+        /// The member that forwards.
         relay: Relay,
-        /// Where it listens.
-        relay_address: SocketAddr,
         /// The member to reach.
         node: NodeId,
-        /// Where it listens.
-        address: SocketAddr,
     },
     /// Close the connection with a member that another one forwards.
     LeaveRelay(NodeId),
@@ -209,7 +180,7 @@ pub enum Output {
     Route {
         /// The member.
         node: NodeId,
-        /// Who forwards them; `None` when they go directly.
+        /// The member that forwards them; `None` when they go directly.
         relay: Option<NodeId>,
     },
 }
@@ -253,9 +224,9 @@ pub struct Health {
     me: NodeId,
     /// With up to this many others, every node is connected to every other.
     mesh_max: usize,
-    /// There are so few members that each is connected to every other.
+    /// There were at most `mesh_max` others when the last member joined.
     is_mesh: bool,
-    /// Those that are reached directly.
+    /// The nodes with a direct connection.
     connected: BTreeSet<NodeId>,
     /// When live members without a connection become unreachable.
     missing: Timers<NodeId>,
@@ -279,19 +250,28 @@ pub struct Health {
     published_links: (Vec<PublishedLink>, Time),
     /// How well other members are linked, as they say.
     links: LinkTable,
-    /// When members that were dialled through another one may be so again.
+    /// When a member that was dialled through a relay may be dialled that way again.
     relay_pauses: Timers<NodeId>,
     /// Which relays were asked for members that are not reached directly.
     relays_asked: BTreeSet<(NodeId, NodeId)>,
     routes: Routes,
-    /// When ways are compared next.
+    /// When routes are compared next.
     routes_due: Time,
+    /// The graph has changed since it was last judged.
     is_changed: bool,
+    /// When the graph is judged next.
     look_timer: Timer,
     announced: PartitionStatus,
     /// What was found last, and since when.
     found: (PartitionStatus, Time),
     stats: Stats,
+}
+
+/// What the handlers of one step share.
+struct Context<'a> {
+    now: Time,
+    members: &'a Membership,
+    out: &'a mut Vec<Output>,
 }
 
 impl Health {
@@ -332,37 +312,25 @@ impl Health {
     }
 
     /// Handles one input. `members` are as they are after it.
-    pub fn step(
-        &mut self,
-        now: Time,
-        input: Input,
-        members: &impl LiveMembers,
-        out: &mut Vec<Output>,
-    ) {
+    pub fn step(&mut self, now: Time, input: Input, members: &Membership, out: &mut Vec<Output>) {
+        let cx = &mut Context { now, members, out };
         match input {
             Input::Tick => {}
-            Input::Joined(peer) => self.on_joined(now, peer, members, out),
-            Input::Gone { node, left } => self.on_gone(now, node, left, members, out),
-            Input::Up(node) => self.on_up(now, node, out),
-            Input::UpThroughRelay { node, relay } => self.set_relay(node, Some(relay), out),
-            Input::Detour { node, relay } => self.set_relay(node, relay, out),
-            Input::Down(node) => self.on_down(now, node, members, out),
-            Input::Draining { peer, is_draining } => {
-                // The end of an earlier boot's drain says nothing of this one.
-                if self.boots.get(&peer.node) == Some(&peer.boot) {
-                    self.monitor.set_draining(peer.node, is_draining);
-                    if is_draining {
-                        self.leave_relay(peer.node, true, out);
-                    }
-                }
-            }
-            Input::DialFailed(address) => self.on_dial_failed(now, address, members, out),
-            Input::Published { owner, list } => {
-                self.on_published(owner, list.as_deref());
-            }
-            Input::LinksPublished { owner, links } => {
-                self.on_links_published(owner, links.as_deref(), members);
-            }
+            Input::Member(event) => match event {
+                MemberEvent::Joined(member) => self.on_joined(cx, member.peer()),
+                MemberEvent::Died { peer, .. } => self.on_gone(cx, peer.node, false),
+                MemberEvent::Left { peer } => self.on_gone(cx, peer.node, true),
+                MemberEvent::Suspected { .. }
+                | MemberEvent::Refuted { .. }
+                | MemberEvent::Moved { .. } => {}
+            },
+            Input::Up(node) => self.on_up(cx, node),
+            Input::Detour { node, relay } => self.set_relay(cx, node, relay),
+            Input::Down(node) => self.on_down(cx, node),
+            Input::Draining { peer, is_draining } => self.on_draining(cx, peer, is_draining),
+            Input::DialFailed(address) => self.on_dial_failed(cx, address),
+            Input::Published { owner, list } => self.on_list(owner, list.as_deref()),
+            Input::LinksPublished { owner, links } => self.on_links(cx, owner, links.as_deref()),
             Input::RoundTrip { node, took } => {
                 self.stats.round_trips.add(took, 1);
                 self.monitor.on_round_trip(now, node, took);
@@ -376,10 +344,10 @@ impl Health {
                 }
             }
         }
-        self.on_timers(now, members, out);
+        self.on_timers(cx);
     }
 
-    /// The node handles a timer so late: its links are not to blame for that.
+    /// The node has handled a timer `late`. That time does not count against its links.
     pub fn on_late(&mut self, now: Time, late: Duration) {
         self.monitor.on_late(now, late);
     }
@@ -413,7 +381,7 @@ impl Health {
         self.monitor.all()
     }
 
-    /// How well the other members are linked, as they publish it: who, and one of its links.
+    /// How well the other members are linked, as they publish it: each link with its publisher.
     pub fn links_of_others(&self) -> impl Iterator<Item = (NodeId, PublishedLink)> {
         self.links.all()
     }
@@ -430,19 +398,15 @@ impl Health {
         self.stats
     }
 
-    fn on_joined(
-        &mut self,
-        now: Time,
-        Peer { node, boot }: Peer,
-        members: &impl LiveMembers,
-        out: &mut Vec<Output>,
-    ) {
+    // ---- Members and connections ----
+
+    fn on_joined(&mut self, cx: &mut Context, Peer { node, boot }: Peer) {
         if node == self.me {
             return;
         }
         self.is_changed = true;
         self.links.add(node);
-        // A boot that was not dead after all does not say again what it has said.
+        // A boot that was wrongly declared dead does not publish its list again, so that is kept.
         if self.boots.insert(node, boot) != Some(boot) {
             self.monitor.set_draining(node, false);
             self.lists.remove(&node);
@@ -450,200 +414,85 @@ impl Health {
         self.lost.stop(&node);
         // The connection may be older than the membership.
         if self.connected.contains(&node) {
-            out.extend(self.monitor.on_reachable(node).map(Output::Link));
-            self.monitor.on_up(now, node);
+            self.on_reachable(cx, node);
         }
-        let was_mesh = core::mem::replace(&mut self.is_mesh, members.others() <= self.mesh_max);
-        if !self.is_mesh {
-            if was_mesh {
-                self.end_mesh();
-            }
-        } else if !self.connected.contains(&node) && self.await_connection(now, node) {
+        let was_mesh = self.is_mesh;
+        self.is_mesh = cx.members.live_others() <= self.mesh_max;
+        if self.is_mesh && !self.connected.contains(&node) && self.await_connection(cx.now, node) {
             self.untried.insert(node);
         }
-    }
-
-    /// The members at `address` did not answer.
-    fn on_dial_failed(
-        &mut self,
-        now: Time,
-        address: SocketAddr,
-        members: &impl LiveMembers,
-        out: &mut Vec<Output>,
-    ) {
-        let there = members.all().filter(|(_, listens)| *listens == address);
-        // The other end may have dialled meanwhile, with more success.
-        let silent = there.filter(|(node, _)| !self.connected.contains(node));
-        let silent: Vec<NodeId> = silent.map(|(node, _)| node).collect();
-        for node in silent {
-            self.untried.remove(&node);
-            self.await_connection(now, node);
-            self.dial_through(now, node, members, out);
+        if was_mesh && !self.is_mesh {
+            // Beyond a mesh, a member is missing only if a connection to it failed or broke.
+            for node in core::mem::take(&mut self.untried) {
+                self.stop_missing(node);
+            }
         }
     }
 
-    /// Reaches a live member through another one, at most once in `unreachable_after`.
-    fn dial_through(
-        &mut self,
-        now: Time,
-        node: NodeId,
-        members: &impl LiveMembers,
-        out: &mut Vec<Output>,
-    ) {
-        while self.relay_pauses.fire(now).is_some() {}
-        let is_reached = self.monitor.relay(node).is_some();
-        if is_reached || self.relay_pauses.moment(&node).is_some() {
-            return;
-        }
-        let Some(relay) = self.relay_to(node, members) else {
-            return;
-        };
-        self.relay_pauses
-            .set(node, now + self.config.unreachable_after);
-        self.relays_asked.insert((node, relay));
-        let relay = Relay {
-            node: relay,
-            is_detour: false,
-        };
-        self.ask_relay(relay, node, members, out);
-    }
-
-    fn ask_relay(
-        &mut self,
-        relay: Relay,
-        node: NodeId,
-        members: &impl LiveMembers,
-        out: &mut Vec<Output>,
-    ) {
-        let addresses = (members.address(relay.node), members.address(node));
-        if let (Some(relay_address), Some(address)) = addresses {
-            out.push(Output::DialThrough {
-                relay,
-                relay_address,
-                node,
-                address,
-            });
-        }
-    }
-
-    /// The connected member with the shortest way to `node`, of those that reach it. One that was
-    /// asked already may have refused: its turn comes last.
-    fn relay_to(&self, node: NodeId, members: &impl LiveMembers) -> Option<NodeId> {
-        let reaches = |relay: &NodeId| {
-            let list = self.lists.get(relay);
-            !list.is_some_and(|list| list.contains(&node))
-        };
-        let ways = self.monitor.ways().filter(|way| {
-            way.node != node && members.address(way.node).is_some() && reaches(&way.node)
-        });
-        let best = ways.min_by_key(|way| {
-            let there = self.links.latency(way.node, node);
-            let is_asked = self.relays_asked.contains(&(node, way.node));
-            let takes = u32::from(way.latency) + u32::from(there);
-            (is_asked, takes, way.node)
-        });
-        best.map(|way| way.node)
-    }
-
-    /// The messages of the hosts take another way to a member.
-    fn set_relay(&mut self, node: NodeId, relay: Option<NodeId>, out: &mut Vec<Output>) {
-        if self.monitor.set_relay(node, relay) {
-            self.stats.routes += u64::from(relay.is_some());
-            out.push(Output::Route { node, relay });
-        }
-    }
-
-    /// A relay is gone, or to be stopped soon: nothing goes through it any more, or only what has
-    /// no direct way.
-    fn leave_relay(&self, relay: NodeId, has_direct: bool, out: &mut Vec<Output>) {
-        let relayed = self.monitor.relayed_by(relay, has_direct);
-        out.extend(relayed.map(Output::LeaveRelay));
-    }
-
-    /// The cluster outgrew the mesh: members without a connection are missing no longer, unless one
-    /// failed or broke.
-    fn end_mesh(&mut self) {
-        for node in core::mem::take(&mut self.untried) {
-            self.missing.stop(&node);
-            self.is_changed |= self.unreachable.remove(&node);
-        }
-    }
-
-    fn on_gone(
-        &mut self,
-        now: Time,
-        node: NodeId,
-        left: bool,
-        members: &impl LiveMembers,
-        out: &mut Vec<Output>,
-    ) {
-        self.missing.stop(&node);
-        self.unreachable.remove(&node);
-        self.untried.remove(&node);
-        self.leave_relay(node, false, out);
-        self.relays_asked
-            .retain(|(to, relay)| ![to, relay].contains(&&node));
+    /// A member died, or it `left`: by itself, or because a new boot replaces it.
+    fn on_gone(&mut self, cx: &mut Context, node: NodeId, left: bool) {
+        self.is_changed = true;
+        self.stop_missing(node);
+        self.leave_relay(cx, node, false);
+        let asked = &mut self.relays_asked;
+        asked.retain(|(to, relay)| *to != node && *relay != node);
         if left {
             self.forget(node);
-        } else if members.address(node).is_none() {
-            self.lost.set(node, now + LOST_FOR);
-            self.on_unreachable(node, out);
+        } else if cx.members.live_address(node).is_none() {
+            self.lost.set(node, cx.now + LOST_FOR);
+            self.on_unreachable(cx, node);
         }
-        self.is_changed = true;
     }
 
-    /// The node is no member any more.
+    /// Drops all that is known of a former member.
     fn forget(&mut self, node: NodeId) {
         self.monitor.forget(node);
         self.links.remove(node);
         self.lists.remove(&node);
         self.boots.remove(&node);
+        self.is_changed = true;
     }
 
-    /// The link with a member is as bad as can be.
-    fn on_unreachable(&mut self, node: NodeId, out: &mut Vec<Output>) {
-        if let Some(link) = self.monitor.on_unreachable(node) {
-            self.stats.links_degraded += 1;
-            out.push(Output::Link(link));
-        }
-    }
-
-    fn on_up(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
+    fn on_up(&mut self, cx: &mut Context, node: NodeId) {
         self.connected.insert(node);
-        self.set_relay(node, None, out);
+        self.set_relay(cx, node, None);
         self.relays_asked.retain(|(to, _)| *to != node);
-        self.missing.stop(&node);
-        self.untried.remove(&node);
-        self.is_changed |= self.unreachable.remove(&node);
-        out.extend(self.monitor.on_reachable(node).map(Output::Link));
-        self.monitor.on_up(now, node);
+        self.stop_missing(node);
+        self.on_reachable(cx, node);
         if !self.monitor_timer.is_set() {
-            self.monitor_timer.set(now + self.config.latency_interval);
+            let due = cx.now + self.config.latency_interval;
+            self.monitor_timer.set(due);
         }
     }
 
-    fn on_down(
-        &mut self,
-        now: Time,
-        node: NodeId,
-        members: &impl LiveMembers,
-        out: &mut Vec<Output>,
-    ) {
+    fn on_down(&mut self, cx: &mut Context, node: NodeId) {
         let was_relayed = !self.connected.remove(&node);
         if was_relayed {
             self.monitor.set_relay(node, None);
         } else {
             self.monitor.on_down(node);
-            self.leave_relay(node, false, out);
+            self.leave_relay(cx, node, false);
         }
-        if members.address(node).is_none() {
+        if cx.members.live_address(node).is_none() {
             return;
         }
-        self.await_connection(now, node);
+        self.await_connection(cx.now, node);
         if was_relayed {
             // The relay may be gone: another one forwards at once.
             self.relay_pauses.stop(&node);
-            self.dial_through(now, node, members, out);
+            self.dial_through(cx, node);
+        }
+    }
+
+    /// The members at `address` did not answer.
+    fn on_dial_failed(&mut self, cx: &mut Context, address: SocketAddr) {
+        for (node, listens) in cx.members.live_addresses() {
+            // The other end may have dialled meanwhile, with more success.
+            if listens == address && !self.connected.contains(&node) {
+                self.untried.remove(&node);
+                self.await_connection(cx.now, node);
+                self.dial_through(cx, node);
+            }
         }
     }
 
@@ -656,7 +505,88 @@ impl Health {
         is_new
     }
 
-    fn on_published(&mut self, owner: Peer, list: Option<&[u8]>) {
+    /// The node is neither missing nor unreachable from now on.
+    fn stop_missing(&mut self, node: NodeId) {
+        self.missing.stop(&node);
+        self.untried.remove(&node);
+        self.is_changed |= self.unreachable.remove(&node);
+    }
+
+    /// Restores the state of the link with a connected node, and measures the link from now on.
+    fn on_reachable(&mut self, cx: &mut Context, node: NodeId) {
+        let restored = self.monitor.on_reachable(node);
+        cx.out.extend(restored.map(Output::Link));
+        self.monitor.on_up(cx.now, node);
+    }
+
+    /// Marks the link with a member as bad.
+    fn on_unreachable(&mut self, cx: &mut Context, node: NodeId) {
+        if let Some(link) = self.monitor.on_unreachable(node) {
+            self.stats.links_degraded += 1;
+            cx.out.push(Output::Link(link));
+        }
+    }
+
+    // ---- Relays ----
+
+    /// Reaches a live member through another one, at most once in `unreachable_after`.
+    fn dial_through(&mut self, cx: &mut Context, node: NodeId) {
+        while self.relay_pauses.fire(cx.now).is_some() {}
+        if self.monitor.relay(node).is_none()
+            && self.relay_pauses.moment(&node).is_none()
+            && let Some(relay) = self.relay_to(node, cx.members)
+        {
+            let until = cx.now + self.config.unreachable_after;
+            self.relay_pauses.set(node, until);
+            self.relays_asked.insert((node, relay));
+            cx.out.push(dial_through(node, relay, false));
+        }
+    }
+
+    /// The connected member with the fastest route to `node`, among those that reach it. One that
+    /// was asked already may have refused, so it comes last.
+    fn relay_to(&self, node: NodeId, members: &Membership) -> Option<NodeId> {
+        let reaches = |relay| !self.lists.get(&relay).is_some_and(|it| it.contains(&node));
+        let ways = self.monitor.ways().filter(|way| {
+            way.node != node && members.live_address(way.node).is_some() && reaches(way.node)
+        });
+        let best = ways.min_by_key(|way| {
+            let there = self.links.latency(way.node, node);
+            let is_asked = self.relays_asked.contains(&(node, way.node));
+            let takes = u32::from(way.latency) + u32::from(there);
+            (is_asked, takes, way.node)
+        });
+        best.map(|way| way.node)
+    }
+
+    /// The messages of the hosts take another route to a member.
+    fn set_relay(&mut self, cx: &mut Context, node: NodeId, relay: Option<NodeId>) {
+        if self.monitor.set_relay(node, relay) {
+            self.stats.routes += u64::from(relay.is_some());
+            cx.out.push(Output::Route { node, relay });
+        }
+    }
+
+    /// Closes the connections through a relay; with `has_direct` only those to members that have a
+    /// direct connection too.
+    fn leave_relay(&self, cx: &mut Context, relay: NodeId, has_direct: bool) {
+        let relayed = self.monitor.relayed_by(relay, has_direct);
+        cx.out.extend(relayed.map(Output::LeaveRelay));
+    }
+
+    fn on_draining(&mut self, cx: &mut Context, peer: Peer, is_draining: bool) {
+        // The end of an earlier boot's drain says nothing of this one.
+        if self.boots.get(&peer.node) == Some(&peer.boot) {
+            self.monitor.set_draining(peer.node, is_draining);
+            if is_draining {
+                self.leave_relay(cx, peer.node, true);
+            }
+        }
+    }
+
+    // ---- What other members publish ----
+
+    fn on_list(&mut self, owner: Peer, list: Option<&[u8]>) {
         if self.boots.get(&owner.node) != Some(&owner.boot) {
             return;
         }
@@ -672,13 +602,8 @@ impl Health {
         self.is_changed = true;
     }
 
-    fn on_links_published(
-        &mut self,
-        owner: Peer,
-        links: Option<&[u8]>,
-        members: &impl LiveMembers,
-    ) {
-        if !members.is_live(owner) {
+    fn on_links(&mut self, cx: &Context, owner: Peer, links: Option<&[u8]>) {
+        if !cx.members.is_live(owner) {
             return;
         }
         match PublishedLink::decode(links.unwrap_or(&[])) {
@@ -687,30 +612,61 @@ impl Health {
         }
     }
 
-    fn on_timers(&mut self, now: Time, members: &impl LiveMembers, out: &mut Vec<Output>) {
-        while let Some(node) = self.missing.fire(now) {
+    // ---- Timers ----
+
+    fn on_timers(&mut self, cx: &mut Context) {
+        while let Some(node) = self.missing.fire(cx.now) {
             self.is_changed |= self.unreachable.insert(node);
-            self.on_unreachable(node, out);
+            self.on_unreachable(cx, node);
         }
-        while let Some(node) = self.lost.fire(now) {
+        while let Some(node) = self.lost.fire(cx.now) {
             self.forget(node);
-            self.is_changed = true;
         }
-        self.publish(out);
-        self.dial_again(now, members, out);
-        if self.monitor_timer.fire(now) {
-            self.look_at_links(now, out);
-            self.look_at_routes(now, members, out);
+        self.publish_list(cx);
+        self.dial_again(cx);
+        if self.monitor_timer.fire(cx.now) {
+            self.judge_links(cx.now, cx.out);
+            self.compare_routes(cx);
         }
         if self.is_changed && !self.look_timer.is_set() {
-            self.look_timer.set(now + self.config.settle / 2);
+            self.look_timer.set(cx.now + self.config.settle / 2);
         }
-        if self.look_timer.fire(now) {
-            self.look(now, members, out);
+        if self.look_timer.fire(cx.now) {
+            self.judge_graph(cx);
         }
     }
 
-    fn look_at_links(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn publish_list(&mut self, cx: &mut Context) {
+        if mutant!(UnreachableNeverPublished) {
+            return;
+        }
+        let list = || self.unreachable.iter().take(UNREACHABLE_MAX);
+        let is_kept = mutant!(UnreachableNeverWithdrawn) && self.unreachable.is_empty();
+        if list().eq(&self.published) || is_kept {
+            return;
+        }
+        self.published = list().copied().collect();
+        self.stats.lists_published += 1;
+        cx.out.push(Output::Publish(encode(&self.published)));
+    }
+
+    /// Dials unreachable members again. A round of probes would do the same, but takes a second for
+    /// every member.
+    fn dial_again(&mut self, cx: &mut Context) {
+        if self.unreachable.is_empty() {
+            return self.dial_timer.stop();
+        }
+        if self.dial_timer.fire(cx.now) {
+            let unreachable = self.unreachable.iter();
+            let addresses = unreachable.filter_map(|node| cx.members.live_address(*node));
+            cx.out.extend(addresses.map(Output::Dial));
+        }
+        if !self.dial_timer.is_set() {
+            self.dial_timer.set(cx.now + self.config.unreachable_after);
+        }
+    }
+
+    fn judge_links(&mut self, now: Time, out: &mut Vec<Output>) {
         let probes = match self.is_mesh {
             true => PROBES_MAX,
             false => PROBES_BEYOND_MESH,
@@ -718,14 +674,13 @@ impl Health {
         let interval = self.config.latency_interval;
         let findings = self.monitor.look(now, interval, probes);
         out.extend(findings.probe.into_iter().map(Output::Probe));
-        let has_changed = !findings.changed.is_empty();
-        for link in findings.changed {
+        for link in &findings.changed {
             self.stats.links_degraded += u64::from(link.state != LinkState::Good);
-            out.push(Output::Link(link));
+            out.push(Output::Link(*link));
         }
-        self.publish_links(now, has_changed, out);
+        self.publish_links(now, !findings.changed.is_empty(), out);
         if !self.connected.is_empty() {
-            self.monitor_timer.set(now + self.config.latency_interval);
+            self.monitor_timer.set(now + interval);
         }
     }
 
@@ -750,91 +705,52 @@ impl Health {
         }
     }
 
-    /// Looks for faster ways for the messages of the hosts.
-    fn look_at_routes(&mut self, now: Time, members: &impl LiveMembers, out: &mut Vec<Output>) {
-        if now < self.routes_due && !mutant!(RouteFollowsEachLook) {
+    /// Looks for faster routes for the messages of the hosts.
+    fn compare_routes(&mut self, cx: &mut Context) {
+        if cx.now < self.routes_due && !mutant!(RouteFollowsEachLook) {
             return;
         }
-        self.routes_due = now + self.config.route_interval;
+        self.routes_due = cx.now + self.config.route_interval;
         let ways: Vec<Way> = self.monitor.ways().collect();
         for (node, relay) in self.routes.look(self.me, &ways, &self.links) {
-            match relay {
-                Some(relay) => {
-                    let relay = Relay {
-                        node: relay,
-                        is_detour: true,
-                    };
-                    self.ask_relay(relay, node, members, out);
-                }
-                None => out.push(Output::LeaveRelay(node)),
-            }
+            let detour = relay.map(|relay| dial_through(node, relay, true));
+            cx.out.push(detour.unwrap_or(Output::LeaveRelay(node)));
         }
-    }
-
-    /// Dials unreachable members again. A round of probes would do the same, but takes a second for
-    /// every member.
-    fn dial_again(&mut self, now: Time, members: &impl LiveMembers, out: &mut Vec<Output>) {
-        if self.unreachable.is_empty() {
-            return self.dial_timer.stop();
-        }
-        if self.dial_timer.fire(now) {
-            let unreachable = self.unreachable.iter();
-            let addresses = unreachable.filter_map(|node| members.address(*node));
-            out.extend(addresses.map(Output::Dial));
-        }
-        if !self.dial_timer.is_set() {
-            self.dial_timer.set(now + self.config.unreachable_after);
-        }
-    }
-
-    fn publish(&mut self, out: &mut Vec<Output>) {
-        if mutant!(UnreachableNeverPublished) {
-            return;
-        }
-        let list = || self.unreachable.iter().take(UNREACHABLE_MAX);
-        let is_kept = mutant!(UnreachableNeverWithdrawn) && self.unreachable.is_empty();
-        if list().eq(&self.published) || is_kept {
-            return;
-        }
-        let list: BTreeSet<NodeId> = list().copied().collect();
-        self.stats.lists_published += 1;
-        out.push(Output::Publish(encode(&list)));
-        self.published = list;
     }
 
     /// Judges the graph, and reports the status once it has held for long enough.
-    fn look(&mut self, now: Time, members: &impl LiveMembers, out: &mut Vec<Output>) {
+    fn judge_graph(&mut self, cx: &mut Context) {
         self.is_changed = false;
-        let found = self.judge(members);
-        if found != self.found.0 {
-            self.found = (found, now);
-        }
-        if self.found.0 == self.announced {
-            return;
-        }
-        let settled = self.found.1 + self.config.settle;
-        if now < settled {
-            self.look_timer.set(settled);
-            return;
-        }
-        let is_whole = |status: &PartitionStatus| *status == PartitionStatus::Whole;
-        match (is_whole(&self.announced), is_whole(&self.found.0)) {
-            (true, false) => self.stats.partition_detections += 1,
-            (false, true) => self.stats.partition_heals += 1,
-            (true, true) | (false, false) => {}
-        }
-        self.announced = self.found.0.clone();
-        out.push(Output::Status(self.announced.clone()));
-    }
-
-    fn judge(&self, members: &impl LiveMembers) -> PartitionStatus {
-        let others = members.all().map(|(node, _)| node);
-        let live: BTreeSet<NodeId> = others.chain([self.me]).collect();
-        let own = Some((self.me, &self.unreachable)).filter(|(_, list)| !list.is_empty());
+        let others = cx.members.live_addresses().map(|(node, _)| node);
+        let live = others.chain([self.me]).collect();
         let lists = self.lists.iter().map(|(node, list)| (*node, list));
-        let lost: BTreeSet<NodeId> = self.lost.keys().copied().collect();
-        graph::judge(self.me, &live, lists.chain(own), &lost)
+        let lists = lists.chain([(self.me, &self.unreachable)]);
+        let found = graph::judge(self.me, &live, lists, &self.lost.keys().copied().collect());
+        if found != self.found.0 {
+            self.found = (found, cx.now);
+        }
+        let (found, since) = &self.found;
+        if *found == self.announced {
+            return;
+        }
+        let settled = *since + self.config.settle;
+        if cx.now < settled {
+            return self.look_timer.set(settled);
+        }
+        // The two differ, so at most one of them is whole.
+        self.stats.partition_detections += u64::from(self.announced == PartitionStatus::Whole);
+        self.stats.partition_heals += u64::from(*found == PartitionStatus::Whole);
+        self.announced = found.clone();
+        cx.out.push(Output::Status(found.clone()));
     }
+}
+
+fn dial_through(node: NodeId, through: NodeId, is_detour: bool) -> Output {
+    let relay = Relay {
+        node: through,
+        is_detour,
+    };
+    Output::DialThrough { relay, node }
 }
 
 /// A list as bytes: the ids, little-endian, in order. `None` for the empty one.
@@ -846,11 +762,8 @@ fn encode(list: &BTreeSet<NodeId>) -> Option<Payload> {
 fn decode(bytes: &[u8]) -> Option<BTreeSet<NodeId>> {
     let (ids, rest) = bytes.as_chunks::<8>();
     let is_sound = rest.is_empty() && ids.len() <= UNREACHABLE_MAX;
-    is_sound.then(|| {
-        ids.iter()
-            .map(|id| NodeId(u64::from_le_bytes(*id)))
-            .collect()
-    })
+    let nodes = ids.iter().map(|id| NodeId(u64::from_le_bytes(*id)));
+    is_sound.then(|| nodes.collect())
 }
 
 impl PublishedLink {

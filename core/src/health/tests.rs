@@ -3,6 +3,7 @@
 use alloc::vec;
 
 use super::*;
+use crate::membership::testing::{self, address};
 
 const SETTLE: Duration = Duration::from_secs(2);
 const UNREACHABLE: Duration = Duration::from_secs(4);
@@ -13,38 +14,9 @@ fn peer(node: u64) -> Peer {
     Peer { node, boot: 1 }
 }
 
-fn address(node: u64) -> SocketAddr {
-    let last = u8::try_from(node).unwrap();
-    SocketAddr::from(([10, 0, 0, last], 7000))
-}
-
-/// The other live members: their boots and addresses.
-#[derive(Default)]
-struct Members(BTreeMap<NodeId, (u64, SocketAddr)>);
-
-impl LiveMembers for Members {
-    fn others(&self) -> usize {
-        self.0.len()
-    }
-
-    fn is_live(&self, peer: Peer) -> bool {
-        self.0
-            .get(&peer.node)
-            .is_some_and(|(boot, _)| *boot == peer.boot)
-    }
-
-    fn address(&self, node: NodeId) -> Option<SocketAddr> {
-        self.0.get(&node).map(|(_, address)| *address)
-    }
-
-    fn all(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
-        self.0.iter().map(|(node, (_, address))| (*node, *address))
-    }
-}
-
 struct Scenario {
     now: Time,
-    members: Members,
+    members: Membership,
     health: Health,
     published: Vec<Option<Payload>>,
     reported: Vec<PartitionStatus>,
@@ -67,7 +39,7 @@ impl Scenario {
         };
         let mut scenario = Scenario {
             now: Time::ZERO,
-            members: Members::default(),
+            members: testing::alone(peer(1)),
             health: Health::new(config, NodeId(1), MESH),
             published: Vec::new(),
             reported: Vec::new(),
@@ -89,17 +61,19 @@ impl Scenario {
     }
 
     fn join(&mut self, node: u64) {
-        if node != 1 {
-            let (id, boot) = (NodeId(node), peer(node).boot);
-            self.members.0.insert(id, (boot, address(node)));
-        }
-        self.input(Input::Joined(peer(node)));
+        self.member_event(testing::joined(peer(node)));
     }
 
     fn lose(&mut self, node: u64, left: bool) {
-        let node = NodeId(node);
-        self.members.0.remove(&node);
-        self.input(Input::Gone { node, left });
+        self.member_event(match left {
+            true => MemberEvent::Left { peer: peer(node) },
+            false => testing::died(peer(node)),
+        });
+    }
+
+    fn member_event(&mut self, event: MemberEvent) {
+        testing::apply(&mut self.members, NodeId(1), &event);
+        self.input(Input::Member(event));
     }
 
     fn input(&mut self, input: Input) {
@@ -110,7 +84,7 @@ impl Scenario {
                 Output::Publish(list) => self.published.push(list),
                 Output::Status(status) => self.reported.push(status),
                 Output::Dial(address) => self.dialed.push(address),
-                Output::DialThrough { relay, node, .. } => self.relays.push((relay, node)),
+                Output::DialThrough { relay, node } => self.relays.push((relay, node)),
                 Output::Probe(node) => self.probed.push(node),
                 Output::PublishLinks(links) => self.links.push(links),
                 Output::Link(link) => self.changed.push((link.node, link.state)),
@@ -407,8 +381,8 @@ fn lost_member_is_reached_through_one_that_reaches_it_and_the_next_when_that_die
     scenario.input(Input::DialFailed(address(2)));
     scenario.input(Input::DialFailed(address(2)));
     assert_eq!(scenario.relays, [relayed(4, false)], "once in a while");
-    let (node, relay) = (NodeId(2), NodeId(4));
-    scenario.input(Input::UpThroughRelay { node, relay });
+    let (node, relay) = (NodeId(2), Some(NodeId(4)));
+    scenario.input(Input::Detour { node, relay });
     scenario.run(UNREACHABLE * 3);
     scenario.input(Input::DialFailed(address(2)));
     assert_eq!(scenario.relays.len(), 1, "it is reached");

@@ -13,7 +13,7 @@ use core::time::Duration;
 use super::{Action, Answer, Node, Refusal, links, log};
 use crate::control;
 use crate::durable::Record;
-use crate::id::{LinkId, LogIndex, NodeId, Peer, Ticket};
+use crate::id::{LinkId, LogIndex, NodeId, Ticket};
 use crate::membership::JoinOutcome;
 use crate::notice::Notice;
 use crate::placement::Cluster;
@@ -321,11 +321,16 @@ impl Node {
         }
     }
 
-    fn on_member_event(&mut self, event: membership::MemberEvent, next: &mut Vec<Work>) {
+    fn on_member_event(&self, event: membership::MemberEvent, next: &mut Vec<Work>) {
+        use membership::MemberEvent;
+        let node = event.peer().node;
+        let to_health = || Work::Health(health::Input::Member(event.clone()));
+        let to_gossip = || Work::Gossip(gossip::Input::Member(event.clone()));
+        let to_balance = Work::Balance(balance::Input::Member(event.clone()));
+        let to_placement = Work::Placement(placement::Input::Changed);
         match event {
-            membership::MemberEvent::Joined(member) => {
-                let (peer, address) = (member.peer(), member.address);
-                let node = peer.node;
+            MemberEvent::Joined(ref member) => {
+                let (address, is_witness) = (member.address, member.is_witness);
                 if node != self.me.node {
                     next.push(Work::Links(links::Input::Known { node, address }));
                 }
@@ -335,49 +340,25 @@ impl Node {
                     Some(_) => raft::Input::PeerUp { node },
                     None => raft::Input::PeerKnown { node },
                 }));
-                next.push(Work::Health(health::Input::Joined(peer)));
-                next.push(Work::Gossip(gossip::Input::Joined(peer)));
-                let is_witness = member.is_witness;
+                next.extend([to_health(), to_gossip()]);
                 next.push(Work::Raft(raft::Input::Witness { node, is_witness }));
-                next.push(Work::Placement(placement::Input::Changed));
-                let zone = member.zone;
-                let target = balance::Input::Alive {
-                    peer,
-                    address,
-                    zone,
-                };
+                next.push(to_placement);
                 // No request goes to a witness.
-                next.extend((!is_witness).then_some(Work::Balance(target)));
+                next.extend((!is_witness).then_some(to_balance));
             }
-            membership::MemberEvent::Suspected { peer, evidence: _ } => {
-                let suspected = true;
-                next.push(Work::Balance(balance::Input::Suspected { peer, suspected }));
-                next.push(Work::Placement(placement::Input::Changed));
+            MemberEvent::Suspected { .. } | MemberEvent::Refuted { .. } => {
+                next.extend([to_balance, to_placement]);
             }
-            membership::MemberEvent::Refuted { peer } => {
-                let suspected = false;
-                next.push(Work::Balance(balance::Input::Suspected { peer, suspected }));
-                // It may hold sessions again.
-                next.push(Work::Placement(placement::Input::Changed));
+            MemberEvent::Died { .. } | MemberEvent::Left { .. } => {
+                next.push(Work::Raft(raft::Input::PeerDown { node, dead: true }));
+                next.extend([to_health(), to_gossip(), to_placement, to_balance]);
+                next.push(Work::Links(links::Input::Gone { node }));
             }
-            membership::MemberEvent::Died { peer, evidence: _ } => self.on_gone(peer, false, next),
-            membership::MemberEvent::Left { peer } => self.on_gone(peer, true, next),
-            membership::MemberEvent::Moved { peer, address } => {
-                let node = peer.node;
+            MemberEvent::Moved { address, .. } => {
                 next.push(Work::Links(links::Input::Known { node, address }));
-                next.push(Work::Balance(balance::Input::Moved { peer, address }));
+                next.push(to_balance);
             }
         }
-    }
-
-    fn on_gone(&self, peer: Peer, left: bool, next: &mut Vec<Work>) {
-        let node = peer.node;
-        next.push(Work::Raft(raft::Input::PeerDown { node, dead: true }));
-        next.push(Work::Health(health::Input::Gone { node, left }));
-        next.push(Work::Gossip(gossip::Input::Gone(peer)));
-        next.push(Work::Placement(placement::Input::Changed));
-        next.push(Work::Balance(balance::Input::Gone(peer)));
-        next.push(Work::Links(links::Input::Gone { node }));
     }
 
     fn on_transferred(
@@ -483,7 +464,7 @@ impl Node {
                 };
                 let node = peer.node;
                 next.push(Work::Health(match relay {
-                    Some(relay) => health::Input::UpThroughRelay { node, relay },
+                    Some(_) => health::Input::Detour { node, relay },
                     None => health::Input::Up(node),
                 }));
                 next.push(Work::Membership(up));

@@ -3,62 +3,33 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use core::net::SocketAddr;
 
 use super::command::Quorum;
 use super::dispatch::{Work, send};
 use super::links;
 use super::{Action, Node, Refusal};
 use crate::balance::{self, OFFER_KEY};
-use crate::gossip::{self, Gossip, RESERVED_PREFIX, StateEntry, StateRefused};
+use crate::gossip::{self, Gossip, RESERVED_PREFIX, StateEntry, StateEvent, StateRefused};
 use crate::health::{self, LINKS_KEY, UNREACHABLE_KEY};
 use crate::id::{NodeId, Peer};
-use crate::membership::{self, Membership, State};
+use crate::membership::{self, State};
 use crate::metrics::Metrics;
 use crate::notice::Notice;
 use crate::payload::Payload;
 use crate::quorum;
 use crate::raft::Role;
-use crate::seed::Random;
 use crate::time::Time;
 use crate::wire::Message;
 
-/// Gossip reads who is live from the member list, and keeps no list of its own.
-impl gossip::LiveMembers for Membership {
-    fn others(&self) -> usize {
-        self.live_others()
-    }
-
-    fn is_live(&self, peer: Peer) -> bool {
-        self.is_live(peer)
-    }
-
-    fn is_connected(&self, node: NodeId) -> bool {
-        self.is_connected(node)
-    }
-
-    fn sample(&self, count: usize, random: &mut Random) -> Vec<NodeId> {
-        self.sample(count, random)
-    }
-}
-
-/// So does health.
-impl health::LiveMembers for Membership {
-    fn others(&self) -> usize {
-        self.live_others()
-    }
-
-    fn is_live(&self, peer: Peer) -> bool {
-        self.is_live(peer)
-    }
-
-    fn address(&self, node: NodeId) -> Option<SocketAddr> {
-        self.live_address(node)
-    }
-
-    fn all(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
-        self.live_addresses()
-    }
+/// Passes the value of a reserved key to the subsystem that reads it.
+fn to_reader(owner: Peer, key: &str, value: Option<Payload>) -> Option<Work> {
+    Some(match (key, value) {
+        (UNREACHABLE_KEY, list) => Work::Health(health::Input::Published { owner, list }),
+        (LINKS_KEY, links) => Work::Health(health::Input::LinksPublished { owner, links }),
+        (OFFER_KEY, offer) => Work::Balance(balance::Input::Offered { peer: owner, offer }),
+        // A later version may reserve more keys.
+        _ => return None,
+    })
 }
 
 impl Node {
@@ -70,31 +41,13 @@ impl Node {
     ) {
         match output {
             gossip::Output::Send { to, message } => next.push(send(to, Message::Gossip(message))),
-            gossip::Output::Event(gossip::StateEvent::Changed {
+            gossip::Output::Event(StateEvent::Changed {
                 owner, key, value, ..
-            }) if key.starts_with(RESERVED_PREFIX) => {
-                let work = match key.as_str() {
-                    UNREACHABLE_KEY => {
-                        Work::Health(health::Input::Published { owner, list: value })
-                    }
-                    LINKS_KEY => Work::Health(health::Input::LinksPublished {
-                        owner,
-                        links: value,
-                    }),
-                    OFFER_KEY => Work::Balance(balance::Input::Offered {
-                        peer: owner,
-                        offer: value,
-                    }),
-                    // Of a later version.
-                    _ => return,
-                };
-                next.push(work);
-            }
+            }) if key.starts_with(RESERVED_PREFIX) => next.extend(to_reader(owner, &key, value)),
             gossip::Output::Event(event) => {
-                if let gossip::StateEvent::Forgotten { owner } = event {
+                if let StateEvent::Forgotten { owner } = event {
                     next.push(Work::Balance(balance::Input::Forgotten(owner)));
-                    let list = None;
-                    next.push(Work::Health(health::Input::Published { owner, list }));
+                    next.extend(to_reader(owner, UNREACHABLE_KEY, None));
                 }
                 actions.push(Action::Notify(Notice::State(event)));
             }
@@ -112,21 +65,17 @@ impl Node {
         next: &mut Vec<Work>,
         actions: &mut Vec<Action>,
     ) {
+        use health::Output;
         match output {
-            health::Output::Publish(list) => {
-                self.publish(now, UNREACHABLE_KEY, list, next, actions);
-            }
-            health::Output::PublishLinks(links) => {
-                self.publish(now, LINKS_KEY, links, next, actions);
-            }
-            health::Output::DialThrough {
-                relay,
-                relay_address,
-                node,
-                address,
-            } => {
-                // The other end may have been quicker.
-                if relay.is_detour || self.links.active(node).is_none() {
+            Output::Publish(list) => self.publish(now, UNREACHABLE_KEY, list, next, actions),
+            Output::PublishLinks(links) => self.publish(now, LINKS_KEY, links, next, actions),
+            Output::Dial(address) => next.push(Work::Links(links::Input::Dial { address })),
+            Output::DialThrough { relay, node } => {
+                // The other end may have connected meanwhile.
+                if (relay.is_detour || self.links.active(node).is_none())
+                    && let Some(relay_address) = self.membership.live_address(relay.node)
+                    && let Some(address) = self.membership.live_address(node)
+                {
                     actions.push(Action::DialThrough {
                         relay,
                         relay_address,
@@ -135,21 +84,12 @@ impl Node {
                     });
                 }
             }
-            health::Output::LeaveRelay(node) => {
-                next.push(Work::Links(links::Input::LeaveRelay { node }));
-            }
-            health::Output::Route { node, relay } => {
+            Output::LeaveRelay(node) => next.push(Work::Links(links::Input::LeaveRelay { node })),
+            Output::Probe(node) => next.push(Work::Membership(membership::Input::Measure { node })),
+            Output::Status(status) => actions.push(Action::Notify(Notice::Partition(status))),
+            Output::Link(link) => actions.push(Action::Notify(Notice::Link(link))),
+            Output::Route { node, relay } => {
                 actions.push(Action::Notify(Notice::Route { node, relay }));
-            }
-            health::Output::Probe(node) => {
-                next.push(Work::Membership(membership::Input::Measure { node }));
-            }
-            health::Output::Link(link) => actions.push(Action::Notify(Notice::Link(link))),
-            health::Output::Dial(address) => {
-                next.push(Work::Links(links::Input::Dial { address }));
-            }
-            health::Output::Status(status) => {
-                actions.push(Action::Notify(Notice::Partition(status)));
             }
         }
     }
@@ -203,15 +143,11 @@ impl Node {
 
     /// Spreads what this node offers from the start, if the configuration says anything about it.
     pub(super) fn offer_at_start(&mut self, now: Time, actions: &mut Vec<Action>) -> Vec<Work> {
-        let (mut out, mut next) = (Vec::new(), Vec::new());
+        let mut next = Vec::new();
         if let Ok(offer) = self.balance.offer()
             && !self.config.datacenters.is_empty()
         {
-            self.gossip
-                .write(now, OFFER_KEY.into(), Some(offer), &mut out);
-        }
-        for output in out {
-            Node::on_gossip(output, &mut next, actions);
+            self.publish(now, OFFER_KEY, Some(offer), &mut next, actions);
         }
         next
     }
@@ -225,10 +161,8 @@ impl Node {
 
     /// Whether there is a quorum, and what is missing for it.
     pub(super) fn judge_quorum(&self) -> Quorum {
-        let alive = self
-            .membership
-            .members()
-            .filter(|member| member.state == State::Alive);
+        let members = self.membership.members();
+        let alive = members.filter(|member| member.state == State::Alive);
         let live = alive.map(|member| (member.node, member.zone));
         let voters: BTreeSet<NodeId> = self.raft.voters().iter().collect();
         let shortfalls = quorum::shortfalls(&self.config.quorum, &voters, live);

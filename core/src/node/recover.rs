@@ -153,11 +153,7 @@ fn begin_raft(me: Peer, config: &Config, durable: raft::Recovered, seed: &Seed, 
 fn begin_balance(me: Peer, config: &Config) -> Balance {
     let mut balance = Balance::new(config.datacenters.first().cloned());
     if !config.witness {
-        balance.step(balance::Input::Alive {
-            peer: me,
-            address: config.address,
-            zone: config.zone.clone(),
-        });
+        balance.add(me, config.address, config.zone.clone());
     }
     balance
 }
