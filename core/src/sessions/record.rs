@@ -1,6 +1,7 @@
 //! One session: its name, its holder, its state and its last replies.
 
 use alloc::collections::BTreeMap;
+use core::cmp::Ordering;
 use core::fmt;
 use core::ops::RangeInclusive;
 use core::str::FromStr;
@@ -135,8 +136,8 @@ impl Record {
         self.replies.values().map(|reply| reply.len()).sum()
     }
 
-    /// Whether it is as small as it must be.
-    pub(super) fn is_possible(&self) -> bool {
+    /// Whether its state and its replies keep their size limits.
+    pub(super) fn is_within_bounds(&self) -> bool {
         self.state.len() <= STATE_BYTES_MAX
             && self.replies.len() <= REPLIES_MAX
             && self.replies_bytes() <= REPLIES_BYTES_MAX
@@ -146,28 +147,19 @@ impl Record {
     #[must_use]
     pub fn turn(&self, sequence: u64) -> Turn {
         let next = self.sequence.saturating_add(1);
-        if sequence > next {
-            return Turn::Early { next };
+        match (sequence.cmp(&next), self.replies.get(&sequence)) {
+            (Ordering::Greater, _) => Turn::Early { next },
+            (Ordering::Equal, _) => Turn::New,
+            (Ordering::Less, Some(reply)) => Turn::Done(reply.clone()),
+            (Ordering::Less, None) => Turn::Forgotten,
         }
-        if sequence == next {
-            return Turn::New;
-        }
-        let reply = self.replies.get(&sequence);
-        reply.map_or(Turn::Forgotten, |reply| Turn::Done(reply.clone()))
     }
 
-    /// Whether a request was done before, and with another result. Somebody else did it then, who
-    /// held the session for a moment, and its present holder does not know that.
-    pub(super) fn was_done_otherwise(
-        &self,
-        sequence: u64,
-        state: &Payload,
-        reply: &Payload,
-    ) -> bool {
-        let is_last = sequence == self.sequence;
-        let is_same =
-            self.replies.get(&sequence) == Some(reply) && (!is_last || self.state == *state);
-        sequence <= self.sequence && !is_same
+    /// Whether a request was done before with another result. Another holder had the session for
+    /// a moment and did it, and the present holder does not know that.
+    pub(super) fn conflicts_with(&self, sequence: u64, state: &Payload, reply: &Payload) -> bool {
+        let is_other_state = sequence == self.sequence && self.state != *state;
+        sequence <= self.sequence && (self.replies.get(&sequence) != Some(reply) || is_other_state)
     }
 
     /// A request is done; false if it was before.
