@@ -1,10 +1,10 @@
 //! The coordinator: asks for votes, has the log decide, and tells the participants.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{AGAIN, Abort, COORDINATED_MAX, Logged, Message, Outcome, Output, Stats, Vote};
+use super::{AGAIN, Abort, COORDINATED_MAX, Context, Logged, Message, Outcome, Vote};
 use crate::control::transactions::{Decision, NUMBERS_MAX};
 use crate::control::{Effect, TransactionCommand, TransactionEffect, TransactionId};
 use crate::id::{Epoch, NodeId, Peer, Ticket};
@@ -17,7 +17,7 @@ pub(super) const VOTE_MAX: Duration = Duration::from_secs(8);
 /// coordinators may share the room in the log's state.
 const SETTLE_AFTER: u64 = 32;
 
-/// A participant is told the end of a transaction less and less often, but at least this often.
+/// `Finish` is retransmitted with a growing pause, up to this one.
 const FINISH_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 type Operations = BTreeMap<Peer, Vec<Payload>>;
@@ -27,9 +27,17 @@ type Operations = BTreeMap<Peer, Vec<Payload>>;
 struct Running {
     ticket: Ticket,
     since: Time,
-    /// Those that have not left.
+    /// The participants that still take part.
     participants: BTreeMap<NodeId, ParticipantState>,
     phase: Phase,
+}
+
+impl Running {
+    /// The first participant that has not voted.
+    fn missing_vote(&self) -> Option<NodeId> {
+        let mut all = self.participants.iter();
+        all.find_map(|(node, it)| it.operations.is_some().then_some(*node))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -56,19 +64,18 @@ pub(super) struct Coordinator {
     epoch: Option<Epoch>,
     /// This node knows every unfinished transaction of this epoch and later ones.
     known_since: Option<Epoch>,
-    /// Those before this one have ended, whether or not their answers are here.
+    /// Earlier epochs have ended, even if the answer that opened one arrives only later.
     least_epoch: Epoch,
-    /// The log is to give it one.
+    /// A proposal to open an epoch is pending.
     is_opening: bool,
-    /// When it asks again for one that it did not get.
+    /// When to retry after such a proposal has failed.
     opening: Timer,
     /// Transactions that wait for an epoch.
-    waiting: VecDeque<(Ticket, Operations)>,
+    waiting: Vec<(Ticket, Operations)>,
     next: u64,
     settled: u64,
     running: BTreeMap<TransactionId, Running>,
     again: Timers<TransactionId>,
-    stats: Stats,
 }
 
 impl Coordinator {
@@ -80,12 +87,11 @@ impl Coordinator {
             least_epoch: Epoch(0),
             is_opening: false,
             opening: Timer::stopped(),
-            waiting: VecDeque::new(),
+            waiting: Vec::new(),
             next: 0,
             settled: 0,
             running: BTreeMap::new(),
             again: Timers::default(),
-            stats: Stats::default(),
         }
     }
 
@@ -94,63 +100,67 @@ impl Coordinator {
         Deadline::earliest(self.again.deadline(why), self.opening.deadline(why))
     }
 
-    pub(super) fn stats(&self) -> Stats {
-        self.stats
-    }
-
-    pub(super) fn on_begin(
-        &mut self,
-        now: Time,
-        ticket: Ticket,
-        operations: Operations,
-        out: &mut Vec<Output>,
-    ) {
-        if operations.is_empty() {
-            return self.reply(ticket, Outcome::Committed, out);
+    pub(super) fn on_tick(&mut self, cx: &mut Context) {
+        if self.opening.fire(cx.now) && !self.waiting.is_empty() {
+            self.open(cx);
         }
-        let is_finishing = |it: &&Running| matches!(it.phase, Phase::Finishing { .. });
-        let finishing = self.running.values().filter(is_finishing).count();
-        let undecided = self.running.len() - finishing + self.waiting.len();
-        if undecided >= COORDINATED_MAX {
-            return self.reply(ticket, Outcome::Busy, out);
-        }
-        if finishing >= COORDINATED_MAX {
-            // Participants that do not answer will ask the log. It keeps the decisions of an epoch
-            // that has ended.
-            self.running.retain(|_, it| !is_finishing(&&*it));
-            (self.epoch, self.known_since) = (None, None);
-        }
-        match self.epoch {
-            Some(epoch) => self.start(now, epoch, ticket, operations, out),
-            None => {
-                self.waiting.push_back((ticket, operations));
-                if !self.opening.is_set() {
-                    self.open(out);
-                }
+        while let Some(id) = self.again.fire(cx.now) {
+            if let Some(running) = self.running.get(&id)
+                && running.phase == (Phase::Preparing { is_alone: false })
+                && cx.now >= running.since + VOTE_MAX
+                && let Some(node) = running.missing_vote()
+            {
+                self.abort(cx, id, Abort::Late { node });
+            } else {
+                self.send(cx, id);
             }
         }
     }
 
-    fn open(&mut self, out: &mut Vec<Output>) {
-        if !core::mem::replace(&mut self.is_opening, true) {
-            let coordinator = self.me;
-            out.push(Output::Propose(TransactionCommand::Open { coordinator }));
+    pub(super) fn on_begin(&mut self, cx: &mut Context, ticket: Ticket, operations: Operations) {
+        if operations.is_empty() {
+            return cx.reply(ticket, Outcome::Committed);
+        }
+        let is_finishing = |it: &Running| matches!(it.phase, Phase::Finishing { .. });
+        let finishing = self.running.values().filter(|it| is_finishing(it)).count();
+        let undecided = self.running.len() - finishing + self.waiting.len();
+        if undecided >= COORDINATED_MAX {
+            return cx.reply(ticket, Outcome::Busy);
+        }
+        if finishing >= COORDINATED_MAX {
+            // Participants that do not answer will ask the log. It keeps the decisions of an epoch
+            // that has ended.
+            self.running.retain(|_, it| !is_finishing(it));
+            (self.epoch, self.known_since) = (None, None);
+        }
+        if let Some(epoch) = self.epoch {
+            return self.start(cx, epoch, ticket, operations);
+        }
+        self.waiting.push((ticket, operations));
+        if !self.opening.is_set() {
+            self.open(cx);
         }
     }
 
-    pub(super) fn on_opened(&mut self, now: Time, outcome: Option<Logged>, out: &mut Vec<Output>) {
+    fn open(&mut self, cx: &mut Context) {
+        if !core::mem::replace(&mut self.is_opening, true) {
+            let coordinator = self.me;
+            cx.propose(TransactionCommand::Open { coordinator });
+        }
+    }
+
+    pub(super) fn on_opened(&mut self, cx: &mut Context, outcome: Option<Logged>) {
         self.is_opening = false;
-        let epoch = match outcome {
-            Some(Ok(Effect::Transactions(TransactionEffect::Opened { epoch }))) => Some(epoch),
-            Some(_) | None => None,
-        };
-        let Some(epoch) = epoch.filter(|epoch| *epoch >= self.least_epoch) else {
-            return self.opening.set(now + AGAIN);
-        };
-        (self.epoch, self.next, self.settled) = (Some(epoch), 0, 0);
-        self.known_since.get_or_insert(epoch);
-        for (ticket, operations) in core::mem::take(&mut self.waiting) {
-            self.start(now, epoch, ticket, operations, out);
+        if let Some(Ok(Effect::Transactions(TransactionEffect::Opened { epoch }))) = outcome
+            && epoch >= self.least_epoch
+        {
+            (self.epoch, self.next, self.settled) = (Some(epoch), 0, 0);
+            self.known_since.get_or_insert(epoch);
+            for (ticket, operations) in core::mem::take(&mut self.waiting) {
+                self.start(cx, epoch, ticket, operations);
+            }
+        } else {
+            self.opening.set(cx.now + AGAIN);
         }
     }
 
@@ -158,329 +168,259 @@ impl Coordinator {
     pub(super) fn on_coordinators(&mut self, epochs: &[(Peer, Epoch)]) {
         let own = epochs.iter().filter(|(it, _)| it.node == self.me.node);
         self.least_epoch = own.fold(self.least_epoch, |least, (_, epoch)| least.max(*epoch));
-        self.epoch = self.epoch.filter(|epoch| *epoch >= self.least_epoch);
+        self.epoch.take_if(|epoch| *epoch < self.least_epoch);
     }
 
-    fn start(
-        &mut self,
-        now: Time,
-        epoch: Epoch,
-        ticket: Ticket,
-        operations: Operations,
-        out: &mut Vec<Output>,
-    ) {
+    fn start(&mut self, cx: &mut Context, epoch: Epoch, ticket: Ticket, operations: Operations) {
         let number = self.next;
         self.next += 1;
-        let part = |(peer, operations): (Peer, Vec<Payload>)| {
-            let (boot, operations) = (peer.boot, Some(operations));
-            (peer.node, ParticipantState { boot, operations })
-        };
-        let participants: BTreeMap<NodeId, ParticipantState> =
-            operations.into_iter().map(part).collect();
+        let mut participants = BTreeMap::new();
+        for (Peer { node, boot }, operations) in operations {
+            let operations = Some(operations);
+            participants.insert(node, ParticipantState { boot, operations });
+        }
         let is_alone = participants.len() == 1;
         let id = TransactionId { epoch, number };
         let running = Running {
             ticket,
-            since: now,
+            since: cx.now,
             participants,
             phase: Phase::Preparing { is_alone },
         };
         self.running.insert(id, running);
-        self.send(now, id, out);
+        self.send(cx, id);
     }
 
-    /// Tells every participant what it has not answered yet. Those that have voted learn that this
-    /// node lives, so that they do not ask the log.
-    fn send(&mut self, now: Time, id: TransactionId, out: &mut Vec<Output>) {
-        let Some(running) = self.running.get(&id) else {
+    /// Sends or retransmits what the phase waits for. Participants that have voted learn from it
+    /// that this node lives, so they do not ask the log.
+    fn send(&mut self, cx: &mut Context, transaction: TransactionId) {
+        let Some(running) = self.running.get_mut(&transaction) else {
             return;
         };
-        let pause = match running.phase {
-            // Who does not confirm the end is cut off or gone, and asks the log when it is back.
-            Phase::Finishing { .. } => {
-                (now.since(running.since) / 8).clamp(AGAIN, FINISH_PAUSE_MAX)
+        match running.phase {
+            Phase::Preparing { is_alone } => {
+                self.again.set(transaction, cx.now + AGAIN);
+                for (to, part) in &running.participants {
+                    let prepare = Message::Prepare {
+                        transaction,
+                        coordinator: self.me,
+                        boot: part.boot,
+                        operations: part.operations.clone().unwrap_or_default(),
+                        is_alone,
+                    };
+                    cx.send(*to, prepare);
+                }
             }
-            Phase::Preparing { .. } | Phase::Committing { .. } => AGAIN,
-        };
-        self.again.set(id, now + pause);
-        for (to, part) in &running.participants {
-            let message = match (running.phase, &part.operations) {
-                (Phase::Preparing { is_alone }, operations) => Message::Prepare {
-                    transaction: id,
-                    coordinator: self.me,
-                    boot: part.boot,
-                    operations: operations.clone().unwrap_or_default(),
-                    is_alone,
-                },
-                (Phase::Finishing { commits }, _) => Message::Finish {
-                    transaction: id,
-                    commits,
-                },
-                (Phase::Committing { .. }, _) => continue,
-            };
-            out.push(Output::Send { to: *to, message });
+            // A proposal is always answered, so it needs no timer.
+            Phase::Committing { .. } => {
+                running.phase = Phase::Committing { is_repeated: true };
+                cx.propose(TransactionCommand::Commit { transaction });
+            }
+            // A silent participant is cut off or gone, and asks the log when it is back.
+            Phase::Finishing { commits } => {
+                let pause = (cx.now.since(running.since) / 8).clamp(AGAIN, FINISH_PAUSE_MAX);
+                self.again.set(transaction, cx.now + pause);
+                for to in running.participants.keys() {
+                    send_finish(cx, *to, transaction, commits);
+                }
+            }
         }
-        if let Phase::Committing { .. } = running.phase {
-            self.commit(id, true, out);
-        }
-    }
-
-    /// Has the log commit it, which answers in any case.
-    fn commit(&mut self, transaction: TransactionId, is_repeated: bool, out: &mut Vec<Output>) {
-        self.again.stop(&transaction);
-        if let Some(running) = self.running.get_mut(&transaction) {
-            running.phase = Phase::Committing { is_repeated };
-        }
-        out.push(Output::Propose(TransactionCommand::Commit { transaction }));
     }
 
     pub(super) fn on_vote(
         &mut self,
-        now: Time,
+        cx: &mut Context,
         from: NodeId,
         id: TransactionId,
         vote: Vote,
-        out: &mut Vec<Output>,
     ) {
         let running = self.running.get_mut(&id);
-        let running = running.filter(|it| it.participants.contains_key(&from));
-        let Some(running) = running else {
-            return self.on_second_vote(from, id, &vote, out);
+        let Some(running) = running.filter(|it| it.participants.contains_key(&from)) else {
+            // A participant that has left got a retransmission and says yes now. Its first vote
+            // counts, so it must undo what it has prepared since.
+            if vote == Vote::Yes && self.known_since.is_some_and(|since| id.epoch >= since) {
+                send_finish(cx, from, id, false);
+            }
+            return;
         };
         let Phase::Preparing { is_alone } = running.phase else {
             return;
         };
-        let Some(part) = running.participants.get_mut(&from) else {
-            return;
-        };
+        let participants = &mut running.participants;
         match vote {
-            Vote::Yes => part.operations = None,
-            Vote::ReadOnly => drop(running.participants.remove(&from)),
+            Vote::Yes => {
+                _ = participants
+                    .entry(from)
+                    .and_modify(|it| it.operations = None)
+            }
+            Vote::ReadOnly => _ = participants.remove(&from),
             Vote::No { why } => {
-                // A lone one goes on refusing until it hears that this node knows.
+                // A lone participant keeps refusing until it learns that its vote has arrived.
                 if !is_alone {
-                    running.participants.remove(&from);
+                    participants.remove(&from);
                 }
-                return self.abort(now, id, Abort::Refused { by: from, why }, out);
+                return self.abort(cx, id, Abort::Refused { by: from, why });
             }
         }
-        if is_alone || running.participants.is_empty() {
-            return self.finish(now, id, Outcome::Committed, out);
-        }
-        if running
-            .participants
-            .values()
-            .all(|it| it.operations.is_none())
-        {
+        if is_alone || participants.is_empty() {
+            self.finish(cx, id, Outcome::Committed);
+        } else if running.missing_vote().is_none() {
             if mutant!(CommitsBeforeTheLog) {
-                return self.finish(now, id, Outcome::Committed, out);
+                return self.finish(cx, id, Outcome::Committed);
             }
-            self.commit(id, false, out);
+            self.again.stop(&id);
+            running.phase = Phase::Committing { is_repeated: false };
+            cx.propose(TransactionCommand::Commit { transaction: id });
         }
     }
 
     /// This node has missed that its epoch is over.
-    pub(super) fn on_epoch_over(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        id: TransactionId,
-        out: &mut Vec<Output>,
-    ) {
-        let running = self.running.get(&id);
-        let running = running.filter(|it| it.participants.contains_key(&from));
-        if running.is_some_and(|it| matches!(it.phase, Phase::Preparing { .. })) {
-            self.epoch = self.epoch.filter(|epoch| *epoch != id.epoch);
-            self.abort(now, id, Abort::Resolved, out);
-        }
-    }
-
-    /// A participant that has left was asked again before its first answer was here, and says yes
-    /// now. Its first answer counts, so it is to undo what it has prepared since.
-    fn on_second_vote(
-        &self,
-        from: NodeId,
-        transaction: TransactionId,
-        vote: &Vote,
-        out: &mut Vec<Output>,
-    ) {
-        let is_known = self
-            .known_since
-            .is_some_and(|since| transaction.epoch >= since);
-        if *vote == Vote::Yes && is_known {
-            let commits = false;
-            let message = Message::Finish {
-                transaction,
-                commits,
-            };
-            out.push(Output::Send { to: from, message });
+    pub(super) fn on_epoch_over(&mut self, cx: &mut Context, from: NodeId, id: TransactionId) {
+        if let Some(running) = self.running.get(&id)
+            && let Phase::Preparing { .. } = running.phase
+            && running.participants.contains_key(&from)
+        {
+            self.epoch.take_if(|epoch| *epoch == id.epoch);
+            self.abort(cx, id, Abort::Resolved);
         }
     }
 
     /// The log has decided about a commit.
     pub(super) fn on_decided(
         &mut self,
-        now: Time,
+        cx: &mut Context,
         id: TransactionId,
         outcome: Option<Logged>,
-        out: &mut Vec<Output>,
     ) {
         let Some(Ok(Effect::Transactions(effect))) = outcome else {
-            // It may be committed, or not: it is proposed again. There may be no room for it.
-            self.settle(out);
+            // The outcome is unknown, so the commit is proposed again. The log may have lacked
+            // room for it.
+            self.settle(cx);
             if self.running.contains_key(&id) {
-                self.again.set(id, now + AGAIN);
+                self.again.set(id, cx.now + AGAIN);
             }
             return;
         };
         let TransactionEffect::Decided { decisions, is_open } = effect else {
             return;
         };
-        if !is_open && self.epoch == Some(id.epoch) {
-            self.epoch = None;
-        }
-        let phase = self.running.get(&id).map(|it| it.phase);
-        let Some(Phase::Committing { is_repeated }) = phase else {
-            return;
-        };
-        match decisions.first() {
-            Some(Decision::Committed) => self.finish(now, id, Outcome::Committed, out),
-            Some(Decision::Aborted) => self.abort(now, id, Abort::Resolved, out),
-            // The log has never committed it.
-            Some(_) if !is_repeated => self.abort(now, id, Abort::Resolved, out),
-            // So long ago that even its participants have been told by others.
-            Some(Decision::Forgotten | Decision::Unopened | Decision::Settled) => {
-                if let Some(running) = self.running.get_mut(&id) {
+        self.epoch.take_if(|epoch| !is_open && *epoch == id.epoch);
+        if let Some(running) = self.running.get_mut(&id)
+            && let Phase::Committing { is_repeated } = running.phase
+            && let Some(decision) = decisions.first()
+        {
+            match decision {
+                Decision::Committed => self.finish(cx, id, Outcome::Committed),
+                // It ended so long ago that even its participants have learned how.
+                Decision::Forgotten | Decision::Unopened | Decision::Settled if is_repeated => {
                     running.participants.clear();
+                    self.finish(cx, id, Outcome::Unknown);
                 }
-                self.finish(now, id, Outcome::Unknown, out);
+                // The log has never committed it.
+                Decision::Aborted
+                | Decision::Forgotten
+                | Decision::Unopened
+                | Decision::Settled => {
+                    self.abort(cx, id, Abort::Resolved);
+                }
             }
-            None => {}
         }
     }
 
-    fn abort(&mut self, now: Time, id: TransactionId, why: Abort, out: &mut Vec<Output>) {
-        self.finish(now, id, Outcome::Aborted { why }, out);
+    fn abort(&mut self, cx: &mut Context, id: TransactionId, why: Abort) {
+        self.finish(cx, id, Outcome::Aborted { why });
     }
 
-    /// The transaction has ended: the host learns it, and the participants.
-    fn finish(&mut self, now: Time, id: TransactionId, outcome: Outcome, out: &mut Vec<Output>) {
+    /// Tells the host and the participants how the transaction has ended.
+    fn finish(&mut self, cx: &mut Context, id: TransactionId, outcome: Outcome) {
         let Some(running) = self.running.get_mut(&id) else {
             return;
         };
-        let ticket = running.ticket;
         let commits = outcome == Outcome::Committed;
         running.phase = Phase::Finishing { commits };
-        let is_over = running.participants.is_empty();
-        self.reply(ticket, outcome, out);
-        if is_over {
-            return self.forget(id, out);
+        cx.reply(running.ticket, outcome);
+        match running.participants.is_empty() {
+            true => self.forget(cx, id),
+            false => self.send(cx, id),
         }
-        self.send(now, id, out);
     }
 
-    pub(super) fn on_finished(&mut self, from: NodeId, id: TransactionId, out: &mut Vec<Output>) {
-        let Some(running) = self.running.get_mut(&id) else {
-            return;
-        };
-        if let Phase::Finishing { .. } = running.phase {
+    pub(super) fn on_finished(&mut self, cx: &mut Context, from: NodeId, id: TransactionId) {
+        if let Some(running) = self.running.get_mut(&id)
+            && let Phase::Finishing { .. } = running.phase
+        {
             running.participants.remove(&from);
             if running.participants.is_empty() {
-                self.forget(id, out);
+                self.forget(cx, id);
             }
         }
     }
 
-    /// Everybody knows how it ended.
-    fn forget(&mut self, id: TransactionId, out: &mut Vec<Output>) {
+    /// All participants know how it ended.
+    fn forget(&mut self, cx: &mut Context, id: TransactionId) {
         self.running.remove(&id);
         self.again.stop(&id);
         if self.epoch == Some(id.epoch) {
-            self.settle(out);
+            self.settle(cx);
         }
     }
 
-    /// Lets the log forget what everybody knows, now and then.
-    fn settle(&mut self, out: &mut Vec<Output>) {
+    /// Lets the log forget, in batches, the decisions that all participants know.
+    fn settle(&mut self, cx: &mut Context) {
         let Some(epoch) = self.epoch else {
             return;
         };
         let own = self.running.iter().filter(|(id, _)| id.epoch == epoch);
         // The log never decides about one with a single participant, which may wait for long.
-        let is_undecided = |it: &Running| match it.phase {
+        let undecided = own.clone().find(|(_, it)| match it.phase {
             Phase::Preparing { is_alone } => !is_alone,
             Phase::Committing { .. } => true,
             Phase::Finishing { .. } => false,
-        };
-        let mut undecided = own.clone().filter(|(_, it)| is_undecided(it));
-        let before = undecided.next().map_or(self.next, |(id, _)| id.number);
-        let too_many = own.clone().nth(NUMBERS_MAX);
-        let before = too_many.map_or(before, |(id, _)| before.min(id.number));
-        if before < self.settled + SETTLE_AFTER {
-            return;
+        });
+        let before = undecided.map_or(self.next, |(id, _)| id.number);
+        let numbers = own.map(|(id, _)| id.number);
+        let too_many = numbers.clone().nth(NUMBERS_MAX);
+        let before = too_many.map_or(before, |number| before.min(number));
+        if before >= self.settled + SETTLE_AFTER {
+            self.settled = before;
+            let except = numbers.take_while(|it| *it < before).collect();
+            cx.propose(TransactionCommand::Settle {
+                epoch,
+                before,
+                except,
+            });
         }
-        let except = own.map(|(id, _)| id.number).take_while(|it| *it < before);
-        let except = except.collect();
-        self.settled = before;
-        out.push(Output::Propose(TransactionCommand::Settle {
-            epoch,
-            before,
-            except,
-        }));
     }
 
-    /// A participant that has not voted will not. One that has asks the log when it is back.
-    pub(super) fn on_gone(&mut self, now: Time, peer: Peer, out: &mut Vec<Output>) {
-        let is_its = |it: &Peer| it.node == peer.node && it.boot <= peer.boot;
-        let waiting = core::mem::take(&mut self.waiting).into_iter();
-        let (hit, waiting): (VecDeque<_>, _) = waiting.partition(|(_, it)| it.keys().any(is_its));
-        self.waiting = waiting;
-        for (ticket, _) in hit {
-            let why = Abort::Gone { node: peer.node };
-            self.reply(ticket, Outcome::Aborted { why }, out);
+    /// A participant that has not voted never will. One that has asks the log when it is back.
+    pub(super) fn on_gone(&mut self, cx: &mut Context, peer: Peer) {
+        let gone = || Abort::Gone { node: peer.node };
+        let is_gone = |it: &Peer| it.node == peer.node && it.boot <= peer.boot;
+        let needs_it = |(_, it): &mut (Ticket, Operations)| it.keys().any(is_gone);
+        for (ticket, _) in self.waiting.extract_if(.., needs_it) {
+            cx.reply(ticket, Outcome::Aborted { why: gone() });
         }
-        let is_hit = |it: &Running| {
-            let part = it.participants.get(&peer.node);
-            let is_asked = part.is_some_and(|it| it.operations.is_some() && it.boot <= peer.boot);
-            is_asked && matches!(it.phase, Phase::Preparing { .. })
-        };
-        let hit = self.running.iter().filter(|(_, it)| is_hit(it));
-        let hit: Vec<(TransactionId, Phase)> = hit.map(|(id, it)| (*id, it.phase)).collect();
-        for (id, phase) in hit {
-            if phase == (Phase::Preparing { is_alone: true }) {
-                // If it has prepared and not committed, it is to abort when it is back.
-                self.finish(now, id, Outcome::Unknown, out);
-            } else {
-                self.abort(now, id, Abort::Gone { node: peer.node }, out);
+        let waits_for_it = self.running.iter().filter_map(|(id, running)| {
+            let part = running.participants.get(&peer.node)?;
+            (part.operations.is_some() && part.boot <= peer.boot).then_some((*id, running.phase))
+        });
+        for (id, phase) in waits_for_it.collect::<Vec<_>>() {
+            match phase {
+                // If it has prepared and not committed, it aborts when it is back.
+                Phase::Preparing { is_alone: true } => self.finish(cx, id, Outcome::Unknown),
+                Phase::Preparing { is_alone: false } => self.abort(cx, id, gone()),
+                Phase::Committing { .. } | Phase::Finishing { .. } => {}
             }
         }
     }
+}
 
-    pub(super) fn on_tick(&mut self, now: Time, out: &mut Vec<Output>) {
-        if self.opening.fire(now) && !self.waiting.is_empty() {
-            self.open(out);
-        }
-        while let Some(id) = self.again.fire(now) {
-            let Some(running) = self.running.get(&id) else {
-                continue;
-            };
-            let is_late = running.phase == (Phase::Preparing { is_alone: false })
-                && now >= running.since + VOTE_MAX;
-            let mut parts = running.participants.iter();
-            let missing = parts.find(|(_, it)| it.operations.is_some());
-            match missing.map(|(node, _)| *node).filter(|_| is_late) {
-                Some(node) => self.abort(now, id, Abort::Late { node }, out),
-                None => self.send(now, id, out),
-            }
-        }
-    }
-
-    fn reply(&mut self, ticket: Ticket, outcome: Outcome, out: &mut Vec<Output>) {
-        match outcome {
-            Outcome::Committed => self.stats.committed += 1,
-            Outcome::Aborted { .. } => self.stats.aborted += 1,
-            Outcome::Unknown | Outcome::Busy => {}
-        }
-        out.push(Output::Reply { ticket, outcome });
-    }
+fn send_finish(cx: &mut Context, to: NodeId, transaction: TransactionId, commits: bool) {
+    cx.send(
+        to,
+        Message::Finish {
+            transaction,
+            commits,
+        },
+    );
 }

@@ -77,7 +77,7 @@ pub enum Outcome {
     Committed,
     /// It takes effect nowhere.
     Aborted {
-        /// Why.
+        /// The reason.
         why: Abort,
     },
     /// Its only participant died, or was taken for dead, before it said how the transaction ended.
@@ -91,19 +91,19 @@ pub enum Outcome {
 pub enum Abort {
     /// A participant voted no.
     Refused {
-        /// Which.
+        /// The participant.
         by: NodeId,
-        /// Why.
+        /// The reason.
         why: String,
     },
     /// A participant is gone.
     Gone {
-        /// Which.
+        /// The participant.
         node: NodeId,
     },
     /// A participant has not voted in time.
     Late {
-        /// Which.
+        /// The participant.
         node: NodeId,
     },
     /// Participants have lost contact with this node and had it resolved, or this node was taken
@@ -174,16 +174,16 @@ pub enum Input {
     Tick,
     /// The host begins a transaction.
     Begin {
-        /// Under which its end goes out.
+        /// Identifies the reply.
         ticket: Ticket,
         /// What each participant is to do.
         operations: BTreeMap<Peer, Vec<Payload>>,
     },
     /// A message of another node.
     Received {
-        /// Who sent it.
+        /// The authenticated sender.
         from: NodeId,
-        /// What it says.
+        /// The received message.
         message: Message,
     },
     /// A command that this machine had proposed is decided, or was given up (`None`).
@@ -197,14 +197,14 @@ pub enum Input {
     Gone(Peer),
     /// The host has prepared a transaction, or says that it cannot.
     Prepared {
-        /// Which.
+        /// The transaction.
         transaction: TransactionId,
-        /// What it says.
+        /// The host's vote.
         vote: Vote,
     },
     /// The host has carried a transaction out, or undone it.
     Finished {
-        /// Which.
+        /// The transaction.
         transaction: TransactionId,
     },
     /// These processes commit under no earlier epochs than these, says the control log.
@@ -218,9 +218,9 @@ pub enum Input {
 pub enum Output {
     /// Send to another node. May be lost, but not overtaken by what is sent there later.
     Send {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The message to send.
         message: Message,
     },
     /// Put a command through the control log; answered by [`Input::Decided`].
@@ -234,14 +234,14 @@ pub enum Output {
     },
     /// The host is to prepare a transaction; answered by [`Input::Prepared`].
     Prepare {
-        /// Which.
+        /// The transaction.
         transaction: TransactionId,
         /// What it is to do.
         operations: Vec<Payload>,
     },
     /// The host is to finish a transaction that it has prepared; answered by [`Input::Finished`].
     Finish {
-        /// Which.
+        /// The transaction.
         transaction: TransactionId,
         /// Carry it out, or undo it.
         commits: bool,
@@ -259,12 +259,13 @@ pub struct Stats {
     pub recovered: u64,
 }
 
-/// Both parts of one node.
+/// The coordinator and the participant of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Transactions {
     me: Peer,
     coordinator: Coordinator,
     participant: Participant,
+    stats: Stats,
 }
 
 impl Transactions {
@@ -274,7 +275,8 @@ impl Transactions {
         Transactions {
             me,
             coordinator: Coordinator::new(me),
-            participant: Participant::new(),
+            participant: Participant::default(),
+            stats: Stats::default(),
         }
     }
 
@@ -282,7 +284,7 @@ impl Transactions {
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         let mut at = out.len();
         self.handle(now, input, out);
-        // What this node says to itself does not leave.
+        // Messages of this node to itself are handled at once.
         while at < out.len() {
             let is_own = matches!(&out[at], Output::Send { to, .. } if *to == self.me.node);
             if !is_own {
@@ -302,9 +304,7 @@ impl Transactions {
     /// Counters so far.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let mut stats = self.coordinator.stats();
-        stats.recovered = self.participant.recovered();
-        stats
+        self.stats
     }
 
     /// The transactions that the host has prepared and whose end it does not know, with the moment
@@ -314,24 +314,16 @@ impl Transactions {
     }
 
     fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+        let (coordinator, participant) = (&mut self.coordinator, &mut self.participant);
+        let stats = &mut self.stats;
+        let cx = &mut Context { now, out, stats };
         match input {
             Input::Tick => {
-                self.coordinator.on_tick(now, out);
-                self.participant.on_tick(now, out);
+                coordinator.on_tick(cx);
+                participant.on_tick(cx);
             }
-            Input::Begin { ticket, operations } => {
-                self.coordinator.on_begin(now, ticket, operations, out);
-            }
+            Input::Begin { ticket, operations } => coordinator.on_begin(cx, ticket, operations),
             Input::Received { from, message } => match message {
-                Message::Vote { transaction, vote } => {
-                    self.coordinator.on_vote(now, from, transaction, vote, out);
-                }
-                Message::Finished { transaction } => {
-                    self.coordinator.on_finished(from, transaction, out);
-                }
-                Message::EpochOver { transaction } => {
-                    self.coordinator.on_epoch_over(now, from, transaction, out);
-                }
                 Message::Prepare {
                     transaction,
                     coordinator,
@@ -339,47 +331,70 @@ impl Transactions {
                     operations,
                     is_alone,
                 } => {
-                    // The sender is known from the connection.
+                    // The connection identifies the sender.
                     if boot == self.me.boot && coordinator.node == from {
-                        let participant = &mut self.participant;
-                        let by = (coordinator, transaction);
-                        participant.on_prepare(now, by, operations, is_alone, out);
+                        participant.on_prepare(cx, coordinator, transaction, operations, is_alone);
                     }
+                }
+                Message::Vote { transaction, vote } => {
+                    coordinator.on_vote(cx, from, transaction, vote);
                 }
                 Message::Finish {
                     transaction,
                     commits,
-                } => self.participant.on_finish(from, transaction, commits, out),
+                } => participant.on_finish(cx, from, transaction, commits),
+                Message::Finished { transaction } => coordinator.on_finished(cx, from, transaction),
+                Message::EpochOver { transaction } => {
+                    coordinator.on_epoch_over(cx, from, transaction);
+                }
             },
             Input::Decided { command, outcome } => match command {
-                TransactionCommand::Resolve { numbers, epoch, .. } => {
-                    let participant = &mut self.participant;
-                    participant.on_resolved(now, epoch, &numbers, outcome, out);
-                }
-                TransactionCommand::Open { .. } => self.coordinator.on_opened(now, outcome, out),
+                TransactionCommand::Open { .. } => coordinator.on_opened(cx, outcome),
                 TransactionCommand::Commit { transaction } => {
-                    let coordinator = &mut self.coordinator;
-                    coordinator.on_decided(now, transaction, outcome, out);
+                    coordinator.on_decided(cx, transaction, outcome);
+                }
+                TransactionCommand::Resolve { numbers, epoch, .. } => {
+                    participant.on_resolved(cx, epoch, &numbers, outcome);
                 }
                 TransactionCommand::Settle { .. } => {}
             },
             Input::Gone(peer) => {
-                self.coordinator.on_gone(now, peer, out);
-                self.participant.on_gone(now, peer, out);
+                coordinator.on_gone(cx, peer);
+                participant.on_gone(cx, peer);
             }
-            Input::Prepared { transaction, vote } => {
-                self.participant.on_prepared(now, transaction, vote, out);
-            }
-            Input::Finished { transaction } => {
-                self.participant.on_host_finished(now, transaction, out);
-            }
+            Input::Prepared { transaction, vote } => participant.on_prepared(cx, transaction, vote),
+            Input::Finished { transaction } => participant.on_host_finished(cx, transaction),
             Input::Coordinators(opened) => {
-                self.coordinator.on_coordinators(&opened);
-                self.participant.on_coordinators(now, &opened, out);
+                coordinator.on_coordinators(&opened);
+                participant.on_coordinators(cx, &opened);
             }
-            Input::Recovered(transactions) => {
-                self.participant.on_recovered(now, transactions, out);
-            }
+            Input::Recovered(transactions) => participant.on_recovered(cx, transactions),
         }
+    }
+}
+
+/// The time of a step, and where its effects go.
+struct Context<'a> {
+    now: Time,
+    out: &'a mut Vec<Output>,
+    stats: &'a mut Stats,
+}
+
+impl Context<'_> {
+    fn send(&mut self, to: NodeId, message: Message) {
+        self.out.push(Output::Send { to, message });
+    }
+
+    fn propose(&mut self, command: TransactionCommand) {
+        self.out.push(Output::Propose(command));
+    }
+
+    fn reply(&mut self, ticket: Ticket, outcome: Outcome) {
+        match outcome {
+            Outcome::Committed => self.stats.committed += 1,
+            Outcome::Aborted { .. } => self.stats.aborted += 1,
+            Outcome::Unknown | Outcome::Busy => {}
+        }
+        self.out.push(Output::Reply { ticket, outcome });
     }
 }

@@ -6,17 +6,17 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::coordinator::VOTE_MAX;
-use super::{AGAIN, Logged, Message, Output, PREPARED_MAX, Vote};
+use super::{AGAIN, Context, Logged, Message, Output, PREPARED_MAX, Vote};
 use crate::control::transactions::{Decision, NUMBERS_MAX};
 use crate::control::{Effect, Refused, TransactionCommand, TransactionEffect, TransactionId};
 use crate::id::{Epoch, NodeId, Peer};
 use crate::payload::Payload;
 use crate::time::{Deadline, Time, Timer, Wake};
 
-/// A participant that hears nothing for so long asks the log.
+/// A participant that hears nothing for this long asks the log.
 const DOUBT_MAX: Duration = Duration::from_secs(3);
 
-/// A coordinator that stood still for longer does not repeat its question any more.
+/// An ended transaction is forgotten after this long: its coordinator has stopped retransmitting.
 const STRAY_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A transaction that the host knows of.
@@ -51,137 +51,135 @@ enum Phase {
     Ended { since: Time },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+impl Known {
+    fn new(coordinator: Option<Peer>, is_alone: bool, phase: Phase) -> Known {
+        Known {
+            coordinator,
+            is_alone,
+            refused: None,
+            is_resolved: false,
+            phase,
+        }
+    }
+
+    /// If it is in doubt, the log is asked by `now`.
+    fn expedite(&mut self, now: Time) {
+        if let Phase::InDoubt { ask_at, .. } = &mut self.phase {
+            *ask_at = ask_at.map(|at| at.min(now));
+        }
+    }
+
+    /// Has the host carry it out, or undo it.
+    fn finish(&mut self, cx: &mut Context, transaction: TransactionId, since: Time, commits: bool) {
+        self.phase = Phase::Finishing { since, commits };
+        cx.out.push(Output::Finish {
+            transaction,
+            commits,
+        });
+    }
+}
+
+/// The epochs of the coordinators, as far as the log is applied here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Epochs {
+    /// No coordinator commits under an earlier epoch than this.
+    by_node: BTreeMap<NodeId, Epoch>,
+    last: Epoch,
+}
+
+impl Epochs {
+    /// Whether a coordinator may commit under an epoch. The entry that opened it may not be applied
+    /// here yet.
+    fn can_commit(&self, coordinator: NodeId, epoch: Epoch) -> bool {
+        epoch > self.last || self.by_node.get(&coordinator) == Some(&epoch)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Participant {
     /// The host has said what it had prepared before it started.
     is_recovered: bool,
     known: BTreeMap<TransactionId, Known>,
     /// When the log is asked next.
     asking: Timer,
-    /// This node may say that a coordinator is dead. The log refuses that to members without a
-    /// vote.
-    may_close: bool,
+    /// The log has refused to let this node close the epoch of a dead coordinator: only voters may.
+    is_close_refused: bool,
     gone: Vec<Peer>,
-    /// No coordinator commits under an earlier epoch than this, as far as the log is applied here.
-    epochs: BTreeMap<NodeId, Epoch>,
-    /// The last one of all.
-    last_epoch: Epoch,
-    recovered: u64,
+    epochs: Epochs,
 }
 
 impl Participant {
-    pub(super) fn new() -> Participant {
-        Participant {
-            is_recovered: false,
-            known: BTreeMap::new(),
-            asking: Timer::stopped(),
-            may_close: true,
-            gone: Vec::new(),
-            epochs: BTreeMap::new(),
-            last_epoch: Epoch(0),
-            recovered: 0,
-        }
-    }
-
     pub(super) fn deadline(&self) -> Option<Deadline> {
         self.asking.deadline(Wake::Transaction)
     }
 
-    pub(super) fn recovered(&self) -> u64 {
-        self.recovered
-    }
-
     pub(super) fn in_doubt(&self) -> impl Iterator<Item = (TransactionId, Time)> {
-        self.known
-            .iter()
-            .filter_map(|(id, known)| match known.phase {
-                Phase::InDoubt { since, .. } | Phase::Finishing { since, .. } => Some((*id, since)),
-                Phase::Preparing { .. } | Phase::Ended { .. } => None,
-            })
+        self.known.iter().filter_map(|(id, it)| match it.phase {
+            Phase::InDoubt { since, .. } | Phase::Finishing { since, .. } => Some((*id, since)),
+            Phase::Preparing { .. } | Phase::Ended { .. } => None,
+        })
     }
 
     /// What was prepared before the start is in doubt: its coordinator may have told the last boot
     /// how it ended. The log is asked at once.
-    pub(super) fn on_recovered(
-        &mut self,
-        now: Time,
-        transactions: Vec<TransactionId>,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_recovered(&mut self, cx: &mut Context, transactions: Vec<TransactionId>) {
         self.is_recovered = true;
+        let (since, ask_at) = (cx.now, Some(cx.now));
         for id in transactions {
-            let known = Known {
-                coordinator: None,
-                is_alone: false,
-                refused: None,
-                is_resolved: false,
-                phase: Phase::InDoubt {
-                    since: now,
-                    ask_at: Some(now),
-                },
-            };
+            let known = Known::new(None, false, Phase::InDoubt { since, ask_at });
             self.known.insert(id, known);
         }
-        self.ask(now, out);
+        self.ask(cx);
     }
 
     pub(super) fn on_prepare(
         &mut self,
-        now: Time,
-        (coordinator, id): (Peer, TransactionId),
+        cx: &mut Context,
+        coordinator: Peer,
+        transaction: TransactionId,
         operations: Vec<Payload>,
         is_alone: bool,
-        out: &mut Vec<Output>,
     ) {
         if !self.is_recovered {
             return;
         }
-        // Who was cut off for long was believed to be dead.
+        // A coordinator that was cut off for long was taken for dead.
         self.gone.retain(|peer| *peer != coordinator);
         let is_full = self.is_full_for(coordinator.node);
-        let can_commit = self.can_commit(coordinator.node, id.epoch);
-        let known = self.known.get_mut(&id);
-        if matches!(&known, Some(known) if known.coordinator != Some(coordinator)) {
-            return;
-        }
-        let refused = known.as_ref().and_then(|it| it.refused.clone());
-        let vote = match known.map(|known| &mut known.phase) {
-            // A vote was lost, or others are missing. The coordinator lives, and decides in time.
-            Some(Phase::InDoubt { since, ask_at }) => {
-                let latest = *since + VOTE_MAX;
-                *ask_at = ask_at.map(|_| latest.min(now + DOUBT_MAX));
-                Vote::Yes
-            }
-            Some(Phase::Ended { .. }) if is_alone => {
-                refused.map_or(Vote::Yes, |why| Vote::No { why })
-            }
-            Some(Phase::Preparing { .. } | Phase::Finishing { .. } | Phase::Ended { .. }) => return,
+        let vote = match self.known.get_mut(&transaction) {
+            Some(known) if known.coordinator != Some(coordinator) => return,
+            Some(known) => match &mut known.phase {
+                // A vote was lost, or others are missing. The coordinator lives, and will decide.
+                Phase::InDoubt { since, ask_at } => {
+                    *ask_at = ask_at.map(|_| (*since + VOTE_MAX).min(cx.now + DOUBT_MAX));
+                    Vote::Yes
+                }
+                Phase::Ended { .. } if is_alone => {
+                    let refused = known.refused.clone();
+                    refused.map_or(Vote::Yes, |why| Vote::No { why })
+                }
+                Phase::Preparing { .. } | Phase::Finishing { .. } | Phase::Ended { .. } => return,
+            },
             None if operations.is_empty() => return,
-            None if !can_commit => {
-                let (to, message) = (coordinator.node, Message::EpochOver { transaction: id });
-                return out.push(Output::Send { to, message });
+            None if !self.epochs.can_commit(coordinator.node, transaction.epoch) => {
+                return cx.send(coordinator.node, Message::EpochOver { transaction });
             }
-            // It is asked again, and may have room then.
+            // The coordinator retransmits, and there may be room then.
             None if is_full && is_alone => return,
             None if is_full => Vote::No {
                 why: "too many transactions are prepared there".into(),
             },
             None => {
-                let known = Known {
-                    coordinator: Some(coordinator),
-                    is_alone,
-                    refused: None,
-                    is_resolved: false,
-                    phase: Phase::Preparing { is_aborted: false },
-                };
-                self.known.insert(id, known);
-                return out.push(Output::Prepare {
-                    transaction: id,
+                let phase = Phase::Preparing { is_aborted: false };
+                let known = Known::new(Some(coordinator), is_alone, phase);
+                self.known.insert(transaction, known);
+                return cx.out.push(Output::Prepare {
+                    transaction,
                     operations,
                 });
             }
         };
-        out.push(voted(coordinator.node, id, vote));
+        cx.send(coordinator.node, Message::Vote { transaction, vote });
     }
 
     /// A coordinator may hold as many places as it leaves free. One that never finishes its
@@ -193,210 +191,172 @@ impl Participant {
     }
 
     /// The host has prepared it, or cannot.
-    pub(super) fn on_prepared(
-        &mut self,
-        now: Time,
-        id: TransactionId,
-        vote: Vote,
-        out: &mut Vec<Output>,
-    ) {
-        let Some(known) = self.known.get_mut(&id) else {
+    pub(super) fn on_prepared(&mut self, cx: &mut Context, transaction: TransactionId, vote: Vote) {
+        let Some(known) = self.known.get_mut(&transaction) else {
             return;
         };
         let (Phase::Preparing { is_aborted }, Some(coordinator)) = (known.phase, known.coordinator)
         else {
             return;
         };
-        let is_alone = known.is_alone;
-        if let (Vote::No { why }, true, false) = (&vote, is_alone, is_aborted) {
-            known.refused = Some(why.clone());
-            known.phase = Phase::Ended { since: now };
-            out.push(voted(coordinator.node, id, vote));
-            return self.arm();
+        let since = cx.now;
+        match &vote {
+            Vote::Yes if is_aborted || known.is_alone => {
+                return known.finish(cx, transaction, since, !is_aborted);
+            }
+            Vote::Yes => {
+                let is_gone = self.gone.contains(&coordinator);
+                let at = if is_gone { since } else { since + DOUBT_MAX };
+                let ask_at = Some(at);
+                known.phase = Phase::InDoubt { since, ask_at };
+                if self.deadline().is_none_or(|next| at < next.at) {
+                    self.asking.set(at);
+                }
+            }
+            Vote::No { .. } | Vote::ReadOnly if is_aborted => {
+                self.known.remove(&transaction);
+                return cx.send(coordinator.node, Message::Finished { transaction });
+            }
+            Vote::No { why } if known.is_alone => {
+                known.refused = Some(why.clone());
+                known.phase = Phase::Ended { since };
+                self.arm();
+            }
+            Vote::No { .. } | Vote::ReadOnly => _ = self.known.remove(&transaction),
         }
-        if vote != Vote::Yes {
-            self.known.remove(&id);
-            return out.push(match is_aborted {
-                true => finished(coordinator.node, id),
-                false => voted(coordinator.node, id, vote),
-            });
-        }
-        if is_aborted || is_alone {
-            return self.finish(now, id, !is_aborted, out);
-        }
-        let is_gone = self.gone.contains(&coordinator);
-        let ask_at = if is_gone { now } else { now + DOUBT_MAX };
-        known.phase = Phase::InDoubt {
-            since: now,
-            ask_at: Some(ask_at),
-        };
-        out.push(voted(coordinator.node, id, vote));
-        if self.deadline().is_none_or(|next| ask_at < next.at) {
-            self.asking.set(ask_at);
-        }
+        cx.send(coordinator.node, Message::Vote { transaction, vote });
     }
 
     /// The coordinator says how it ended.
     pub(super) fn on_finish(
         &mut self,
+        cx: &mut Context,
         from: NodeId,
-        id: TransactionId,
+        transaction: TransactionId,
         commits: bool,
-        out: &mut Vec<Output>,
     ) {
         // Before the host has said what it had prepared, "unknown" would be a wrong answer.
         if !self.is_recovered {
             return;
         }
-        let Some(known) = self.known.get_mut(&id) else {
+        let Some(known) = self.known.get_mut(&transaction) else {
             // It was finished before, and the confirmation was lost.
-            return out.push(finished(from, id));
+            return cx.send(from, Message::Finished { transaction });
         };
         // After a restart this node does not know the coordinator, and asks the log.
         if known.coordinator.is_none_or(|it| it.node != from) {
             return;
         }
-        match &mut known.phase {
-            Phase::Preparing { is_aborted } => *is_aborted = !commits,
-            Phase::InDoubt { since, .. } => {
-                let since = *since;
-                self.finish(since, id, commits, out);
-            }
+        match known.phase {
+            Phase::Preparing { ref mut is_aborted } => *is_aborted = !commits,
+            Phase::InDoubt { since, .. } => known.finish(cx, transaction, since, commits),
             Phase::Finishing { .. } => {}
             Phase::Ended { .. } => {
-                self.known.remove(&id);
-                out.push(finished(from, id));
+                self.known.remove(&transaction);
+                cx.send(from, Message::Finished { transaction });
             }
-        }
-    }
-
-    fn finish(&mut self, since: Time, id: TransactionId, commits: bool, out: &mut Vec<Output>) {
-        if let Some(known) = self.known.get_mut(&id) {
-            known.phase = Phase::Finishing { since, commits };
-            out.push(Output::Finish {
-                transaction: id,
-                commits,
-            });
         }
     }
 
     /// The host has finished it.
-    pub(super) fn on_host_finished(&mut self, now: Time, id: TransactionId, out: &mut Vec<Output>) {
-        let Some(known) = self.known.get_mut(&id) else {
+    pub(super) fn on_host_finished(&mut self, cx: &mut Context, transaction: TransactionId) {
+        let Some(known) = self.known.get_mut(&transaction) else {
             return;
         };
         let Phase::Finishing { commits, .. } = known.phase else {
             return;
         };
-        match known.coordinator.map(|it| it.node) {
+        known.phase = Phase::Ended { since: cx.now };
+        match known.coordinator {
             Some(coordinator) if known.is_alone && commits => {
-                known.phase = Phase::Ended { since: now };
-                out.push(voted(coordinator, id, Vote::Yes));
+                let vote = Vote::Yes;
+                cx.send(coordinator.node, Message::Vote { transaction, vote });
                 self.arm();
             }
-            // Its coordinator, if it lives, says how it ended until that is confirmed.
-            Some(_) if known.is_resolved => {
-                known.phase = Phase::Ended { since: now };
-                self.arm();
+            // Its coordinator, if it lives, retransmits `Finish` until that is confirmed.
+            Some(_) if known.is_resolved => self.arm(),
+            Some(coordinator) => {
+                self.known.remove(&transaction);
+                cx.send(coordinator.node, Message::Finished { transaction });
             }
-            coordinator => {
-                self.known.remove(&id);
-                out.extend(coordinator.map(|to| finished(to, id)));
-            }
+            None => _ = self.known.remove(&transaction),
         }
-    }
-
-    /// Whether a coordinator may commit transactions of this epoch, as far as is known here: the
-    /// entry that gave it out may not be applied yet.
-    fn can_commit(&self, coordinator: NodeId, epoch: Epoch) -> bool {
-        epoch > self.last_epoch || self.epochs.get(&coordinator) == Some(&epoch)
     }
 
     /// Epochs have begun or ended. What was in doubt under earlier ones is decided: the log is
     /// asked now, before it can forget.
-    pub(super) fn on_coordinators(
-        &mut self,
-        now: Time,
-        opened: &[(Peer, Epoch)],
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_coordinators(&mut self, cx: &mut Context, opened: &[(Peer, Epoch)]) {
+        let mut boots = BTreeMap::new();
         for (coordinator, epoch) in opened {
-            let last = self.epochs.entry(coordinator.node).or_default();
-            *last = (*last).max(*epoch);
-            self.last_epoch = self.last_epoch.max(*epoch);
+            let least = self.epochs.by_node.entry(coordinator.node).or_default();
+            *least = (*least).max(*epoch);
+            self.epochs.last = self.epochs.last.max(*epoch);
+            boots.insert(coordinator.node, coordinator.boot);
         }
-        // An earlier boot asks nothing any more.
-        let boots: BTreeMap<NodeId, u64> =
-            opened.iter().map(|(it, _)| (it.node, it.boot)).collect();
-        self.known.retain(|_, known| {
-            let by = known.coordinator;
-            let later = by.and_then(|by| Some(*boots.get(&by.node)? > by.boot));
-            later != Some(true) || !matches!(known.phase, Phase::Ended { .. })
-        });
-        let mut known = core::mem::take(&mut self.known);
-        for (id, known) in &mut known {
-            if let (Phase::InDoubt { ask_at, .. }, Some(by)) = (&mut known.phase, known.coordinator)
-                && !self.can_commit(by.node, id.epoch)
-            {
-                *ask_at = ask_at.map(|at| at.min(now));
+        self.known.retain(|id, known| {
+            let Some(Peer { node, boot }) = known.coordinator else {
+                return true;
+            };
+            if !self.epochs.can_commit(node, id.epoch) {
+                known.expedite(cx.now);
             }
-        }
-        self.known = known;
-        self.ask(now, out);
+            // A coordinator that has restarted retransmits nothing.
+            let has_restarted = boots.get(&node).is_some_and(|latest| *latest > boot);
+            !(has_restarted && matches!(known.phase, Phase::Ended { .. }))
+        });
+        self.ask(cx);
     }
 
-    /// A coordinator is dead: what it has not told is asked for now.
-    pub(super) fn on_gone(&mut self, now: Time, peer: Peer, out: &mut Vec<Output>) {
+    /// A coordinator is dead: the log is asked about its transactions now.
+    pub(super) fn on_gone(&mut self, cx: &mut Context, peer: Peer) {
         self.gone.retain(|other| other.node != peer.node);
         self.gone.push(peer);
-        let is_its = |known: &Known| known.coordinator == Some(peer);
-        for known in self.known.values_mut().filter(|known| is_its(known)) {
-            if let Phase::InDoubt { ask_at, .. } = &mut known.phase {
-                *ask_at = ask_at.map(|at| at.min(now));
+        for known in self.known.values_mut() {
+            if known.coordinator == Some(peer) {
+                known.expedite(cx.now);
             }
         }
-        self.ask(now, out);
+        self.ask(cx);
     }
 
-    pub(super) fn on_tick(&mut self, now: Time, out: &mut Vec<Output>) {
-        if self.asking.fire(now) {
-            self.ask(now, out);
+    pub(super) fn on_tick(&mut self, cx: &mut Context) {
+        if self.asking.fire(cx.now) {
+            self.ask(cx);
         }
     }
 
-    /// Asks the log for everything that has been in doubt for long enough, coordinator by
-    /// coordinator.
-    fn ask(&mut self, now: Time, out: &mut Vec<Output>) {
+    /// Asks the log about everything that has been in doubt for long enough, epoch by epoch.
+    fn ask(&mut self, cx: &mut Context) {
+        let now = cx.now;
         let is_stray = |phase| matches!(phase, Phase::Ended { since } if now >= since + STRAY_MAX);
         self.known.retain(|_, known| !is_stray(known.phase));
         let mut due: BTreeMap<Epoch, (Vec<u64>, bool)> = BTreeMap::new();
         for (id, known) in &mut self.known {
-            let coordinator = known.coordinator;
             if let Phase::InDoubt { ask_at, .. } = &mut known.phase
                 && ask_at.is_some_and(|at| at <= now)
             {
                 let (numbers, closes) = due.entry(id.epoch).or_default();
+                *closes |= known.coordinator.is_some_and(|it| self.gone.contains(&it));
                 if numbers.len() < NUMBERS_MAX {
                     *ask_at = None;
                     numbers.push(id.number);
                 }
-                *closes |= coordinator.is_some_and(|it| self.gone.contains(&it));
             }
         }
         for (epoch, (numbers, closes)) in due {
             if mutant!(GuessesWhenInDoubt) {
-                let ids = numbers.iter().map(|number| TransactionId {
-                    epoch,
-                    number: *number,
-                });
-                ids.for_each(|id| self.finish(now, id, false, out));
+                for number in numbers {
+                    let id = TransactionId { epoch, number };
+                    let known = self.known.entry(id);
+                    known.and_modify(|it| it.finish(cx, id, now, false));
+                }
                 continue;
             }
-            out.push(Output::Propose(TransactionCommand::Resolve {
+            cx.propose(TransactionCommand::Resolve {
                 epoch,
                 numbers,
-                closes: closes && self.may_close,
-            }));
+                closes: closes && !self.is_close_refused,
+            });
         }
         self.arm();
     }
@@ -416,62 +376,47 @@ impl Participant {
     /// The log has said what became of transactions, or has not answered.
     pub(super) fn on_resolved(
         &mut self,
-        now: Time,
+        cx: &mut Context,
         epoch: Epoch,
         numbers: &[u64],
         outcome: Option<Logged>,
-        out: &mut Vec<Output>,
     ) {
-        let decisions = match outcome {
-            Some(Ok(Effect::Transactions(TransactionEffect::Decided { decisions, .. }))) => {
-                decisions
-            }
-            Some(Err(Refused::NeedsVoter { .. })) => {
-                self.may_close = false;
-                Vec::new()
-            }
+        self.is_close_refused |= matches!(outcome, Some(Err(Refused::NeedsVoter { .. })));
+        let decisions = match outcome.and_then(Result::ok) {
+            Some(Effect::Transactions(TransactionEffect::Decided { decisions, .. })) => decisions,
             Some(_) | None => Vec::new(),
         };
-        for (index, number) in numbers.iter().enumerate() {
-            let number = *number;
+        for (index, &number) in numbers.iter().enumerate() {
             let id = TransactionId { epoch, number };
-            let Some(Known {
-                coordinator,
-                phase: Phase::InDoubt { since, ask_at },
-                is_resolved,
-                ..
-            }) = self.known.get_mut(&id)
+            let Some(known) = self.known.get_mut(&id) else {
+                continue;
+            };
+            let Phase::InDoubt {
+                since,
+                ref mut ask_at,
+            } = known.phase
             else {
                 continue;
             };
             let commits = match decisions.get(index) {
                 Some(Decision::Committed) => true,
                 Some(Decision::Aborted) => false,
-                // This process has confirmed nothing: it was asked once more, or by a liar.
-                Some(Decision::Settled | Decision::Unopened) if coordinator.is_some() => false,
-                // A host that was restored may hold what it has confirmed since, or what is of
-                // another log.
+                // This process has confirmed nothing, so the `Prepare` was repeated or forged.
+                Some(Decision::Settled | Decision::Unopened) if known.coordinator.is_some() => {
+                    false
+                }
+                // A restored host may hold what it has confirmed since, or what belongs to another
+                // log.
                 Some(Decision::Settled | Decision::Unopened | Decision::Forgotten) => continue,
                 None => {
-                    *ask_at = Some(now + AGAIN);
+                    *ask_at = Some(cx.now + AGAIN);
                     continue;
                 }
             };
-            let since = *since;
-            *is_resolved = true;
-            self.recovered += 1;
-            self.finish(since, id, commits, out);
+            known.is_resolved = true;
+            cx.stats.recovered += 1;
+            known.finish(cx, id, since, commits);
         }
         self.arm();
     }
-}
-
-fn voted(to: NodeId, transaction: TransactionId, vote: Vote) -> Output {
-    let message = Message::Vote { transaction, vote };
-    Output::Send { to, message }
-}
-
-fn finished(to: NodeId, transaction: TransactionId) -> Output {
-    let message = Message::Finished { transaction };
-    Output::Send { to, message }
 }
