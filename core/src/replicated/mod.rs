@@ -105,12 +105,12 @@ pub const PART_HEAD: usize = 4;
 pub enum ReplicaError {
     /// It cannot read a command, which another version of the host wrote.
     Command {
-        /// At which entry.
+        /// The entry that holds the command.
         index: LogIndex,
     },
     /// It cannot read a saved state, which another version of the host wrote.
     State {
-        /// Up to which entry.
+        /// The last entry that the state holds.
         index: LogIndex,
     },
     /// The type of the state or of a reply has no encoding.
@@ -162,6 +162,12 @@ pub struct Checksum {
     pub sum: u32,
 }
 
+impl Checksum {
+    fn new(from: LogIndex) -> Checksum {
+        Checksum { from, sum: 0 }
+    }
+}
+
 /// One replica of a state machine.
 #[derive(Clone, Debug)]
 pub struct Replica<M> {
@@ -182,10 +188,7 @@ impl<M: StateMachine> Replica<M> {
             state,
             applied,
             replies: Replies::default(),
-            checksum: Checksum {
-                from: applied,
-                sum: 0,
-            },
+            checksum: Checksum::new(applied),
             last_checksum: None,
         }
     }
@@ -253,14 +256,10 @@ impl<M: StateMachine> Replica<M> {
         let mut ended = None;
         if begin > self.checksum.from {
             let is_whole = self.checksum.from.0.is_multiple_of(INTERVAL);
-            let next = Checksum {
-                from: begin,
-                sum: 0,
-            };
-            ended = Some(core::mem::replace(&mut self.checksum, next)).filter(|_| is_whole);
-            self.last_checksum = ended;
+            ended = is_whole.then_some(self.checksum);
+            (self.checksum, self.last_checksum) = (Checksum::new(begin), ended);
         }
-        self.checksum.sum = self.checksum.sum.rotate_left(1) ^ crc32c(reply);
+        self.checksum.sum = checksum_with(self.checksum.sum, reply);
         ended
     }
 
@@ -318,10 +317,7 @@ impl<M: StateMachine> Replica<M> {
             self.replies = Replies::default();
             read(&mut self.state, index, state)?;
             self.applied = index;
-            self.checksum = Checksum {
-                from: index,
-                sum: 0,
-            };
+            self.checksum = Checksum::new(index);
             self.last_checksum = None;
         }
         self.replies.merge(replies);

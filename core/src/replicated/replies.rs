@@ -1,7 +1,7 @@
 //! The replies of a state machine, for callers that ask again.
 //!
 //! The control state remembers the last request of each client, and in which entry it took effect;
-//! here stands what the machine replied to that entry.
+//! this module keeps what the machine replied to that entry.
 //!
 //! * I1. There is a reply for each request that the control state remembers, unless newer replies
 //!   have more than [`BYTES_MAX`] bytes. It remembers the clients that were heard last, and no more
@@ -37,27 +37,21 @@ impl Replies {
     }
 
     pub(super) fn add(&mut self, index: LogIndex, client: ClientId, reply: Payload) {
-        if let Some(before) = self.last.insert(client, index) {
-            self.forget(before);
-        }
+        let before = self.last.insert(client, index);
+        let before = before.and_then(|before| self.by_entry.remove(&before));
+        self.bytes -= before.map_or(0, |(_, reply)| reply.len());
         self.bytes = self.bytes.saturating_add(reply.len());
         self.by_entry.insert(index, (client, reply));
-        while self.by_entry.len() > CLIENTS_MAX
-            || (self.bytes > BYTES_MAX && self.by_entry.len() > 1)
+        while self.is_over_limit()
+            && let Some((_, (client, oldest))) = self.by_entry.pop_first()
         {
-            let Some((oldest, (client, _))) = self.by_entry.first_key_value() else {
-                return;
-            };
-            let (oldest, client) = (*oldest, *client);
             self.last.remove(&client);
-            self.forget(oldest);
+            self.bytes -= oldest.len();
         }
     }
 
-    fn forget(&mut self, index: LogIndex) {
-        if let Some((_, reply)) = self.by_entry.remove(&index) {
-            self.bytes -= reply.len();
-        }
+    fn is_over_limit(&self) -> bool {
+        self.by_entry.len() > CLIENTS_MAX || (self.bytes > BYTES_MAX && self.by_entry.len() > 1)
     }
 
     pub(super) fn saved(&self) -> Vec<SavedReply> {
