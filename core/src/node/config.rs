@@ -218,42 +218,31 @@ impl Config {
         self.control.check(&mut problems);
         self.check_identity(&mut problems);
         self.check_relations(&mut problems);
-        if problems.0.is_empty() {
-            Ok(ValidConfig(self))
-        } else {
-            Err(ConfigError {
-                problems: problems.0,
-            })
+        let Problems(problems) = problems;
+        match problems.is_empty() {
+            true => Ok(ValidConfig(self)),
+            false => Err(ConfigError { problems }),
         }
     }
 
     fn check_identity(&self, problems: &mut Problems) {
-        problems.unless(self.node.0 > 0, "node", || {
-            "0 names nobody; number nodes from 1".into()
-        });
+        let zero = || "0 names nobody; number nodes from 1".into();
+        problems.unless(self.node.0 > 0, "node", zero);
         problems.unless(self.address.port() != 0, "address", || {
             "port 0 cannot be reached by others; name the port".into()
         });
-        problems.unless(!self.address.ip().is_unspecified(), "address", || {
-            format!(
-                "{} is no address others can reach; name this host's own",
-                self.address.ip()
-            )
+        let ip = self.address.ip();
+        problems.unless(!ip.is_unspecified(), "address", || {
+            format!("{ip} is no address others can reach; name this host's own")
         });
-        problems.unless(
-            self.voters.iter().all(|voter| voter.0 > 0),
-            "voters",
-            || "0 names nobody; number nodes from 1".into(),
-        );
+        problems.unless(!self.voters.contains(&NodeId(0)), "voters", zero);
+        let (voters, roles) = (self.voters.len(), self.roles.len());
         let distinct: BTreeSet<_> = self.voters.iter().collect();
-        problems.unless(distinct.len() == self.voters.len(), "voters", || {
+        problems.unless(distinct.len() == voters, "voters", || {
             "a node is named twice; name each voter once".into()
         });
-        problems.unless(self.voters.len() <= VOTERS_MAX, "voters", || {
-            format!(
-                "{} voters; at most {VOTERS_MAX} keep elections fast",
-                self.voters.len()
-            )
+        problems.unless(voters <= VOTERS_MAX, "voters", || {
+            format!("{voters} voters; at most {VOTERS_MAX} keep elections fast")
         });
         let (levels, ours) = (self.levels, LevelRange::OURS);
         let is_known = ours.contains(levels.min) && ours.contains(levels.max);
@@ -268,16 +257,16 @@ impl Config {
                  failures than the odd one below it), or 0 to change them by hand only"
             )
         });
-        let roles: BTreeSet<_> = self.roles.iter().map(|role| &role.name).collect();
-        problems.unless(roles.len() == self.roles.len(), "roles", || {
+        let distinct: BTreeSet<_> = self.roles.iter().map(|role| &role.name).collect();
+        problems.unless(distinct.len() == roles, "roles", || {
             "a role is named twice; name each role once".into()
         });
-        problems.unless(self.roles.len() <= ROLES_MAX, "roles", || {
-            format!("{} roles; at most {ROLES_MAX} are placed", self.roles.len())
+        problems.unless(roles <= ROLES_MAX, "roles", || {
+            format!("{roles} roles; at most {ROLES_MAX} are placed")
         });
     }
 
-    /// What the bounds of single keys do not say.
+    /// Checks the relations between keys, which their single bounds do not cover.
     fn check_relations(&self, problems: &mut Problems) {
         let (m, r, t, c) = (&self.membership, &self.raft, &self.transport, &self.control);
         let (timeout, interval) = (m.probe_timeout, m.probe_interval);
@@ -287,37 +276,25 @@ impl Config {
                  make it shorter"
             )
         });
-        let (heartbeats, spread) = (
-            r.heartbeat_interval.saturating_mul(3),
-            r.election_timeout_min.saturating_mul(5) / 4,
-        );
-        problems.unless(r.election_timeout_min >= heartbeats, "raft.election_timeout_min", || {
+        let (min, max) = (r.election_timeout_min, r.election_timeout_max);
+        let three = r.heartbeat_interval.saturating_mul(3);
+        problems.unless(min >= three, "raft.election_timeout_min", || {
             format!(
-                "{:?} is below 3 heartbeats ({heartbeats:?}); raise it or lower heartbeat_interval",
-                r.election_timeout_min
+                "{min:?} is below 3 heartbeats ({three:?}); raise it or lower heartbeat_interval"
             )
         });
-        problems.unless(
-            r.election_timeout_max >= spread,
-            "raft.election_timeout_max",
-            || {
-                format!(
-                    "must exceed election_timeout_min by a quarter ({spread:?}), or votes split"
-                )
-            },
-        );
-        let append = r.bytes_per_append_max.saturating_add(FRAME_MARGIN);
-        problems.unless(
-            t.message_bytes_max >= append,
-            "transport.message_bytes_max",
-            || {
-                format!(
-                    "{} B cannot hold an append of raft.bytes_per_append_max ({} B) and its header \
-                 ({FRAME_MARGIN} B); raise it or lower that",
-                    t.message_bytes_max, r.bytes_per_append_max
-                )
-            },
-        );
+        let spread = min.saturating_mul(5) / 4;
+        problems.unless(max >= spread, "raft.election_timeout_max", || {
+            format!("must exceed election_timeout_min by a quarter ({spread:?}), or votes split")
+        });
+        let (message, append) = (t.message_bytes_max, r.bytes_per_append_max);
+        let fits = message >= append.saturating_add(FRAME_MARGIN);
+        problems.unless(fits, "transport.message_bytes_max", || {
+            format!(
+                "{message} B cannot hold an append of raft.bytes_per_append_max ({append} B) and \
+                 its header ({FRAME_MARGIN} B); raise it or lower that"
+            )
+        });
         let mut at_least = |key, value, least_key, least| {
             problems.unless(value >= least, key, || {
                 format!("{value:?} is below {least_key} ({least:?}); raise it")

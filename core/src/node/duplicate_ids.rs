@@ -156,18 +156,14 @@ impl Node {
         found: Option<Arrival>,
         actions: &mut Vec<Action>,
     ) {
-        let waiting = self.duplicate_ids.waiting.values();
-        let decided = waiting.filter(|duplicate| duplicate.held_by == address);
-        let decided: Vec<NodeId> = decided
-            .map(|duplicate| duplicate.arrival.peer.node)
-            .collect();
+        let waiting = self.duplicate_ids.waiting.iter();
+        let decided = waiting.filter(|(_, claim)| claim.held_by == address);
+        let decided: Vec<NodeId> = decided.map(|(node, _)| *node).collect();
         for node in decided {
-            let Some(DuplicateId {
-                arrival, messages, ..
-            }) = self.duplicate_ids.waiting.remove(&node)
-            else {
+            let Some(claim) = self.duplicate_ids.waiting.remove(&node) else {
                 continue;
             };
+            let arrival = claim.arrival;
             let is_other = |it: Arrival| it.peer.node == node && it.process != arrival.process;
             if let Some(at) = self.removed_at(node) {
                 self.reject_arrival(now, arrival, Reason::Removed { at }, actions);
@@ -177,7 +173,7 @@ impl Node {
             } else {
                 self.accept(now, arrival, actions);
                 let link = arrival.link;
-                for message in messages {
+                for message in claim.messages {
                     self.step(now, Event::Received { link, message }, actions);
                 }
             }

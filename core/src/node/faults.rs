@@ -1,5 +1,5 @@
-//! What others do wrong is reported once a minute for each node and rule, and always counted: a
-//! hostile node cannot fill the log of this one.
+//! Rate-limits the reports of peers' faults to one a minute for each node and rule, so that a
+//! hostile node cannot fill the log. Every fault is counted.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

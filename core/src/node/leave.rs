@@ -58,8 +58,8 @@ impl Node {
         Some(Deadline { at, why })
     }
 
-    /// From when on no leader makes this node a voter, since that takes an answer of late, which
-    /// would say that it is to leave; and when it gives up.
+    /// Returns when no leader can promote this node any longer, and when the leave times out. A
+    /// promotion needs a recent answer of this node, and its answers now say that it leaves.
     fn leave_times(&self, leave: Leave) -> (Time, Time) {
         let end = leave.since + self.config.membership.leave_timeout;
         let known = leave.since + self.config.raft.election_timeout_max;
@@ -68,7 +68,7 @@ impl Node {
 
     /// After each step: goes on with a leave whose vote is handed over, or gives it up.
     pub(super) fn settle_leave(&mut self, now: Time, actions: &mut Vec<Action>) {
-        let Some(leave) = self.leaving.filter(|leave| !leave.is_announced) else {
+        let Some(mut leave) = self.leaving.filter(|leave| !leave.is_announced) else {
             return;
         };
         let (known, end) = self.leave_times(leave);
@@ -76,11 +76,8 @@ impl Node {
         let is_succeeded = leave.had_vote && self.raft.soft_state().leader.is_some();
         let is_free = !self.has_vote() && (is_succeeded || known <= now);
         if is_free || is_last || mutant!(LeavesWithVote) {
-            let is_announced = true;
-            self.leaving = Some(Leave {
-                is_announced,
-                ..leave
-            });
+            leave.is_announced = true;
+            self.leaving = Some(leave);
             self.dispatch(now, Work::Gossip(gossip::Input::Leaving), actions);
             self.dispatch(now, Work::Membership(membership::Input::Leave), actions);
         } else if end <= now {
@@ -99,7 +96,7 @@ impl Node {
         !is_learner || is_voter || self.raft.old_vote_counts()
     }
 
-    /// Those who hand over the vote learn that this node is to leave, or stays after all.
+    /// Tells Raft and placement, which hand over the vote, whether this node is leaving.
     fn set_leaving(&mut self, now: Time, is_leaving: bool, actions: &mut Vec<Action>) {
         let leaving = Work::Raft(raft::Input::Leaving(is_leaving));
         self.dispatch(now, leaving, actions);

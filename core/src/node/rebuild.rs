@@ -34,20 +34,12 @@ impl Node {
         now: Time,
         result: &ProposalResult,
     ) -> Option<Work> {
-        match result {
-            ProposalResult::Applied {
-                index,
-                outcome: Ok(_),
-            } => Some(Work::Raft(raft::Input::Demoted { at: *index })),
-            ProposalResult::Applied {
-                index: _,
-                outcome: Err(_),
-            }
-            | ProposalResult::Unknown
-            | ProposalResult::Busy => {
-                self.asks_at = Some(now + AGAIN);
-                None
-            }
+        if let ProposalResult::Applied { index, outcome } = result
+            && outcome.is_ok()
+        {
+            return Some(Work::Raft(raft::Input::Demoted { at: *index }));
         }
+        self.asks_at = Some(now + AGAIN);
+        None
     }
 }
