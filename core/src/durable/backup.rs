@@ -27,7 +27,7 @@ const FORMAT: u8 = 1;
 /// The replicated state of a cluster: the control state and those of the host's state machines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
-    /// Of which cluster.
+    /// The cluster that it was taken from.
     pub cluster: ClusterId,
     /// The state.
     pub snapshot: Snapshot,
@@ -66,19 +66,18 @@ impl fmt::Display for BackupError {
 impl core::error::Error for BackupError {}
 
 impl Backup {
-    /// Its bytes.
+    /// Encodes the backup as the contents of a file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let (meta, state) = (self.snapshot.meta(), self.snapshot.state());
-        let mut bytes = [MAGIC, &[FORMAT]].concat();
-        let start = frame::open(meta.index.0, &mut bytes);
-        codec::encode(&(&self.cluster, meta), &mut bytes);
-        frame::close(start, &mut bytes, sum::crc32c);
+        let (head, mut bytes) = ((&self.cluster, meta), [MAGIC, &[FORMAT]].concat());
+        // A name and a set of voters always fit into a frame.
+        let _fits = frame::append(meta.index.0, &head, sum::crc32c, &mut bytes);
         bytes.extend_from_slice(state);
         bytes
     }
 
-    /// What bytes hold.
+    /// Decodes a backup, and checks that this version can read its state.
     ///
     /// # Errors
     /// [`BackupError`]; total for any bytes.
@@ -89,7 +88,7 @@ impl Backup {
             return Err(BackupError::Format(*format));
         }
         let frame = Frame::read(rest, sum::crc32c).ok_or(BackupError::Damaged)?;
-        let head = codec::decode::<(ClusterId, SnapshotMeta)>(frame.body);
+        let head = codec::decode::<(ClusterId, SnapshotMeta)>(frame.body());
         let (cluster, meta) = head.map_err(|_| BackupError::Damaged)?;
         let state = Payload::copy_from(&rest[frame.len()..]);
         let snapshot = Snapshot::new(meta.index, meta.term, meta.voters.clone(), state);

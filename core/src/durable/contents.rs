@@ -5,8 +5,8 @@
 //! machines  each: u64 length, name; u64 length, bytes
 //! ```
 //!
-//! Little-endian, the machines in the order of their names. What stands in a machine's bytes only
-//! its host knows.
+//! Little-endian, the machines in the order of their names. Only the host can read a machine's
+//! bytes.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -15,6 +15,7 @@ use super::snapshot_encoding::{self, SnapshotError};
 use crate::control::State;
 use crate::id::MachineName;
 use crate::payload::Payload;
+use crate::wire::codec;
 
 /// What a snapshot holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub struct Contents {
     pub machines: BTreeMap<MachineName, Payload>,
 }
 
-/// The bytes of a snapshot.
+/// Joins the encoded control state and the states of the machines into a snapshot.
 #[must_use]
 pub fn join(control: &[u8], machines: &BTreeMap<MachineName, Vec<u8>>) -> Vec<u8> {
     let states = machines.iter();
@@ -41,17 +42,18 @@ pub fn join(control: &[u8], machines: &BTreeMap<MachineName, Vec<u8>>) -> Vec<u8
     bytes
 }
 
-/// What the bytes of a snapshot hold.
+/// Decodes the bytes of a snapshot.
 ///
 /// # Errors
 /// [`SnapshotError`]; total for any bytes.
 pub fn split(bytes: &[u8]) -> Result<Contents, SnapshotError> {
-    let (control, mut rest) = take(bytes).ok_or(SnapshotError::Unreadable(0))?;
+    let (control, mut rest) = codec::borrow_first(bytes).ok_or(SnapshotError::Unreadable(0))?;
     let state = snapshot_encoding::decode(control)?;
     let mut machines = BTreeMap::new();
     while !rest.is_empty() {
         let at = bytes.len() - rest.len();
-        let (name, state, behind) = machine(rest).ok_or(SnapshotError::Unreadable(at))?;
+        let ((name, state), behind) =
+            codec::borrow_first(rest).ok_or(SnapshotError::Unreadable(at))?;
         machines.insert(name, Payload::copy_from(state));
         rest = behind;
     }
@@ -61,21 +63,9 @@ pub fn split(bytes: &[u8]) -> Result<Contents, SnapshotError> {
     }
 }
 
-fn machine(bytes: &[u8]) -> Option<(MachineName, &[u8], &[u8])> {
-    let (name, rest) = take(bytes)?;
-    let name = MachineName::new(core::str::from_utf8(name).ok()?).ok()?;
-    let (state, behind) = take(rest)?;
-    Some((name, state, behind))
-}
-
 fn put(part: &[u8], bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(&(part.len() as u64).to_le_bytes());
     bytes.extend_from_slice(part);
-}
-
-fn take(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (len, rest) = bytes.split_first_chunk::<8>()?;
-    rest.split_at_checked(usize::try_from(u64::from_le_bytes(*len)).ok()?)
 }
 
 #[cfg(test)]

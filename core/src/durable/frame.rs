@@ -8,9 +8,13 @@
 //! body         what the file is made of
 //! ```
 //!
-//! A frame is built in place at the end of a buffer: [`open`], append the body, [`close`].
+//! [`append`] writes a frame that holds one value. A frame that grows in steps is built in place at
+//! the end of a buffer: [`open`], append the body, [`close`].
 
 use alloc::vec::Vec;
+use core::fmt;
+
+use serde::Serialize;
 
 use crate::sum::Sum;
 use crate::wire::codec;
@@ -27,35 +31,83 @@ const SECTOR_BYTES: usize = 512;
 /// A body is longer than a frame may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TooLong {
-    /// Bytes of it.
+    /// The length of the body in bytes.
     pub len: usize,
 }
 
-/// A frame whose checksum holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+impl fmt::Display for TooLong {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let len = self.len;
+        write!(f, "{len} bytes are more than a frame's {FRAME_BYTES_MAX}")
+    }
+}
+
+impl core::error::Error for TooLong {}
+
+/// A complete frame. Other modules get one only from [`Frame::read`], which verifies its checksum.
 pub(crate) struct Frame<'a> {
+    sum: u32,
     pub(crate) number: u64,
-    pub(crate) body: &'a [u8],
+    /// What the checksum covers: the number and the body.
+    checked: &'a [u8],
 }
 
 impl<'a> Frame<'a> {
-    /// The frame at the start of `bytes`, if it is whole and its checksum holds.
+    /// The frame at the start of `bytes`, if it is complete and its checksum holds.
     pub(crate) fn read(bytes: &'a [u8], sum: Sum) -> Option<Frame<'a>> {
-        let claim = Claim::read(bytes)?;
-        claim.check(sum)?;
+        Frame::read_unverified(bytes).filter(|frame| frame.verify(sum).is_some())
+    }
+
+    fn read_unverified(bytes: &'a [u8]) -> Option<Frame<'a>> {
+        let (len, rest) = bytes.split_first_chunk()?;
+        let (sum, rest) = rest.split_first_chunk()?;
+        let len = usize::try_from(u32::from_le_bytes(*len)).ok();
+        let len = len.filter(|len| *len <= FRAME_BYTES_MAX)?;
         Some(Frame {
-            number: claim.number,
-            body: &claim.checked[8..],
+            sum: u32::from_le_bytes(*sum),
+            number: u64::from_le_bytes(*rest.first_chunk()?),
+            checked: rest.get(..8 + len)?,
         })
+    }
+
+    /// Whether the frame is marked; `None` if its checksum does not hold.
+    fn verify(&self, sum: Sum) -> Option<bool> {
+        match sum(self.checked) ^ self.sum {
+            0 => Some(false),
+            MARK => Some(true),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn body(&self) -> &'a [u8] {
+        &self.checked[8..]
     }
 
     /// Its length, header included.
     pub(crate) fn len(&self) -> usize {
-        HEADER_LEN + self.body.len()
+        8 + self.checked.len()
     }
 }
 
-/// Begins a frame; the answer is where.
+/// Appends a frame whose body is the encoding of `value`, or nothing if that is too long.
+pub(crate) fn append(
+    number: u64,
+    value: &impl Serialize,
+    sum: Sum,
+    bytes: &mut Vec<u8>,
+) -> Result<(), TooLong> {
+    let start = open(number, bytes);
+    codec::encode(value, bytes);
+    let len = body_mut(start, bytes).len();
+    if len > FRAME_BYTES_MAX {
+        bytes.truncate(start);
+        return Err(TooLong { len });
+    }
+    close(start, bytes, sum);
+    Ok(())
+}
+
+/// Begins a frame, and returns its offset.
 pub(crate) fn open(number: u64, bytes: &mut Vec<u8>) -> usize {
     let start = bytes.len();
     bytes.extend_from_slice(&[0; 8]);
@@ -68,21 +120,10 @@ pub(crate) fn body_mut(start: usize, bytes: &mut [u8]) -> &mut [u8] {
     bytes.get_mut(start + HEADER_LEN..).unwrap_or_default()
 }
 
-/// Takes the frame back if its body is too long.
-pub(crate) fn check(start: usize, bytes: &mut Vec<u8>) -> Result<(), TooLong> {
-    let len = bytes.len().saturating_sub(start + HEADER_LEN);
-    if len > FRAME_BYTES_MAX {
-        bytes.truncate(start);
-        return Err(TooLong { len });
-    }
-    Ok(())
-}
-
-/// Ends a frame whose length was checked.
+/// Ends a frame. The caller has checked its length.
 pub(crate) fn close(start: usize, bytes: &mut [u8], sum: Sum) {
-    let len = bytes.len().saturating_sub(start + HEADER_LEN);
+    let len = u32::try_from(body_mut(start, bytes).len()).unwrap_or(u32::MAX);
     let sum = sum(&bytes[start + 8..]);
-    let len = u32::try_from(len).unwrap_or(u32::MAX);
     bytes[start..start + 4].copy_from_slice(&len.to_le_bytes());
     bytes[start + 4..start + 8].copy_from_slice(&sum.to_le_bytes());
 }
@@ -97,14 +138,13 @@ pub(crate) fn mark(bytes: &mut [u8]) {
 /// Whether the expected frame or a later one lies intact anywhere in `bytes`, which begin with the
 /// damage.
 pub(crate) fn has_intact_after(bytes: &[u8], expected: u64, sum: Sum) -> bool {
-    intact_after(bytes, expected, sum, |_, _| true)
-        .next()
-        .is_some()
+    let mut intact = intact_after(bytes, expected, sum, |_, _| true);
+    intact.next().is_some()
 }
 
 /// Whether the last write explains the damage at `offset` of a file whose numbers grow by one.
-/// Power may fail when later sectors of a write are on disk, and earlier ones are not: those are
-/// zeros then. Other damage is no zeros, or a frame behind it is marked.
+/// Power may fail when later sectors of a write are on disk and earlier ones are still zeros. So
+/// damage is a torn write only if it has such a hole, and no frame behind it is marked.
 pub(crate) fn is_torn(file: &[u8], offset: usize, expected: u64, sum: Sum) -> bool {
     let bytes = &file[offset..];
     let mut end = None;
@@ -130,82 +170,44 @@ fn has_hole(bytes: &[u8], sector_rest: usize) -> bool {
 /// The offsets of intact frames with the expected number or a later one, and whether they are
 /// marked.
 ///
-/// Only an offset whose number is believable is worth a checksum, and only if the next number is,
-/// or nothing is written there: a body of small numbers looks like thousands of frames. A body
-/// could be made to look like many believable ones; so the work is bounded, and where it does not
-/// suffice for an answer, the bytes are not taken for a torn end.
+/// A body of small numbers looks like thousands of frames. So a checksum is computed only where the
+/// number is plausible, and a plausible next number or unwritten space follows. A crafted body can
+/// still hold many such frames, so the work is bounded. When it is used up, the result is a marked
+/// frame, which rules out a torn end.
 fn intact_after(
     bytes: &[u8],
     expected: u64,
     sum: Sum,
     is_next: impl Fn(u64, u64) -> bool,
 ) -> impl Iterator<Item = (usize, bool)> {
-    // Whatever a number counts has at least a byte.
-    let last = expected.saturating_add(bytes.len() as u64);
-    let mut work = bytes
-        .len()
-        .saturating_mul(4)
-        .saturating_add(FRAME_BYTES_MAX);
+    // A record or a step takes at least one byte.
+    let plausible = expected..=expected.saturating_add(bytes.len() as u64);
+    let scans = bytes.len().saturating_mul(4);
+    let mut work = scans.saturating_add(FRAME_BYTES_MAX);
     let mut offset = 1;
     core::iter::from_fn(move || {
         while offset < bytes.len().saturating_sub(HEADER_LEN) {
             let at = offset;
             offset += 1;
-            let Some(claim) = Claim::read(&bytes[at..]) else {
+            let frame = Frame::read_unverified(&bytes[at..]);
+            let Some(frame) = frame.filter(|it| plausible.contains(&it.number)) else {
                 continue;
             };
-            if claim.number < expected || claim.number > last {
-                continue;
-            }
-            let behind = &bytes[at + 8 + claim.checked.len()..];
-            let next = behind.get(8..16).and_then(|it| it.try_into().ok());
-            let next = next.map(u64::from_le_bytes);
+            let behind = &bytes[at + frame.len()..];
+            let next = behind.get(8..).and_then(<[u8]>::first_chunk);
             let is_free = behind.iter().take(8).all(|byte| *byte == 0);
-            if !is_free && next.is_some_and(|next| !is_next(claim.number, next)) {
+            if !is_free && next.is_some_and(|it| !is_next(frame.number, u64::from_le_bytes(*it))) {
                 continue;
             }
-            if work < claim.checked.len() {
+            if work < frame.checked.len() {
                 return Some((at, true));
             }
-            work -= claim.checked.len();
-            if let Some(is_marked) = claim.check(sum) {
-                offset = at + 8 + claim.checked.len();
+            work -= frame.checked.len();
+            if let Some(is_marked) = frame.verify(sum) {
+                offset = at + frame.len();
                 return Some((at, is_marked));
             }
         }
         None
     })
-}
-
-/// A frame as it lies there, its checksum not yet verified.
-struct Claim<'a> {
-    sum: u32,
-    number: u64,
-    checked: &'a [u8],
-}
-
-impl<'a> Claim<'a> {
-    fn read(bytes: &'a [u8]) -> Option<Claim<'a>> {
-        let (len, rest) = bytes.split_first_chunk::<4>()?;
-        let (sum, rest) = rest.split_first_chunk::<4>()?;
-        let (number, _) = rest.split_first_chunk::<8>()?;
-        let len = usize::try_from(u32::from_le_bytes(*len)).ok()?;
-        if len > FRAME_BYTES_MAX {
-            return None;
-        }
-        Some(Claim {
-            sum: u32::from_le_bytes(*sum),
-            number: u64::from_le_bytes(*number),
-            checked: rest.get(..8 + len)?,
-        })
-    }
-
-    /// Whether it is marked, if it is intact.
-    fn check(&self, sum: Sum) -> Option<bool> {
-        match sum(self.checked) ^ self.sum {
-            0 => Some(false),
-            MARK => Some(true),
-            _ => None,
-        }
-    }
 }

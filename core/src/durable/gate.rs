@@ -44,12 +44,8 @@ impl<T> Gate<T> {
 
     /// The next item whose records are durable, in the order they were held.
     pub fn release(&mut self) -> Option<T> {
-        let is_early = mutant!(GateOpensEarly);
-        let open = self
-            .held
-            .front()
-            .is_some_and(|(lsn, _)| *lsn <= self.durable || is_early);
-        if !open {
+        let (lsn, _) = self.held.front()?;
+        if *lsn > self.durable && !mutant!(GateOpensEarly) {
             return None;
         }
         self.held.pop_front().map(|(_, item)| item)

@@ -29,7 +29,7 @@ pub enum Record {
     Raft(raft::Record),
 }
 
-/// What the records amount to.
+/// The state that a node recovers from its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Durable {
     /// The last start, 0 before the first.
@@ -39,7 +39,7 @@ pub struct Durable {
 }
 
 impl Durable {
-    /// Adds one record. Total: what cannot stand behind the records before it is not taken.
+    /// Adds one record. Ignores what cannot follow the earlier records, such as a gap in the log.
     pub fn apply(&mut self, record: Record) {
         match record {
             Record::Boot { boot } => self.boot = boot,
@@ -52,11 +52,10 @@ impl Durable {
     /// # Errors
     /// A newer version wrote it: a node must not start from here.
     pub fn state(&self) -> Result<State, SnapshotError> {
-        let snapshot = self.raft.snapshot.as_ref();
-        snapshot.map_or_else(
-            || Ok(State::default()),
-            |it| read(it).map(|contents| contents.state),
-        )
+        match &self.raft.snapshot {
+            Some(snapshot) => Ok(read(snapshot)?.state),
+            None => Ok(State::default()),
+        }
     }
 }
 

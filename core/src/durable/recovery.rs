@@ -18,8 +18,8 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use super::Record;
 use super::segments::{Loaded, Write, Writer};
-use super::{Durable, Record};
 use crate::control::{Command, Envelope, State};
 use crate::id::{ClientId, Generation, LogIndex, Lsn, NodeId, RequestId, Term};
 use crate::payload::Payload;
@@ -27,21 +27,21 @@ use crate::raft::{self, Entry, RECORD_BYTES, Recovered, Snapshot};
 use crate::voters::Voters;
 use crate::wire::codec;
 
-/// The generation that a log tells. `state` is the control state at its beginning.
+/// The generation that a log belongs to. `state` is the control state at its beginning.
 #[must_use]
 pub fn generation(state: &State, log: &Recovered) -> Generation {
     let changes = log.log.iter().filter(|entry| entry.voters.is_some());
     let envelopes = changes.filter_map(|entry| codec::decode::<Envelope>(&entry.data).ok());
-    let begun = envelopes.filter_map(|envelope| {
+    let mut latest = state.generation();
+    for envelope in envelopes {
         if let Command::Recover { generation } = envelope.command {
-            return Some(generation);
+            latest = latest.max(generation);
         }
-        None
-    });
-    begun.fold(state.generation(), Generation::max)
+    }
+    latest
 }
 
-/// What makes a node the only voter of another generation, behind the log that it has.
+/// The writes that extend a node's log, and make it the only voter of another generation.
 #[must_use]
 pub fn recover(loaded: &Loaded, node: NodeId, generation: Generation) -> Vec<Write> {
     let log = &loaded.durable.raft;
@@ -62,14 +62,9 @@ pub fn recover(loaded: &Loaded, node: NodeId, generation: Generation) -> Vec<Wri
 pub fn restore(snapshot: &Snapshot, boot: u64, node: NodeId, generation: Generation) -> Vec<Write> {
     let meta = snapshot.meta();
     let term = meta.term.next();
-    let raft = Recovered {
-        term,
-        ..Recovered::default()
-    };
-    let mut writer = Writer::after(&Loaded {
-        durable: Durable { boot, raft },
-        ..Loaded::default()
-    });
+    let mut empty = Loaded::default();
+    (empty.durable.boot, empty.durable.raft.term) = (boot, term);
+    let mut writer = Writer::after(&empty);
     let parts = snapshot.parts(RECORD_BYTES).map(raft::Record::Snapshot);
     let entry = first_entry(term, meta.index, node, generation);
     let tail = raft::Record::LogTail {

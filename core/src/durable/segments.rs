@@ -21,6 +21,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use serde::{Deserialize, Serialize};
+
 use super::frame::{self, Frame};
 use super::wal::{self, Corrupt};
 use super::{Durable, Record};
@@ -77,7 +79,7 @@ pub enum Write {
 }
 
 impl Write {
-    /// Its bytes.
+    /// How many bytes it writes.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -92,7 +94,7 @@ impl Write {
         self.len() == 0
     }
 
-    /// Does it to segments in memory, of which only the last one is written to.
+    /// Applies the write to segments in memory.
     pub fn perform(self, segments: &mut Vec<Segment>) {
         match self {
             Write::Begin { first, bytes } => {
@@ -140,64 +142,39 @@ impl Write {
     }
 }
 
-/// What is restated at the head of a segment.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Restated {
+/// The head of a segment. It repeats what the records of earlier segments have set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Head {
     boot: u64,
     term: Term,
     vote: Option<NodeId>,
 }
 
-impl Restated {
-    fn of(durable: &Durable) -> Restated {
-        Restated {
-            boot: durable.boot,
-            term: durable.raft.term,
-            vote: durable.raft.vote,
-        }
-    }
-
-    fn note(&mut self, record: &Record) {
-        match record {
-            Record::Boot { boot } => self.boot = *boot,
-            Record::Raft(raft::Record::HardState { term, vote }) => {
-                (self.term, self.vote) = (*term, *vote);
-            }
-            Record::Raft(
-                raft::Record::Append { .. }
-                | raft::Record::Snapshot(_)
-                | raft::Record::LogTail { .. }
-                | raft::Record::Rebuild { .. }
-                | raft::Record::Rebuilt
-                | raft::Record::NewLog { .. }
-                | raft::Record::Bootstrapped { .. },
-            ) => {}
-        }
+impl Head {
+    fn of(durable: &Durable) -> Head {
+        let (boot, term, vote) = (durable.boot, durable.raft.term, durable.raft.vote);
+        Head { boot, term, vote }
     }
 
     fn encode(self, first: Lsn) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
-        let start = frame::open(first.0, &mut bytes);
-        codec::encode(&(self.boot, self.term, self.vote), &mut bytes);
-        frame::close(start, &mut bytes, sum::crc32c);
+        // A head is a few bytes.
+        let _fits = frame::append(first.0, &self, sum::crc32c, &mut bytes);
         bytes
     }
 
-    /// What the head of a segment says, and its length.
-    fn decode(segment: &Segment) -> Option<(Restated, usize)> {
-        let rest = segment.bytes.strip_prefix(&MAGIC)?;
-        let frame = Frame::read(rest, sum::crc32c)?;
-        let (boot, term, vote) = codec::decode(frame.body).ok()?;
-        let is_its_own = frame.number == segment.first.0;
-        let head = Restated { boot, term, vote };
-        is_its_own.then_some((head, MAGIC.len() + frame.len()))
+    /// The head of a segment and its length, if it is intact and belongs to that segment.
+    fn decode(segment: &Segment) -> Option<(Head, usize)> {
+        let frame = Frame::read(segment.bytes.strip_prefix(&MAGIC)?, sum::crc32c)?;
+        let head = codec::decode(frame.body()).ok()?;
+        (frame.number == segment.first.0).then_some((head, MAGIC.len() + frame.len()))
     }
 }
 
-/// The length of what stands before a segment's records, if it is intact.
+/// The offset of a segment's first record, if its head is intact.
 #[must_use]
 pub fn head_len(segment: &Segment) -> Option<usize> {
-    Restated::decode(segment).map(|(_, len)| len)
+    Head::decode(segment).map(|(_, len)| len)
 }
 
 /// What a log holds, and where it goes on.
@@ -215,8 +192,8 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    /// The starts of a node whose log is empty are counted from `boot` on. Perhaps it has lost its
-    /// disk: its peers would take a start with an earlier number for one that is over.
+    /// Counts boots from `boot` on if the log is empty. The node may have lost its disk, and its
+    /// peers would take a boot with a lower number for one that has ended.
     pub fn count_boots_from(&mut self, boot: u64) {
         if self.last == Lsn(0) {
             self.durable.boot = boot;
@@ -229,7 +206,7 @@ impl Loaded {
 /// # Errors
 /// [`Corrupt`], at the first damage.
 pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
-    let (mut loaded, mut begins_anew) = (Loaded::default(), false);
+    let (mut loaded, mut is_rebuilt) = (Loaded::default(), false);
     for (nth, segment) in segments.iter().enumerate() {
         let is_last = nth + 1 == segments.len();
         let expected = match nth {
@@ -241,7 +218,7 @@ pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
             offset,
             expected,
         };
-        let Some((head, len)) = Restated::decode(segment) else {
+        let Some((head, len)) = Head::decode(segment) else {
             let is_torn = !frame::has_intact_after(&segment.bytes, segment.first.0, sum::crc32c);
             if is_last && is_torn && segment.first == expected {
                 loaded.open = None;
@@ -255,61 +232,50 @@ pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
             (loaded.durable.raft.term, loaded.durable.raft.vote) = (head.term, head.vote);
             loaded.last = Lsn(segment.first.0.saturating_sub(1));
         }
-        if segment.first != expected || head != Restated::of(&loaded.durable) {
+        if segment.first != expected || head != Head::of(&loaded.durable) {
             return Err(corrupt(0, expected));
         }
         let scan = wal::scan(&segment.bytes, len, expected)
             .map_err(|found| corrupt(found.offset, found.expected))?;
         let rest = &segment.bytes[scan.valid_len..];
-        loaded.torn = rest
-            .iter()
-            .rposition(|byte| *byte != 0)
-            .map_or(0, |at| at + 1);
+        let last_written = rest.iter().rposition(|byte| *byte != 0);
+        loaded.torn = last_written.map_or(0, |at| at + 1);
         if loaded.torn > 0 && !is_last {
             return Err(corrupt(scan.valid_len, loaded.last.next()));
         }
         loaded.open = Some(scan.valid_len);
-        let begin = scan.records.first().map(|(_, record)| record);
-        begins_anew |= nth == 0 && begin.is_some_and(is_rebuild);
+        if let Some((_, Record::Raft(raft::Record::Rebuild { .. }))) = scan.records.first() {
+            is_rebuilt |= nth == 0;
+        }
         for (lsn, record) in scan.records {
             loaded.durable.apply(record);
             loaded.last = lsn;
         }
     }
-    match segments.first() {
-        // What stood before it is in a snapshot, or missing.
-        Some(begin)
-            if begin.first > Lsn(1) && !begins_anew && loaded.durable.raft.snapshot.is_none() =>
-        {
-            Err(Corrupt {
-                segment: begin.first,
-                offset: 0,
-                expected: Lsn(1),
-            })
-        }
-        Some(_) | None => Ok(loaded),
+    // The records before the first segment are missing, unless a snapshot or rebuild replaces them.
+    let first = segments.first().map_or(Lsn(1), |segment| segment.first);
+    if first > Lsn(1) && !is_rebuilt && loaded.durable.raft.snapshot.is_none() {
+        return Err(Corrupt {
+            segment: first,
+            offset: 0,
+            expected: Lsn(1),
+        });
     }
+    Ok(loaded)
 }
 
-fn is_rebuild(record: &Record) -> bool {
-    matches!(record, Record::Raft(raft::Record::Rebuild { .. }))
-}
-
-/// What puts a log in the place of a damaged or lost one: that of a node that must be rebuilt from
-/// its peers. Until all of it is done, a damaged log stays one.
+/// The writes that replace a damaged or lost log with that of a node that its peers must rebuild.
+/// A damaged log stays damaged until both are done.
 ///
-/// `boot` must be above every start the node has had, and `token` is told to nobody else.
+/// `boot` must be above every boot that the node has had, and `token` must be unique.
 #[must_use]
 pub fn rebuild(segments: &[Segment], boot: u64, token: u64) -> [Write; 2] {
     let room = |last: &Segment| last.first.0.saturating_add(last.bytes.len() as u64);
     // No record takes less than a byte: so there is a gap behind what was there, and no log with a
     // gap is loaded.
     let first = Lsn(segments.last().map_or(0, room).saturating_add(2));
-    let restated = Restated {
-        boot,
-        ..Restated::default()
-    };
-    let mut bytes = restated.encode(first);
+    let (term, vote) = (Term(0), None);
+    let mut bytes = Head { boot, term, vote }.encode(first);
     let record = Record::Raft(raft::Record::Rebuild { token });
     wal::encode(first, &record, &mut bytes);
     [
@@ -321,7 +287,7 @@ pub fn rebuild(segments: &[Segment], boot: u64, token: u64) -> [Write; 2] {
 /// Turns records into writes to disk.
 #[derive(Clone, Debug, Default)]
 pub struct Writer {
-    restated: Restated,
+    head: Head,
     is_open: bool,
     /// Where the snapshot begins that is being written.
     snapshot: Option<Lsn>,
@@ -329,14 +295,13 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Goes on behind what was loaded.
+    /// A writer that appends to the loaded log.
     #[must_use]
     pub fn after(loaded: &Loaded) -> Writer {
         Writer {
-            restated: Restated::of(&loaded.durable),
+            head: Head::of(&loaded.durable),
             is_open: loaded.open.is_some(),
-            snapshot: None,
-            writes: Vec::new(),
+            ..Writer::default()
         }
     }
 
@@ -351,7 +316,7 @@ impl Writer {
             self.snapshot = Some(lsn);
         }
         if begins_snapshot || !self.is_open {
-            let bytes = self.restated.encode(lsn);
+            let bytes = self.head.encode(lsn);
             self.writes.push(Write::Begin { first: lsn, bytes });
             self.is_open = true;
         }
@@ -366,16 +331,20 @@ impl Writer {
                 self.writes.push(Write::Append(bytes));
             }
         }
-        self.restated.note(record);
-        let is_whole =
-            matches!(record, Record::Raft(raft::Record::LogTail { is_last, .. }) if *is_last);
-        if let (true, Some(before)) = (is_whole, self.snapshot) {
-            self.snapshot = None;
-            self.writes.push(Write::Forget { before });
+        match *record {
+            Record::Boot { boot } => self.head.boot = boot,
+            Record::Raft(raft::Record::HardState { term, vote }) => {
+                (self.head.term, self.head.vote) = (term, vote);
+            }
+            Record::Raft(raft::Record::LogTail { is_last: true, .. }) => {
+                let forget = self.snapshot.take().map(|before| Write::Forget { before });
+                self.writes.extend(forget);
+            }
+            Record::Raft(_) => {}
         }
     }
 
-    /// What is to be done since the last call, in order.
+    /// Takes the writes for the records since the last call, in order.
     #[must_use]
     pub fn take(&mut self) -> Vec<Write> {
         core::mem::take(&mut self.writes)

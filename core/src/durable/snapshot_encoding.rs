@@ -22,7 +22,7 @@ const FORMAT: u32 = 1;
 pub enum SnapshotError {
     /// A newer version of this library wrote them.
     Format(u32),
-    /// A piece is of a kind this version does not know, or broken; at this byte.
+    /// The item at this byte is broken, or of a kind that this version does not know.
     Unreadable(usize),
     /// No log leads to such a state; noticed at this byte.
     Impossible(usize),
@@ -53,35 +53,32 @@ impl fmt::Display for SnapshotError {
 
 impl core::error::Error for SnapshotError {}
 
-/// The bytes of a state.
+/// Encodes a state.
 #[must_use]
 pub fn encode(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();
-    bytes.extend_from_slice(&FORMAT.to_le_bytes());
-    bytes.extend_from_slice(&state.applied().0.to_le_bytes());
+    codec::encode(&(FORMAT, state.applied()), &mut bytes);
     for item in state.items() {
         let at = bytes.len();
-        bytes.extend_from_slice(&[0; 4]);
-        codec::encode(&item, &mut bytes);
+        // The length is known once the item is encoded.
+        codec::encode(&(0_u32, item), &mut bytes);
         let len = u32::try_from(bytes.len() - at - 4).unwrap_or(u32::MAX);
         bytes[at..at + 4].copy_from_slice(&len.to_le_bytes());
     }
     bytes
 }
 
-/// The state that bytes stand for.
+/// Decodes a state.
 ///
 /// # Errors
 /// [`SnapshotError`]; total for any bytes.
 pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
-    let broken = SnapshotError::Unreadable(0);
-    let (format, rest) = bytes.split_first_chunk::<4>().ok_or(broken)?;
-    let (applied, mut rest) = rest.split_first_chunk::<8>().ok_or(broken)?;
-    let format = u32::from_le_bytes(*format);
+    let head = codec::borrow_first::<(u32, LogIndex)>(bytes);
+    let ((format, applied), mut rest) = head.ok_or(SnapshotError::Unreadable(0))?;
     if format != FORMAT {
         return Err(SnapshotError::Format(format));
     }
-    let mut state = State::empty_at(LogIndex(u64::from_le_bytes(*applied)));
+    let mut state = State::empty_at(applied);
     while !rest.is_empty() {
         let at = bytes.len() - rest.len();
         let (item, behind) = item(rest).ok_or(SnapshotError::Unreadable(at))?;
@@ -94,9 +91,8 @@ pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
 }
 
 fn item(bytes: &[u8]) -> Option<(SnapshotItem, &[u8])> {
-    let (len, rest) = bytes.split_first_chunk::<4>()?;
-    let len = usize::try_from(u32::from_le_bytes(*len)).ok()?;
-    let (body, behind) = rest.split_at_checked(len)?;
+    let (len, rest) = codec::borrow_first::<u32>(bytes)?;
+    let (body, behind) = rest.split_at_checked(usize::try_from(len).ok()?)?;
     Some((codec::decode(body).ok()?, behind))
 }
 

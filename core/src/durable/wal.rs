@@ -68,21 +68,15 @@ impl fmt::Display for Corrupt {
 
 impl core::error::Error for Corrupt {}
 
-/// The longest body of one record, in bytes.
-pub const RECORD_BYTES_MAX: usize = frame::FRAME_BYTES_MAX;
-
 /// Appends the bytes of one record.
 ///
 /// # Panics
-/// When the record exceeds [`RECORD_BYTES_MAX`]: it could not be read again, so it must never be
+/// When the record is longer than a frame may be: it could not be read again, so it must never be
 /// reported durable.
 pub fn encode(lsn: Lsn, record: &Record, bytes: &mut Vec<u8>) {
-    let start = frame::open(lsn.0, bytes);
-    codec::encode(record, bytes);
-    if let Err(TooLong { len }) = frame::check(start, bytes) {
+    if let Err(TooLong { len }) = frame::append(lsn.0, record, sum::crc32c, bytes) {
         panic!("a record of {len} bytes cannot be read again");
     }
-    frame::close(start, bytes, sum::crc32c);
 }
 
 /// Reads the records of a file from `offset` on. The first one has the number `first`.
@@ -100,25 +94,22 @@ pub fn scan(bytes: &[u8], mut offset: usize, first: Lsn) -> Result<Scan, Corrupt
             expected,
         };
         let Some(frame) = Frame::read(&bytes[offset..], sum::crc32c) else {
-            let is_torn = frame::is_torn(bytes, offset, expected.0, sum::crc32c);
-            let valid_len = offset;
-            return is_torn
-                .then_some(Scan { records, valid_len })
-                .ok_or(corrupt);
+            if frame::is_torn(bytes, offset, expected.0, sum::crc32c) {
+                break;
+            }
+            return Err(corrupt);
         };
         // The checksum holds, so this is what was written: a torn write cannot explain a wrong
         // number or body.
         if frame.number != expected.0 {
             return Err(corrupt);
         }
-        records.push((expected, codec::decode(frame.body).map_err(|_| corrupt)?));
+        records.push((expected, codec::decode(frame.body()).map_err(|_| corrupt)?));
         offset += frame.len();
         expected = expected.next();
     }
-    Ok(Scan {
-        records,
-        valid_len: offset,
-    })
+    let valid_len = offset;
+    Ok(Scan { records, valid_len })
 }
 
 #[cfg(test)]

@@ -7,11 +7,9 @@
 use alloc::vec::Vec;
 use core::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::health::Relay;
-use crate::id::{LinkId, Lsn, NodeId, Peer, Ticket};
+use crate::id::{Peer, Ticket};
 use crate::node::{Command, Event};
 use crate::wire::Message;
 use crate::wire::codec::{self, DecodeError};
@@ -29,7 +27,7 @@ const JOIN: u8 = 8;
 const ADD_NODE: u8 = 9;
 const DISCOVERED: u8 = 10;
 
-/// An address with all that it holds.
+/// A socket address that keeps the flow and the scope of IPv6.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Address {
     V4([u8; 4], u16),
@@ -59,6 +57,11 @@ impl From<Address> for SocketAddr {
     }
 }
 
+/// Converts socket addresses to [`Address`]es, or back.
+fn convert<A: Copy, B: From<A>>(addresses: &[A]) -> Vec<B> {
+    addresses.iter().copied().map(B::from).collect()
+}
+
 /// Appends the bytes of an event.
 pub(super) fn encode(event: &Event, bytes: &mut Vec<u8>) {
     match event {
@@ -71,127 +74,97 @@ pub(super) fn encode(event: &Event, bytes: &mut Vec<u8>) {
             dialed,
             relay,
         } => {
-            let ends = (*peer, *process, Address::from(*address));
-            tagged(LINK_UP, &(*link, ends, *dialed, *relay), bytes);
+            let remote = (peer, process, Address::from(*address));
+            codec::encode(&(LINK_UP, link, remote, dialed, relay), bytes);
         }
-        Event::LinkDown { link } => tagged(LINK_DOWN, link, bytes),
+        Event::LinkDown { link } => codec::encode(&(LINK_DOWN, link), bytes),
         Event::DialFailed {
             address,
             is_refused,
-        } => tagged(DIAL_FAILED, &(Address::from(*address), *is_refused), bytes),
+        } => codec::encode(&(DIAL_FAILED, Address::from(*address), is_refused), bytes),
         Event::Received { link, message } => {
-            tagged(RECEIVED, link, bytes);
             // The code is known once the message is encoded.
-            let at = bytes.len();
-            bytes.push(0);
-            bytes[at] = message.encode(bytes);
+            codec::encode(&(RECEIVED, link, 0_u8), bytes);
+            let code = bytes.len() - 1;
+            bytes[code] = message.encode(bytes);
         }
-        Event::Persisted(lsn) => tagged(PERSISTED, lsn, bytes),
+        Event::Persisted(lsn) => codec::encode(&(PERSISTED, lsn), bytes),
         Event::DiskStalled => bytes.push(DISK_STALLED),
-        Event::Command {
-            ticket,
-            command: Command::Join { seeds },
-        } => {
-            let seeds: Vec<Address> = seeds.iter().copied().map(Address::from).collect();
-            tagged(JOIN, &(*ticket, seeds), bytes);
-        }
-        Event::Command {
-            ticket,
-            command: Command::Discovered { source, addresses },
-        } => {
-            let addresses: Vec<Address> = addresses.iter().copied().map(Address::from).collect();
-            tagged(DISCOVERED, &(*ticket, *source, addresses), bytes);
-        }
-        Event::Command {
-            ticket,
-            command: Command::AddNode { node, address },
-        } => tagged(ADD_NODE, &(*ticket, *node, Address::from(*address)), bytes),
-        Event::Command { ticket, command } => tagged(COMMAND, &(*ticket, command), bytes),
+        Event::Command { ticket, command } => encode_command(*ticket, command, bytes),
+    }
+}
+
+/// Commands that hold addresses have tags of their own.
+fn encode_command(ticket: Ticket, command: &Command, bytes: &mut Vec<u8>) {
+    if let Command::Join { seeds } = command {
+        codec::encode(&(JOIN, ticket, convert::<_, Address>(seeds)), bytes);
+    } else if let Command::AddNode { node, address } = command {
+        codec::encode(&(ADD_NODE, ticket, node, Address::from(*address)), bytes);
+    } else if let Command::Discovered { source, addresses } = command {
+        let addresses: Vec<Address> = convert(addresses);
+        codec::encode(&(DISCOVERED, ticket, source, addresses), bytes);
+    } else {
+        codec::encode(&(COMMAND, ticket, command), bytes);
     }
 }
 
 /// Reads exactly one event.
 pub(super) fn decode(bytes: &[u8]) -> Result<Event, DecodeError> {
-    let Some((tag, rest)) = bytes.split_first() else {
-        return Err(DecodeError::Malformed);
-    };
-    let event = match *tag {
-        TICK => alone(Event::Tick, rest)?,
+    let (tag, rest) = bytes.split_first().ok_or(DecodeError::Malformed)?;
+    match *tag {
+        TICK => codec::decode(rest).map(|()| Event::Tick),
         LINK_UP => {
-            let (link, (peer, process, address), dialed, relay) =
-                read::<(LinkId, (Peer, u64, Address), bool, Option<Relay>)>(rest)?;
-            Event::LinkUp {
+            let (link, remote, dialed, relay) = codec::decode(rest)?;
+            let (peer, process, address): (Peer, u64, Address) = remote;
+            Ok(Event::LinkUp {
                 link,
                 peer,
                 process,
                 address: address.into(),
                 dialed,
                 relay,
-            }
+            })
         }
-        LINK_DOWN => Event::LinkDown { link: read(rest)? },
+        LINK_DOWN => codec::decode(rest).map(|link| Event::LinkDown { link }),
         DIAL_FAILED => {
-            let (address, is_refused) = read::<(Address, bool)>(rest)?;
-            Event::DialFailed {
+            let (address, is_refused): (Address, _) = codec::decode(rest)?;
+            Ok(Event::DialFailed {
                 address: address.into(),
                 is_refused,
-            }
+            })
         }
-        RECEIVED => received(rest)?,
-        PERSISTED => Event::Persisted(read::<Lsn>(rest)?),
-        DISK_STALLED => alone(Event::DiskStalled, rest)?,
-        COMMAND => {
-            let (ticket, command) = read::<(Ticket, Command)>(rest)?;
-            Event::Command { ticket, command }
+        RECEIVED => {
+            let ((link, code), body) = codec::borrow_first(rest).ok_or(DecodeError::Malformed)?;
+            Message::decode(code, body).map(|message| Event::Received { link, message })
         }
-        JOIN => {
-            let (ticket, seeds) = read::<(Ticket, Vec<Address>)>(rest)?;
-            let seeds = seeds.into_iter().map(SocketAddr::from).collect();
-            let command = Command::Join { seeds };
-            Event::Command { ticket, command }
+        PERSISTED => codec::decode(rest).map(Event::Persisted),
+        DISK_STALLED => codec::decode(rest).map(|()| Event::DiskStalled),
+        tag => {
+            decode_command(tag, rest).map(|(ticket, command)| Event::Command { ticket, command })
         }
-        ADD_NODE => {
-            let (ticket, node, address) = read::<(Ticket, NodeId, Address)>(rest)?;
-            let address = address.into();
-            let command = Command::AddNode { node, address };
-            Event::Command { ticket, command }
-        }
-        DISCOVERED => {
-            let (ticket, source, addresses) = read::<(Ticket, u32, Vec<Address>)>(rest)?;
-            let addresses = addresses.into_iter().map(SocketAddr::from).collect();
-            let command = Command::Discovered { source, addresses };
-            Event::Command { ticket, command }
-        }
-        code => return Err(DecodeError::UnknownType { code }),
-    };
-    Ok(event)
-}
-
-fn tagged<T: Serialize>(tag: u8, value: &T, bytes: &mut Vec<u8>) {
-    bytes.push(tag);
-    codec::encode(value, bytes);
-}
-
-fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    codec::decode(bytes)
-}
-
-fn alone(event: Event, rest: &[u8]) -> Result<Event, DecodeError> {
-    match rest.len() {
-        0 => Ok(event),
-        len => Err(DecodeError::Trailing { len }),
     }
 }
 
-fn received(bytes: &[u8]) -> Result<Event, DecodeError> {
-    let (link, rest) = bytes
-        .split_first_chunk::<8>()
-        .ok_or(DecodeError::Malformed)?;
-    let (code, body) = rest.split_first().ok_or(DecodeError::Malformed)?;
-    Ok(Event::Received {
-        link: LinkId(u64::from_le_bytes(*link)),
-        message: Message::decode(*code, body)?,
-    })
+fn decode_command(tag: u8, bytes: &[u8]) -> Result<(Ticket, Command), DecodeError> {
+    match tag {
+        COMMAND => codec::decode(bytes),
+        JOIN => {
+            let (ticket, seeds): (_, Vec<Address>) = codec::decode(bytes)?;
+            let seeds = convert(&seeds);
+            Ok((ticket, Command::Join { seeds }))
+        }
+        ADD_NODE => {
+            let (ticket, node, address): (_, _, Address) = codec::decode(bytes)?;
+            let address = address.into();
+            Ok((ticket, Command::AddNode { node, address }))
+        }
+        DISCOVERED => {
+            let (ticket, source, addresses): (_, _, Vec<Address>) = codec::decode(bytes)?;
+            let addresses = convert(&addresses);
+            Ok((ticket, Command::Discovered { source, addresses }))
+        }
+        code => Err(DecodeError::UnknownType { code }),
+    }
 }
 
 #[cfg(test)]
@@ -200,9 +173,10 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+    use crate::health::Relay;
     use crate::id::{
-        ClientId, Epoch, Incarnation, LogIndex, MachineName, NodeId, RequestId, RoleName, Term,
-        Zone,
+        ClientId, Epoch, Incarnation, LinkId, LogIndex, Lsn, MachineName, NodeId, RequestId,
+        RoleName, Term, Zone,
     };
     use crate::level::LevelRange;
     use crate::membership::{self, State, Update};

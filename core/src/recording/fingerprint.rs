@@ -10,7 +10,6 @@
 use alloc::vec::Vec;
 use core::fmt;
 
-use serde::Serialize;
 use twox_hash::XxHash3_64;
 
 use super::event::Address;
@@ -78,7 +77,7 @@ fn encode(action: &Action, bytes: &mut Vec<u8>) {
             bytes[code] = message.encode(bytes);
         }
         Action::Dial { address, expected } => {
-            tagged(DIAL, &(Address::from(*address), *expected), bytes);
+            codec::encode(&(DIAL, Address::from(*address), expected), bytes);
         }
         Action::DialThrough {
             relay,
@@ -87,22 +86,17 @@ fn encode(action: &Action, bytes: &mut Vec<u8>) {
             address,
         } => {
             let ends = (Address::from(*relay_address), Address::from(*address));
-            tagged(DIAL_THROUGH, &(*relay, ends, *node), bytes);
+            codec::encode(&(DIAL_THROUGH, relay, ends, node), bytes);
         }
-        Action::Hangup { link } => tagged(HANGUP, link, bytes),
-        Action::Admit { link } => tagged(ADMIT, link, bytes),
-        Action::Persist { lsn, record } => tagged(PERSIST, &(*lsn, record), bytes),
-        Action::Reply { ticket, answer } => tagged(REPLY, &(*ticket, answer), bytes),
-        Action::Machines(work) => tagged(MACHINES, work, bytes),
+        Action::Hangup { link } => codec::encode(&(HANGUP, link), bytes),
+        Action::Admit { link } => codec::encode(&(ADMIT, link), bytes),
+        Action::Persist { lsn, record } => codec::encode(&(PERSIST, lsn, record), bytes),
+        Action::Reply { ticket, answer } => codec::encode(&(REPLY, ticket, answer), bytes),
+        Action::Machines(work) => codec::encode(&(MACHINES, work), bytes),
         Action::PublishRoutes(_) => bytes.push(ROUTES),
-        Action::Notify(notice) => tagged(NOTICE, &notice.name(), bytes),
-        Action::Halt(incompatible) => tagged(HALT, incompatible, bytes),
+        Action::Notify(notice) => codec::encode(&(NOTICE, notice.name()), bytes),
+        Action::Halt(incompatible) => codec::encode(&(HALT, incompatible), bytes),
     }
-}
-
-fn tagged<T: Serialize>(tag: u8, value: &T, bytes: &mut Vec<u8>) {
-    bytes.push(tag);
-    codec::encode(value, bytes);
 }
 
 #[cfg(test)]

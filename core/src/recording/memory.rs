@@ -1,18 +1,18 @@
-//! A recording in memory, for tests and the simulator. Deliberately absent: any bound.
+//! A recording in memory, for tests. Deliberately absent: any bound.
 
 use alloc::vec::Vec;
 
-use super::writer::{End, TooLong, Writer, encode_end, encode_start};
-use super::{Fingerprint, Start};
+use super::writer::{End, Writer, encode_end, encode_start};
+use super::{Fingerprint, Start, TooLong};
 use crate::node::{Action, Event, Node};
 use crate::time::Time;
 
 /// A recording of one boot of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recording {
-    /// Where it began.
+    /// What the node started from.
     pub start: Start,
-    /// What happened to it.
+    /// The events that it was stepped with.
     pub events: Vec<(Time, Event)>,
 }
 
@@ -20,15 +20,11 @@ impl Recording {
     /// Replays it, and returns the fingerprint of all actions.
     #[must_use]
     pub fn replay(&self) -> Fingerprint {
-        let mut node = self.start.node();
-        let (mut fingerprint, mut scratch) = (Fingerprint::default(), Vec::new());
-        let mut actions = Vec::new();
+        let mut recorder = Recorder::new(self.start.clone());
         for (now, event) in &self.events {
-            node.step(*now, event.clone(), &mut actions);
-            fingerprint.fold(&actions, &mut scratch);
-            actions.clear();
+            recorder.step(*now, event.clone(), &mut Vec::new());
         }
-        fingerprint
+        recorder.fingerprint
     }
 
     /// Encodes it as a [`Writer`] beside a running node would; replays it for the fingerprints.
@@ -64,14 +60,10 @@ impl Recorder {
     /// Starts a node and its recording.
     #[must_use]
     pub fn new(start: Start) -> Recorder {
-        let node = start.node();
-        let recording = Recording {
-            start,
-            events: Vec::new(),
-        };
+        let events = Vec::new();
         Recorder {
-            node,
-            recording,
+            node: start.node(),
+            recording: Recording { start, events },
             fingerprint: Fingerprint::default(),
             scratch: Vec::new(),
         }

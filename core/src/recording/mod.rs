@@ -5,7 +5,7 @@
 //! actions. If something is not deterministic, the fingerprint tells from which step on. There are
 //! two kinds of recordings:
 //!
-//! * in memory, for tests and the simulator: [`Recorder`] and [`Recording`];
+//! * in memory, for tests: [`Recorder`] and [`Recording`];
 //! * as bytes, for production: [`encode_start`], [`Writer`] and [`encode_end`] write a recording,
 //!   [`Replay`] and [`replay_recording`] replay it. `docs/recording.md` has the format.
 //!
@@ -25,14 +25,13 @@ mod event;
 mod fingerprint;
 mod memory;
 mod replay;
-mod steps;
 mod writer;
 
-pub use crate::durable::frame::FRAME_BYTES_MAX;
+pub use crate::durable::frame::{FRAME_BYTES_MAX, TooLong};
 pub use fingerprint::Fingerprint;
 pub use memory::{Recorder, Recording};
 pub use replay::{Replay, ReplayError, Replayed, Step, Tail, replay_recording};
-pub use writer::{End, FORMAT, TooLong, Writer, encode_end, encode_start};
+pub use writer::{End, FORMAT, Writer, encode_end, encode_start};
 
 use crate::durable::Durable;
 use crate::id::Lsn;
@@ -51,7 +50,7 @@ pub struct Start {
     pub last: Lsn,
     /// Its randomness.
     pub seed: Seed,
-    /// When.
+    /// The time of the start.
     pub now: Time,
 }
 
@@ -59,13 +58,7 @@ impl Start {
     /// The node that starts here.
     #[must_use]
     pub fn node(&self) -> Node {
-        let Start {
-            config,
-            durable,
-            last,
-            seed,
-            now,
-        } = self;
-        Node::recover(config.clone(), durable.clone(), *last, seed, *now)
+        let (config, durable) = (self.config.clone(), self.durable.clone());
+        Node::recover(config, durable, self.last, &self.seed, self.now)
     }
 }

@@ -4,11 +4,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::steps::{Steps, Written};
-use super::writer::{DURABLE, END, End, FORMAT, Head, MADE_BY, MAGIC, START, VERSION};
-use super::{Fingerprint, Start};
+use serde::de::DeserializeOwned;
+
+use super::writer::{DURABLE, END, Head, MADE_BY, MAGIC, START, STEPS, UNANSWERED, VERSION};
+use super::{End, FORMAT, Fingerprint, Start, event};
+use crate::durable::Durable;
 use crate::durable::frame::{self, Frame};
-use crate::durable::{Durable, Record};
 use crate::node::{Action, ConfigError, Event, Node};
 use crate::sum;
 use crate::time::Time;
@@ -17,12 +18,9 @@ use crate::wire::codec;
 /// A replay. Clones are independent: keep one to come back to its moment.
 #[derive(Clone, Debug)]
 pub struct Replay<'a> {
-    bytes: &'a [u8],
-    /// Where the next frame stands.
-    offset: usize,
-    /// What is left of the frame before it.
-    frame: Option<Steps<'a>>,
-    made_by: String,
+    reader: Reader<'a>,
+    /// What is left of the frame that was read last.
+    frame: Steps<'a>,
     unix_ns: Option<u64>,
     start: Start,
     node: Node,
@@ -40,11 +38,11 @@ pub struct Replay<'a> {
 pub struct Step<'a> {
     /// Its number, from 1.
     pub number: u64,
-    /// When.
+    /// The time that the node was stepped with.
     pub now: Time,
     /// What happened to the node.
     pub event: &'a Event,
-    /// What it wanted done.
+    /// The actions that the node emitted.
     pub actions: &'a [Action],
     /// The node after it.
     pub node: &'a Node,
@@ -53,9 +51,9 @@ pub struct Step<'a> {
 /// How a recording ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Tail {
-    /// With a reason.
+    /// The recorder wrote an end, for this reason.
     Ended(End),
-    /// Without: the process died, or is still running, or the file was cut.
+    /// There is no end: the process died, or is still running, or the file was cut.
     Cut {
         /// Bytes of a torn write that were ignored.
         torn: usize,
@@ -67,9 +65,9 @@ pub enum Tail {
 pub struct Replayed {
     /// The version of the crate that made the recording.
     pub made_by: String,
-    /// Steps.
+    /// How many steps were replayed.
     pub steps: u64,
-    /// Of all actions.
+    /// The fingerprint of all actions.
     pub fingerprint: Fingerprint,
     /// How it ends.
     pub tail: Tail,
@@ -82,40 +80,40 @@ pub enum ReplayError {
     NotARecording,
     /// It has a format of another version.
     OtherFormat {
-        /// Which.
+        /// The format of the recording.
         format: u32,
     },
     /// It is cut or damaged in its start, without which nothing can be replayed.
     NoStart {
-        /// Where, in bytes.
+        /// The position in the recording, in bytes.
         offset: usize,
     },
     /// Its start is intact and not understood.
     UnknownStart {
-        /// Where, in bytes.
+        /// The position in the recording, in bytes.
         offset: usize,
         /// The version that made it.
         made_by: String,
     },
     /// The configuration in it is refused.
     Config {
-        /// Why.
+        /// What is wrong with it.
         error: ConfigError,
         /// The version that made it.
         made_by: String,
     },
     /// It is damaged where a torn write cannot explain it: steps after the damage are intact.
     Damaged {
-        /// Where, in bytes.
+        /// The position in the recording, in bytes.
         offset: usize,
         /// The step that should stand there.
         expected: u64,
     },
     /// A step is intact and not understood.
     UnknownStep {
-        /// Where, in bytes.
+        /// The position in the recording, in bytes.
         offset: usize,
-        /// Which step.
+        /// The number of the step.
         number: u64,
         /// The version that made it.
         made_by: String,
@@ -124,7 +122,7 @@ pub enum ReplayError {
     Diverged {
         /// The step.
         at: u64,
-        /// Its moment.
+        /// The time of the step.
         now: Time,
         /// Where it stands, in bytes.
         offset: usize,
@@ -201,7 +199,7 @@ pub fn replay_recording(
     }
     Ok(Replayed {
         tail: replay.tail.unwrap_or(Tail::Cut { torn: 0 }),
-        made_by: replay.made_by,
+        made_by: replay.reader.made_by,
         steps: replay.steps,
         fingerprint: replay.fingerprint,
     })
@@ -213,29 +211,20 @@ impl<'a> Replay<'a> {
     /// # Errors
     /// [`ReplayError`].
     pub fn open(bytes: &'a [u8]) -> Result<Replay<'a>, ReplayError> {
-        let (format, _) = bytes
-            .strip_prefix(&MAGIC)
-            .and_then(|rest| rest.split_first_chunk::<4>())
-            .ok_or(ReplayError::NotARecording)?;
-        let format = u32::from_le_bytes(*format);
+        let head = bytes.strip_prefix(&MAGIC).and_then(codec::borrow_first);
+        let (format, _) = head.ok_or(ReplayError::NotARecording)?;
         if format != FORMAT {
             return Err(ReplayError::OtherFormat { format });
         }
-        let mut opening = Opening {
+        let mut reader = Reader {
             bytes,
             offset: MAGIC.len() + 4,
             made_by: String::from("unknown"),
         };
-        opening.made_by = opening.next::<String>(MADE_BY)?;
-        let (start, unix_ns) = opening.start()?;
-        let Opening {
-            offset, made_by, ..
-        } = opening;
+        let (start, unix_ns) = reader.start()?;
         Ok(Replay {
-            bytes,
-            offset,
-            frame: None,
-            made_by,
+            reader,
+            frame: Steps::default(),
             unix_ns,
             node: start.node(),
             start,
@@ -255,16 +244,12 @@ impl<'a> Replay<'a> {
     /// [`ReplayError`]; the same again when called again. After `Diverged`, [`last`](Self::last) is
     /// the step that did.
     pub fn step(&mut self) -> Result<Option<Step<'_>>, ReplayError> {
-        if let Some(error) = &self.failed {
-            return Err(error.clone());
+        if self.failed.is_none() && self.tail.is_none() {
+            self.failed = self.advance().err();
         }
-        match self.advance() {
-            Ok(true) => Ok(self.last()),
-            Ok(false) => Ok(None),
-            Err(error) => {
-                self.failed = Some(error.clone());
-                Err(error)
-            }
+        match &self.failed {
+            Some(error) => Err(error.clone()),
+            None => Ok(self.last().filter(|_| self.tail.is_none())),
         }
     }
 
@@ -296,7 +281,7 @@ impl<'a> Replay<'a> {
     /// The version of the crate that made the recording.
     #[must_use]
     pub fn made_by(&self) -> &str {
-        &self.made_by
+        &self.reader.made_by
     }
 
     /// The node as it stands.
@@ -305,7 +290,7 @@ impl<'a> Replay<'a> {
         &self.node
     }
 
-    /// Of all actions so far.
+    /// The fingerprint of all actions so far.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
@@ -317,123 +302,65 @@ impl<'a> Replay<'a> {
         self.tail
     }
 
-    fn advance(&mut self) -> Result<bool, ReplayError> {
-        if self.tail.is_some() {
-            return Ok(false);
-        }
-        if self.frame.is_none() && !self.next_frame()? {
-            return Ok(false);
-        }
-        let Some(mut frame) = self.frame.take() else {
-            return Ok(false);
-        };
-        let offset = self.offset - frame.len();
-        let written = frame.next().ok_or_else(|| ReplayError::UnknownStep {
-            offset,
-            number: self.steps.saturating_add(1),
-            made_by: self.made_by.clone(),
-        })?;
-        // What a check of sixteen bits has missed comes out at the end of its frame.
-        let whole = match written.check {
-            Some(_) => frame.is_answered().then_some(frame.fingerprint),
-            None if self.fingerprint.word() != frame.fingerprint => Some(frame.fingerprint),
-            None => None,
-        };
-        if frame.len() > 0 {
-            self.frame = Some(frame);
-        }
-        self.live(offset, written, whole)
-    }
-
-    /// Opens the next frame of steps; false at the end of the recording.
-    fn next_frame(&mut self) -> Result<bool, ReplayError> {
-        let (rest, expected) = (self.rest(), self.steps.saturating_add(1));
-        let damaged = ReplayError::Damaged {
-            offset: self.offset,
-            expected,
-        };
-        let Some(frame) = Frame::read(rest, sum::xxh3) else {
-            if frame::has_intact_after(rest, expected, sum::xxh3) {
-                return Err(damaged);
+    /// Replays the next step, or sets `tail`.
+    fn advance(&mut self) -> Result<(), ReplayError> {
+        let number = self.steps.saturating_add(1);
+        if self.frame.rest.is_empty() {
+            match self.reader.next(number)? {
+                Next::Steps(steps) => self.frame = steps,
+                Next::Tail(tail) => {
+                    self.tail = Some(tail);
+                    return Ok(());
+                }
             }
-            self.tail = Some(Tail::Cut { torn: rest.len() });
-            return Ok(false);
-        };
-        if frame.number != expected {
-            return Err(damaged);
         }
-        if let Some((&END, why)) = frame.body.split_first()
-            && let Ok(end) = codec::decode(why)
-        {
-            // Nothing is ever written behind an end.
-            if rest.len() > frame.len() {
-                return Err(damaged);
-            }
-            self.offset += frame.len();
-            self.tail = Some(Tail::Ended(end));
-            return Ok(false);
-        }
-        let Some(steps) = Steps::open(frame.body) else {
-            return Err(ReplayError::UnknownStep {
-                offset: self.offset,
-                number: expected,
-                made_by: self.made_by.clone(),
-            });
-        };
-        self.offset += frame.len();
-        self.frame = Some(steps);
-        Ok(true)
-    }
+        let offset = self.reader.offset - self.frame.rest.len();
+        let unknown = || self.reader.unknown_step(offset, number);
+        let (now, check, event) = self.frame.next().ok_or_else(unknown)?;
 
-    /// Steps the node; `whole` is the fingerprint it must have then.
-    fn live(
-        &mut self,
-        offset: usize,
-        written: Written,
-        whole: Option<u64>,
-    ) -> Result<bool, ReplayError> {
-        let Written { now, event, check } = written;
-        self.steps += 1;
+        let before = self.fingerprint;
+        self.steps = number;
         self.actions.clear();
         self.last = Some((now, event.clone()));
         self.node.step(now, event, &mut self.actions);
         self.fingerprint.fold(&self.actions, &mut self.scratch);
-        let is_alike = check.is_none_or(|check| check == self.fingerprint.check())
-            && whole.is_none_or(|whole| whole == self.fingerprint.word());
-        if is_alike {
-            return Ok(true);
+        if self.frame.agrees(check, before, self.fingerprint) {
+            return Ok(());
         }
         Err(ReplayError::Diverged {
-            at: self.steps,
+            at: number,
             now,
             offset,
-            made_by: self.made_by.clone(),
+            made_by: self.reader.made_by.clone(),
         })
-    }
-
-    fn rest(&self) -> &'a [u8] {
-        self.bytes.get(self.offset..).unwrap_or_default()
     }
 }
 
-/// The start of a recording being read.
-struct Opening<'a> {
+/// Reads the frames of a recording in order.
+#[derive(Clone, Debug)]
+struct Reader<'a> {
     bytes: &'a [u8],
+    /// Where the next frame begins.
     offset: usize,
     made_by: String,
 }
 
-impl Opening<'_> {
+/// What follows the start, or a frame of steps.
+enum Next<'a> {
+    Steps(Steps<'a>),
+    Tail(Tail),
+}
+
+impl<'a> Reader<'a> {
+    /// Reads the frames before the first step. Returns the start, and its `unix_ns`.
     fn start(&mut self) -> Result<(Start, Option<u64>), ReplayError> {
-        let head: Head = self.next(START)?;
+        self.made_by = self.start_frame(MADE_BY)?;
+        let head: Head = self.start_frame(START)?;
         let mut durable = Durable::default();
         for _ in 0..head.durable {
-            durable.apply(self.next::<Record>(DURABLE)?);
+            durable.apply(self.start_frame(DURABLE)?);
         }
-        durable.state().map_err(|_| ReplayError::UnknownStart {
-            offset: self.offset,
-            made_by: self.made_by.clone(),
-        })?;
+        durable.state().map_err(|_| self.unknown_start())?;
         let mut config = head.config;
         config.address = head.address.into();
         let config = config.validate().map_err(|error| ReplayError::Config {
@@ -450,22 +377,97 @@ impl Opening<'_> {
         Ok((start, head.unix_ns))
     }
 
-    /// The next frame, which must be of the given kind.
-    fn next<T: serde::de::DeserializeOwned>(&mut self, kind: u8) -> Result<T, ReplayError> {
-        let offset = self.offset;
-        let rest = self.bytes.get(offset..).unwrap_or_default();
+    /// Decodes the next frame, which must belong to the start and be of the given kind.
+    fn start_frame<T: DeserializeOwned>(&mut self, kind: u8) -> Result<T, ReplayError> {
+        let (offset, rest) = (self.offset, &self.bytes[self.offset..]);
         let frame = Frame::read(rest, sum::xxh3).ok_or(ReplayError::NoStart { offset })?;
-        let unknown = || ReplayError::UnknownStart {
-            offset,
-            made_by: self.made_by.clone(),
-        };
-        let value = match frame.body.split_first() {
-            Some((found, body)) if *found == kind && frame.number == 0 => {
-                codec::decode(body).map_err(|_| unknown())?
+        if frame.number == 0
+            && let Some(body) = frame.body().strip_prefix(&[kind])
+            && let Ok(value) = codec::decode(body)
+        {
+            self.offset += frame.len();
+            return Ok(value);
+        }
+        Err(self.unknown_start())
+    }
+
+    /// Reads the next frame, which must have the number of the `expected` step.
+    fn next(&mut self, expected: u64) -> Result<Next<'a>, ReplayError> {
+        let (offset, rest) = (self.offset, &self.bytes[self.offset..]);
+        let damaged = ReplayError::Damaged { offset, expected };
+        let frame = match Frame::read(rest, sum::xxh3) {
+            Some(frame) if frame.number == expected => frame,
+            None if !frame::has_intact_after(rest, expected, sum::xxh3) => {
+                return Ok(Next::Tail(Tail::Cut { torn: rest.len() }));
             }
-            Some(_) | None => return Err(unknown()),
+            Some(_) | None => return Err(damaged),
         };
         self.offset += frame.len();
-        Ok(value)
+        if let Some((&END, why)) = frame.body().split_first()
+            && let Ok(end) = codec::decode(why)
+        {
+            // Nothing is ever written behind an end.
+            let is_last = rest.len() == frame.len();
+            return is_last
+                .then_some(Next::Tail(Tail::Ended(end)))
+                .ok_or(damaged);
+        }
+        let steps = Steps::open(frame.body()).map(Next::Steps);
+        steps.ok_or_else(|| self.unknown_step(offset, expected))
+    }
+
+    fn unknown_start(&self) -> ReplayError {
+        let (offset, made_by) = (self.offset, self.made_by.clone());
+        ReplayError::UnknownStart { offset, made_by }
+    }
+
+    fn unknown_step(&self, offset: usize, number: u64) -> ReplayError {
+        ReplayError::UnknownStep {
+            offset,
+            number,
+            made_by: self.made_by.clone(),
+        }
+    }
+}
+
+/// The steps of a frame that have not been replayed yet.
+#[derive(Clone, Debug, Default)]
+struct Steps<'a> {
+    /// The fingerprint after the last step of the frame that the node returned from.
+    fingerprint: u64,
+    /// The node did not return from the last step.
+    is_unanswered: bool,
+    rest: &'a [u8],
+}
+
+impl<'a> Steps<'a> {
+    /// The steps in the body of a frame, if it holds any.
+    fn open(body: &'a [u8]) -> Option<Steps<'a>> {
+        let ((kind, fingerprint), rest) = codec::borrow_first::<(u8, u64)>(body)?;
+        (matches!(kind, STEPS | UNANSWERED) && !rest.is_empty()).then_some(Steps {
+            fingerprint,
+            is_unanswered: kind == UNANSWERED,
+            rest,
+        })
+    }
+
+    /// Takes the time, the check and the event of the next step; `None` if they do not decode.
+    fn next(&mut self) -> Option<(Time, u16, Event)> {
+        let ((now, check, len), rest) = codec::borrow_first::<(Time, u16, u32)>(self.rest)?;
+        let (event, rest) = rest.split_at_checked(usize::try_from(len).ok()?)?;
+        self.rest = rest;
+        Some((now, check, event::decode(event).ok()?))
+    }
+
+    /// Whether the fingerprints before and after the step just taken agree with the recording. The
+    /// last step of a frame compares all 64 bits, and finds what the checks of 16 bits have missed.
+    fn agrees(&self, check: u16, before: Fingerprint, after: Fingerprint) -> bool {
+        if !self.rest.is_empty() {
+            check == after.check()
+        } else if self.is_unanswered {
+            self.fingerprint == before.word() || self.fingerprint == after.word()
+        } else {
+            check == after.check() && self.fingerprint == after.word()
+        }
     }
 }

@@ -13,17 +13,14 @@
 //! the lowest sixteen bits of the fingerprint of all actions so far. A step whose second half never
 //! came is the last of its frame, which is of the kind `UNANSWERED`: the node did not survive it.
 
-use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
-use core::net::SocketAddr;
+use core::{fmt, iter, mem};
 
 use serde::{Deserialize, Serialize};
 
 use super::event::{self, Address};
 use super::{Fingerprint, Start};
-use crate::durable::frame;
-pub use crate::durable::frame::TooLong;
+use crate::durable::frame::{self, TooLong};
 use crate::durable::{Durable, Record};
 use crate::id::Lsn;
 use crate::node::{Action, Config, Event};
@@ -31,7 +28,6 @@ use crate::raft::{self, Entry};
 use crate::seed::Seed;
 use crate::sum;
 use crate::time::Time;
-use crate::wire::codec;
 
 /// The format this version writes and reads.
 pub const FORMAT: u32 = 6;
@@ -53,9 +49,9 @@ const DURABLE_BYTES: usize = 1 << 20;
 /// A frame of steps that has this many bytes takes no more of them.
 const STEPS_BYTES: usize = 1 << 16;
 /// What stands before the steps of a frame: the kind and the fingerprint.
-pub(super) const STEPS_HEAD: usize = 1 + 8;
+const STEPS_HEAD: usize = 1 + 8;
 /// What stands before an event: moment u64, check u16, length u32.
-pub(super) const STEP_HEAD: usize = 8 + 2 + 4;
+const STEP_HEAD: usize = 8 + 2 + 4;
 /// Where in that the check stands.
 const CHECK_AT: usize = 8;
 
@@ -86,15 +82,6 @@ impl fmt::Display for End {
     }
 }
 
-impl fmt::Display for TooLong {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let max = frame::FRAME_BYTES_MAX;
-        write!(f, "{} bytes are more than a frame's {max}", self.len)
-    }
-}
-
-impl core::error::Error for TooLong {}
-
 /// The start of a node as encoded in its frame.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Head {
@@ -111,8 +98,8 @@ pub(super) struct Head {
 }
 
 /// Appends the beginning of a recording. `unix_ns` is what the wall clock showed when the node's
-/// own clock showed zero, in nanoseconds since 1970: nothing the node ever sees, but what tells how
-/// the recordings of several nodes lie beside each other.
+/// own clock showed zero, in nanoseconds since 1970: the node never sees it, but it aligns the
+/// recordings of several nodes.
 ///
 /// # Errors
 /// [`TooLong`] when an entry of the log does not fit into a frame; `bytes` is then of no use.
@@ -123,13 +110,11 @@ pub fn encode_start(
 ) -> Result<(), TooLong> {
     bytes.extend_from_slice(&MAGIC);
     bytes.extend_from_slice(&FORMAT.to_le_bytes());
-    put(0, MADE_BY, &String::from(VERSION), bytes)?;
+    put(0, MADE_BY, &VERSION, bytes)?;
     let durable = records_of(&start.durable);
-    let config: &Config = &start.config;
-    let address: SocketAddr = config.address;
     let head = Head {
-        config: config.clone(),
-        address: address.into(),
+        config: Config::clone(&start.config),
+        address: start.config.address.into(),
         last: start.last,
         seed: start.seed.clone(),
         now: start.now,
@@ -137,10 +122,7 @@ pub fn encode_start(
         durable: durable.len() as u64,
     };
     put(0, START, &head, bytes)?;
-    for record in &durable {
-        put(0, DURABLE, record, bytes)?;
-    }
-    Ok(())
+    durable.iter().try_for_each(|it| put(0, DURABLE, it, bytes))
 }
 
 /// Appends the end of a recording; `number` is that of the step that does not follow.
@@ -150,75 +132,51 @@ pub fn encode_end(number: u64, end: End, bytes: &mut Vec<u8>) {
 }
 
 fn put<T: Serialize>(number: u64, kind: u8, value: &T, bytes: &mut Vec<u8>) -> Result<(), TooLong> {
-    let start = frame::open(number, bytes);
-    bytes.push(kind);
-    codec::encode(value, bytes);
-    frame::check(start, bytes)?;
-    frame::close(start, bytes, sum::xxh3);
-    Ok(())
+    frame::append(number, &(kind, value), sum::xxh3, bytes)
 }
 
-/// Records that amount to `durable`.
+/// Records from which a node recovers `durable`.
 fn records_of(durable: &Durable) -> Vec<Record> {
-    let (term, vote) = (durable.raft.term, durable.raft.vote);
-    let mut records = Vec::from([
-        Record::Boot { boot: durable.boot },
-        Record::Raft(raft::Record::HardState { term, vote }),
-    ]);
-    let voters = durable.raft.initial_voters.clone();
+    let (boot, state) = (durable.boot, &durable.raft);
+    let (term, vote) = (state.term, state.vote);
+    let mut records = Vec::from([raft::Record::HardState { term, vote }]);
+    let voters = state.initial_voters.clone();
     if !voters.is_empty() {
-        records.push(Record::Raft(raft::Record::Bootstrapped { voters }));
+        records.push(raft::Record::Bootstrapped { voters });
     }
-    let is_new = durable.raft.is_new;
-    let lost = durable.raft.rebuild.map(|id| match is_new {
+    records.extend(state.rebuild.map(|id| match state.is_new {
         true => raft::Record::NewLog { id },
         false => raft::Record::Rebuild { token: id },
-    });
-    records.extend(lost.map(Record::Raft));
-    if let Some(snapshot) = &durable.raft.snapshot {
-        let parts = snapshot.parts(DURABLE_BYTES);
-        records.extend(parts.map(|part| Record::Raft(raft::Record::Snapshot(part))));
+    }));
+    if let Some(snapshot) = &state.snapshot {
+        records.extend(snapshot.parts(DURABLE_BYTES).map(raft::Record::Snapshot));
     }
-    let (mut entries, mut bytes) = (Vec::<Entry>::new(), 0);
-    for entry in &durable.raft.log {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    for (nth, entry) in state.log.iter().enumerate() {
         bytes += entry.data.len() + size_of::<Entry>();
         entries.push(entry.clone());
-        if bytes >= DURABLE_BYTES {
-            let entries = core::mem::take(&mut entries);
-            records.push(Record::Raft(raft::Record::Append { entries }));
+        if bytes >= DURABLE_BYTES || nth + 1 == state.log.len() {
+            let entries = mem::take(&mut entries);
+            records.push(raft::Record::Append { entries });
             bytes = 0;
         }
     }
-    if !entries.is_empty() {
-        records.push(Record::Raft(raft::Record::Append { entries }));
-    }
-    records
+    let records = records.into_iter().map(Record::Raft);
+    iter::once(Record::Boot { boot }).chain(records).collect()
 }
 
 /// Writes the steps of a node, one after the other, into a buffer that is taken from time to time.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Writer {
     bytes: Vec<u8>,
     /// Where the frame begins that takes the next step.
     frame: Option<usize>,
     /// Where the step begins that the node is taking.
     step: Option<usize>,
-    next: u64,
+    /// How many steps were written.
+    steps: u64,
     fingerprint: Fingerprint,
     scratch: Vec<u8>,
-}
-
-impl Default for Writer {
-    fn default() -> Writer {
-        Writer {
-            bytes: Vec::new(),
-            frame: None,
-            step: None,
-            next: 1,
-            fingerprint: Fingerprint::default(),
-            scratch: Vec::new(),
-        }
-    }
 }
 
 impl Writer {
@@ -228,7 +186,7 @@ impl Writer {
         Writer::default()
     }
 
-    /// Writes down what the node is about to be stepped with.
+    /// Records an event before the node is stepped with it.
     ///
     /// # Errors
     /// [`TooLong`] when the event does not fit into a frame. Nothing is written then, and the
@@ -246,7 +204,7 @@ impl Writer {
             self.close_frame(STEPS);
         }
         if self.frame.is_none() {
-            self.frame = Some(frame::open(self.next, &mut self.bytes));
+            self.frame = Some(frame::open(self.next(), &mut self.bytes));
             self.bytes.extend_from_slice(&[0; STEPS_HEAD]);
         }
         self.step = Some(self.bytes.len());
@@ -255,11 +213,11 @@ impl Writer {
         let event_len = u32::try_from(self.scratch.len()).unwrap_or(u32::MAX);
         self.bytes.extend_from_slice(&event_len.to_le_bytes());
         self.bytes.extend_from_slice(&self.scratch);
-        self.next += 1;
+        self.steps += 1;
         Ok(())
     }
 
-    /// Writes down what the node made of it.
+    /// Records the check of the actions that the event caused.
     pub fn after(&mut self, actions: &[Action]) {
         let Some(step) = self.step.take() else {
             return;
@@ -275,7 +233,7 @@ impl Writer {
         self.give_up_step();
         self.close_frame(STEPS);
         let room = self.bytes.len();
-        core::mem::replace(&mut self.bytes, Vec::with_capacity(room))
+        mem::replace(&mut self.bytes, Vec::with_capacity(room))
     }
 
     /// Whether there is nothing to take.
@@ -284,16 +242,10 @@ impl Writer {
         self.bytes.is_empty()
     }
 
-    /// Bytes to take.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.bytes.len()
-    }
-
     /// The number of the next step; the first is 1.
     #[must_use]
     pub fn next(&self) -> u64 {
-        self.next
+        self.steps + 1
     }
 
     fn give_up_step(&mut self) {
