@@ -98,9 +98,9 @@ struct PeerState {
 enum LastGoodbye {
     #[default]
     No,
-    /// The last goodbye is to say so.
+    /// The next goodbye tells the peer that it stops.
     Due,
-    /// It has said so: nothing is taken any more.
+    /// The peer was told, and the session ignores further frames.
     Said,
 }
 
@@ -146,7 +146,7 @@ pub(super) struct Attachment {
     carrier: u64,
 }
 
-/// What [`Session::tick`] asks for when acknowledgements stay out.
+/// What [`Session::tick`] asks for when no acknowledgement arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Stall {
     /// Transmit over the link that carries the session, to ask for an acknowledgement. Connect if
@@ -328,12 +328,10 @@ impl Session {
             Outgoing::Reply { id, body } => (Kind::Reply, Some(id), None, body),
             Outgoing::Service { body } => (Kind::Service, None, None, body),
         };
-        let max = if kind == Kind::Reply {
-            self.config.message_bytes_max
-        } else if kind == Kind::Service {
-            SERVICE_BYTES_MAX
-        } else {
-            self.plain_bytes_max()
+        let max = match outgoing {
+            Outgoing::Message { .. } | Outgoing::Request { .. } => self.plain_bytes_max(),
+            Outgoing::Reply { .. } => self.config.message_bytes_max,
+            Outgoing::Service { .. } => SERVICE_BYTES_MAX,
         };
         if body.len() > max {
             let len = body.len();
@@ -415,9 +413,7 @@ impl Session {
         frame: &Frame<'_>,
         sink: &mut impl FnMut(Output<'_>),
     ) -> Result<(), LinkFault> {
-        let Header {
-            kind, code, number, ..
-        } = frame.header;
+        let Header { kind, number, .. } = frame.header;
         let priority = frame.header.class;
         let received = &mut self.received[priority.index()];
         let unanswered = &mut self.unanswered[priority.index()];
@@ -441,12 +437,9 @@ impl Session {
             body = rest;
             Ok(u64::from_le_bytes(*word))
         };
-        let id = if kind == Kind::Message || kind == Kind::Service {
-            0
-        } else {
-            next_word()?
-        };
-        let deadline = if code == WITH_DEADLINE {
+        let has_id = kind != Kind::Message && kind != Kind::Service;
+        let id = if has_id { next_word()? } else { 0 };
+        let deadline = if frame.header.code == WITH_DEADLINE {
             let (their_clock, our_clock) = self.peer.clocks;
             Some(our_clock + Time(next_word()?).since(their_clock))
         } else {
@@ -550,14 +543,12 @@ impl Session {
         if !queue.has_room(HEADER_LEN + 8, self.config.queue_bytes_max) {
             return Err(SubmitError::Full);
         }
-        let streams_max = self.config.streams_max;
-        let free = (1..=streams_max).find(|id| !self.send_streams.contains_key(id));
-        let id = free.ok_or(SubmitError::TooManyStreams {
-            max: usize::from(streams_max),
-        })?;
+        let max = self.config.streams_max;
+        let free = (1..=max).find(|id| !self.send_streams.contains_key(id));
+        let id = free.ok_or(SubmitError::TooManyStreams { max: max.into() })?;
         let window = SendWindow::new(self.config.first_stream_window(total));
         self.send_streams.insert(id, Stream::new(priority, window));
-        self.push_data(now, (id, priority), OPEN, &total.to_le_bytes());
+        self.push_data(now, id, priority, OPEN, &total.to_le_bytes());
         Ok(id)
     }
 
@@ -577,10 +568,9 @@ impl Session {
         let room = self.send_queues[class.index()].room(self.config.queue_bytes_max);
         let (mut left, mut taken) = (available.min(room), 0);
         while taken < bytes.len() && left > HEADER_LEN {
-            let len = (bytes.len() - taken)
-                .min(BODY_BYTES_MAX)
-                .min(left - HEADER_LEN);
-            self.push_data(now, (id, class), 0, &bytes[taken..taken + len]);
+            let len_max = BODY_BYTES_MAX.min(left - HEADER_LEN);
+            let len = len_max.min(bytes.len() - taken);
+            self.push_data(now, id, class, 0, &bytes[taken..taken + len]);
             left -= HEADER_LEN + len;
             taken += len;
         }
@@ -610,18 +600,17 @@ impl Session {
         stream.is_ended = true;
         let class = stream.class;
         let flag = if is_complete { END } else { ABORT };
-        let number = self.push_data(now, (id, class), flag, &[]);
+        let number = self.push_data(now, id, class, flag, &[]);
         Ok((class, number))
     }
 
-    fn push_data(&mut self, now: Time, (id, class): (u16, Priority), flag: u8, body: &[u8]) -> u64 {
+    fn push_data(&mut self, now: Time, id: u16, class: Priority, flag: u8, body: &[u8]) -> u64 {
         let cost = HEADER_LEN + body.len();
         if let Some(stream) = self.send_streams.get_mut(&id) {
             stream.window.on_sent(cost);
         }
-        let shared = &mut self.send_windows[class.index()];
         if mutant!(StreamsShareCredit) {
-            shared.on_sent(cost);
+            self.send_windows[class.index()].on_sent(cost);
         }
         let header = Header {
             class,
@@ -934,12 +923,7 @@ impl Session {
     /// The peer's process and the id of its session, once both are known.
     #[must_use]
     pub fn peer(&self) -> Option<(u64, u64)> {
-        let PeerState {
-            process, session, ..
-        } = self.peer;
-        process
-            .filter(|_| session > 0)
-            .map(|process| (process, session))
+        (self.peer.session > 0).then_some((self.peer.process?, self.peer.session))
     }
 
     /// Frames without an acknowledgement.
@@ -963,22 +947,21 @@ impl Session {
     /// Memory in bytes: everything that waits or is in flight, and partial messages.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
-        let partials = self.received.iter().filter_map(|it| it.partial.as_ref());
+        let partials = self.partials().map(|it| it.bytes.capacity());
         let queues = self.send_queues.iter().map(SendQueue::held_bytes);
-        queues.chain(partials.map(|it| it.bytes.capacity())).sum()
+        queues.chain(partials).sum()
     }
 
-    /// Whether a message, a request or a reply has arrived in part.
-    fn has_partial_message(&self) -> bool {
-        self.received.iter().any(|it| it.partial.is_some())
+    /// The messages, requests and replies that have arrived in part.
+    fn partials(&self) -> impl Iterator<Item = &Partial> {
+        self.received.iter().filter_map(|it| it.partial.as_deref())
     }
 
     /// Bytes of messages and requests that have arrived in part. Replies do not count: this end
     /// asked for them.
     #[must_use]
     pub fn partial_bytes(&self) -> usize {
-        let partials = self.received.iter().filter_map(|it| it.partial.as_ref());
-        let unrequested = partials.filter(|it| it.kind != Kind::Reply);
+        let unrequested = self.partials().filter(|it| it.kind != Kind::Reply);
         unrequested.map(|it| it.bytes.len()).sum()
     }
 
@@ -988,7 +971,7 @@ impl Session {
     pub fn is_unfinished(&self) -> bool {
         let (mut ours, mut theirs) = (self.send_streams.values(), self.receive_streams.values());
         self.owed() > 0
-            || self.has_partial_message()
+            || self.partials().next().is_some()
             || ours.any(|stream| stream.is_ended || !stream.is_refused)
             || theirs.any(|stream| !stream.is_ended && !stream.is_refused)
     }

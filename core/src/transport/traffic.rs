@@ -22,13 +22,13 @@ use crate::time::Time;
 /// The session with one other node, and who on this host waits for what.
 #[derive(Debug)]
 pub struct Traffic<W> {
-    /// What nobody waits for is submitted here.
+    /// The owner submits directly to the session what has no waiter.
     pub session: Session,
     waiters: Waiters<W>,
     backlogs: PerClass<Backlog>,
     /// Set while there is no connection.
     absence: Option<Absence>,
-    /// The one before the present connection, when that began, and how much had arrived by then.
+    /// The absence that the present connection ended, when it did, and `Session::arrived` then.
     last_absence: Option<(Absence, Time, u64)>,
 }
 
@@ -85,7 +85,7 @@ impl<W> Traffic<W> {
     pub fn new(config: impl Into<Arc<Config>>) -> Traffic<W> {
         Traffic {
             session: Session::new(config),
-            waiters: Waiters::default(),
+            waiters: Waiters::new(),
             backlogs: PerClass::default(),
             absence: None,
             last_absence: None,
@@ -158,7 +158,7 @@ impl<W> Traffic<W> {
         Ok((id, number))
     }
 
-    /// Nobody waits for the reply to a request any longer.
+    /// Drops the waiter of a request, whose caller has stopped waiting for the reply.
     pub fn forget_request(&mut self, id: u64) {
         self.waiters.take_request(id);
     }
@@ -223,11 +223,10 @@ impl<W> Traffic<W> {
     /// all the time.
     pub fn on_disconnected(&mut self, now: Time, is_lost: bool) {
         let retry_interval = self.session.config().retry_interval;
-        let last = self.last_absence.take();
         let arrived = self.session.arrived();
         let is_useless =
             |(_, end, before): &_| now.since(*end) < retry_interval && arrived == *before;
-        let last = last.filter(is_useless);
+        let last = self.last_absence.take().filter(is_useless);
         let pause = match is_lost {
             true => Duration::ZERO,
             false => retry_interval,
@@ -269,7 +268,7 @@ impl<W> Traffic<W> {
         for backlog in &mut self.backlogs {
             if matches!(backlog, Backlog::Until(at) if *at <= now) {
                 *backlog = Backlog::Stuck;
-                // Those who wait find out that it is not worth it.
+                // Wakes the waiting senders, which then see `is_stuck` and give up.
                 sink(TrafficOutput::Link(Output::Room));
             }
         }
@@ -355,8 +354,8 @@ struct Waiters<W> {
     deadlines: BTreeSet<(Time, u64)>,
 }
 
-impl<W> Default for Waiters<W> {
-    fn default() -> Waiters<W> {
+impl<W> Waiters<W> {
+    fn new() -> Waiters<W> {
         Waiters {
             deliveries: PerClass::default(),
             readers: BTreeMap::new(),
@@ -365,10 +364,8 @@ impl<W> Default for Waiters<W> {
             deadlines: BTreeSet::new(),
         }
     }
-}
 
-impl<W> Waiters<W> {
-    /// Tells those whose send an output ends, and then the owner.
+    /// Reports the sends that an output ends, and then the output itself.
     #[inline]
     fn pass_on(&mut self, output: Output<'_>, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
         let mut end = |waiter: Option<W>, outcome| {
@@ -408,7 +405,7 @@ impl<W> Waiters<W> {
     /// The session is over.
     fn lose(&mut self, lost: &Lost, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
         if mutant!(LosesSilently) {
-            return *self = Waiters::default();
+            return *self = Waiters::new();
         }
         let outcome = |priority: usize, number| {
             if number > lost.reached[priority] || mutant!(DeniesArrival) {
