@@ -1,4 +1,4 @@
-//! Errors of the leaf words.
+//! The error for an invalid name of a cluster, role, state machine, zone or certificate holder.
 
 use core::fmt;
 

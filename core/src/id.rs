@@ -274,20 +274,17 @@ name!(
 );
 
 fn check_name(what: &'static str, text: &str, max: usize) -> Result<(), NameError> {
-    let edge_ok = |c: Option<u8>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-    let is_inner = |c| c == b'-' || c == b'/' && what == RoleName::WHAT;
-    let inner_ok = text.bytes().all(|c| edge_ok(Some(c)) || is_inner(c));
     if text.is_empty() {
         return Err(NameError::Empty { what });
     }
     if text.len() > max {
-        return Err(NameError::TooLong {
-            what,
-            len: text.len(),
-            max,
-        });
+        let len = text.len();
+        return Err(NameError::TooLong { what, len, max });
     }
-    if !inner_ok || !edge_ok(text.bytes().next()) || !edge_ok(text.bytes().next_back()) {
+    let is_separator = |c| c == '-' || c == '/' && what == RoleName::WHAT;
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || is_separator(c);
+    let has_outer_separator = text.starts_with(is_separator) || text.ends_with(is_separator);
+    if has_outer_separator || !text.chars().all(is_allowed) {
         return Err(NameError::Malformed { what });
     }
     Ok(())

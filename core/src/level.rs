@@ -62,19 +62,19 @@ impl LevelRange {
         min: Level::FIRST,
         max: Level::FORWARDED_READS,
     };
-    /// What the builds knew that tell no range.
+    /// The levels of a build that announces no range.
     pub const FIRST: LevelRange = LevelRange {
         min: Level::FIRST,
         max: Level::FIRST,
     };
 
-    /// Whether it is one of them.
+    /// Whether the build knows this level.
     #[must_use]
     pub fn contains(self, level: Level) -> bool {
         (self.min..=self.max).contains(&level)
     }
 
-    /// Why a build with these levels is incompatible with this one, if it is.
+    /// Why a build with these levels cannot work while `level` is in force, if it cannot.
     #[must_use]
     pub fn incompatibility_with(self, level: Level) -> Option<Incompatible> {
         let knows = self;
@@ -122,7 +122,7 @@ pub enum RaiseRefused {
     Unconnected(NodeId),
     /// A voter or a live member does not know it.
     Unsupported {
-        /// Which.
+        /// The voter or member.
         node: NodeId,
         /// What its build knows.
         knows: LevelRange,

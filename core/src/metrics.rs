@@ -119,7 +119,14 @@ pub const fn counter<M>(
     read: fn(&M) -> u64,
     help: &'static str,
 ) -> Definition<M> {
-    definition(area, name, help, Kind::Counter, read)
+    let metric = Metric {
+        area,
+        name,
+        help,
+        kind: Kind::Counter,
+        value: 0,
+    };
+    Definition { metric, read }
 }
 
 /// A row for a gauge.
@@ -130,40 +137,25 @@ pub const fn gauge<M>(
     read: fn(&M) -> u64,
     help: &'static str,
 ) -> Definition<M> {
-    definition(area, name, help, Kind::Gauge, read)
-}
-
-const fn definition<M>(
-    area: Area,
-    name: &'static str,
-    help: &'static str,
-    kind: Kind,
-    read: fn(&M) -> u64,
-) -> Definition<M> {
-    let metric = Metric {
-        area,
-        name,
-        help,
-        kind,
-        value: 0,
-    };
-    Definition { metric, read }
+    let mut row = counter(area, name, read, help);
+    row.metric.kind = Kind::Gauge;
+    row
 }
 
 /// All numbers of a node at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Metrics {
-    /// Of membership.
+    /// The counters of membership.
     pub membership: membership::Stats,
-    /// Of gossip.
+    /// The counters of gossip.
     pub gossip: gossip::Stats,
-    /// Of health.
+    /// The counters of health.
     pub health: health::Stats,
-    /// Of consensus.
+    /// The counters of consensus.
     pub raft: raft::Stats,
-    /// Of proposals.
+    /// The counters of proposals.
     pub control: control::Stats,
-    /// Of roles, votes and restarts.
+    /// The counters of roles, votes and restarts.
     pub placement: placement::Stats,
     /// Messages of other nodes that broke a rule, or that only members may send.
     pub peer_faults: u64,

@@ -9,9 +9,10 @@ use crate::durable::snapshot_encoding::SnapshotError;
 use crate::health::{LinkHealth, LinkState, PartitionStatus};
 use crate::id::{Epoch, Incarnation, LogIndex, NodeId, Peer, RoleName};
 use crate::level::{Incompatible, Level};
+use crate::membership::{self, MemberEvent};
 use crate::voters::Voters;
 use crate::wire::DecodeError;
-use crate::{gossip, membership, placement, raft};
+use crate::{gossip, placement, raft};
 
 /// Something an operator may want to know.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -22,7 +23,7 @@ pub enum Notice {
         incarnation: Incarnation,
     },
     /// The member list changed.
-    Member(membership::MemberEvent),
+    Member(MemberEvent),
     /// The net change of the member list since the last view.
     View(membership::View),
     /// Diagnostics of membership.
@@ -39,7 +40,7 @@ pub enum Notice {
     State(gossip::StateEvent),
     /// A message of gossip broke a rule; it was ignored.
     GossipFault {
-        /// Who sent it; not always who made it up.
+        /// The sender, which may only have relayed it.
         from: NodeId,
         /// What was wrong.
         fault: gossip::PeerFault,
@@ -57,19 +58,19 @@ pub enum Notice {
     Placement(placement::Notice),
     /// A node that has not joined sends what only members may send. That is dropped.
     NotAdmitted {
-        /// Which.
+        /// The sender.
         node: NodeId,
     },
     /// The control log has removed a node.
     Removed {
-        /// Which.
+        /// The removed node.
         node: NodeId,
         /// The entry that removed it.
         at: LogIndex,
     },
     /// This feature level is in force from here on.
     LevelRaised {
-        /// Which.
+        /// The new level.
         level: Level,
     },
     /// These buckets of sessions have another owner or backup.
@@ -79,14 +80,14 @@ pub enum Notice {
     Coordinators(Vec<(Peer, Epoch)>),
     /// A node is rejected: its build does not know the feature level in force.
     Incompatible {
-        /// Which.
+        /// The rejected node.
         node: NodeId,
-        /// Why.
+        /// The level in force, and the levels that the node knows.
         incompatible: Incompatible,
     },
     /// A link became better or worse.
     Link(LinkHealth),
-    /// The messages of the hosts take another way to a node.
+    /// The messages of the hosts take another route to a node.
     Route {
         /// The node.
         node: NodeId,
@@ -97,7 +98,7 @@ pub enum Notice {
     LinkUp {
         /// The other end.
         peer: Peer,
-        /// Where it is.
+        /// Its address.
         address: SocketAddr,
     },
     /// The last connection to a node is gone.
@@ -107,18 +108,18 @@ pub enum Notice {
     },
     /// A committed entry does not decode: it was written by a newer version. It is skipped.
     UnknownEntry {
-        /// Where.
+        /// The index of the entry.
         index: LogIndex,
-        /// Why.
+        /// Why it does not decode.
         error: DecodeError,
     },
     /// A leader sent a state that this version cannot read. Without it this node falls behind.
     UnreadableSnapshot {
-        /// Who sent it.
+        /// The leader.
         from: NodeId,
-        /// Up to which entry.
+        /// The last entry that the snapshot covers.
         index: LogIndex,
-        /// Why.
+        /// Why it cannot be read.
         error: SnapshotError,
     },
     /// The disk has not confirmed a write for too long.
@@ -126,9 +127,9 @@ pub enum Notice {
     /// Messages to a node were dropped because no connection came up in time, or too many were
     /// waiting.
     OutboxDropped {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// How many.
+        /// How many messages were dropped.
         messages: usize,
     },
 }
@@ -139,14 +140,12 @@ impl Notice {
     pub fn name(&self) -> &'static str {
         match self {
             Notice::Started { .. } => "started",
-            Notice::Member(event) => match event {
-                membership::MemberEvent::Joined(_) => "member_joined",
-                membership::MemberEvent::Suspected { .. } => "member_suspected",
-                membership::MemberEvent::Refuted { .. } => "member_refuted",
-                membership::MemberEvent::Died { .. } => "member_died",
-                membership::MemberEvent::Left { .. } => "member_left",
-                membership::MemberEvent::Moved { .. } => "member_moved",
-            },
+            Notice::Member(MemberEvent::Joined(_)) => "member_joined",
+            Notice::Member(MemberEvent::Suspected { .. }) => "member_suspected",
+            Notice::Member(MemberEvent::Refuted { .. }) => "member_refuted",
+            Notice::Member(MemberEvent::Died { .. }) => "member_died",
+            Notice::Member(MemberEvent::Left { .. }) => "member_left",
+            Notice::Member(MemberEvent::Moved { .. }) => "member_moved",
             Notice::View(_) => "view_changed",
             Notice::Membership(membership::Notice::Refuting { .. }) => "refuting",
             Notice::Membership(membership::Notice::FlapDamped { .. }) => "flap_damped",

@@ -31,7 +31,7 @@ pub enum Stream {
     Control = 5,
     /// Gossip: receivers and delays.
     Gossip = 6,
-    /// The adapters: pauses between two looks for members.
+    /// The adapters: pauses between two rounds of discovery.
     Discovery = 7,
     /// The id of a new log.
     LogId = 8,

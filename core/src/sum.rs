@@ -24,16 +24,6 @@ pub(crate) fn xxh3_of(number: u64, bytes: &[u8]) -> u64 {
     XxHash3_64::oneshot_with_seed(number, bytes)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_checksum_is_crc32c() {
-        assert_eq!(crc32c(b"123456789"), 0xE306_9283);
-    }
-}
-
 /// A hash of a sequence of fields. Snapshots hold such hashes, so it must not change.
 #[derive(Default)]
 pub(crate) struct Digest(u64);
@@ -63,5 +53,15 @@ impl Digest {
 
     pub(crate) fn finish(&self) -> u64 {
         self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_checksum_is_crc32c() {
+        assert_eq!(crc32c(b"123456789"), 0xE306_9283);
     }
 }
