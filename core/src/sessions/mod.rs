@@ -706,6 +706,10 @@ impl Sessions {
             self.held.remove(&number);
         }
         let is_owner = bucket.owner.peer == self.me;
+        if is_owner && before.is_some_and(|it| it.owner.peer != self.me) {
+            let sessions = self.held.get(&number).map_or(0, |it| it.records.len());
+            self.migrated += sessions as u64;
+        }
         let uncopied: Vec<SessionId> = self.uncopied(number).collect();
         let Some(backup) = bucket.backup.filter(|_| is_owner) else {
             for session in uncopied {
@@ -719,9 +723,6 @@ impl Sessions {
             return;
         };
         let store = self.held.entry(number).or_default();
-        if before.is_some_and(|it| it.owner.peer != self.me) {
-            self.migrated += store.records.len() as u64;
-        }
         // A new backup needs all sessions.
         if backup.since == bucket.epoch {
             if self.copies.is_empty() {

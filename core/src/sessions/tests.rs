@@ -180,6 +180,18 @@ fn session_goes_on_elsewhere_with_its_last_saved_state() {
 }
 
 #[test]
+fn new_owner_without_a_backup_counts_migrated_sessions_once() {
+    let mut cluster = Cluster::new();
+    cluster.held(3, holder(3, 1), Request::Open);
+    for backup in [None, Some(3)] {
+        cluster.place(2, backup);
+        cluster.run();
+        let migrated = [1, 2, 3].map(|node| cluster.nodes[&node].status(cluster.now).migrated);
+        assert_eq!(migrated, [0, 1, 0]);
+    }
+}
+
+#[test]
 fn owner_that_was_replaced_can_neither_save_nor_say_that_a_session_is_lost() {
     let mut cluster = Cluster::new();
     cluster.held(1, holder(1, 1), Request::Open);
