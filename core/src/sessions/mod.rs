@@ -709,6 +709,10 @@ impl Sessions {
         if is_owner && before.is_some_and(|it| it.owner.peer != self.me) {
             let sessions = self.held.get(&number).map_or(0, |it| it.records.len());
             self.migrated += sessions as u64;
+            // These sessions may never get a request that starts the sweep.
+            if sessions > 0 && !self.sweep.is_set() {
+                self.sweep.set(now + SWEEP);
+            }
         }
         let uncopied: Vec<SessionId> = self.uncopied(number).collect();
         let Some(backup) = bucket.backup.filter(|_| is_owner) else {

@@ -498,6 +498,20 @@ fn idle_sessions_end() {
 }
 
 #[test]
+fn new_owner_ends_idle_sessions_without_any_request() {
+    for backup in [Some(3), None] {
+        let mut cluster = Cluster::new();
+        cluster.held(3, holder(3, 1), Request::Open);
+        cluster.place(2, backup);
+        for (minutes, sessions) in [(59, 1), (2, 0)] {
+            (0..minutes).for_each(|_| cluster.tick(60_000));
+            assert_eq!(cluster.nodes[&2].status(cluster.now).sessions, sessions);
+        }
+        assert_eq!(cluster.nodes[&2].deadline(), None);
+    }
+}
+
+#[test]
 fn backup_that_asks_and_confirms_nothing_fills_no_memory() {
     // The same session again and again, or a new one each time.
     for step in [0, 1] {
