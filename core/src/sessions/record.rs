@@ -15,7 +15,7 @@ use crate::payload::Payload;
 pub const STATE_BYTES_MAX: usize = 64 * 1024;
 /// Replies that a session remembers.
 pub const REPLIES_MAX: usize = 32;
-/// Bytes of all replies that a session remembers; the last one is remembered whatever its length.
+/// Bytes of all replies that a session remembers. The owner refuses to save a longer reply.
 pub const REPLIES_BYTES_MAX: usize = 64 * 1024;
 
 /// The bits of an id below those that name the bucket.

@@ -487,6 +487,21 @@ fn session_that_is_too_large_or_in_a_full_bucket_is_not_saved() {
 }
 
 #[test]
+fn reply_over_the_limit_is_not_saved() {
+    let mut cluster = Cluster::new();
+    cluster.held(3, holder(3, 1), Request::Open);
+    for (excess, answer) in [(1, Answer::Full), (0, Answer::Saved)] {
+        let save = Request::Save {
+            sequence: 1,
+            state: Payload::default(),
+            reply: Payload::from(vec![0; REPLIES_BYTES_MAX + excess]),
+            may_lag: false,
+        };
+        assert_eq!(cluster.told(3, holder(3, 1), save), answer);
+    }
+}
+
+#[test]
 fn idle_sessions_end() {
     let mut cluster = Cluster::new();
     cluster.held(3, holder(3, 1), Request::Open);
