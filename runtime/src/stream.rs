@@ -85,10 +85,8 @@ impl OutgoingStream {
         Ok(())
     }
 
-    /// Ends the stream and waits until the other host has read all of it. A stream without any
-    /// bytes counts as read as soon as its end arrives, so this can succeed even if the receiver
-    /// refuses or drops it. If the future is dropped while it waits, the stream still ends
-    /// normally.
+    /// Ends the stream and waits until the other host has read all of it. If the future is
+    /// dropped while it waits, the stream still ends normally.
     ///
     /// # Errors
     /// As [`write_all`](Self::write_all): the reader may have read part of the stream, or after
@@ -185,13 +183,19 @@ impl IncomingStream {
         if self.is_ended {
             return Poll::Ready(None);
         }
-        let is_complete = match ready!(self.pieces.as_mut().poll_next(cx)) {
-            Some(Chunk::Bytes { bytes, charge }) => {
-                self.charge = Some(charge);
-                return Poll::Ready(Some(Ok(bytes)));
+        let is_complete = loop {
+            match ready!(self.pieces.as_mut().poll_next(cx)) {
+                Some(Chunk::Bytes { bytes, charge }) => {
+                    self.charge = Some(charge);
+                    if !bytes.is_empty() {
+                        return Poll::Ready(Some(Ok(bytes)));
+                    }
+                    // The only piece of an empty stream: the host sees just the end.
+                    self.read_all();
+                }
+                Some(Chunk::End { is_complete }) => break is_complete,
+                None => break false,
             }
-            Some(Chunk::End { is_complete }) => is_complete,
-            None => false,
         };
         self.is_ended = true;
         let aborted = StreamAborted { from: self.from };

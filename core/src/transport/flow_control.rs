@@ -82,6 +82,11 @@ impl ReceiveWindow {
         Some(limit)
     }
 
+    /// Bytes that have arrived so far.
+    pub(super) fn received(&self) -> u64 {
+        self.received
+    }
+
     /// Bytes that may arrive before the host takes any.
     pub(super) fn len(&self) -> u64 {
         self.window

@@ -305,7 +305,8 @@ pub enum Output<'a> {
         /// Its length, 0 if unknown.
         total: u64,
     },
-    /// The next bytes of a stream.
+    /// The next bytes of a stream. A complete stream without bytes has one with an empty body, so
+    /// that the host can take or refuse it.
     StreamData {
         /// The stream.
         stream: u16,

@@ -47,6 +47,9 @@ const END: u8 = 2;
 /// Ends a stream that the sender has given up.
 const ABORT: u8 = 4;
 
+/// What a stream without bytes costs: the frame that opens it, and the one that ends it.
+const EMPTY_STREAM_COST: u64 = 2 * HEADER_LEN as u64 + 8;
+
 // In the code of a credit frame of a stream; 0 means a new limit.
 /// The receiver wants no more of the stream.
 const REFUSED: u8 = 0x40;
@@ -644,7 +647,10 @@ impl Session {
         let cost = HEADER_LEN + body.len();
         stream.window.on_received(cost)?;
         stream.is_ended = flag == END || flag == ABORT;
-        if flag == 0 && !stream.is_refused {
+        // The host takes the end of an empty stream in place of bytes. Otherwise the stream would
+        // close here, before the host can refuse it.
+        let is_empty = flag == END && stream.window.received() == EMPTY_STREAM_COST;
+        if (flag == 0 || is_empty) && !stream.is_refused {
             let data = |cost| Output::StreamData {
                 stream: id,
                 body,

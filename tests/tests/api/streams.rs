@@ -115,6 +115,26 @@ async fn stream_is_finished_when_it_is_read<S: Runtime, T: Runtime>() {
     pair.end().await;
 }
 
+async fn empty_stream_is_finished_only_when_it_is_read<S: Runtime, T: Runtime>() {
+    let pair = Pair::<S, T>::new().await;
+    for expected in [Ok(()), Err(REFUSED)] {
+        let writing = pair.open().await.expect("open");
+        let mut stream = incoming(&pair).await;
+        let reader = async {
+            // This message has the same priority, so it arrives after the end of the stream.
+            assert_eq!(pair.send(MessagePriority::Low, vec![1]).await, Ok(()));
+            if expected.is_ok() {
+                assert!(stream.next().await.is_none());
+            }
+            drop(stream);
+        };
+        let ended = zip(writing.finish(), reader);
+        let (finished, ()) = with_timeout(&S::default(), "the end", ended).await;
+        assert_eq!(finished, expected);
+    }
+    pair.end().await;
+}
+
 async fn finish_fails_when_the_reader_is_gone<S: Runtime, T: Runtime>() {
     let short_retry =
         |config: &mut Config| config.transport.retry_interval = Duration::from_millis(500);
@@ -237,6 +257,7 @@ quorate_tests::on_all_runtime_pairs! {
     long_message_without_room_is_reported_as_not_delivered,
     message_refused_in_one_read_is_not_reported_as_delivered,
     stream_is_finished_when_it_is_read,
+    empty_stream_is_finished_only_when_it_is_read,
     finish_fails_when_the_reader_is_gone,
     stale_writer_does_not_write_to_another_stream,
     stale_reader_does_not_refuse_another_stream,

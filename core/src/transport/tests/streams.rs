@@ -125,6 +125,27 @@ fn refusal_is_reported_after_the_end_of_a_stream() {
 }
 
 #[test]
+fn empty_stream_is_closed_only_when_the_host_takes_or_refuses_it() {
+    let (mut a, mut b) = pair();
+    b.consumes = false;
+    for is_refused in [true, false] {
+        let id = a.session.open_stream(NOW, Priority::Low, 0).unwrap();
+        a.session.end_stream(NOW, id, true).unwrap();
+        let (at_a, at_b) = exchange(&mut a, &mut b);
+        assert_eq!(at_b.last(), Some(&Event::Ended(id, true)));
+        assert!(!at_a.contains(&Event::StreamClosed(id)), "{at_a:?}");
+        if is_refused {
+            b.session.refuse_stream(NOW, id);
+        }
+        b.consume_all();
+        let (mut at_a, _) = exchange(&mut a, &mut b);
+        at_a.retain(|event| *event != Event::Room);
+        let expected = [Event::Refused(id), Event::StreamClosed(id)];
+        assert_eq!(at_a, expected[usize::from(!is_refused)..]);
+    }
+}
+
+#[test]
 fn stream_id_is_free_when_the_receiver_has_taken_all() {
     let (mut a, mut b) = pair();
     b.consumes = false;
