@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quorate_core::durable::backup::Backup;
 use quorate_core::id::{NodeId, RoleName, Zone};
-use quorate_core::node::{Config, ConfigError};
+use quorate_core::node::{Config, ConfigError, Problem};
 use quorate_core::placement::{Placement, RoleSpec};
 use quorate_core::seed::Seed;
 use rustls::crypto::CryptoProvider;
@@ -113,7 +113,7 @@ impl<S: Runtime> Builder<S> {
     #[must_use]
     pub fn advertise(mut self, address: SocketAddr) -> Self {
         self.advertise = Some(address);
-        self
+        self.configure(move |config| config.address = address)
     }
 
     /// Sets this node's certificate, key and trusted authorities. Default: the files in the home
@@ -125,8 +125,10 @@ impl<S: Runtime> Builder<S> {
     }
 
     /// Changes the configuration, after `quorate.toml` is read. May be called several times.
-    /// Cluster and node come from the certificate and the address from
-    /// [`advertise`](Self::advertise), whatever is set here.
+    ///
+    /// A change of `address` acts like [`advertise`](Self::advertise), and the later call wins.
+    /// `cluster` and `node` come from the certificate: [`build`](Self::build) fails with
+    /// [`StartError::Config`] if `adjust` changes them.
     #[must_use]
     pub fn configure(mut self, adjust: impl FnOnce(&mut Config) + Send + 'static) -> Self {
         self.adjustments.push(Box::new(adjust));
@@ -397,25 +399,27 @@ impl<S: Runtime> Builder<S> {
         let discovery = discovery.unwrap_or(from_file.discovery);
         let mut problems = recording.as_ref().map_or(Vec::new(), Recording::problems);
         problems.extend(discovery.problems());
-        if !problems.is_empty() {
-            return Err(ConfigError { problems }.into());
-        }
+        let default_address = config.address;
         for adjust in adjustments {
             adjust(&mut config);
         }
         let Some(name) = identity.node() else {
             return Err(StartError::NotANode(identity.subject().clone()));
         };
-        config.cluster = name.cluster.clone();
-        config.node = name.node;
-        let stated = sets_address.then_some(config.address);
+        problems.extend(contradiction("cluster", &config.cluster, &name.cluster));
+        problems.extend(contradiction("node", &config.node, &name.node));
+        if !problems.is_empty() {
+            return Err(ConfigError { problems }.into());
+        }
+        let is_set = sets_address || self.advertise.is_some() || config.address != default_address;
+        let advertise = is_set.then_some(config.address);
         let provider = self.provider.unwrap_or_else(tls::provider);
         let settings = Settings::restricted(&identity, provider, restricted_by)?;
         let known_members = disk.is_none().then(|| data.join(known_members::FILE));
         let setup = Setup {
             config,
             listen,
-            advertise: self.advertise.or(stated),
+            advertise,
             settings,
             authorizer: self.authorizer,
             participant: self.participant,
@@ -473,6 +477,18 @@ pub fn effective_config(home: impl Into<PathBuf>) -> Result<String, StartError> 
         Ok(_) => {}
     }
     Err(ConfigError { problems }.into())
+}
+
+/// Returns a problem if `configure` has changed a key that comes from the certificate.
+fn contradiction<T: PartialEq + fmt::Display>(
+    key: &'static str,
+    configured: &T,
+    certified: &T,
+) -> Option<Problem> {
+    (configured != certified).then(|| Problem {
+        key,
+        what: format!("`configure` sets {configured}, the certificate says {certified}; remove it"),
+    })
 }
 
 fn default_home() -> PathBuf {

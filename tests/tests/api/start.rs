@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use futures_lite::future::poll_once;
 use quorate_tests::cluster::{CLUSTER, TestCluster, event, leader, with_timeout};
 use quorate_tests::pki::Authority;
 use quorate_tokio::control::Command;
-use quorate_tokio::id::{Lsn, RoleName};
+use quorate_tokio::id::{ClusterId, Lsn, RoleName};
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
     ClusterEvent, ClusterNetworkManager, ConfigFileError, Disk, DiskError, Error, Identity,
@@ -560,4 +560,43 @@ async fn stalled_disk_is_reported_and_acknowledges_nothing() {
     let barrier = with_timeout(&TokioRuntime::default(), "the answer", proposal).await;
     let barrier = barrier.expect("applied after all");
     barrier.outcome.expect("it is done");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn configure_cannot_contradict_the_certificate() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
+    let builder = builder.configure(|config| {
+        config.cluster = ClusterId::new("other").expect("a name");
+        config.node = NodeId(2);
+    });
+    let Err(StartError::Config(error)) = builder.build().await else {
+        panic!("`build` must reject the configuration");
+    };
+    let keys: Vec<_> = error.problems.iter().map(|problem| problem.key).collect();
+    assert_eq!(keys, ["cluster", "node"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn later_of_configure_and_advertise_sets_the_address() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let [earlier, later] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let node = || test_cluster.node::<TokioRuntime>(1, 1);
+    let configured = |address| node().configure(move |config| config.address = address);
+    for builder in [
+        configured(later),
+        configured(earlier).advertise(later),
+        node()
+            .advertise(earlier)
+            .configure(move |config| config.address = later),
+    ] {
+        let node = builder.build().await.expect("a node");
+        node.start().await.expect("it starts");
+        leader(&node).await;
+        let members = node.get_alive_members().await.expect("it runs");
+        let addresses: Vec<_> = members.iter().map(|member| member.address).collect();
+        assert_eq!(addresses, [later]);
+        node.shutdown().await;
+    }
 }
