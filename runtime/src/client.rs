@@ -16,7 +16,7 @@ use quorate_core::node::{Answer, Command, Config, Refusal, Status};
 use quorate_core::payload::Payload;
 use quorate_core::raft::{Assembly, SnapshotPart};
 use quorate_core::replicated::{KeptApart, kept_apart};
-use quorate_core::transport::Priority;
+use quorate_core::transport::{Config as TransportConfig, Priority};
 use quorate_core::wire::codec;
 
 use crate::error::Error;
@@ -88,6 +88,20 @@ impl<S: Runtime> Client<S> {
         identity: &Identity,
         addresses: impl IntoIterator<Item = SocketAddr>,
     ) -> Result<Self, Error> {
+        Self::connect_with(identity, addresses, TransportConfig::LAN).await
+    }
+
+    /// Like [`connect`](Self::connect), but with other timeouts and limits than those of
+    /// [`TransportConfig::LAN`]. Pass [`TransportConfig::WAN`] for a distant cluster. Dropping the
+    /// future leaves no connection.
+    ///
+    /// # Errors
+    /// [`Error::Config`] when a node would reject `transport`, or as [`connect`](Self::connect).
+    pub async fn connect_with(
+        identity: &Identity,
+        addresses: impl IntoIterator<Item = SocketAddr>,
+        transport: TransportConfig,
+    ) -> Result<Self, Error> {
         if identity.node().is_some() {
             let reason = format!(
                 "{} is a node; operators and clients have certificates of their own, which \
@@ -104,15 +118,24 @@ impl<S: Runtime> Client<S> {
             Error::NotConnected { tried }
         })?;
         let cluster = identity.subject().cluster.clone();
-        let client = Client::new(S::default(), settings, cluster, addresses);
+        // The core validates only the whole configuration of a node.
+        let mut config = Config::lan(cluster.clone(), NodeId(1), ([127, 0, 0, 1], 1).into());
+        config.transport = transport.clone();
+        config.validate()?;
+        let client = Client::new(S::default(), settings, cluster, addresses, transport);
         client.connected().await?;
         Ok(client)
     }
 
-    fn new(runtime: S, settings: Settings, cluster: ClusterId, addresses: Vec<SocketAddr>) -> Self {
+    fn new(
+        runtime: S,
+        settings: Settings,
+        cluster: ClusterId,
+        addresses: Vec<SocketAddr>,
+        transport: TransportConfig,
+    ) -> Self {
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
         let (mailbox, driver_events) = async_channel::bounded(MAILBOX);
-        let transport = Config::lan(cluster.clone(), NO_NODE, nowhere).transport;
         let (inbox, _nobody_sends_to_clients) = crate::inbox::inbox(&transport);
         let (context, _tasks) = NodeContext::new(NodeContextParts {
             runtime,
@@ -350,11 +373,12 @@ impl<S: Runtime> Client<S> {
         self.with_addresses(addresses)
     }
 
-    /// Returns a client with the same identity and clock for other addresses.
+    /// Returns a client with the same identity, settings and clock for other addresses.
     fn with_addresses(&self, addresses: Vec<SocketAddr>) -> Self {
         let context = &self.inner.context;
         let (runtime, cluster) = (context.runtime.clone(), context.name.cluster.clone());
-        Client::new(runtime, context.settings(), cluster, addresses)
+        let transport = context.transport.clone();
+        Client::new(runtime, context.settings(), cluster, addresses, transport)
     }
 
     /// Returns a client with the same identity for the member `node`.

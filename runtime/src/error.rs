@@ -310,6 +310,9 @@ pub enum Error {
         /// Each address tried, with the reason for the refusal if a node answered there.
         tried: Vec<(SocketAddr, Option<PeerRefusal>)>,
     },
+    /// The settings of a client are wrong; all problems are listed.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
     /// The name of a replicated state, or another name, is malformed.
     #[error(transparent)]
     Name(#[from] NameError),
@@ -429,6 +432,7 @@ impl Error {
             | Error::PeerBusy { .. }
             | Error::Forbidden { .. }
             | Error::NotConnected { .. }
+            | Error::Config(_)
             | Error::Name(_)
             | Error::Exclusive { .. }
             | Error::NotServed { .. }

@@ -114,7 +114,7 @@ pub use quorate_core::replicated::{Entry, StateMachine};
 pub use quorate_core::sessions::{SessionId, Turn};
 pub use quorate_core::time::Time;
 pub use quorate_core::transaction::{Abort, Vote};
-pub use quorate_core::transport::Priority as MessagePriority;
+pub use quorate_core::transport::{Config as TransportConfig, Priority as MessagePriority};
 pub use quorate_core::voters::Voters;
 pub use quorate_core::{control, seed};
 pub use recorder::{RECORDINGS_DIRECTORY, Recording, RecordingError, recordings, replay_file};

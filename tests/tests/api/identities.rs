@@ -1,6 +1,7 @@
 //! Operators and clients: what their certificates let them do at a running node, and what not.
 
 use std::fs;
+use std::net::TcpListener;
 use std::time::Duration;
 
 use futures_lite::future::zip;
@@ -11,7 +12,7 @@ use quorate_runtime::id::{Epoch, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     CONFIG_FILE, Client, ClusterNetworkManager, Error, Identity, NodeId, Operation, PeerRefusal,
-    StartError,
+    StartError, TransportConfig,
 };
 use quorate_tests::cluster::{
     CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
@@ -250,7 +251,32 @@ async fn configuration_and_host_restrict_client_rights<S: Runtime>() {
     node.shutdown().await;
 }
 
+async fn client_validates_and_uses_its_transport_config<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let identity = identity(&TestCluster::new(directory.path()), "client-billing");
+    let silent = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
+    let address = silent.local_addr().expect("it listens");
+    let connect = |hello_timeout| {
+        let transport = TransportConfig {
+            hello_timeout,
+            ..TransportConfig::WAN
+        };
+        Client::<S>::connect_with(&identity, [address], transport)
+    };
+    let Err(Error::Config(error)) = connect(Duration::ZERO).await else {
+        panic!("a timeout of zero must be rejected");
+    };
+    let keys: Vec<_> = error.problems.iter().map(|problem| problem.key).collect();
+    assert_eq!(keys, ["transport.hello_timeout"]);
+
+    let timeout = Duration::from_millis(20);
+    let connected = with_timeout(&S::default(), "connect", connect(timeout)).await;
+    let tried = vec![(address, Some(PeerRefusal::NoHandshake(timeout)))];
+    assert_eq!(connected.err(), Some(Error::NotConnected { tried }));
+}
+
 on_both_runtimes!(
+    client_validates_and_uses_its_transport_config,
     client_reaches_hosts_and_writes_under_a_role,
     client_cannot_join_vote_or_change_the_cluster,
     operator_changes_voters_and_the_leader,
