@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_channel::{Receiver, Sender};
+use async_channel::Receiver;
 use futures_lite::future::or;
 use quorate_core::balance::Viewpoint;
 use quorate_core::control::{self, Refused};
@@ -33,6 +33,7 @@ use crate::node_context::{NodeContext, NodeContextParts};
 use crate::peer_refusal::PeerRefusal;
 use crate::runtime::Runtime;
 use crate::services::Services;
+use crate::single_flight::SingleFlight;
 use crate::tls::{self, Settings};
 
 /// The maximum number of attempts at a backup. An attempt fails if the node replaces its snapshot
@@ -55,9 +56,9 @@ pub struct Client<S: Runtime> {
 struct Inner<S: Runtime> {
     context: Arc<NodeContext<S>>,
     addresses: Vec<SocketAddr>,
-    /// A lock that is held while connecting. A node starts a new session for each connection, so a
-    /// client must not open two.
-    connecting: (Sender<()>, Receiver<()>),
+    /// The connection attempt that all calls share. A node starts a new session for each
+    /// connection, so a client must not open two.
+    connecting: SingleFlight<(), Result<Arc<Peer>, Error>>,
 }
 
 impl<S: Runtime> Clone for Client<S> {
@@ -161,7 +162,7 @@ impl<S: Runtime> Client<S> {
         let inner = Inner {
             context,
             addresses,
-            connecting: async_channel::bounded(1),
+            connecting: SingleFlight::new(),
         };
         Client {
             inner: Arc::new(inner),
@@ -425,18 +426,12 @@ impl<S: Runtime> Client<S> {
         if let Some(peer) = context.directory.any_connected() {
             return Ok(peer);
         }
-        let (context, addresses) = (context.clone(), self.inner.addresses.clone());
-        let (connecting, connected) = self.inner.connecting.clone();
-        let (result, results) = async_channel::bounded(1);
-        // A task of its own: a caller that gives up leaves no half-made connection to the next.
-        self.inner.context.spawn(async move {
-            let _never_closed = connecting.send(()).await;
-            if !result.is_closed() {
-                let _caller_gone = result.try_send(connect(&context, &addresses).await);
-            }
-            let _was_full = connected.try_recv();
+        let attempt = self.inner.connecting.join((), |completer| {
+            let (shared, addresses) = (context.clone(), self.inner.addresses.clone());
+            // A task of its own: a caller that gives up leaves no half-made connection to the next.
+            context.spawn(async move { completer.complete(connect(&shared, &addresses).await) });
         });
-        results.recv().await.unwrap_or(Err(Error::Stopped))
+        attempt.result().await.unwrap_or(Err(Error::Stopped))
     }
 }
 

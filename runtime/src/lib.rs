@@ -60,6 +60,7 @@ mod replicated;
 mod restart;
 mod router;
 mod services;
+mod single_flight;
 pub mod sql;
 mod stream;
 pub mod tls;

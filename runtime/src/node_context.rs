@@ -38,6 +38,7 @@ use crate::replicated::transfer::messages::Transfers;
 use crate::router::Router;
 use crate::runtime::{Clock, Runtime};
 use crate::services::Services;
+use crate::single_flight::SingleFlight;
 use crate::tls::Settings;
 
 /// The context that the tasks of one node share.
@@ -55,6 +56,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) event_bus: EventBus,
     pub(crate) services: Arc<Services>,
     pub(crate) directory: Directory,
+    /// The dials that the host's sends wait for. Each says whether the node was at the address.
+    pub(crate) dials: SingleFlight<(NodeId, SocketAddr), bool>,
     /// The state machines of the host.
     pub(crate) machines: Slots,
     /// Large states on their way between nodes.
@@ -131,6 +134,7 @@ impl<S: Runtime> NodeContext<S> {
             event_bus: parts.event_bus,
             services: parts.services,
             directory: Directory::default(),
+            dials: SingleFlight::new(),
             machines: Slots::default(),
             transfers: Transfers::default(),
             view: RwLock::default(),

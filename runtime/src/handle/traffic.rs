@@ -20,6 +20,7 @@ use crate::message::{Incoming, Reply};
 use crate::metrics::Metrics;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
+use crate::single_flight::Attempt;
 use crate::stream::OutgoingStream;
 
 /// How long a connection to a target may take to come up before a message is refused.
@@ -342,20 +343,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 address: None,
             });
         }
-        let (over, dials_over) = async_channel::bounded(2);
-        for address in addresses {
-            let dial = connecting::dial(context.clone(), address, Some(target), false);
-            let over = over.clone();
-            context.spawn(async move {
-                let _nobody_waits = over.send(dial.await).await;
-            });
-        }
-        drop(over);
+        let dial = |address| shared_dial(context, target, address);
+        let dials: Vec<_> = addresses.into_iter().map(dial).collect();
         let reached = async { Some(context.directory.wait_for(target).await) };
         let failed = async {
             let mut was_there = false;
-            while let Ok(is_there) = dials_over.recv().await {
-                was_there |= is_there;
+            for dial in dials {
+                was_there |= dial.result().await == Some(true);
             }
             // What has failed as a duplicate of another connection says that this one is coming up.
             match context.directory.connected(target) {
@@ -372,6 +366,35 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             address: address.or(known),
         })
     }
+}
+
+/// Dials `target` at `address`, unless another send already does. The result says whether `target`
+/// was there.
+fn shared_dial<S: Runtime>(
+    context: &Arc<NodeContext<S>>,
+    target: NodeId,
+    address: SocketAddr,
+) -> Attempt<bool> {
+    context.dials.join((target, address), |completer| {
+        let shared = context.clone();
+        context.spawn(async move {
+            // The previous attempt may have succeeded since the caller looked for a connection.
+            if shared.directory.connected(target).is_some() {
+                return completer.complete(true);
+            }
+            // `dial` also serves the connection, so it outlives the attempt in a task of its own.
+            let (sender, ended) = async_channel::bounded(1);
+            let dial = connecting::dial(shared.clone(), address, Some(target), false);
+            shared.spawn(async move { sender.try_send(dial.await) });
+            let connected = async {
+                shared.directory.wait_for(target).await;
+                true
+            };
+            let attempt = or(connected, async { ended.recv().await == Ok(true) });
+            let was_there = shared.runtime.within(REACH_TIMEOUT, attempt).await;
+            completer.complete(was_there == Some(true));
+        });
+    })
 }
 
 /// Sends messages in order, and waits until the last of them has arrived.

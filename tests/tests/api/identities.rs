@@ -1,10 +1,11 @@
 //! Operators and clients: what their certificates let them do at a running node, and what not.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::time::Duration;
 
-use futures_lite::future::zip;
+use futures_lite::future::{or, poll_once, zip};
 use quorate_runtime::control::{Command as Proposal, Effect};
 use quorate_runtime::core::node::Command;
 use quorate_runtime::core::voters::VoterChange;
@@ -17,7 +18,7 @@ use quorate_runtime::{
 use quorate_tests::cluster::{
     CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
-use quorate_tokio::Certificate;
+use quorate_tokio::{Certificate, TokioRuntime};
 
 use crate::refusals::refused;
 
@@ -273,6 +274,55 @@ async fn client_validates_and_uses_its_transport_config<S: Runtime>() {
     let connected = with_timeout(&S::default(), "connect", connect(timeout)).await;
     let tried = vec![(address, Some(PeerRefusal::NoHandshake(timeout)))];
     assert_eq!(connected.err(), Some(Error::NotConnected { tried }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_client_calls_share_one_dial_and_its_error() {
+    let runtime = TokioRuntime::default();
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
+    let listener = listener.expect("a free port");
+    // Each attempt tries the listener first, and waits there until the test closes the connection.
+    let addresses = [listener.local_addr().ok(), node.local_addr()];
+    let addresses = addresses.map(|address| address.expect("it listens"));
+    let identity = identity(&test_cluster, "client-billing");
+    let transport = TransportConfig {
+        hello_timeout: TIMEOUT,
+        ..TransportConfig::LAN
+    };
+    let connecting = Client::<TokioRuntime>::connect_with(&identity, addresses, transport);
+    let closing = async { drop(listener.accept().await) };
+    let (client, ()) = with_timeout(&runtime, "connect", zip(connecting, closing)).await;
+    let client = client.expect("the node answers");
+    node.shutdown().await;
+
+    // `or` drops the call that starts the next attempt.
+    let calling = async {
+        loop {
+            assert!(client.status().await.is_err());
+            tokio::task::yield_now().await;
+        }
+    };
+    let accepted = with_timeout(&runtime, "dial", or(listener.accept(), calling)).await;
+    let mut calls: Vec<_> = (0..1000).map(|_| Box::pin(client.status())).collect();
+    for call in &mut calls {
+        assert!(poll_once(call).await.is_none());
+    }
+    drop(accepted.expect("a connection"));
+    for call in calls {
+        let error = with_timeout(&runtime, "status", call).await.err();
+        assert!(
+            matches!(error, Some(Error::NotConnected { .. })),
+            "{error:?}"
+        );
+    }
+    let second = listener.into_std().expect("a listener").accept();
+    assert_eq!(
+        second.err().map(|it| it.kind()),
+        Some(ErrorKind::WouldBlock)
+    );
 }
 
 on_both_runtimes!(

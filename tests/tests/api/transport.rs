@@ -1,9 +1,10 @@
 //! The guarantees of messages, requests and streams: on tokio, on smol, and between the two.
 
+use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::time::Duration;
 
-use futures_lite::future::{or, zip};
+use futures_lite::future::{or, poll_once, zip};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{Config, Error, MessagePriority, NodeId, StreamAborted};
 use quorate_smol::SmolRuntime;
@@ -432,4 +433,46 @@ async fn message_to_the_own_node_waits_for_room() {
     let (sent, taken) = zip(node.send_message(A, address, &long), messages.next()).await;
     assert!(sent == Ok(()) && taken.is_some(), "{sent:?}");
     node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_sends_share_one_dial_and_its_result() {
+    let runtime = TokioRuntime::default();
+    let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
+    let listener = listener.expect("a free port");
+    let address = listener.local_addr().expect("it listens");
+    // Starts sends while nobody answers, and drops the one that has started the dial.
+    let start = async |count| {
+        let mut sends = Vec::new();
+        for _ in 0..=count {
+            let mut send = Box::pin(pair.a.send_message(B, address, "hello"));
+            assert_eq!(poll_once(&mut send).await, None);
+            sends.push(send);
+        }
+        sends.split_off(1)
+    };
+
+    let sends = start(1000).await;
+    let accepted = with_timeout(&runtime, "dial", listener.accept()).await;
+    drop(accepted.expect("a connection"));
+    let unreachable = Err(Error::Unreachable {
+        target: B,
+        address: Some(address),
+    });
+    for send in sends {
+        assert_eq!(with_timeout(&runtime, "send", send).await, unreachable);
+    }
+    let listener = listener.into_std().expect("a listener");
+    let second = listener.accept().map_err(|error| error.kind());
+    assert_eq!(second.err(), Some(ErrorKind::WouldBlock));
+
+    // Later sends dial again.
+    let sends = start(10).await;
+    listener.set_nonblocking(false).expect("a listener");
+    let _proxy = Proxy::at(listener, pair.address);
+    for send in sends {
+        assert_eq!(with_timeout(&runtime, "send", send).await, Ok(()));
+    }
+    pair.end().await;
 }
