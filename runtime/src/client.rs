@@ -445,7 +445,7 @@ async fn connect<S: Runtime>(
     let mut tried = Vec::new();
     for &address in addresses {
         let mut events = context.event_bus.subscribe();
-        let (token, dial_over) = async_channel::bounded::<()>(1);
+        let (token, dial_ended) = async_channel::bounded::<()>(1);
         let dial = connecting::dial(context.clone(), address, None, false);
         context.spawn(async move {
             dial.await;
@@ -453,7 +453,7 @@ async fn connect<S: Runtime>(
         });
         let reached = async { Some(context.directory.wait_for_any().await) };
         let failed = async {
-            let _closed = dial_over.recv().await;
+            let _closed = dial_ended.recv().await;
             None
         };
         if let Some(peer) = or(reached, failed).await {

@@ -9,31 +9,31 @@ cargo program quorate --bin "$program"
 programs=$(realpath "${CARGO_TARGET_DIR:-target}")/debug
 quorate=$programs/quorate
 
-site=$(mktemp -d)
+dir=$(mktemp -d)
 declare -A pids=()
 finish() {
     local code=$?
-    [ "$code" = 0 ] || tail -n +1 "$site"/n*.log
+    [ "$code" = 0 ] || tail -n +1 "$dir"/n*.log
     [ ${#pids[@]} = 0 ] || kill "${pids[@]}" 2>/dev/null || true
-    rm -rf "$site"
+    rm -rf "$dir"
     exit "$code"
 }
 trap finish EXIT
 
 now() { echo $((${EPOCHREALTIME/./} / 1000)); }
 
-"$quorate" certs new --cluster demo --nodes 3 --out "$site/certs" >/dev/null
-"$quorate" certs add operator-anna --out "$site/certs" >/dev/null
+"$quorate" certs new --cluster demo --nodes 3 --out "$dir/certs" >/dev/null
+"$quorate" certs add operator-anna --out "$dir/certs" >/dev/null
 port=$((20000 + RANDOM % 10000))
 
 # Where node $1 listens.
 at() { echo "127.0.0.1:$((port + $1))"; }
 
-# Runs node $1, and waits for nothing. What is written to $site/n1.in is the input of node 1.
+# Runs node $1, and waits for nothing. What is written to $dir/n1.in is the input of node 1.
 start() {
-    [ -p "$site/n$1.in" ] || mkfifo "$site/n$1.in"
-    QUORATE_HOME=$site/certs/n$1 "$programs/$program" "$(at "$1")" "$(at 1)" \
-        0<>"$site/n$1.in" >>"$site/n$1.log" 2>&1 &
+    [ -p "$dir/n$1.in" ] || mkfifo "$dir/n$1.in"
+    QUORATE_HOME=$dir/certs/n$1 "$programs/$program" "$(at "$1")" "$(at 1)" \
+        0<>"$dir/n$1.in" >>"$dir/n$1.log" 2>&1 &
     pids[$1]=$!
     disown
 }
@@ -52,7 +52,7 @@ agree() {
     local said node
     has_agreed() {
         said=$(for node in "${!pids[@]}"; do
-            grep -sE '^(healthy|degraded|unavailable)' "$site/n$node.log" | tail -n 1 || true
+            grep -sE '^(healthy|degraded|unavailable)' "$dir/n$node.log" | tail -n 1 || true
         done | sort -u)
         for node in "${!pids[@]}"; do kill -0 "${pids[$node]}" || exit 1; done
         [[ $said =~ ^($1),\ n([0-9]+)\ leads$ ]] && leader=${BASH_REMATCH[2]}

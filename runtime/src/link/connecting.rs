@@ -218,8 +218,8 @@ async fn live<S: Runtime>(
     });
     let connection = match connected {
         Ok(connection) => connection,
-        Err(over) => {
-            report(&context, address, origin, None, over).await;
+        Err(end) => {
+            report(&context, address, origin, None, end).await;
             return false;
         }
     };
@@ -246,11 +246,11 @@ async fn live<S: Runtime>(
         peer: None,
         window: Window::default(),
     };
-    let over = serve(&mut task, socket).await;
+    let end = serve(&mut task, socket).await;
     task.connection.cut();
     // The driver gets it, too; it may have ended by now.
     let peer = task.connection.peer();
-    peer.remove(task.connection.id(), !matches!(over, ConnectionEnd::Local));
+    peer.remove(task.connection.id(), !matches!(end, ConnectionEnd::Local));
     context.unregister(task.connection.id());
     if task.peer.is_some() && context.name.node == NO_NODE {
         // The node forgets the session of an operator or a client with the connection.
@@ -261,7 +261,7 @@ async fn live<S: Runtime>(
         address,
         origin,
         task.peer.is_some().then_some(&task.connection),
-        over,
+        end,
     )
     .await;
     true
@@ -302,9 +302,9 @@ async fn serve<S: Runtime>(task: &mut ConnectionTask<S>, socket: Socket<S>) -> C
         kept.await;
         std::future::pending().await
     };
-    let over = or(keeping, task.run(socket)).await;
+    let end = or(keeping, task.run(socket)).await;
     peer.fail();
-    over
+    end
 }
 
 /// Tells the driver and the log how a connection ended.
@@ -313,11 +313,11 @@ async fn report<S: Runtime>(
     address: SocketAddr,
     origin: Origin,
     established: Option<&Arc<Connection>>,
-    over: ConnectionEnd,
+    end: ConnectionEnd,
 ) {
     let node = context.name.node;
-    let is_lost = !matches!(over, ConnectionEnd::Local);
-    match over {
+    let is_lost = !matches!(end, ConnectionEnd::Local);
+    match end {
         ConnectionEnd::Local => tracing::debug!(%node, %address, "connection closed"),
         ConnectionEnd::Peer => tracing::debug!(%node, %address, "connection closed by the peer"),
         ConnectionEnd::Socket(error) => {

@@ -200,7 +200,7 @@ impl<S: Runtime> ConnectionTask<S> {
         };
         let read = async { Err(reading.as_mut().await) };
         let written = async { Ok(writing.as_mut().await) };
-        let over = match or(read, or(written, late)).await {
+        let end = match or(read, or(written, late)).await {
             Ok(Ok(())) => {
                 if connection.link.has_sent_goodbye() {
                     let _last_words = context.runtime.within(GOODBYE_TIMEOUT / 2, reading).await;
@@ -213,14 +213,14 @@ impl<S: Runtime> ConnectionTask<S> {
                 return last.unwrap_or(ConnectionEnd::Socket(error));
             }
             // The peer has stopped reading, and the next connection must not wait.
-            Err(over @ ConnectionEnd::Socket(_)) => return over,
-            Err(over) => over,
+            Err(end @ ConnectionEnd::Socket(_)) => return end,
+            Err(end) => end,
         };
         // Whatever ended it, an alert or a goodbye may tell the peer, unless the stage says that
         // nothing goes out.
         connection.close();
         let _too_late = context.runtime.within(GOODBYE_TIMEOUT, writing).await;
-        over
+        end
     }
 
     async fn read_until_over(
@@ -238,8 +238,8 @@ impl<S: Runtime> ConnectionTask<S> {
         read_buffer.consume(taken);
         loop {
             for item in received.events.drain(..) {
-                if let Some(over) = self.pass_on(item).await {
-                    return over;
+                if let Some(end) = self.pass_on(item).await {
+                    return end;
                 }
             }
             let ControlFlow::Continue(deadline) = connection.link.deadline_unless_cut() else {
@@ -340,12 +340,12 @@ impl<S: Runtime> ConnectionTask<S> {
                 }
                 return None;
             }
-            ConnectionEvent::Ended(over) => {
-                if matches!(over, ConnectionEnd::Refused(PeerRefusal::Forbidden { .. })) {
+            ConnectionEvent::Ended(end) => {
+                if matches!(end, ConnectionEnd::Refused(PeerRefusal::Forbidden { .. })) {
                     // What is dropped must not be acknowledged.
                     self.connection.cut();
                 }
-                return Some(over);
+                return Some(end);
             }
         };
         self.context
