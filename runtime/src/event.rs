@@ -249,6 +249,7 @@ pub struct TimestampedEvent {
 /// A subscriber fell behind and missed events.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{count} events were missed; read the current state instead")]
+#[non_exhaustive]
 pub struct Lagged {
     /// How many events were dropped before the next one.
     pub count: u64,

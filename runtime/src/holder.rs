@@ -12,6 +12,7 @@ use rustls_pki_types::CertificateDer;
 
 /// The node, operator or client that a certificate was issued to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum Holder {
     /// A node, such as `n1`.
     Node(NodeId),

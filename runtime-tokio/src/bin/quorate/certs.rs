@@ -230,7 +230,7 @@ fn describe(text: &mut String, file: &Path, certificate: &Certificate) -> Result
             Ok(Holder::Node(node)) => format!("node {} of the cluster {cluster}", node.0),
             Ok(Holder::Operator(name)) => format!("operator {name} of the cluster {cluster}"),
             Ok(Holder::Client(name)) => format!("client {name} of the cluster {cluster}"),
-            Err(_) => "not of this command's making".into(),
+            Ok(_) | Err(_) => "not of this command's making".into(),
         },
         None => "not of this command's making".into(),
     };
@@ -362,10 +362,10 @@ fn make_home(
     create(&home.join(CA_FILE), &authority.pem, false)?;
     create(&home.join(CERTIFICATE_FILE), &certificate, false)?;
     create(&home.join(KEY_FILE), &key, true)?;
-    match holder {
-        Holder::Node(_) => create(&home.join(CONFIG_FILE), config, false),
-        Holder::Operator(_) | Holder::Client(_) => Ok(()),
+    if matches!(holder, Holder::Node(_)) {
+        create(&home.join(CONFIG_FILE), config, false)?;
     }
+    Ok(())
 }
 
 /// Fails if a holder's directory exists. This runs before any write, so nothing is left half done.
