@@ -3,6 +3,8 @@
 use std::process::Command;
 
 use quorate_sim::engine::des::{self, Options};
+use quorate_sim::marks::Mark;
+use quorate_sim::scenario::Scenario;
 use quorate_sim::{scenarios, swarm};
 
 #[test]
@@ -20,6 +22,17 @@ fn twenty_seeds_hold_every_property_twice_with_the_same_trace() {
         assert_eq!(first.trace, second.trace, "seed {seed}");
         assert!(!second.timeline.is_empty());
     }
+}
+
+/// Where the pause between keep-alives grows, sending a message can bring the next one forward.
+#[test]
+fn quiet_cluster_closes_no_connection_as_idle() {
+    let text = "scenario \"quiet\"\nnodes 66\nvoters 3\nclients 1 every 1s\nmessages none\n\
+                config transport.keepalive_interval_max 30s\nheal at 1s\nend at 45s";
+    let plan = Scenario::parse("quiet", text).unwrap().plan(1).unwrap();
+    let report = des::run(&plan, Options::default());
+    assert_eq!(report.violation, None);
+    assert!(!report.marks.has(Mark::HalfOpenClosed));
 }
 
 #[test]

@@ -280,6 +280,8 @@ impl Simulation {
         state.pipes[end].bytes += bytes.len();
         self.verify("critical_first", verdict);
         self.send_segment(conn, end, Segment::Bytes(bytes));
+        // What was sent may have shortened the pause before the next keep-alive.
+        self.arm_link(conn, end);
         Some(has_more)
     }
 
