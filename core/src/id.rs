@@ -260,6 +260,15 @@ name!(
     /// slash may stand between two parts, as in `orders/primary`.
     RoleName(Inline<63>), "role", 63
 );
+
+impl RoleName {
+    /// The text, without the check for UTF-8 that `as_str` needs.
+    #[inline]
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.0.text[..usize::from(self.0.len)]
+    }
+}
+
 name!(
     /// A state machine of the host, such as `catalog`.
     MachineName(Inline<31>), "name of a state machine", 31

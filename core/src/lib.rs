@@ -71,6 +71,7 @@ mod fingerprint;
 pub mod fixed;
 pub mod histogram;
 pub mod id;
+pub mod id_map;
 pub mod level;
 pub mod payload;
 pub mod quorum;

@@ -10,11 +10,12 @@
 //!
 //! Invariant: at most one entry per node, so the queue never outgrows the table of members.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use crate::id::NodeId;
+use crate::id_map::IdMap;
 
 /// With more entries than this, a received change counts as a sent one.
 const LARGE_QUEUE: usize = 64;
@@ -25,7 +26,7 @@ const SENDS_PER_RECEIPT: u32 = 4;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct RetransmitQueue {
     order: BTreeSet<(u32, Reverse<u64>, NodeId)>,
-    entries: BTreeMap<NodeId, Entry>,
+    entries: IdMap<NodeId, Entry>,
     pushed: u64,
 }
 
@@ -71,7 +72,7 @@ impl RetransmitQueue {
     /// Drops everything.
     pub(crate) fn clear(&mut self) {
         self.order.clear();
-        self.entries.clear();
+        self.entries = IdMap::default();
     }
 
     /// The next `count` nodes whose change to send. A change that was sent `limit` times leaves the

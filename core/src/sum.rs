@@ -40,6 +40,12 @@ impl Digest {
                 .fold(0, |word, byte| word << 8 | u64::from(*byte));
             return self.mix(word);
         }
+        self.add_long(field);
+    }
+
+    /// Apart from `add`, so that the case of a number is inlined.
+    #[inline(never)]
+    fn add_long(&mut self, field: &[u8]) {
         for piece in field.chunks(Digest::PIECE_BYTES) {
             self.mix(XxHash3_64::oneshot(piece));
         }

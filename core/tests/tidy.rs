@@ -13,6 +13,7 @@ const LAYERS: [&[&str]; 6] = [
     &[
         "time",
         "id",
+        "id_map",
         "level",
         "seed",
         "fixed",

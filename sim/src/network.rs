@@ -169,13 +169,15 @@ impl NetworkLinks {
     }
 
     /// Whether any of these hops is cut or stalled.
-    pub fn is_blocked(&self, mut hops: Hops) -> bool {
+    pub fn is_blocked(&self, hops: Hops) -> bool {
         hops.any(|(from, to)| self.is_cut(from, to) || self.is_stalled(from, to))
     }
 
     /// When a segment that is sent now over these hops arrives.
     pub fn arrival_over(&mut self, now: u64, hops: Hops, bytes: usize, random: &mut Random) -> u64 {
-        hops.fold(now, |at, hop| self.arrival(at, hop, bytes, random))
+        let at = self.arrival(now, hops.first, bytes, random);
+        let second = hops.second;
+        second.map_or(at, |hop| self.arrival(at, hop, bytes, random))
     }
 
     /// When a segment of this many bytes that is sent now arrives.
@@ -289,16 +291,25 @@ impl Conn {
 }
 
 /// One directed link between two hosts, or two with a relay in between.
-pub type Hops = ArrayOf<(usize, usize)>;
-type ArrayOf<T> = std::iter::Flatten<std::array::IntoIter<Option<T>, 2>>;
+#[derive(Clone, Copy, Debug)]
+pub struct Hops {
+    first: (usize, usize),
+    second: Option<(usize, usize)>,
+}
+
+impl Hops {
+    /// Whether `test` holds for one of the links.
+    pub fn any(self, test: impl Fn((usize, usize)) -> bool) -> bool {
+        test(self.first) || self.second.is_some_and(test)
+    }
+}
 
 /// The hops from one host to another, directly or through a relay.
 pub fn hops(from: usize, relay: Option<usize>, to: usize) -> Hops {
-    let hops = match relay {
-        Some(relay) => [Some((from, relay)), Some((relay, to))],
-        None => [Some((from, to)), None],
-    };
-    hops.into_iter().flatten()
+    Hops {
+        first: (from, relay.unwrap_or(to)),
+        second: relay.map(|relay| (relay, to)),
+    }
 }
 
 #[cfg(test)]

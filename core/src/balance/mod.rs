@@ -154,6 +154,8 @@ pub struct Balance {
     drained: BTreeSet<Peer>,
     /// What this node offers.
     own: Offer,
+    /// Shared by all targets that have published no offer.
+    default_offer: Arc<Offer>,
 }
 
 impl Balance {
@@ -241,7 +243,7 @@ impl Balance {
             zone,
             suspected: false,
             is_drained: self.drained.contains(&peer),
-            offer: self.offers.get(&peer).cloned().unwrap_or_default(),
+            offer: Arc::clone(self.offers.get(&peer).unwrap_or(&self.default_offer)),
         })
     }
 

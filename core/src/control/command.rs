@@ -14,6 +14,7 @@ use super::transactions::{TransactionCommand, TransactionEffect};
 use crate::id::{ClientId, Epoch, Generation, LogIndex, NodeId, Peer, RequestId, RoleName};
 use crate::level::{Level, RaiseRefused};
 use crate::payload::Payload;
+use crate::sum::Digest;
 use crate::voters::{ChangeRefused, VOTERS_MAX, VoterChange};
 use crate::wire::codec::{self, DecodeError};
 
@@ -87,7 +88,7 @@ impl Envelope {
             && let Some(((new_role, new_epoch, new_key, new_value), [])) =
                 codec::borrow_first::<(&[u8], _, &str, &[u8])>(fields)
         {
-            if new_role != role.as_str().as_bytes() {
+            if new_role != role.as_bytes() {
                 (*role, _) = codec::borrow_first(fields).ok_or(DecodeError::Malformed)?;
             }
             key.clear();
@@ -229,7 +230,14 @@ impl Command {
             role, key, value, ..
         } = self
         {
-            return codec::digest(&(0_u8, role, key, value));
+            // The same as `codec::digest` of these fields, at a fraction of its cost.
+            let mut digest = Digest::default();
+            digest.add(&[0]);
+            for field in [role.as_bytes(), key.as_bytes(), value] {
+                digest.add(&(field.len() as u64).to_le_bytes());
+                digest.add(field);
+            }
+            return digest.finish();
         }
         if let Command::Machine(command) = self {
             let role = command.guard.as_ref().map(|guard| &guard.role);
@@ -531,6 +539,16 @@ mod tests {
                 let in_place = last.read_entry(&Payload::copy_from(&bytes));
                 assert_eq!(in_place.map(|()| last), read, "{bytes:?}");
             }
+        }
+    }
+
+    #[test]
+    fn content_of_a_write_is_the_digest_of_its_encoded_fields() {
+        for value in [&[][..], b"ab", &[7; 300]] {
+            let role = RoleName::new("primary").unwrap();
+            let fields = (0_u8, role, "k", Payload::copy_from(value));
+            let content = write("primary", 5, "k", value).content();
+            assert_eq!(content, codec::digest(&fields));
         }
     }
 

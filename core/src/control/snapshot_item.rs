@@ -60,7 +60,8 @@ impl State {
     pub fn items(&self) -> impl Iterator<Item = SnapshotItem> + '_ {
         let level = (self.level > Level::FIRST).then_some(SnapshotItem::Level(self.level));
         let generation = Some(self.generation).filter(|it| *it > Generation::default());
-        let clients = items_of(&self.clients, SnapshotItem::Client);
+        let clients = self.clients.iter();
+        let clients = clients.map(|(client, last)| SnapshotItem::Client(client, last.clone()));
         let placement = Some(&self.placement).filter(|it| ***it != PlacementState::default());
         let forgotten = Some(self.transactions.forgotten).filter(|it| *it > Epoch::default());
         let coordinators = &self.transactions.coordinators;
@@ -103,7 +104,9 @@ impl State {
                 fits && append(&mut self.registers, key, register, REGISTERS_MAX)
             }
             SnapshotItem::Client(client, last) => {
-                last.index <= applied && append(&mut self.clients, client, last, CLIENTS_MAX)
+                let is_next = self.clients.last_key() < Some(client);
+                let fits = last.index <= applied && is_next && self.clients.len() < CLIENTS_MAX;
+                fits && self.clients.insert(client, last).is_none()
             }
             SnapshotItem::Removed(node, at) => {
                 at <= applied && append(&mut self.removed, node, at, REMOVED_MAX)

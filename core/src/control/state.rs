@@ -11,7 +11,6 @@
 //! * I4: the feature level only rises.
 
 use alloc::boxed::Box;
-use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -29,6 +28,7 @@ use super::transactions::Transactions;
 use crate::id::{
     ClientId, Epoch, Generation, LogIndex, MachineName, NodeId, Peer, RequestId, RoleName,
 };
+use crate::id_map::IdMap;
 use crate::level::{Level, RaiseRefused};
 use crate::payload::Payload;
 
@@ -103,7 +103,7 @@ pub struct State {
     pub(super) applied: LogIndex,
     pub(super) roles: BTreeMap<RoleName, RoleState>,
     pub(super) registers: BTreeMap<String, Register>,
-    pub(super) clients: BTreeMap<ClientId, Remembered>,
+    pub(super) clients: IdMap<ClientId, Remembered>,
     /// The removed nodes, and the entries that removed them.
     pub(super) removed: BTreeMap<NodeId, LogIndex>,
     pub(super) machines: BTreeSet<MachineName>,
@@ -137,9 +137,9 @@ impl State {
         self.applied = index;
         // No command reads the clients. Without them in `self`, one search serves both uses.
         let mut clients = core::mem::take(&mut self.clients);
-        let last = clients.entry(envelope.client);
-        let applied = if let Entry::Occupied(last) = &last
-            && let Some(applied) = last.get().repeated(index, envelope)
+        let last = clients.get_mut(&envelope.client);
+        let applied = if let Some(last) = &last
+            && let Some(applied) = last.repeated(index, envelope)
         {
             applied
         } else {
@@ -156,8 +156,8 @@ impl State {
                     outcome: outcome.clone(),
                 };
                 match last {
-                    Entry::Occupied(mut last) => *last.get_mut() = remembered,
-                    Entry::Vacant(first) => _ = first.insert(remembered),
+                    Some(last) => *last = remembered,
+                    None => _ = clients.insert(envelope.client, remembered),
                 }
             }
             Applied { index, outcome }
@@ -404,7 +404,7 @@ impl State {
     /// another one takes effect again when it is repeated late.
     fn forget_clients(&mut self) {
         let clients = self.clients.iter();
-        let mut newest: Vec<_> = clients.map(|(id, it)| (Reverse(it.index), *id)).collect();
+        let mut newest: Vec<_> = clients.map(|(id, it)| (Reverse(it.index), id)).collect();
         newest.sort_unstable();
         let mut counts = BTreeMap::new();
         let count = |(index, id)| {
@@ -414,9 +414,8 @@ impl State {
         };
         let mut ranked: Vec<_> = newest.into_iter().map(count).collect();
         ranked[CLIENTS_MIN / 2..].sort_unstable();
-        for (_, _, id) in &ranked[CLIENTS_MIN..] {
-            self.clients.remove(id);
-        }
+        let forgotten: BTreeSet<_> = ranked[CLIENTS_MIN..].iter().map(|it| it.2).collect();
+        self.clients.retain(|id| !forgotten.contains(&id));
     }
 }
 
@@ -624,12 +623,12 @@ mod tests {
             assert!(log.append_as(0, client + 2, Command::Barrier).is_ok());
         }
         assert_eq!(log.state.clients.len(), CLIENTS_MIN);
-        assert!(log.state.clients.contains_key(&ClientId(0)));
+        assert!(log.state.clients.contains(&ClientId(0)));
         let silent = (1..=CLIENTS_MAX as u64 + 1 - CLIENTS_MIN as u64).map(ClientId);
         assert!(
             silent
                 .into_iter()
-                .all(|it| !log.state.clients.contains_key(&it))
+                .all(|it| !log.state.clients.contains(&it))
         );
     }
 

@@ -51,6 +51,12 @@ impl<T> Gate<T> {
         self.held.pop_front().map(|(_, item)| item)
     }
 
+    /// Whether an item would be released as soon as it is held.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.held.is_empty() && self.written == self.durable
+    }
+
     /// The last record written.
     #[must_use]
     pub fn written(&self) -> Lsn {

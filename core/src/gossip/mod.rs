@@ -52,6 +52,7 @@ mod tests;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -65,6 +66,7 @@ pub use state::{
 use crate::fingerprint::{self, Fingerprints, PARTS};
 use crate::fixed::digits;
 use crate::id::{NodeId, Peer};
+use crate::id_map::IdMap;
 use crate::membership::{MemberEvent, Membership};
 use crate::payload::Payload;
 use crate::retransmit::RetransmitQueue;
@@ -215,7 +217,7 @@ pub struct Gossip {
     random: Random,
     is_started: bool,
     /// The own state, and copies of others'. A node that has written nothing has none.
-    states: BTreeMap<NodeId, NodeState>,
+    states: IdMap<NodeId, Arc<NodeState>>,
     /// When the states of dead and departed nodes are dropped.
     departed: Timers<NodeId>,
     /// Over the versions of all other states.
@@ -238,7 +240,7 @@ impl Gossip {
             me,
             random,
             is_started: false,
-            states: BTreeMap::new(),
+            states: IdMap::default(),
             departed: Timers::default(),
             fingerprints: Fingerprints::default(),
             fresh: RetransmitQueue::default(),
@@ -309,7 +311,7 @@ impl Gossip {
         out: &mut Vec<Output>,
     ) -> Result<u64, StateRefused> {
         let new = NodeState::new(self.me);
-        let own = self.states.get(&self.me.node).unwrap_or(&new);
+        let own = self.states.get(&self.me.node).map_or(&new, |it| it);
         own.check_write(&key, &value)?;
         Ok(self.write(now, key, Some(value), out))
     }
@@ -364,9 +366,10 @@ impl Gossip {
         of: Option<NodeId>,
         prefix: &'a str,
     ) -> impl Iterator<Item = StateEntry> + 'a {
-        let nodes = of.map_or(NodeId(0)..=NodeId(u64::MAX), |node| node..=node);
-        self.states.range(nodes).flat_map(move |(node, state)| {
-            let is_live = self.departed.moment(node).is_none();
+        let is_asked = move |(node, _): &_| of.is_none_or(|of| of == *node);
+        let states = self.states.iter().filter(is_asked);
+        states.flat_map(move |(node, state)| {
+            let is_live = self.departed.moment(&node).is_none();
             let entries = state.entries.iter();
             let wanted = entries.filter(move |(key, _)| key.starts_with(prefix));
             wanted.filter_map(move |(key, entry)| {
@@ -381,10 +384,10 @@ impl Gossip {
         })
     }
 
-    /// The states of live nodes: what digests cover.
-    pub fn states(&self) -> impl Iterator<Item = &NodeState> {
-        let live = |(node, _): &(&NodeId, &NodeState)| self.departed.moment(node).is_none();
-        self.states.iter().filter(live).map(|(_, state)| state)
+    /// The states of live nodes: what digests cover. A reader may keep one: it does not change.
+    pub fn states(&self) -> impl Iterator<Item = (NodeId, &Arc<NodeState>)> {
+        let live = |(node, _): &_| self.departed.moment(node).is_none();
+        self.states.iter().filter(live)
     }
 
     /// The hash over the versions of all live nodes' states.
@@ -396,7 +399,7 @@ impl Gossip {
     /// Bytes of all states.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.states.values().map(NodeState::bytes).sum()
+        self.states.values().map(|state| state.bytes()).sum()
     }
 
     /// Counters so far.
@@ -425,7 +428,7 @@ impl Gossip {
 
     /// Drops a state that the digest no longer covers.
     fn forget(&mut self, node: NodeId, out: &mut Vec<Output>) {
-        if let Some(NodeState { owner, .. }) = self.states.remove(&node) {
+        if let Some(owner) = self.states.remove(&node).map(|state| state.owner) {
             out.push(Output::Event(StateEvent::Forgotten { owner }));
         }
     }
@@ -512,7 +515,7 @@ impl Gossip {
 
     /// The versions of the live nodes in some parts of the hash tree.
     fn versions_in(&self, parts: u64) -> impl Iterator<Item = (Peer, u64)> {
-        let versions = self.states().map(|state| (state.owner, state.version));
+        let versions = self.states().map(|(_, state)| (state.owner, state.version));
         versions.filter(move |(owner, _)| fingerprint::is_in(parts, owner.node))
     }
 
@@ -600,7 +603,7 @@ impl Gossip {
             if mutant!(StateReplacedByDelta) {
                 update.since = 0;
             }
-            let held = self.states.get(&owner.node);
+            let held = self.states.get(&owner.node).map(Arc::as_ref);
             let version = held.map_or(0, |it| it.version);
             // The owner's whole state also replaces what others forged under the same version.
             let is_whole = from == owner.node && update.since == 0;
@@ -656,8 +659,8 @@ impl Gossip {
         if let Some(own) = self.states.get(&me.node) {
             self.fingerprints.toggle(me.node, own.version);
         }
-        let own = self.states.entry(me.node);
-        let own = own.or_insert_with(|| NodeState::new(me));
+        let new = || Arc::new(NodeState::new(me));
+        let own = Arc::make_mut(self.states.get_or_insert_with(me.node, new));
         change(own);
         let version = own.version;
         self.fingerprints.toggle(me.node, version);
@@ -674,7 +677,7 @@ impl Gossip {
             self.fingerprints.toggle(owner.node, old.version);
         }
         self.fingerprints.toggle(owner.node, new.version);
-        let old = old.unwrap_or_else(|| NodeState::new(owner));
+        let old = old.unwrap_or_else(|| Arc::new(NodeState::new(owner)));
         for key in new.keys_changed_from(&old) {
             let entry = new.entries.get(key);
             out.push(Output::Event(StateEvent::Changed {
@@ -684,7 +687,7 @@ impl Gossip {
                 value: new.value(key).cloned(),
             }));
         }
-        self.states.insert(owner.node, new);
+        self.states.insert(owner.node, Arc::new(new));
     }
 
     fn announce_soon(&mut self, now: Time, node: NodeId) {

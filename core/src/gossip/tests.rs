@@ -71,9 +71,9 @@ fn gone(peer: Peer) -> Input {
 impl Gossip {
     /// Puts a key into the state of a node, for the tests of those who read it.
     pub(crate) fn set_entry(&mut self, owner: Peer, key: String, value: Payload) {
-        let state = self.states.entry(owner.node);
-        let state = state.or_insert_with(|| NodeState::new(owner));
-        state.write(key, Some(value));
+        let new = || Arc::new(NodeState::new(owner));
+        let state = self.states.get_or_insert_with(owner.node, new);
+        Arc::make_mut(state).write(key, Some(value));
     }
 }
 
@@ -413,7 +413,7 @@ fn a_deleted_key_stays_deleted_after_its_tombstone_is_dropped() {
         cluster.delete(1, &format!("key-{key}")).unwrap();
     }
     cluster.run(ROUND);
-    let own = cluster.gossip(1).states().next().unwrap();
+    let (_, own) = cluster.gossip(1).states().next().unwrap();
     assert!(own.watermark > 0 && !own.entries.contains_key("key-0"));
     cluster.cut.clear();
     cluster.run(ROUND * 2);

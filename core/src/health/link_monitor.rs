@@ -24,16 +24,17 @@
 //! or unreachable is bad at once. I2 what was on its way while this node itself stood still says
 //! nothing: neither a paused process nor a clock that jumps accuses a link.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::PublishedLink;
 use super::routes::Way;
 use super::window::{Latency, Loss, Window};
 use crate::id::NodeId;
+use crate::id_map::IdMap;
 use crate::time::Time;
 
 /// The message whose time is compared.
@@ -182,7 +183,7 @@ struct Link {
 /// The links of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LinkMonitor {
-    links: BTreeMap<NodeId, Link>,
+    links: IdMap<NodeId, Link>,
     looked_at: Time,
     span_ends: Time,
     /// Grows whenever something may read differently.
@@ -204,7 +205,7 @@ pub(super) struct Findings {
 
 impl LinkMonitor {
     pub(super) fn on_up(&mut self, now: Time, node: NodeId) {
-        let link = self.links.entry(node).or_default();
+        let link = self.links.get_or_insert_with(node, Link::default);
         (link.is_connected, link.measured_at) = (true, now);
     }
 
@@ -219,7 +220,7 @@ impl LinkMonitor {
     /// new.
     pub(super) fn on_unreachable(&mut self, node: NodeId) -> Option<LinkHealth> {
         self.changes += 1;
-        let link = self.links.entry(node).or_default();
+        let link = self.links.get_or_insert_with(node, Link::default);
         if core::mem::replace(&mut link.is_unreachable, true) {
             return None;
         }
@@ -249,7 +250,7 @@ impl LinkMonitor {
         if self.relay(node) == relay {
             return false;
         }
-        self.links.entry(node).or_default().relay = relay;
+        self.links.get_or_insert_with(node, Link::default).relay = relay;
         self.changes += 1;
         true
     }
@@ -264,7 +265,7 @@ impl LinkMonitor {
     pub(super) fn relayed_by(&self, by: NodeId, has_direct: bool) -> impl Iterator<Item = NodeId> {
         let fits = move |link: &Link| link.relay == Some(by) && (link.is_connected || !has_direct);
         let relayed = self.links.iter().filter(move |(_, link)| fits(link));
-        relayed.map(|(node, _)| *node)
+        relayed.map(|(node, _)| node)
     }
 
     /// A member is being drained, or its drain ends.
@@ -278,7 +279,7 @@ impl LinkMonitor {
     pub(super) fn ways(&self) -> impl Iterator<Item = Way> {
         let direct = self.links.iter().filter(|(_, link)| link.is_connected);
         direct.map(|(node, link)| Way {
-            node: *node,
+            node,
             latency: match link.window.is_empty() {
                 true => u16::MAX,
                 false => link.delays().round_trip(),
@@ -332,23 +333,23 @@ impl LinkMonitor {
         self.changes += 1;
         if now >= self.span_ends {
             self.span_ends = now + BEST_SPAN;
-            for link in self.links.values_mut() {
+            for (_, link) in self.links.iter_mut() {
                 link.best = [0, link.best[0]];
             }
         }
         let mut findings = Findings::default();
         let mut silent = Vec::new();
-        for (node, link) in &mut self.links {
+        for (node, link) in self.links.iter_mut() {
             let is_overdue = |since: &mut Time| now.since(*since) >= interval / 2;
             if let Some(since) = link.probed_at.take_if(is_overdue).filter(|_| !was_late) {
                 link.window.add_missing(now.since(since));
             }
             link.own_us = self.lateness_us * LATENESS;
             if link.is_connected && now.since(link.measured_at) >= interval / 2 {
-                silent.push((link.measured_at, *node));
+                silent.push((link.measured_at, node));
             }
             if link.look() {
-                findings.changed.push(link.health(*node));
+                findings.changed.push(link.health(node));
             }
         }
         silent.sort_unstable();
@@ -364,7 +365,20 @@ impl LinkMonitor {
     /// Every link that something is known of, by node.
     pub(super) fn all(&self) -> impl Iterator<Item = LinkHealth> {
         let known = self.links.iter().filter(|(_, link)| link.is_known());
-        known.map(|(node, link)| link.health(*node))
+        known.map(|(node, link)| link.health(node))
+    }
+
+    /// The same links, as this node publishes them.
+    pub(super) fn to_publish(&self) -> impl Iterator<Item = PublishedLink> {
+        let known = self.links.iter().filter(|(_, link)| link.is_known());
+        known.map(|(node, link)| {
+            let delays = link.delays();
+            PublishedLink {
+                node,
+                quality: u8::try_from(link.quality(&delays) / 10).unwrap_or(100),
+                latency: delays.round_trip(),
+            }
+        })
     }
 
     /// Grows whenever [`all`](Self::all) may read differently.
@@ -385,9 +399,8 @@ impl Link {
         let transfer = busy.map_or(0, |bandwidth| {
             REFERENCE_BYTES * 1_000_000 / bandwidth.bytes_per_second.max(1)
         });
-        let loss = self.window.loss();
-        let samples = u64::from(self.window.latency().samples);
-        let permille = u64::from(loss.permille) * samples / samples.max(LOSS_SAMPLES_MIN);
+        let (lost, samples) = self.window.lost();
+        let permille = lost * 1000 / samples.max(1) * samples / samples.max(LOSS_SAMPLES_MIN);
         let repetition = u64::from(round_trip) + REPETITION_US;
         Delays {
             latency: micros(u64::from(round_trip)),
@@ -404,17 +417,19 @@ impl Link {
         known.min().unwrap_or(now_us).min(now_us)
     }
 
+    fn quality(&self, delays: &Delays) -> u32 {
+        match self.is_unreachable {
+            true => 0,
+            false => delays.quality(self.best_us(delays.sum_us())),
+        }
+    }
+
     fn health(&self, node: NodeId) -> LinkHealth {
         let delays = self.delays();
-        let time = delays.sum_us();
-        let quality = match self.is_unreachable {
-            true => 0,
-            false => delays.quality(self.best_us(time)),
-        };
         LinkHealth {
             node,
             state: self.state,
-            quality,
+            quality: self.quality(&delays),
             delays,
             latency: self.window.latency(),
             loss: self.window.loss(),
@@ -435,7 +450,7 @@ impl Link {
         if self.best[0] == 0 || lossless < self.best[0] {
             self.best[0] = lossless;
         }
-        let next = next_state(self.state, delays.quality(self.best_us(time)));
+        let next = next_state(self.state, self.quality(&delays));
         let needed = match next.cmp(&self.state) {
             Ordering::Greater => LOOKS_DOWN,
             Ordering::Less => LOOKS_UP,

@@ -52,6 +52,7 @@ pub use window::{Latency, Loss};
 use self::routes::{LinkTable, Routes, Way};
 use crate::histogram::Histogram;
 use crate::id::{NodeId, Peer};
+use crate::id_map::{IdMap, IdSet};
 use crate::membership::{MemberEvent, Membership};
 use crate::payload::Payload;
 use crate::settings::{ms, secs, settings};
@@ -227,7 +228,7 @@ pub struct Health {
     /// There were at most `mesh_max` others when the last member joined.
     is_mesh: bool,
     /// The nodes with a direct connection.
-    connected: BTreeSet<NodeId>,
+    connected: IdSet<NodeId>,
     /// When live members without a connection become unreachable.
     missing: Timers<NodeId>,
     unreachable: BTreeSet<NodeId>,
@@ -239,7 +240,7 @@ pub struct Health {
     /// The list as published last.
     published: BTreeSet<NodeId>,
     /// The boots of the members that joined last.
-    boots: BTreeMap<NodeId, u64>,
+    boots: IdMap<NodeId, u64>,
     /// The lists of other members that are not empty.
     lists: BTreeMap<NodeId, BTreeSet<NodeId>>,
     /// When members that died count as removed.
@@ -287,7 +288,7 @@ impl Health {
             me,
             mesh_max,
             is_mesh: true,
-            connected: BTreeSet::new(),
+            connected: IdSet::default(),
             relay_pauses: Timers::default(),
             relays_asked: BTreeSet::new(),
             routes: Routes::default(),
@@ -296,7 +297,7 @@ impl Health {
             untried: BTreeSet::new(),
             dial_timer: Timer::stopped(),
             published: BTreeSet::new(),
-            boots: BTreeMap::new(),
+            boots: IdMap::default(),
             lists: BTreeMap::new(),
             lost: Timers::default(),
             monitor: LinkMonitor::default(),
@@ -454,7 +455,7 @@ impl Health {
     }
 
     fn on_up(&mut self, cx: &mut Context, node: NodeId) {
-        self.connected.insert(node);
+        self.connected.insert(node, ());
         self.set_relay(cx, node, None);
         self.relays_asked.retain(|(to, _)| *to != node);
         self.stop_missing(node);
@@ -466,7 +467,7 @@ impl Health {
     }
 
     fn on_down(&mut self, cx: &mut Context, node: NodeId) {
-        let was_relayed = !self.connected.remove(&node);
+        let was_relayed = self.connected.remove(&node).is_none();
         if was_relayed {
             self.monitor.set_relay(node, None);
         } else {
@@ -688,16 +689,18 @@ impl Health {
     /// otherwise from time to time.
     fn publish_links(&mut self, now: Time, has_changed: bool, out: &mut Vec<Output>) {
         let (published, at) = &self.published_links;
-        let known = self.monitor.all().count().min(LINKS_MAX);
-        let has_new_links = self.is_mesh && known != published.len();
+        let known = || self.monitor.to_publish().count().min(LINKS_MAX);
+        let has_new_links = self.is_mesh && known() != published.len();
         let (age, is_other) = (now.since(*at), has_changed || has_new_links);
         if !is_other && age < LINKS_INTERVAL {
             return;
         }
-        let mut links: Vec<PublishedLink> = self.monitor.all().map(PublishedLink::of).collect();
-        links.sort_unstable_by_key(|link| (link.quality, link.node));
-        links.truncate(LINKS_MAX);
-        links.sort_unstable_by_key(|link| link.node);
+        let mut links: Vec<PublishedLink> = self.monitor.to_publish().collect();
+        if links.len() > LINKS_MAX {
+            links.sort_unstable_by_key(|link| (link.quality, link.node));
+            links.truncate(LINKS_MAX);
+            links.sort_unstable_by_key(|link| link.node);
+        }
         let is_like = |(new, old): (&PublishedLink, &PublishedLink)| new.is_like(old);
         if is_other || age >= LINKS_INTERVAL_MAX || !links.iter().zip(published).all(is_like) {
             out.push(Output::PublishLinks(PublishedLink::encode(&links)));
@@ -767,14 +770,6 @@ fn decode(bytes: &[u8]) -> Option<BTreeSet<NodeId>> {
 }
 
 impl PublishedLink {
-    fn of(link: LinkHealth) -> PublishedLink {
-        PublishedLink {
-            node: link.node,
-            quality: u8::try_from(link.quality / 10).unwrap_or(100),
-            latency: link.delays.round_trip(),
-        }
-    }
-
     /// Whether nobody would act on the difference: it is below a tenth of the quality, and below an
     /// eighth of the round trip or 1 ms.
     fn is_like(&self, old: &PublishedLink) -> bool {

@@ -18,12 +18,12 @@
 //! routes. I2 a relay connects directly: no route has two relays, and none leads in a circle. I3 a
 //! route is chosen once in `route_interval` at most.
 
-use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::PublishedLink;
 use crate::id::NodeId;
+use crate::id_map::IdMap;
 
 /// Round trips are in units of 10 µs here. This one is unknown, or as long as can be.
 const FAR: u16 = u16::MAX;
@@ -57,13 +57,20 @@ impl Row {
     fn find(&self, to: u16) -> Option<usize> {
         self.links.iter().position(|link| link.to == to)
     }
+
+    /// Like `find`, but looks around the index `near` first.
+    fn find_near(&self, to: u16, near: usize) -> Option<usize> {
+        let is_there = |at: &usize| self.links.get(*at).is_some_and(|link| link.to == to);
+        let mut around = [near, near.wrapping_sub(1), near + 1].into_iter();
+        around.find(is_there).or_else(|| self.find(to))
+    }
 }
 
 /// How the members are linked, as they publish it. Each member has a place, an index, so
 /// that comparing routes needs no search.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LinkTable {
-    places: BTreeMap<NodeId, u16>,
+    places: IdMap<NodeId, u16>,
     /// The members and their links, by place.
     nodes: Vec<NodeId>,
     rows: Vec<Row>,
@@ -86,7 +93,7 @@ impl LinkTable {
     /// A node is a member: from now on its links are kept, and those of others with it.
     pub fn add(&mut self, node: NodeId) {
         let place = u16::try_from(self.nodes.len());
-        if let (Ok(place), false) = (place, self.places.contains_key(&node)) {
+        if let (Ok(place), false) = (place, self.places.contains(&node)) {
             self.places.insert(node, place);
             self.nodes.push(node);
             self.rows.push(Row::default());
@@ -119,34 +126,43 @@ impl LinkTable {
     /// A member publishes its links. Those with nodes that are no members are left out. Returns how
     /// many of them the other ends dispute.
     pub fn publish(&mut self, owner: NodeId, links: &[PublishedLink]) -> u64 {
+        // Rows are ordered alike, so the owner is at about this index in each.
+        let near = links.partition_point(|link| link.node < owner);
         let Some(&owner) = self.places.get(&owner) else {
             return 0;
         };
-        for old in core::mem::take(&mut self.rows[usize::from(owner)]).links {
-            self.agree(old.to, owner, 0);
-        }
-        let (mut row, mut disputed) = (Row::default(), 0);
+        let mut row = Row {
+            links: Vec::with_capacity(links.len()),
+            published: Vec::with_capacity(links.len()),
+        };
+        let mut disputed = 0;
         for link in links {
             let Some(&to) = self.places.get(&link.node).filter(|place| **place != owner) else {
                 continue;
             };
             // Nothing comes through a link without quality.
             let published = if link.quality == 0 { FAR } else { link.latency };
-            let back = self.agree(to, owner, published).unwrap_or(published);
+            let back = self.agree(to, owner, published, near).unwrap_or(published);
             let (latency, least) = (published.max(back), published.min(back));
             disputed += u64::from(latency != FAR && latency - least > least.max(DISPUTED));
             row.links.push(Link { to, latency });
             row.published.push((published, link.quality));
+        }
+        let old = core::mem::take(&mut self.rows[usize::from(owner)]);
+        for (at, old) in old.links.iter().enumerate() {
+            if row.find_near(old.to, at).is_none() {
+                self.agree(old.to, owner, 0, near);
+            }
         }
         self.rows[usize::from(owner)] = row;
         disputed
     }
 
     /// A link takes as long as its owner publishes, and not less than `least`, as the other end
-    /// does. Returns what the owner publishes.
-    fn agree(&mut self, owner: u16, to: u16, least: u16) -> Option<u16> {
+    /// does. Returns what the owner publishes. The link is probably at the index `near`.
+    fn agree(&mut self, owner: u16, to: u16, least: u16, near: usize) -> Option<u16> {
         let row = &mut self.rows[usize::from(owner)];
-        let at = row.find(to)?;
+        let at = row.find_near(to, near)?;
         let (published, _) = row.published[at];
         row.links[at].latency = published.max(least);
         Some(published)
@@ -178,13 +194,11 @@ impl LinkTable {
         row.find(*to).map_or(FAR, |at| row.links[at].latency)
     }
 
-    /// How long the route to each relay takes, by place. `ways` are in the order of their nodes.
+    /// How long the route to each relay takes, by place.
     fn to_relays(&self, ways: &[Way]) -> Vec<u16> {
         let mut to_relays = vec![FAR; self.nodes.len()];
-        let mut places = self.places.iter().peekable();
         for way in ways.iter().filter(|way| way.forwards) {
-            while places.next_if(|(node, _)| **node < way.node).is_some() {}
-            if let Some((_, place)) = places.next_if(|(node, _)| **node == way.node) {
+            if let Some(place) = self.places.get(&way.node) {
                 to_relays[usize::from(*place)] = way.latency;
             }
         }
@@ -275,6 +289,8 @@ fn is_better(way: u16, than: u16) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use alloc::collections::BTreeMap;
+
     use super::*;
     use crate::seed::{Random, Seed, Stream};
 
@@ -334,10 +350,10 @@ mod tests {
                 .collect();
             let fastest = table.fastest(&table.to_relays(&ways));
             let published = |from: NodeId, to: NodeId| rows.get(&from)?.get(&to).copied();
-            for (to, place) in &table.places {
+            for (to, place) in table.places.iter() {
                 let through = |way: &Way| {
-                    let there = published(way.node, *to)?;
-                    let there = there.max(published(*to, way.node).unwrap_or(0));
+                    let there = published(way.node, to)?;
+                    let there = there.max(published(to, way.node).unwrap_or(0));
                     Some(way.latency.saturating_add(there))
                 };
                 let relays = ways.iter().filter(|way| way.forwards);

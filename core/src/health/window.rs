@@ -131,8 +131,14 @@ impl Window {
         }
     }
 
+    /// How many round trips were lost, and of how many.
+    pub(super) fn lost(&self) -> (u64, u64) {
+        (u64::from(self.lost), self.ring.len() as u64)
+    }
+
     pub(super) fn loss(&self) -> Loss {
-        wilson(u64::from(self.lost), self.ring.len() as u64)
+        let (lost, count) = self.lost();
+        wilson(lost, count)
     }
 }
 

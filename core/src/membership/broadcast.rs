@@ -106,8 +106,10 @@ impl Membership {
         let factor = self.config.retransmit_factor;
         let limit = factor.saturating_mul(digits(self.table.size()));
         let room = max.saturating_sub(updates.len());
-        for node in self.queue.take(room, limit.max(1)) {
-            let is_included = updates.iter().any(|update| update.node == node);
+        let (first, taken) = (updates.len(), self.queue.take(room, limit.max(1)));
+        updates.reserve(taken.len());
+        for node in taken {
+            let is_included = updates[..first].iter().any(|update| update.node == node);
             updates.extend(self.table.update(node).filter(|_| !is_included));
         }
         updates

@@ -67,7 +67,9 @@ pub(super) struct Hearsay {
 impl Hearsay {
     fn expire_contacts(&mut self, now: Time, period: Duration) {
         let (times, span) = (&mut self.first_contacts, period * GROWTH_PERIODS);
-        times.drain(..times.partition_point(|at| now.since(*at) >= span));
+        while times.front().is_some_and(|at| now.since(*at) >= span) {
+            times.pop_front();
+        }
     }
 
     /// By how much the recent first contacts raise the bounds.

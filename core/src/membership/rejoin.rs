@@ -19,6 +19,7 @@ use super::lifecycle::Lifecycle;
 use super::message::State;
 use super::{Membership, Output};
 use crate::id::{NodeId, Peer};
+use crate::id_map::IdMap;
 use crate::time::{Deadline, Time, Timer, Wake};
 
 /// Seeds that sources of addresses have found, all together; further ones are ignored.
@@ -34,7 +35,7 @@ const LOOKED_AT_MAX: usize = 8;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Links {
     /// The boot at the other end, and where it is.
-    ends: BTreeMap<NodeId, (u64, SocketAddr)>,
+    ends: IdMap<NodeId, (u64, SocketAddr)>,
     nodes: BTreeMap<SocketAddr, NodeId>,
 }
 
@@ -54,7 +55,7 @@ impl Links {
 
     /// Whether a connection to any boot of a node is up.
     pub(super) fn contains(&self, node: NodeId) -> bool {
-        self.ends.contains_key(&node)
+        self.ends.contains(&node)
     }
 
     /// How many peers are connected.

@@ -19,6 +19,7 @@ use super::probe_order::{ProbeOrder, Slots};
 use super::{MEMBERS_MAX, Member};
 use crate::fingerprint::Fingerprints;
 use crate::id::{Incarnation, NodeId, Peer, Zone};
+use crate::id_map::IdMap;
 use crate::level::LevelRange;
 use crate::seed::Random;
 
@@ -143,7 +144,7 @@ impl Entry {
     }
 }
 
-impl Slots for BTreeMap<NodeId, Entry> {
+impl Slots for IdMap<NodeId, Entry> {
     fn slot(&self, node: NodeId) -> Option<usize> {
         self.get(&node)?.slot.map(usize::from)
     }
@@ -161,7 +162,7 @@ impl Slots for BTreeMap<NodeId, Entry> {
 pub(super) struct Table {
     me: NodeId,
     tombstones_max: usize,
-    entries: BTreeMap<NodeId, Entry>,
+    entries: IdMap<NodeId, Entry>,
     live: ProbeOrder,
     fingerprints: Fingerprints,
     /// How many live members listen at an address; more than one only by misconfiguration.
@@ -179,7 +180,7 @@ impl Table {
         let mut table = Table {
             me: me.node,
             tombstones_max,
-            entries: BTreeMap::new(),
+            entries: IdMap::default(),
             live: ProbeOrder::default(),
             fingerprints: Fingerprints::default(),
             addresses: BTreeMap::new(),
@@ -219,7 +220,7 @@ impl Table {
 
     /// All members, by id.
     pub(super) fn members(&self) -> impl Iterator<Item = Member> {
-        self.entries.iter().map(|(node, entry)| entry.member(*node))
+        self.entries.iter().map(|(node, entry)| entry.member(node))
     }
 
     /// The other live members.
@@ -229,9 +230,9 @@ impl Table {
 
     /// The other live members, by id, and where they listen.
     pub(super) fn live_addresses(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
-        let others = self.entries.iter().filter(|(node, _)| **node != self.me);
+        let others = self.entries.iter().filter(|(node, _)| *node != self.me);
         let live = others.filter(|(_, entry)| entry.state.is_live());
-        live.map(|(node, entry)| (*node, entry.address.get()))
+        live.map(|(node, entry)| (node, entry.address.get()))
     }
 
     /// The next live member to probe.
@@ -303,10 +304,11 @@ impl Table {
 
     /// The updates about the nodes that `selects` accepts, this node's own boot first.
     pub(super) fn updates(&self, selects: impl Fn(NodeId) -> bool) -> impl Iterator<Item = Update> {
-        let own = self.entries.get_key_value(&self.me).into_iter();
-        let others = self.entries.iter().filter(|(node, _)| **node != self.me);
-        let selected = own.chain(others).filter(move |(node, _)| selects(**node));
-        selected.map(|(node, entry)| entry.to_update(*node))
+        let own = self.entries.get(&self.me).map(|it| (self.me, it));
+        let others = self.entries.iter().filter(|(node, _)| *node != self.me);
+        let all = own.into_iter().chain(others);
+        let selected = all.filter(move |(node, _)| selects(*node));
+        selected.map(|(node, entry)| entry.to_update(node))
     }
 
     /// The evidence against a member that is suspect or dead.

@@ -16,12 +16,12 @@
 //! Deliberately absent: agreement. A number counts the views of one node. What two nodes can
 //! compare is the fingerprint: equal ones stand for equal live members.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem;
 
 use super::{Member, MemberEvent, Membership, Output};
 use crate::id::{NodeId, Peer};
+use crate::id_map::IdMap;
 use crate::time::{Deadline, Time, Wake};
 
 /// The longest that a change waits for others to settle, in probe periods.
@@ -59,7 +59,7 @@ struct Change {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Views {
     number: u64,
-    changes: BTreeMap<NodeId, Change>,
+    changes: IdMap<NodeId, Change>,
     /// When the first and the last of them happened.
     span: Option<(Time, Time)>,
     /// How many of them are deaths.
@@ -81,7 +81,7 @@ impl Views {
         self.span = Some((self.span.map_or(now, |(first, _)| first), now));
         self.deaths = self.deaths.saturating_add(u32::from(has_died));
         let change = Change { was, has_died };
-        let first = self.changes.entry(peer.node).or_insert(change);
+        let first = self.changes.get_or_insert_with(peer.node, || change);
         first.has_died |= has_died && first.was == was;
     }
 }
@@ -94,7 +94,7 @@ impl Membership {
         }
         let mut view = View::default();
         (self.views.span, self.views.deaths) = (None, 0);
-        for (node, Change { was, has_died }) in mem::take(&mut self.views.changes) {
+        for (node, &Change { was, has_died }) in mem::take(&mut self.views.changes).iter() {
             let was = was.map(|boot| Peer { node, boot });
             let live = self.table.member(node).filter(|it| it.state.is_live());
             if live.as_ref().map(Member::peer) != was {

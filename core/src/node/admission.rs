@@ -16,7 +16,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
-use super::dispatch::{Work, over};
+use super::dispatch::{Work, send_over};
 use super::{Action, Answer, Node, Refusal, links};
 use crate::id::{LogIndex, NodeId, Ticket};
 use crate::membership::{self, JoinRejected, Member, Reason};
@@ -173,7 +173,7 @@ impl Node {
         // Behind the connection in use there may be a spare one.
         while let Some(link) = self.links.active(node) {
             let rejected = membership::Message::JoinRejected(JoinRejected { reason });
-            actions.push(over(link, node, Message::Membership(rejected)));
+            actions.push(send_over(link, node, Message::Membership(rejected)));
             actions.push(Action::Hangup { link });
             let down = links::Input::Down { link };
             self.dispatch(now, Work::Links(down), actions);

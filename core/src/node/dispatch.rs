@@ -109,6 +109,18 @@ impl Node {
         });
     }
 
+    /// The same for an input of Raft.
+    pub(super) fn dispatch_raft(
+        &mut self,
+        now: Time,
+        input: raft::Input,
+        actions: &mut Vec<Action>,
+    ) {
+        self.dispatch_after(now, actions, |node, next, actions| {
+            node.step_raft(now, input, next, actions);
+        });
+    }
+
     fn dispatch_after(
         &mut self,
         now: Time,
@@ -138,6 +150,12 @@ impl Node {
 
     /// Appends to `next` what `work` leads to.
     fn handle(&mut self, now: Time, work: Work, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
+        if !matches!(
+            work,
+            Work::Raft(_) | Work::Links(_) | Work::Apply { .. } | Work::Release
+        ) {
+            self.other_deadline = None;
+        }
         match work {
             Work::Membership(input) => {
                 let mut out = Vec::new();
@@ -161,14 +179,7 @@ impl Node {
                     self.on_health(now, output, next, actions);
                 }
             }
-            Work::Raft(input) => {
-                let mut out = core::mem::take(&mut self.buffers.raft);
-                self.raft.step(now, input, &mut out);
-                for output in out.drain(..) {
-                    self.on_raft(now, output, next, actions);
-                }
-                self.buffers.raft = out;
-            }
+            Work::Raft(input) => self.step_raft(now, input, next, actions),
             Work::Control(input) => self.step_control(now, *input, next, actions),
             Work::Placement(input) => {
                 let (state, mut out) = (self.control.state(), Vec::new());
@@ -197,7 +208,40 @@ impl Node {
         }
     }
 
+    fn step_raft(
+        &mut self,
+        now: Time,
+        input: raft::Input,
+        next: &mut Vec<Work>,
+        actions: &mut Vec<Action>,
+    ) {
+        let mut out = core::mem::take(&mut self.buffers.raft);
+        self.raft.step(now, input, &mut out);
+        let earlier = next.len();
+        for output in out.drain(..) {
+            let is_next = next.len() == earlier;
+            self.on_raft(now, output, is_next, next, actions);
+        }
+        self.buffers.raft = out;
+    }
+
+    /// Sends over the connection in use. Without one, `links` dials and keeps the message.
+    #[inline]
+    fn send_now(
+        &self,
+        to: NodeId,
+        message: Message,
+        next: &mut Vec<Work>,
+        actions: &mut Vec<Action>,
+    ) {
+        match self.links.active(to) {
+            Some(link) => actions.push(send_over(link, to, message)),
+            None => next.push(send(to, message)),
+        }
+    }
+
     fn on_release(&mut self, now: Time, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
+        let earlier = next.len();
         while let Some(held) = self.gate.release() {
             match held {
                 Held::Start => {
@@ -225,6 +269,9 @@ impl Node {
                 // A promise to oneself comes back as a message, now that it is durable.
                 Held::Promise { to, message } if to == self.me.node => {
                     next.push(Work::Raft(raft::Input::Received { from: to, message }));
+                }
+                Held::Promise { to, message } if next.len() == earlier => {
+                    self.send_now(to, Message::Raft(message), next, actions);
                 }
                 Held::Promise { to, message } => next.push(send(to, Message::Raft(message))),
             }
@@ -377,14 +424,23 @@ impl Node {
         }));
     }
 
+    /// `is_next`: no earlier output has left work, so a message need not wait on the stack.
     fn on_raft(
         &mut self,
         now: Time,
         output: raft::Output,
+        is_next: bool,
         next: &mut Vec<Work>,
         actions: &mut Vec<Action>,
     ) {
+        let may_leave = |to| is_next && to != self.me.node && self.gate.is_open();
         match output {
+            raft::Output::Send { to, message } if is_next => {
+                self.send_now(to, Message::Raft(message), next, actions);
+            }
+            raft::Output::Promise { to, message } if may_leave(to) => {
+                self.send_now(to, Message::Raft(message), next, actions);
+            }
             raft::Output::Send { to, message } => next.push(send(to, Message::Raft(message))),
             raft::Output::Promise { to, message } => {
                 // A peer repeats what it is not answered, so its answer may be lost; a node's
@@ -498,7 +554,7 @@ impl Node {
                 actions.push(Action::Dial { address, expected });
             }
             links::Output::Hangup { link } => actions.push(Action::Hangup { link }),
-            links::Output::Send { link, to, message } => actions.push(over(link, to, message)),
+            links::Output::Send { link, to, message } => actions.push(send_over(link, to, message)),
             links::Output::Dropped { to, messages } => {
                 actions.push(Action::Notify(Notice::OutboxDropped { to, messages }));
             }
@@ -507,7 +563,7 @@ impl Node {
 }
 
 /// Sends over this very connection.
-pub(super) fn over(link: LinkId, to: NodeId, message: Message) -> Action {
+pub(super) fn send_over(link: LinkId, to: NodeId, message: Message) -> Action {
     Action::Send {
         link,
         to,

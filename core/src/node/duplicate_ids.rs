@@ -16,7 +16,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
-use super::dispatch::{Work, over};
+use super::dispatch::{Work, send_over};
 use super::{Action, Event, Node, OUTBOX_MAX, links};
 use crate::health::Relay;
 use crate::id::{LinkId, NodeId, Peer};
@@ -241,7 +241,7 @@ impl Node {
     ) {
         let rejected = membership::Message::JoinRejected(JoinRejected { reason });
         let message = Message::Membership(rejected);
-        actions.push(over(arrival.link, arrival.peer.node, message));
+        actions.push(send_over(arrival.link, arrival.peer.node, message));
         self.hang_up(now, arrival, actions);
     }
 

@@ -28,6 +28,7 @@ use core::time::Duration;
 
 use crate::health::Relay;
 use crate::id::{LinkId, NodeId, Peer};
+use crate::id_map::IdMap;
 use crate::seed::Random;
 use crate::time::Time;
 use crate::wire::Message;
@@ -135,12 +136,11 @@ struct Route {
     traffic: Option<Box<Traffic>>,
 }
 
-/// Connections to one node, and what waits for one.
+/// The connections to one node, and when to dial it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Traffic {
     active: Option<Active>,
     spare: Option<Active>,
-    outbox: VecDeque<(Time, Message)>,
     /// The node is no longer a member: the route goes with its last connection.
     is_gone: bool,
     backoff: Duration,
@@ -150,10 +150,6 @@ struct Traffic {
 impl Route {
     fn active(&self) -> Option<Active> {
         self.traffic.as_ref()?.active
-    }
-
-    fn waiting(&self) -> usize {
-        (self.traffic.as_ref()).map_or(0, |traffic| traffic.outbox.len())
     }
 
     fn traffic(&mut self) -> &mut Traffic {
@@ -167,8 +163,10 @@ pub(super) struct Links {
     me: NodeId,
     my_address: SocketAddr,
     keep: BTreeSet<NodeId>,
-    routes: BTreeMap<NodeId, Route>,
-    nodes: BTreeMap<LinkId, NodeId>,
+    routes: IdMap<NodeId, Route>,
+    nodes: IdMap<LinkId, NodeId>,
+    /// The messages that wait for a connection, and since when.
+    outboxes: IdMap<NodeId, VecDeque<(Time, Message)>>,
     /// The spare connections that are detours.
     detours: BTreeSet<LinkId>,
     /// Dials under way, and whether all members at the address were known before: a refusal says
@@ -190,8 +188,9 @@ impl Links {
             me,
             my_address,
             keep,
-            routes: BTreeMap::new(),
-            nodes: BTreeMap::new(),
+            routes: IdMap::default(),
+            nodes: IdMap::default(),
+            outboxes: IdMap::default(),
             detours: BTreeSet::new(),
             dialing: BTreeMap::new(),
             random,
@@ -292,20 +291,17 @@ impl Links {
     /// The connections in use, by node.
     pub(super) fn all_active(&self) -> impl Iterator<Item = (NodeId, LinkId)> {
         let routes = self.routes.iter();
-        routes.filter_map(|(node, route)| Some((*node, route.active()?.link)))
+        routes.filter_map(|(node, route)| Some((node, route.active()?.link)))
     }
 
     /// The nodes for whom messages wait, and how many.
     pub(super) fn outboxes(&self) -> impl Iterator<Item = (NodeId, usize)> {
-        let waiting = self
-            .routes
-            .iter()
-            .map(|(node, route)| (*node, route.waiting()));
+        let waiting = self.outboxes.iter().map(|(node, it)| (node, it.len()));
         waiting.filter(|(_, messages)| *messages > 0)
     }
 
     fn route(&mut self, node: NodeId) -> &mut Route {
-        self.routes.entry(node).or_default()
+        self.routes.get_or_insert_with(node, Route::default)
     }
 
     fn on_up(&mut self, now: Time, new: Active, address: SocketAddr, out: &mut Vec<Output>) {
@@ -365,7 +361,7 @@ impl Links {
                 relay: relay.map(|relay| relay.node),
             });
         }
-        let outbox = core::mem::take(&mut route.outbox);
+        let outbox = self.outboxes.remove(&peer.node).unwrap_or_default();
         self.route(peer.node).address = Some(address);
         let fresh = outbox
             .into_iter()
@@ -446,6 +442,7 @@ impl Links {
         let traffic = self.routes.get(&node).and_then(|it| it.traffic.as_ref());
         if traffic.is_some_and(|it| it.is_gone) && !self.keep.contains(&node) {
             self.routes.remove(&node);
+            self.outboxes.remove(&node);
         }
     }
 
@@ -457,26 +454,24 @@ impl Links {
     ) {
         let knew_all = self.dialing.remove(&address);
         let random = &mut self.random;
-        for (node, route) in &mut self.routes {
+        for (node, route) in self.routes.iter_mut() {
             if route.address != Some(address) || route.active().is_some() {
                 continue;
             }
             if is_refused && knew_all == Some(true) {
-                out.push(Output::Refused { node: *node });
+                out.push(Output::Refused { node });
             }
             let route = route.traffic();
             route.backoff = (route.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
             route.dial_after = now + random.span(route.backoff / 2, route.backoff);
-            let before = route.outbox.len();
-            route
-                .outbox
-                .retain(|(since, _)| now.since(*since) < OUTBOX_AGE);
-            let messages = before - route.outbox.len();
+            let Some(outbox) = self.outboxes.get_mut(&node) else {
+                continue;
+            };
+            let before = outbox.len();
+            outbox.retain(|(since, _)| now.since(*since) < OUTBOX_AGE);
+            let messages = before - outbox.len();
             if messages > 0 {
-                out.push(Output::Dropped {
-                    to: *node,
-                    messages,
-                });
+                out.push(Output::Dropped { to: node, messages });
             }
         }
     }
@@ -512,6 +507,7 @@ impl Links {
     }
 
     fn on_gone(&mut self, node: NodeId) {
+        self.outboxes.remove(&node);
         let idle = self
             .routes
             .get(&node)
@@ -519,18 +515,15 @@ impl Links {
         if idle && !self.keep.contains(&node) {
             self.routes.remove(&node);
         } else if let Some(route) = self.routes.get_mut(&node) {
-            let traffic = route.traffic();
-            traffic.outbox.clear();
-            traffic.is_gone = true;
+            route.traffic().is_gone = true;
         }
     }
 
     fn on_send(&mut self, now: Time, to: NodeId, message: Message, out: &mut Vec<Output>) {
-        let Some(route) = self.routes.get_mut(&to) else {
+        let Some(route) = self.routes.get(&to) else {
             return;
         };
-        let route = route.traffic();
-        if let Some(active) = route.active {
+        if let Some(active) = route.active() {
             out.push(Output::Send {
                 link: active.link,
                 to,
@@ -538,10 +531,11 @@ impl Links {
             });
             return;
         }
-        if route.outbox.len() >= OUTBOX_MAX && !mutant!(OutboxUnbounded) {
-            route.outbox.pop_front();
+        let outbox = self.outboxes.get_or_insert_with(to, VecDeque::new);
+        if outbox.len() >= OUTBOX_MAX && !mutant!(OutboxUnbounded) {
+            outbox.pop_front();
         }
-        route.outbox.push_back((now, message));
+        outbox.push_back((now, message));
         self.dial(now, to, out);
     }
 

@@ -106,6 +106,15 @@ pub enum Event {
     },
 }
 
+impl Event {
+    /// Whether it reaches subsystems other than Raft and control only through `Work`.
+    fn is_replication(&self) -> bool {
+        let is_proposal = |command: &Command| matches!(command, Command::Propose { .. });
+        matches!(self, Event::Received { .. } | Event::Persisted(_))
+            || matches!(self, Event::Command { command, .. } if is_proposal(command))
+    }
+}
+
 /// What a node wants done.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
@@ -224,6 +233,9 @@ pub struct Node {
     asks_at: Option<Time>,
     /// Why the node has halted.
     halted: Option<Incompatible>,
+    /// The result of `find_other_deadline`, which most steps do not change. `None` during a step
+    /// that may.
+    other_deadline: Option<Option<Deadline>>,
 }
 
 impl Node {
@@ -240,6 +252,9 @@ impl Node {
         let now = self.now;
         if !self.recorded {
             self.record_start(now, actions);
+        }
+        if !event.is_replication() {
+            self.other_deadline = None;
         }
         match event {
             Event::Tick => {
@@ -300,6 +315,9 @@ impl Node {
         }
         self.settle_leave(now, actions);
         self.settle_backups(now, actions);
+        if self.other_deadline.is_none() {
+            self.other_deadline = Some(self.find_other_deadline());
+        }
     }
 
     /// Persists what must be durable before this node sends anything.
@@ -335,12 +353,18 @@ impl Node {
             return None;
         }
         let consensus = Deadline::earliest(self.raft.deadline(), self.control.deadline());
-        let members = Deadline::earliest(self.membership.deadline(), self.placement.deadline());
-        let first = Deadline::earliest(consensus, members);
+        let own = Deadline::earliest(self.leave_deadline(), self.batch.deadline());
+        let others = (self.other_deadline).unwrap_or_else(|| self.find_other_deadline());
+        debug_assert_eq!(others, self.find_other_deadline());
+        Deadline::earliest(Deadline::earliest(consensus, own), others)
+    }
+
+    /// The first deadline of the subsystems that replication does not step.
+    fn find_other_deadline(&self) -> Option<Deadline> {
+        let members = Deadline::earliest(self.membership.deadline(), self.admission.deadline());
         let hints = Deadline::earliest(self.gossip.deadline(), self.health.deadline());
-        let own = Deadline::earliest(self.batch.deadline(), self.admission.deadline());
-        let own = Deadline::earliest(self.leave_deadline(), own);
-        Deadline::earliest(Deadline::earliest(first, hints), own)
+        let first = Deadline::earliest(members, hints);
+        Deadline::earliest(first, self.placement.deadline())
     }
 
     /// What placement reads.
@@ -432,7 +456,9 @@ impl Node {
             Message::Membership(message) => {
                 Work::Membership(membership::Input::Received { from, message })
             }
-            Message::Raft(message) => Work::Raft(raft::Input::Received { from, message }),
+            Message::Raft(message) => {
+                return self.dispatch_raft(now, raft::Input::Received { from, message }, actions);
+            }
             Message::Control(message) => {
                 let received = control::Input::Received { from, message };
                 return self.dispatch_control(now, received, actions);
@@ -444,6 +470,7 @@ impl Node {
 
     fn run_early(&mut self, now: Time, actions: &mut Vec<Action>) {
         for (ticket, command) in core::mem::take(&mut self.early) {
+            self.other_deadline = None;
             self.on_command(now, ticket, command, actions);
         }
     }

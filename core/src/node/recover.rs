@@ -98,6 +98,7 @@ impl Node {
             proposed: Proposed::default(),
             buffers: Buffers::default(),
             asks_at: Some(Time::ZERO),
+            other_deadline: None,
             halted: config.levels.incompatibility_with(level),
             config,
         }

@@ -100,7 +100,10 @@ impl<'a> Cluster<'a> {
         let soft_state = raft.soft_state();
         let is_current = raft.term_at(state.applied()) == Some(soft_state.term);
         let is_restarting = state.placement().running_restart().is_some();
-        let voters = raft.voters().iter().filter(|_| is_restarting);
+        let mut behind = BTreeSet::new();
+        if is_restarting {
+            behind.extend(raft.voters().iter().filter(|it| !raft.replicates_to(*it)));
+        }
         let is_leader = soft_state.role == raft::Role::Leader;
         Cluster {
             me,
@@ -111,7 +114,7 @@ impl<'a> Cluster<'a> {
             membership,
             gossip,
             voters: raft.voters(),
-            behind: voters.filter(|node| !raft.replicates_to(*node)).collect(),
+            behind,
             asked: raft.last_reads(),
             leaving: raft.leaving(),
             state,

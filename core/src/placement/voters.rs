@@ -142,7 +142,8 @@ impl VoterManagement {
 
     /// Notes which voters are gone and which have lost their vote; followers do so too.
     pub(super) fn observe(&mut self, now: Time, cluster: &Cluster<'_>) {
-        let is_gone = |node: NodeId| cluster.live_member(node).is_none();
+        let members = cluster.membership;
+        let is_gone = |node| node != cluster.me.node && members.live_address(node).is_none();
         self.gone
             .retain(|node, _| cluster.voters.contains(*node) && is_gone(*node));
         for node in cluster.voters.iter() {

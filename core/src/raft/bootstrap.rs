@@ -168,7 +168,7 @@ impl Raft {
         bootstrap.ask.set(now + self.config.election_timeout_max);
         bootstrap.asked_with_leader += u32::from(self.leader.is_some());
         let known_to = &bootstrap.known_to;
-        let others = self.reachable.iter().copied();
+        let others = self.reachable.keys();
         let silent: Vec<NodeId> = others.filter(|it| !known_to.contains_key(it)).collect();
         for node in silent {
             self.ask_about_log(node);

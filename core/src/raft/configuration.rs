@@ -18,6 +18,7 @@
 
 use alloc::vec::Vec;
 
+use super::progress::Progress;
 use super::{Cause, Message, Notice, Output, Raft, RaftState, Rejection, TimeoutNow};
 use crate::id::{LogIndex, NodeId};
 use crate::payload::Payload;
@@ -154,9 +155,9 @@ impl Raft {
         if let RaftState::Leader(state) = &mut self.state {
             // The leader replicates to every voter and to every reachable learner.
             let followers = &mut state.followers;
-            followers.retain(|it, _| self.voters.contains(*it) || self.reachable.contains(it));
+            followers.retain(|it| self.voters.contains(it) || self.reachable.contains(&it));
             let others = self.voters.except(self.me);
-            let new: Vec<NodeId> = others.filter(|it| !followers.contains_key(it)).collect();
+            let new: Vec<NodeId> = others.filter(|it| !followers.contains(it)).collect();
             new.into_iter().for_each(|it| self.resume_replication(it));
         } else if is_learner && is_voter {
             self.change_state(RaftState::Follower, Cause::VoterAdded);
@@ -189,9 +190,12 @@ impl Raft {
             return;
         };
         let last = self.log.last_index();
-        let mut followers = state.followers.iter();
-        let target = followers.find(|(node, it)| self.may_take_over(**node) && it.matched == last);
-        let target = target.map(|(node, _)| *node);
+        let is_ready = |node, it: &Progress| self.may_take_over(node) && it.matched == last;
+        let target = state
+            .followers
+            .iter()
+            .find(|(node, it)| is_ready(*node, it));
+        let target = target.map(|(node, _)| node);
         self.note(Notice::Removed { term: self.term });
         let Some(to) = target else {
             return self.step_down(now, Cause::VoterRemoved);

@@ -114,7 +114,7 @@ impl Raft {
     }
 
     fn ask_about(&mut self, now: Time, node: NodeId) {
-        let others = self.reachable.iter().copied();
+        let others = self.reachable.keys();
         let mut others: Vec<NodeId> = others.filter(|it| *it != node).collect();
         if others.len() > ASKED_MAX {
             self.random.shuffle(&mut others);

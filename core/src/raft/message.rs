@@ -43,7 +43,7 @@ pub enum Message {
     /// Leadership transfer: the receiver campaigns at once (thesis §3.10).
     TimeoutNow(TimeoutNow),
     /// A part of a snapshot, for a follower whose next entry the leader has compacted.
-    InstallSnapshot(InstallSnapshot),
+    InstallSnapshot(Box<InstallSnapshot>),
     /// How much of it has arrived; once it is durable, `AppendReply` says so.
     SnapshotReply(SnapshotReply),
     /// "What must a read of mine see?" Of a node that does not lead, to the leader (thesis §6.4).

@@ -45,6 +45,7 @@ mod storage;
 mod tests;
 mod transfer;
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::mem;
@@ -71,6 +72,7 @@ pub use storage::{Record, Recovered};
 use transfer::Transfer;
 
 use crate::id::{LogIndex, NodeId, Term, Ticket};
+use crate::id_map::IdSet;
 use crate::payload::Payload;
 use crate::seed::Random;
 use crate::settings::{ms, secs, settings};
@@ -407,9 +409,9 @@ pub struct Raft {
     /// Measured delays, which extend all election timeouts.
     jitter: Jitter,
     /// The connected nodes: the leader replicates to them, voters or not.
-    reachable: BTreeSet<NodeId>,
+    reachable: IdSet<NodeId>,
     /// Other known nodes: the leader connects to them one by one.
-    unconnected: BTreeSet<NodeId>,
+    unconnected: IdSet<NodeId>,
     /// Who is known to be a witness, this node among them if it is one.
     witnesses: BTreeSet<NodeId>,
     /// Whether this node is to leave the cluster; as leader, also which followers are.
@@ -444,7 +446,7 @@ enum RaftState {
     Follower,
     PreCandidate(Votes),
     Candidate(Votes),
-    Leader(LeaderState),
+    Leader(Box<LeaderState>),
 }
 
 impl RaftState {
@@ -519,8 +521,8 @@ impl Raft {
             quiet_since: now,
             expedited_by: None,
             jitter: Jitter::default(),
-            reachable: BTreeSet::new(),
-            unconnected: BTreeSet::new(),
+            reachable: IdSet::default(),
+            unconnected: IdSet::default(),
             witnesses: BTreeSet::new(),
             leaving: BTreeSet::new(),
             is_draining: false,
@@ -763,7 +765,7 @@ impl Raft {
             Message::Append(append) => self.on_append(now, from, append),
             Message::AppendReply(reply) => self.on_append_reply(now, from, reply),
             Message::TimeoutNow(call) => self.on_timeout_now(now, from, call),
-            Message::InstallSnapshot(install) => self.on_install_snapshot(now, from, install),
+            Message::InstallSnapshot(install) => self.on_install_snapshot(now, from, *install),
             Message::SnapshotReply(reply) => self.on_snapshot_reply(now, from, reply),
             Message::ReadIndex(ask) => self.on_read_index(now, from, ask),
             Message::ReadIndexReply(reply) => self.on_read_index_reply(from, &reply),

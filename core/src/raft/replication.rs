@@ -27,6 +27,7 @@ use super::{
     PeerFault, Raft, RaftState, Record, Rejection, Role, Snapshot, SnapshotPart, Unconfirmed,
 };
 use crate::id::{LogIndex, NodeId, Term};
+use crate::id_map::IdMap;
 use crate::payload::Payload;
 use crate::time::{Time, Timer};
 use crate::voters::Voters;
@@ -42,7 +43,7 @@ pub(super) struct LeaderState {
     pub(super) round: u64,
     /// What the leader's own disk holds.
     pub(super) matched: LogIndex,
-    pub(super) followers: BTreeMap<NodeId, Progress>,
+    pub(super) followers: IdMap<NodeId, Progress>,
     /// Reads that wait to be confirmed, in the order they came.
     pub(super) reads: VecDeque<Read>,
     /// Due at once while a majority is still to be asked about some of them.
@@ -168,12 +169,12 @@ impl SendContext<'_> {
     }
 
     fn send_part(&mut self, to: NodeId, part: SnapshotPart) {
-        let message = Message::InstallSnapshot(InstallSnapshot {
+        let message = Message::InstallSnapshot(Box::new(InstallSnapshot {
             term: self.term,
             round: *self.round,
             commit: self.commit,
             part,
-        });
+        }));
         self.out.push(Output::Send { to, message });
     }
 }
@@ -215,7 +216,9 @@ impl Raft {
             let heartbeats = state.heartbeats;
             self.send_heartbeat(now, heartbeats);
             // The leader connects to one more node: it does not dial a large cluster at once.
-            if let Some(node) = self.unconnected.pop_first() {
+            let first = self.unconnected.keys().next();
+            if let Some(node) = first {
+                self.unconnected.remove(&node);
                 self.on_peer_up(node);
             }
             self.transfer_if_should_not_lead(now);
@@ -235,14 +238,14 @@ impl Raft {
         let catch_up_turns = (catching_up.count() / LEARNERS_PER_HEARTBEAT).max(1) as u64;
         let turns = u64::from(learner_turns(context.config, followers.len()));
         // By position: the ids may have a pattern.
-        for (nth, (to, progress)) in (heartbeats..).zip(followers) {
+        for (nth, (to, progress)) in (heartbeats..).zip(followers.iter_mut()) {
             let turns = match progress.is_catching_up() {
                 true => catch_up_turns,
                 false => turns,
             };
             let has_turn = nth.is_multiple_of(turns) || progress.gets_every_heartbeat(now);
-            if has_turn || context.voters.contains(*to) {
-                context.send(*to, progress, false);
+            if has_turn || context.voters.contains(to) {
+                context.send(to, progress, false);
             }
         }
     }
@@ -315,7 +318,7 @@ impl Raft {
     pub(super) fn resume_replication(&mut self, node: NodeId) {
         if let Some((followers, mut context)) = self.as_leader() {
             let new = || Progress::new(context.log.last_index().next(), None);
-            let progress = followers.entry(node).or_insert_with(new);
+            let progress = followers.get_or_insert_with(node, new);
             context.send(node, progress, false);
         }
     }
@@ -325,7 +328,7 @@ impl Raft {
     pub(super) fn become_leader(&mut self, now: Time, votes: &Votes) {
         self.stats.elections_won += 1;
         let next = self.log.last_index().next();
-        let others = self.voters.iter().chain(self.reachable.iter().copied());
+        let others = self.voters.iter().chain(self.reachable.keys());
         let names = others.filter(|node| *node != self.me);
         let last_contact = |node: NodeId| votes.is_granted_by(node).then_some(now);
         let followers = names.map(|node| (node, Progress::new(next, last_contact(node))));
@@ -343,7 +346,7 @@ impl Raft {
         self.leaving.retain(|node| *node == self.me);
         self.last_contact = None;
         self.attempts = 0;
-        self.change_state(RaftState::Leader(state), Cause::VotesWon);
+        self.change_state(RaftState::Leader(Box::new(state)), Cause::VotesWon);
         let uncommitted = self.log.entries_from(self.commit.next());
         self.uncommitted_bytes = uncommitted.iter().map(log::size_of).sum();
         let (data, voters) = match self.log.last_index() {
@@ -476,7 +479,7 @@ impl Raft {
     }
 
     /// As leader: the followers, and the context to send to them.
-    fn as_leader(&mut self) -> Option<(&mut BTreeMap<NodeId, Progress>, SendContext<'_>)> {
+    fn as_leader(&mut self) -> Option<(&mut IdMap<NodeId, Progress>, SendContext<'_>)> {
         let RaftState::Leader(state) = &mut self.state else {
             return None;
         };
@@ -502,8 +505,8 @@ impl Raft {
     /// As leader: visits the followers in the order of their ids.
     fn for_each_follower(&mut self, visit: impl Fn(&mut SendContext<'_>, NodeId, &mut Progress)) {
         if let Some((followers, mut context)) = self.as_leader() {
-            for (to, progress) in followers {
-                visit(&mut context, *to, progress);
+            for (to, progress) in followers.iter_mut() {
+                visit(&mut context, to, progress);
             }
         }
     }
@@ -535,7 +538,7 @@ impl Raft {
             return;
         }
         self.unconnected.remove(&node);
-        self.reachable.insert(node);
+        self.reachable.insert(node, ());
         if self.bootstrap.is_some() {
             self.ask_about_log(node);
         }
@@ -544,7 +547,7 @@ impl Raft {
 
     pub(super) fn on_peer_known(&mut self, node: NodeId) {
         if node != self.me && !self.reachable.contains(&node) {
-            self.unconnected.insert(node);
+            self.unconnected.insert(node, ());
         }
     }
 

@@ -152,14 +152,14 @@ impl Raft {
                 let timeout = self.config.election_timeout_max;
                 let followers = state.followers.iter();
                 let candidates = followers.filter(|(node, it)| {
-                    self.may_take_over(**node) && it.is_reachable(now, timeout)
+                    self.may_take_over(*node) && it.is_reachable(now, timeout)
                 });
                 let best = candidates.max_by_key(|(node, it)| {
                     let holds_committed = it.matched >= self.commit;
                     let failures = Reverse(it.transfers_timed_out);
-                    (holds_committed, failures, it.matched, Reverse(**node))
+                    (holds_committed, failures, it.matched, Reverse(*node))
                 });
-                best.map(|(node, _)| *node)
+                best.map(|(node, _)| node)
                     .ok_or(TransferRefused::NoReachableVoter)
             }
         }

@@ -446,7 +446,7 @@ impl Link {
             self.resume_sent = Some(session.ids());
             Header::new(version, Kind::Resume).write_frame(&session.resume(now), record);
         }
-        if self.is_attached(session) {
+        if self.has_acks_due(session) {
             for class in Priority::ALL {
                 if let Some(number) = session.take_ack(class) {
                     let header = Header {
@@ -458,7 +458,8 @@ impl Link {
                 }
             }
         }
-        if self.carries(session) && mem::take(&mut session.is_probe_due) {
+        if session.is_probe_due && self.carries(session) {
+            session.is_probe_due = false;
             record.extend_from_slice(&Header::new(version, Kind::Probe).encode(0));
         }
         let has_long_pause = self.pause > self.config.keepalive_interval && !self.is_keepalive_due;
@@ -509,7 +510,7 @@ impl Link {
 
     /// The numbered segment that leaves next: its class and length.
     fn next_segment(&self, session: &Session) -> Option<(usize, usize)> {
-        if !self.carries(session) {
+        if session.is_idle() || !self.carries(session) {
             return None;
         }
         let (in_flight, window) = (session.in_flight_bytes(), self.window.bytes());
@@ -535,7 +536,7 @@ impl Link {
     /// Counts what other classes send while `Low` waits.
     fn count_deferred(&mut self, session: &Session, class: usize, len: usize) {
         let has_had_its_turn = class == LOW && !mutant!(BulkKeepsItsTurn);
-        if has_had_its_turn || session.next_len(LOW).is_none() {
+        if has_had_its_turn || session.is_idle() || session.next_len(LOW).is_none() {
             self.deferred_bytes = 0;
         } else if class != LOW {
             self.deferred_bytes = self.deferred_bytes.saturating_add(len);
@@ -612,14 +613,14 @@ impl Link {
             || self.is_keepalive_due
             || self.is_resume_due(session)
             || self.datagrams.iter().any(|queue| !queue.is_empty())
-            || (self.carries(session) && session.is_probe_due)
+            || (session.is_probe_due && self.carries(session))
             || self.next_segment(session).is_some()
             || self.is_goodbye_due(session)
     }
 
     /// An end sends a resume first, and again when it knows another session than it last said.
     fn is_resume_due(&self, session: &Session) -> bool {
-        self.is_with(session) && self.resume_sent != Some(session.ids())
+        self.resume_sent != Some(session.ids()) && self.is_with(session)
     }
 
     /// A goodbye waits for the session's frames if this connection has to send them.

@@ -58,13 +58,19 @@ const CLOSED: u8 = 0x80;
 
 /// The traffic with one process of a peer. See the [module](super) for an example.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+// Keeps the first fields together in memory: an idle link reads no others.
+#[repr(C)]
 pub struct Session {
-    config: Arc<Config>,
+    is_ack_due: PerClass<bool>,
+    pub(super) is_probe_due: bool,
+    /// Runs while a frame is unacknowledged.
+    retry_timer: Timer,
     /// Counts the sessions of this process with that peer, from 1.
     id: u64,
     peer: PeerState,
     /// Counts the links that have carried the session, so that only the latest one sends.
     carrier: u64,
+    config: Arc<Config>,
     /// The protocol version of queued frames.
     version: u8,
     send_queues: PerClass<SendQueue>,
@@ -77,11 +83,8 @@ pub struct Session {
     /// Streams that the peer opened, by id.
     receive_streams: BTreeMap<u16, Stream<ReceiveWindow>>,
     last_goodbye: LastGoodbye,
-    /// Runs while a frame is unacknowledged.
-    retry_timer: Timer,
-    /// How often the timer has fired since the last acknowledgement.
+    /// How often the retry timer has fired since the last acknowledgement.
     attempts: u32,
-    pub(super) is_probe_due: bool,
     /// `None` until something is counted: most sessions of a large cluster carry nothing.
     stats: Option<Box<SessionStats>>,
 }
@@ -112,7 +115,6 @@ enum LastGoodbye {
 struct Received {
     /// The last number.
     number: u64,
-    is_ack_due: bool,
     /// The beginning of a message.
     partial: Option<Box<Partial>>,
     window: ReceiveWindow,
@@ -186,10 +188,10 @@ impl Session {
             send_windows: [SendWindow::new(window); 4],
             received: Priority::ALL.map(|_| Received {
                 number: 0,
-                is_ack_due: false,
                 partial: None,
                 window: ReceiveWindow::new(window),
             }),
+            is_ack_due: PerClass::default(),
             unanswered: PerClass::default(),
             send_streams: BTreeMap::new(),
             receive_streams: BTreeMap::new(),
@@ -386,7 +388,7 @@ impl Session {
         }
         let Header { kind, number, .. } = frame.header;
         let received = &mut self.received[frame.header.class.index()];
-        received.is_ack_due = true;
+        self.is_ack_due[frame.header.class.index()] = true;
         if number <= received.number {
             self.counters().duplicates += 1;
             return Ok(());
@@ -489,15 +491,14 @@ impl Session {
 
     /// The number to acknowledge, if one is due.
     pub(super) fn take_ack(&mut self, class: Priority) -> Option<u64> {
-        let received = &mut self.received[class.index()];
-        let early = u64::from(mutant!(AcksBeforeDelivery));
-        mem::take(&mut received.is_ack_due).then(|| received.number + early)
+        let (class, early) = (class.index(), u64::from(mutant!(AcksBeforeDelivery)));
+        mem::take(&mut self.is_ack_due[class]).then(|| self.received[class].number + early)
     }
 
     /// The peer asks for acknowledgements again.
     pub(super) fn on_probe(&mut self) {
-        for received in &mut self.received {
-            received.is_ack_due |= received.number > 0;
+        for (is_due, received) in self.is_ack_due.iter_mut().zip(&self.received) {
+            *is_due |= received.number > 0;
         }
     }
 
@@ -827,7 +828,14 @@ impl Session {
 
     /// Whether any class has something to acknowledge.
     pub(super) fn is_ack_due(&self) -> bool {
-        self.received.iter().any(|received| received.is_ack_due)
+        self.is_ack_due != [false; 4]
+    }
+
+    /// Whether no frame waits or is in flight. This is the usual case, and reads no queue.
+    pub(super) fn is_idle(&self) -> bool {
+        let is_idle = !self.retry_timer.is_set();
+        debug_assert!(!is_idle || !self.send_queues.iter().any(SendQueue::has_unacked));
+        is_idle
     }
 
     // Retrying and giving up.

@@ -262,12 +262,12 @@ fn replication_messages() -> Vec<(&'static str, u8, raft::Message)> {
     let voters = [NodeId(1), NodeId(2)].into();
     let snapshot = Snapshot::new(LogIndex(40), Term(6), voters, Payload::copy_from(b"state"));
     let part = snapshot.part(2, 2);
-    let install = raft::Message::InstallSnapshot(InstallSnapshot {
+    let install = raft::Message::InstallSnapshot(Box::new(InstallSnapshot {
         term,
         round,
         commit: LogIndex(42),
         part,
-    });
+    }));
     let held = raft::Message::SnapshotReply(SnapshotReply {
         term,
         round,

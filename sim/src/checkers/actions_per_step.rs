@@ -25,6 +25,9 @@ const COMMANDS_MAX: usize = control::Config::LAN.proposals_max + 64;
 /// # Errors
 /// Too many.
 pub fn check(actions: &[Action], nodes: usize) -> Verdict {
+    if actions.len() <= COMMANDS_MAX.min(actions_max(nodes)) {
+        return Ok(());
+    }
     let is_decided = |it: &&Action| matches!(it, Action::Machines(MachineWork::Apply { .. }));
     let is_forward = |it: &Message| matches!(it, Message::Control(control::Message::Forward(_)));
     let is_command =

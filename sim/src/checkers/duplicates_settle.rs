@@ -2,9 +2,8 @@
 //! the lower id dialled. Otherwise each may close the other's, and both are lost. A direct
 //! connection takes precedence over a relayed one.
 
-use std::collections::BTreeMap;
-
 use quorate_core::id::{LinkId, NodeId, Peer};
+use quorate_core::id_map::IdMap;
 
 use super::Verdict;
 
@@ -14,39 +13,34 @@ pub type Rank = (bool, NodeId);
 /// The connections that are up at each node: the other end, and the rank.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    up: BTreeMap<(NodeId, LinkId), (Peer, Rank)>,
+    up: IdMap<NodeId, IdMap<LinkId, (Peer, Rank)>>,
 }
 
 impl Checker {
     /// A node was told that a connection is up.
     pub fn up(&mut self, node: NodeId, link: LinkId, peer: Peer, rank: Rank) {
-        self.up.insert((node, link), (peer, rank));
+        self.of(node).insert(link, (peer, rank));
     }
 
     /// A peer dialled a node through a relay, which means that it lost its other connections to it.
     pub fn called_through_relay(&mut self, node: NodeId, by: Peer) {
-        let lost = self.of(node).filter(|(_, (peer, _))| *peer == by);
-        let lost: Vec<_> = lost.map(|(place, _)| *place).collect();
-        for place in lost {
-            self.up.remove(&place);
-        }
+        let links = self.of(node);
+        let kept = links.iter().filter(|(_, (peer, _))| *peer != by);
+        *links = kept.map(|(link, up)| (link, *up)).collect();
     }
 
     /// A node was told that a connection is down.
     pub fn down(&mut self, node: NodeId, link: LinkId) {
-        self.up.remove(&(node, link));
+        self.of(node).remove(&link);
     }
 
     /// A process has ended.
     pub fn ended(&mut self, node: NodeId) {
-        let links: Vec<_> = self.of(node).map(|(place, _)| *place).collect();
-        for place in links {
-            self.up.remove(&place);
-        }
+        self.up.remove(&node);
     }
 
-    fn of(&self, node: NodeId) -> impl Iterator<Item = (&(NodeId, LinkId), &(Peer, Rank))> {
-        self.up.range((node, LinkId(0))..=(node, LinkId(u64::MAX)))
+    fn of(&mut self, node: NodeId) -> &mut IdMap<LinkId, (Peer, Rank)> {
+        self.up.get_or_insert_with(node, IdMap::default)
     }
 
     /// A node hangs a connection up.
@@ -54,16 +48,17 @@ impl Checker {
     /// # Errors
     /// It is the one both ends should keep.
     pub fn hangs_up(&mut self, node: NodeId, link: LinkId) -> Verdict {
-        let Some((peer, rank)) = self.up.remove(&(node, link)) else {
+        let links = self.of(node);
+        let Some((peer, rank)) = links.remove(&link) else {
             return Ok(());
         };
         let is_later = |boot: &Peer| boot.node == peer.node && boot.boot > peer.boot;
-        if self.of(node).any(|(_, (to, _))| is_later(to)) {
+        if links.values().any(|(to, _)| is_later(to)) {
             // A node closes all connections to an earlier boot.
             return Ok(());
         }
-        let others = self.of(node).filter(|(_, (to, _))| *to == peer);
-        let lowest = others.map(|(_, (_, rank))| *rank).min();
+        let others = links.values().filter(|(to, _)| *to == peer);
+        let lowest = others.map(|(_, rank)| *rank).min();
         let (is_relayed, dialer) = rank;
         let which = if is_relayed { "forwarded" } else { "direct" };
         must!(

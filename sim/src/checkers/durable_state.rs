@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_core::durable::{Durable, Record};
 use quorate_core::id::{LogIndex, Lsn, NodeId, Term};
+use quorate_core::id_map::IdMap;
 use quorate_core::raft;
 
 /// A record that no completed sync covers.
@@ -76,7 +77,7 @@ impl Disk {
 /// All disks.
 #[derive(Clone, Debug, Default)]
 pub struct DurableState {
-    disks: BTreeMap<NodeId, Disk>,
+    disks: IdMap<NodeId, Disk>,
     /// The lost disks of nodes that are being rebuilt, each with its rebuild token.
     lost: BTreeMap<NodeId, Vec<(u64, Disk)>>,
 }
@@ -190,7 +191,7 @@ impl DurableState {
     }
 
     fn disk(&mut self, node: NodeId) -> &mut Disk {
-        self.disks.entry(node).or_default()
+        self.disks.get_or_insert_with(node, Disk::default)
     }
 }
 

@@ -1,15 +1,14 @@
 //! Only a node itself raises its incarnation, with every refutation. It never falls (SWIM §4.2).
 
-use std::collections::BTreeMap;
-
 use quorate_core::id::{Incarnation, NodeId};
+use quorate_core::id_map::IdMap;
 
 use super::Verdict;
 
 /// The highest incarnation each node has had.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    own: BTreeMap<NodeId, Incarnation>,
+    own: IdMap<NodeId, Incarnation>,
 }
 
 impl Checker {
@@ -18,7 +17,7 @@ impl Checker {
     /// # Errors
     /// It had a higher one.
     pub fn has(&mut self, node: NodeId, incarnation: Incarnation) -> Verdict {
-        let own = self.own.entry(node).or_insert(incarnation);
+        let own = self.own.get_or_insert_with(node, || incarnation);
         must!(
             incarnation >= *own,
             "{node} fell from incarnation {own} to {incarnation}"

@@ -1,9 +1,8 @@
 //! Leader stickiness: a voter in contact with a leader votes for nobody else (Raft thesis §6.2 for
 //! votes, §9.6 for pre-votes). Otherwise a poorly connected node deposes a working leader.
 
-use std::collections::BTreeMap;
-
 use quorate_core::id::NodeId;
+use quorate_core::id_map::IdMap;
 
 use super::Verdict;
 
@@ -13,7 +12,7 @@ pub const FRESH_NS: u64 = 150_000_000;
 /// The leader that each node last heard from, and when, by the node's own clock.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    heard: BTreeMap<NodeId, (NodeId, u64)>,
+    heard: IdMap<NodeId, (NodeId, u64)>,
 }
 
 impl Checker {

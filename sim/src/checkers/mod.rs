@@ -10,7 +10,7 @@ macro_rules! must {
         if $holds {
             Ok(())
         } else {
-            Err(format!($($seen)+))
+            $crate::checkers::violated(format_args!($($seen)+))
         }
     };
 }
@@ -88,6 +88,13 @@ use crate::simulation::Direction;
 
 /// The result of a check. An error describes the violation.
 pub type Verdict = Result<(), String>;
+
+/// Keeps the formatting of a violation away from the code that runs at every step.
+#[cold]
+#[inline(never)]
+fn violated(what: std::fmt::Arguments<'_>) -> Verdict {
+    Err(what.to_string())
+}
 
 /// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -2,9 +2,10 @@
 //! thesis §3.5). A leader only appends. A node's own snapshot keeps the later entries; only a
 //! leader's snapshot replaces the whole log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use quorate_core::id::{LogIndex, NodeId, Term};
+use quorate_core::id_map::IdMap;
 use quorate_core::raft::Entry;
 
 use super::Verdict;
@@ -20,7 +21,7 @@ struct Log {
 /// The logs of all nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    logs: BTreeMap<NodeId, Log>,
+    logs: IdMap<NodeId, Log>,
 }
 
 impl Checker {
@@ -79,7 +80,7 @@ impl Checker {
         let Some(first) = entries.first() else {
             return Ok(());
         };
-        let log = self.logs.entry(node).or_default();
+        let log = self.logs.get_or_insert_with(node, Log::default);
         let mut over = None;
         while let Some(last) = log.terms.pop_if(|(index, _)| *index >= first.index) {
             over = Some(last);

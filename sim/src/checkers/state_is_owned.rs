@@ -3,17 +3,19 @@
 //! made up, nothing is left out, and nothing deleted comes back.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_core::gossip::NodeState;
 use quorate_core::id::{NodeId, Peer};
+use quorate_core::id_map::IdMap;
 
 use super::Verdict;
 
-/// Every version of each owner's state, and the versions each process held at the last check.
+/// Every version of each owner's state, and the copies that each process held at the last check.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    written: BTreeMap<(Peer, u64), NodeState>,
-    held: BTreeMap<NodeId, BTreeMap<Peer, u64>>,
+    written: BTreeMap<(Peer, u64), Arc<NodeState>>,
+    held: IdMap<NodeId, Vec<(NodeId, Arc<NodeState>)>>,
 }
 
 impl Checker {
@@ -26,7 +28,7 @@ impl Checker {
     ///
     /// # Errors
     /// The owner had another state at that version before.
-    pub fn wrote(&mut self, own: &NodeState) -> Verdict {
+    pub fn wrote(&mut self, own: &Arc<NodeState>) -> Verdict {
         let (owner, version) = (own.owner, own.version);
         let first = self.written.entry((owner, version));
         must!(
@@ -35,29 +37,38 @@ impl Checker {
         )
     }
 
-    /// Checks a node's copies of all states.
+    /// Checks a node's copies of all states, which come in the order of their owners.
     ///
     /// # Errors
     /// A copy differs from what its owner had at that version, or is older than before.
     pub fn holds<'a>(
         &mut self,
         holder: NodeId,
-        states: impl Iterator<Item = &'a NodeState>,
+        states: impl Iterator<Item = (NodeId, &'a Arc<NodeState>)>,
     ) -> Verdict {
-        let mut held = BTreeMap::new();
         let before = self.held.remove(&holder).unwrap_or_default();
-        for state in states {
+        let mut held = Vec::with_capacity(before.len());
+        let mut before = before.into_iter().peekable();
+        for (node, state) in states {
+            while before.next_if(|(other, _)| *other < node).is_some() {}
+            let mut before = before.next_if(|(other, _)| *other == node);
+            // A shared state cannot change, so this one has passed the check already.
+            if let Some(same) = before.take_if(|(_, it)| Arc::ptr_eq(it, state)) {
+                held.push(same);
+                continue;
+            }
             let (owner, version) = (state.owner, state.version);
             must!(
                 self.written.get(&(owner, version)) == Some(state),
                 "{holder} holds a state of {owner} at version {version} that it never had"
             )?;
-            if let Some(before) = before.get(&owner).filter(|before| **before > version) {
-                return Err(format!(
-                    "{holder} held {owner} at version {before}, now at {version}"
-                ));
-            }
-            held.insert(owner, version);
+            let before = before.filter(|(_, it)| it.owner == owner);
+            let before = before.map_or(0, |(_, it)| it.version);
+            must!(
+                before <= version,
+                "{holder} held {owner} at version {before}, now at {version}"
+            )?;
+            held.push((node, Arc::clone(state)));
         }
         self.held.insert(holder, held);
         Ok(())
@@ -69,9 +80,9 @@ mod tests {
     use super::*;
     use quorate_core::gossip::Entry;
 
-    fn state(version: u64, key: &str) -> NodeState {
+    fn state(version: u64, key: &str) -> Arc<NodeState> {
         let value = None;
-        NodeState {
+        Arc::new(NodeState {
             owner: Peer {
                 node: NodeId(1),
                 boot: 1,
@@ -79,7 +90,7 @@ mod tests {
             version,
             watermark: 0,
             entries: [(key.to_owned(), Entry { version, value })].into(),
-        }
+        })
     }
 
     #[test]
@@ -96,18 +107,25 @@ mod tests {
         for version in 1..=2 {
             assert_eq!(checker.wrote(&state(version, "a")), Ok(()));
         }
-        let mut holds = |state: &NodeState| checker.holds(holder, [state].into_iter());
+        let mut holds = |state: &_| checker.holds(holder, [(NodeId(1), state)].into_iter());
         assert_eq!(holds(&state(1, "a")), Ok(()));
         assert_eq!(holds(&state(2, "a")), Ok(()));
         assert!(holds(&state(1, "a")).is_err(), "older than before");
         assert!(holds(&state(3, "a")).is_err(), "never written");
         assert!(holds(&state(2, "b")).is_err(), "written otherwise");
         let mut incomplete = state(2, "a");
-        incomplete.entries.clear();
+        Arc::make_mut(&mut incomplete).entries.clear();
         assert!(holds(&incomplete).is_err());
         assert_eq!(holds(&state(2, "a")), Ok(()));
+        let mut copy = state(2, "a");
+        assert_eq!(holds(&copy), Ok(()));
+        Arc::make_mut(&mut copy).watermark = 1;
+        assert!(holds(&copy).is_err(), "changed after it was checked");
         checker.started(holder);
         let old = state(1, "a");
-        assert_eq!(checker.holds(holder, [&old].into_iter()), Ok(()));
+        assert_eq!(
+            checker.holds(holder, [(NodeId(1), &old)].into_iter()),
+            Ok(())
+        );
     }
 }

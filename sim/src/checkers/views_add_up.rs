@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::id::{NodeId, Peer};
+use quorate_core::id_map::IdMap;
 use quorate_core::membership::View;
 
 use super::Verdict;
@@ -18,7 +19,7 @@ pub struct Checker {
 struct Reported {
     boot: u64,
     number: u64,
-    members: BTreeMap<NodeId, Peer>,
+    members: IdMap<NodeId, Peer>,
 }
 
 impl Checker {
@@ -29,7 +30,7 @@ impl Checker {
     pub fn reported(&mut self, by: Peer, view: &View) -> Verdict {
         let reported = self.reported.entry(by.node).or_default();
         if reported.boot != by.boot {
-            let members = BTreeMap::from([(by.node, by)]);
+            let members = IdMap::from_iter([(by.node, by)]);
             *reported = Reported {
                 boot: by.boot,
                 number: 0,

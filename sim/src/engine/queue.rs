@@ -30,7 +30,9 @@ struct Entry {
 
 impl Ord for Entry {
     fn cmp(&self, other: &Entry) -> Ordering {
-        (self.at, self.tiebreak).cmp(&(other.at, other.tiebreak))
+        // One comparison of wide numbers needs no branch, which the heap would mispredict.
+        let key = |it: &Entry| u128::from(it.at) << 64 | u128::from(it.tiebreak);
+        key(self).cmp(&key(other))
     }
 }
 
@@ -48,6 +50,8 @@ pub struct Queue {
     /// Events in the following slots, indexed by slot number modulo `SLOTS`.
     ring: Vec<Vec<Entry>>,
     in_ring: usize,
+    /// The memory of slots that have passed. The last is the most likely to be in the cache.
+    spare: Vec<Vec<Entry>>,
     /// Events beyond the ring.
     far: BinaryHeap<Reverse<Entry>>,
     /// The number of the current slot.
@@ -75,6 +79,7 @@ impl Queue {
             near: BinaryHeap::new(),
             ring: vec![Vec::new(); SLOTS],
             in_ring: 0,
+            spare: Vec::new(),
             far: BinaryHeap::new(),
             current: 0,
             order,
@@ -99,7 +104,11 @@ impl Queue {
         if slot <= self.current {
             self.near.push(Reverse(entry));
         } else if slot - self.current < SLOTS as u64 {
-            self.ring[ring_index(slot)].push(entry);
+            let slot = &mut self.ring[ring_index(slot)];
+            if slot.is_empty() {
+                *slot = self.spare.pop().unwrap_or_default();
+            }
+            slot.push(entry);
             self.in_ring += 1;
         } else {
             self.far.push(Reverse(entry));
@@ -131,10 +140,13 @@ impl Queue {
             return false;
         }
         let slot = &mut self.ring[ring_index(self.current)];
-        self.in_ring -= slot.len();
-        self.near.extend(slot.drain(..).map(Reverse));
-        // Free the capacity that a burst left behind.
-        slot.shrink_to(SLOT_ENTRIES_KEPT);
+        if !slot.is_empty() {
+            self.in_ring -= slot.len();
+            self.near.extend(slot.drain(..).map(Reverse));
+            // Free the capacity that a burst left behind.
+            slot.shrink_to(SLOT_ENTRIES_KEPT);
+            self.spare.push(std::mem::take(slot));
+        }
         while let Some(Reverse(entry)) = self.far.peek().copied()
             && slot_of(entry.at) - self.current < SLOTS as u64
         {

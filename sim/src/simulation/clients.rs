@@ -68,11 +68,11 @@ impl Simulation {
         &mut self,
         host: usize,
         ticket: Ticket,
-        answer: Result<Answer, Refusal>,
+        answer: &Result<Answer, Refusal>,
     ) {
-        if self.on_service_reply(ticket, &answer)
-            || self.on_plan_reply(host, ticket, &answer)
-            || self.on_read(host, ticket, &answer)
+        if self.on_service_reply(ticket, answer)
+            || self.on_plan_reply(host, ticket, answer)
+            || self.on_read(host, ticket, answer)
         {
             return;
         }
@@ -80,7 +80,7 @@ impl Simulation {
             return;
         };
         let client_id = asked.id;
-        let ending = match answer {
+        let ending = match *answer {
             Ok(Answer::Applied {
                 index,
                 outcome: Ok(Effect::Written { .. }),

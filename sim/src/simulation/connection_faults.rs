@@ -102,7 +102,7 @@ impl Simulation {
                 let Some(state) = self.conns[conn].as_ref() else {
                     break;
                 };
-                let mut ways = state.hops(1 - end);
+                let ways = state.hops(1 - end);
                 let is_cut = ways.any(|(from, to)| self.links.is_cut(from, to));
                 if state.pipes[1 - end].segments.is_empty() || is_cut {
                     continue;

@@ -14,7 +14,6 @@ use quorate_core::transport::{
 use quorate_core::wire::Message;
 
 use super::host::{PendingDial, host_at};
-use super::sessions::owned_output;
 use super::traffic::SessionIds;
 use super::{NEVER, Simulation, slot};
 use crate::engine::des::{Due, ProcessDue};
@@ -27,6 +26,8 @@ const RETRY_NS: u64 = 20_000_000;
 const SEGMENT_BYTES: usize = 64 * 1024;
 /// A socket is full while this many bytes are in flight.
 const SOCKET_BYTES: usize = 256 * 1024;
+/// The memory of a segment up to this size is used again.
+const SPARE_SEGMENT_BYTES: usize = 512;
 
 fn nanos(time: Duration) -> u64 {
     time.as_secs() * 1_000_000_000 + u64::from(time.subsec_nanos())
@@ -138,7 +139,8 @@ impl Simulation {
         let host_state = &mut self.hosts[host];
         let config = &host_state.config;
         let (cluster, address) = (config.cluster.clone(), config.address);
-        let transport = config.transport.clone();
+        let shared = host_state.process.as_ref().map(|it| it.transport.clone());
+        let transport = shared.unwrap_or_else(|| config.transport.clone().into());
         let mut now = Time::ZERO;
         let mut peer = quorate_core::id::Peer {
             node: host_state.id,
@@ -258,8 +260,11 @@ impl Simulation {
         let process = self.hosts[from.host].process.as_mut()?;
         let traffic = process.sessions.get_mut(peer).filter(|_| from.open)?;
         let session = &mut traffic.session;
+        if !from.link.wants_transmit(session) {
+            return None;
+        }
         let now = process.clock.at(self.now);
-        let (mut bytes, mut verdict) = (Vec::new(), Ok(()));
+        let (mut bytes, mut verdict) = (self.spare_segments.pop().unwrap_or_default(), Ok(()));
         let checker = self.checkers.critical_first.get_mut(&(from.host, peer));
         let mut checker = checker.filter(|_| from.link.carries(session));
         let mut has_more = room > 0;
@@ -323,8 +328,12 @@ impl Simulation {
         }
         if !state.ends[end].open {
             self.reset_abandoned(conn, end);
-        } else if let Segment::Bytes(bytes) = segment {
+        } else if let Segment::Bytes(mut bytes) = segment {
             self.on_bytes(conn, end, &bytes);
+            if bytes.capacity() <= SPARE_SEGMENT_BYTES {
+                bytes.clear();
+                self.spare_segments.push(bytes);
+            }
         } else {
             self.close_end(conn, end, true);
         }
@@ -340,9 +349,7 @@ impl Simulation {
         let traffic = process.sessions.get_mut(peer)?;
         let (now, before) = (process.clock.at(self.now), SessionIds::of(&traffic.session));
         let mut outputs = std::mem::take(&mut self.link_outputs);
-        traffic.receive(now, &mut to.link, bytes, &mut |output| {
-            outputs.push(owned_output(output));
-        });
+        traffic.receive(now, &mut to.link, bytes, &mut |it| outputs.push(it));
         let ids = [before, SessionIds::of(&traffic.session)];
         self.on_link_outputs(conn, end, ids, outputs);
         self.flush(conn, end);
@@ -410,7 +417,7 @@ impl Simulation {
         let (now, before) = (process.clock.at(self.now), SessionIds::of(&traffic.session));
         let mut outputs = std::mem::take(&mut self.link_outputs);
         let own = &mut state.ends[end].link;
-        traffic.admit(now, own, &mut |output| outputs.push(owned_output(output)));
+        traffic.admit(now, own, &mut |output| outputs.push(output));
         traffic.on_connected(now);
         state.ends[end].is_admitted = true;
         let ids = [before, SessionIds::of(&traffic.session)];
@@ -457,9 +464,8 @@ impl Simulation {
         let deadline = to.link.deadline();
         if deadline.is_some_and(|deadline| deadline.at <= now) {
             let mut outputs = std::mem::take(&mut self.link_outputs);
-            to.link.tick(now, &mut |output| {
-                outputs.push(owned_output(TrafficOutput::Link(output)))
-            });
+            to.link
+                .tick(now, &mut |output| outputs.push(TrafficOutput::Link(output)));
             // A link tick never ends a session, so the session ids are unused.
             self.on_link_outputs(conn, end, [SessionIds::default(); 2], outputs);
             self.flush(conn, end);

@@ -66,7 +66,8 @@ impl Simulation {
             return None;
         }
         process.state_writes = writes;
-        let own = gossip.states().find(|state| state.owner == me);
+        let own = gossip.states().find(|(node, _)| *node == me.node);
+        let own = own.map(|(_, state)| state).filter(|it| it.owner == me);
         if own.is_some_and(|own| own.watermark > 0) {
             self.marks.hit(Mark::TombstoneDropped);
         }

@@ -1,13 +1,16 @@
 //! Simulated hosts and the processes that run on them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use quorate_core::id::{Epoch, LogIndex, NodeId, RoleName, Ticket};
+use quorate_core::id_map::IdMap;
 use quorate_core::membership::State;
 use quorate_core::node::{Command, Node, ValidConfig, View};
 use quorate_core::raft::SoftState;
 use quorate_core::seed::Seed;
+use quorate_core::transport;
 use quorate_core::voters::Voters;
 
 use super::clock::Clock;
@@ -37,13 +40,15 @@ pub(super) struct Process {
     pub(super) links: Vec<(usize, usize)>,
     /// The links whose connection is still open at either end.
     pub(super) open_links: BTreeSet<(usize, usize)>,
+    /// Shared by its links and sessions.
+    pub(super) transport: Arc<transport::Config>,
     pub(super) sessions: Sessions,
     pub(super) process_workload: ProcessWorkload,
     /// All dials of this boot, each with the time at which it times out.
     pub(super) dials: Vec<(PendingDial, u64)>,
     pub(super) soft_state: SoftState,
     /// The time of the last message from each peer.
-    pub(super) contacts: BTreeMap<NodeId, u64>,
+    pub(super) contacts: IdMap<NodeId, u64>,
     /// The epoch of the exclusive role that this process last released and no longer acts under.
     pub(super) released: Epoch,
     /// The node's voters. While a step is being checked, these are the voters before that step.
@@ -148,6 +153,11 @@ pub(super) struct Host {
 }
 
 impl Host {
+    /// The id of the host with this index.
+    pub(super) fn id_of(index: usize) -> NodeId {
+        NodeId(index as u64 + 1)
+    }
+
     /// Whether its process runs and the node has reported `Started`.
     pub(super) fn is_up(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.started)

@@ -81,22 +81,22 @@ impl Simulation {
             || command.machine == name() && process.host_state.can_apply(data)
     }
 
-    pub(super) fn on_machine_work(&mut self, index: usize, work: MachineWork) {
+    pub(super) fn on_machine_work(&mut self, index: usize, work: &MachineWork) {
         let verdict = catch_unwind(AssertUnwindSafe(|| self.do_machine_work(index, work)));
         let panicked = |_| Err("the host's state panicked: its message stands above".to_string());
         self.verify("applied_once", verdict.unwrap_or_else(panicked));
     }
 
-    fn do_machine_work(&mut self, index: usize, work: MachineWork) -> Verdict {
-        match work {
+    fn do_machine_work(&mut self, index: usize, work: &MachineWork) -> Verdict {
+        match *work {
             MachineWork::Apply {
                 index: at,
                 client,
-                command: MachineCommand { machine, order, .. },
-            } => match order {
+                ref command,
+            } => match command.order {
                 // Only hostile peers name other state machines.
-                _ if machine != name() => Ok(()),
-                Order::Apply(data) => self.apply_to_host_state(index, at, client, &data),
+                _ if command.machine != name() => Ok(()),
+                Order::Apply(ref data) => self.apply_to_host_state(index, at, client, data),
                 Order::Check { from, sum } => {
                     let process = self.hosts[index].process.as_ref();
                     let compare = |it: &Process| it.host_state.compare(Checksum { from, sum });
@@ -105,7 +105,7 @@ impl Simulation {
                 }
             },
             MachineWork::Save { index: at } => self.save_host_state(index, at),
-            MachineWork::Restore { index: _, states } => {
+            MachineWork::Restore { ref states, .. } => {
                 let mut states = states.values();
                 states.try_for_each(|state| self.restore_host_state(index, state))
             }

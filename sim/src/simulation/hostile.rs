@@ -282,7 +282,7 @@ impl Simulation {
         };
         let known = view.membership().member(NodeId(victim));
         let mut states = view.gossip().states();
-        let state = states.find(|state| state.owner.node == NodeId(victim));
+        let state = states.find_map(|(node, state)| (node == NodeId(victim)).then_some(state));
         let last = raft.last_index();
         let read = LogIndex(last.0.saturating_sub(random.below(READ_MAX)));
         let read = raft.entry(read).and_then(applied_agree::request_of);

@@ -11,6 +11,7 @@ use quorate_core::notice::Notice;
 use quorate_core::raft::Entry;
 
 use super::Simulation;
+use crate::checkers::levels_are_kept;
 use crate::marks::Mark;
 use crate::plan::{Fault, NodeCommand, ScheduledFault};
 use crate::span::Span;
@@ -54,10 +55,11 @@ impl Simulation {
 
     /// Checks that a node supports its current level after a step, unless it has halted.
     pub(super) fn observe_level(&mut self, index: usize, actions: &[Action]) {
-        let halts = actions.iter().any(|it| matches!(it, Action::Halt(_)));
-        if let Some(level) = self.level_of(index).filter(|_| !halts) {
-            let host = &self.hosts[index];
-            verify!(self: levels_are_kept::acts(host.id, level, host.config.levels));
+        let (host, level) = (&self.hosts[index], self.level_of(index));
+        let acts = |level| levels_are_kept::acts(host.id, level, host.config.levels);
+        let verdict = level.map_or(Ok(()), acts);
+        if verdict.is_err() && !actions.iter().any(|it| matches!(it, Action::Halt(_))) {
+            self.verify("levels_are_kept", verdict);
         }
     }
 

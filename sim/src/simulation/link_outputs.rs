@@ -6,7 +6,7 @@ use quorate_core::node::Event;
 use quorate_core::transport::CloseReason;
 
 use super::Simulation;
-use super::sessions::{LinkOutput, NodeInput};
+use super::sessions::{LinkOutput, LinkOutputs, NodeInput};
 use super::traffic::SessionIds;
 use crate::marks::Mark;
 
@@ -16,15 +16,14 @@ impl Simulation {
         conn: usize,
         end: usize,
         [before, after]: [SessionIds; 2],
-        mut outputs: Vec<LinkOutput>,
+        mut outputs: LinkOutputs,
     ) -> Option<()> {
         let state = self.conns[conn].as_ref()?;
         let (host, peer) = (state.ends[end].host, state.ends[1 - end].host);
         let (boot, mut ids) = (self.hosts[host].boot, before);
-        let is_for_host = |it: &mut LinkOutput| !matches!(it, LinkOutput::NodeInput(_));
         // Session outputs go first. The host must get them even if the connection is now closed, or
         // if a node input ends the process.
-        for output in outputs.extract_if(.., is_for_host) {
+        for output in outputs.for_host.drain(..) {
             match output {
                 LinkOutput::Resumed | LinkOutput::Lost => {
                     ids = after;
@@ -43,10 +42,8 @@ impl Simulation {
                 LinkOutput::NodeInput(_) => {}
             }
         }
-        for output in outputs.drain(..) {
-            if let LinkOutput::NodeInput(input) = output
-                && self.is_current_boot(host, boot)
-            {
+        for input in outputs.for_node.drain(..) {
+            if self.is_current_boot(host, boot) {
                 self.on_node_input(conn, end, input);
             }
         }
@@ -60,16 +57,16 @@ impl Simulation {
         let Some(state) = self.conns[conn].as_mut().filter(|conn| conn.ends[end].open) else {
             return;
         };
-        let is_detour = state.is_detour;
-        let relay = state.relay.map(|relay| Relay {
-            node: self.hosts[relay].id,
-            is_detour,
-        });
+        let (from, relay, is_detour) = (state.ends[1 - end].host, state.relay, state.is_detour);
         let to = &mut state.ends[end];
         let (host, link) = (to.host, to.link_id);
         match input {
             NodeInput::Established(hello) => {
                 to.up = true;
+                let relay = relay.map(|relay| Relay {
+                    node: self.hosts[relay].id,
+                    is_detour,
+                });
                 let address = to.dialed.unwrap_or(hello.address);
                 let (peer, dialed) = (hello.peer, to.dialed.is_some());
                 let up = Event::LinkUp {
@@ -82,13 +79,12 @@ impl Simulation {
                 };
                 self.step(host, up);
             }
-            NodeInput::Node(Ok(message)) => {
-                let from = self.conns[conn].as_ref().map(|it| it.ends[1 - end].host);
-                if from.is_none_or(|from| self.host_can_read(host, from, &message)) {
+            NodeInput::Message(message) => {
+                if self.host_can_read(host, from, &message) {
                     self.step(host, Event::Received { link, message });
                 }
             }
-            NodeInput::Node(Err(what)) => {
+            NodeInput::Unreadable(what) => {
                 let id = self.hosts[host].id;
                 self.verify("wire", Err(format!("{id} cannot read {what}")));
             }

@@ -139,9 +139,11 @@ pub struct Simulation {
     /// The host that sends background traffic next.
     next_sender: usize,
     actions: Vec<Action>,
-    link_outputs: Vec<sessions::LinkOutput>,
+    link_outputs: sessions::LinkOutputs,
     unflushed: Vec<(usize, usize)>,
     scratch: Vec<u8>,
+    /// Empty buffers of segments that have arrived, the most recent last.
+    spare_segments: Vec<Vec<u8>>,
     primary: RoleName,
     trackers: Vec<Tracker>,
     next_evaluation: u64,
@@ -234,9 +236,10 @@ impl Simulation {
             next_to_check: 0,
             next_sender: 0,
             actions: Vec::new(),
-            link_outputs: Vec::new(),
+            link_outputs: sessions::LinkOutputs::default(),
             unflushed: Vec::new(),
             scratch: Vec::new(),
+            spare_segments: Vec::new(),
             primary: name(PRIMARY),
             trackers: Vec::new(),
             next_evaluation: NEVER,
@@ -444,10 +447,11 @@ impl Simulation {
     /// The only place where a node is stepped.
     fn step(&mut self, index: usize, event: Event) {
         let now = self.now;
-        if let Event::Received { link, .. } = &event {
-            self.note_contact(index, *link);
+        let from = self.sender_of(index, &event);
+        if let (Some((from, _)), Some(process)) = (from, &mut self.hosts[index].process) {
+            process.contacts.insert(Host::id_of(from), now);
         }
-        let before = self.before(index, &event);
+        let before = self.before(index, &event, from);
         let host = &mut self.hosts[index];
         let (Some(process), Some(before)) = (host.process.as_mut(), before) else {
             return;
@@ -458,7 +462,7 @@ impl Simulation {
         self.totals.steps.count(kind);
         self.trace.step(now, host.id.0, &event);
         let is_tick = matches!(event, Event::Tick);
-        let kept = self.record.is_some().then(|| event.clone());
+        let kept = self.record.is_some().then(|| Box::new(event.clone()));
         let due = kept.as_ref().filter(|_| is_tick);
         let due = due.and_then(|_| process.node.deadline()).map(|d| d.why);
         let local = process.clock.at(now);
@@ -473,7 +477,7 @@ impl Simulation {
                 at_ns: now,
                 node: host.id,
                 now: local,
-                event,
+                event: *event,
                 due,
                 actions: &actions,
                 ends: &|link| process.links.get(slot(link)).copied(),
@@ -487,9 +491,10 @@ impl Simulation {
         self.observe_gossip_state(index);
         self.observe_raft(index, &actions);
         let mut must_crash = false;
-        for action in actions.drain(..) {
+        for action in &actions {
             must_crash |= self.perform(index, action);
         }
+        actions.clear();
         self.actions = actions;
         self.flush_submitted();
         if self.hosts[index].condition == Condition::Gone {
@@ -503,8 +508,8 @@ impl Simulation {
     }
 
     /// Performs an action. Returns true if the process must end after this step.
-    fn perform(&mut self, index: usize, action: Action) -> bool {
-        match action {
+    fn perform(&mut self, index: usize, action: &Action) -> bool {
+        match *action {
             Action::Send {
                 link,
                 priority,
@@ -512,7 +517,7 @@ impl Simulation {
                 ..
             } => {
                 self.submit(index, link, priority, message);
-                return vote_sent(&action).is_some()
+                return vote_sent(action).is_some()
                     && self.count_down(index, |moment| matches!(moment, CrashPoint::VoteSent(_)));
             }
             Action::Dial { address, expected } => {
@@ -545,28 +550,28 @@ impl Simulation {
             Action::Admit { link } => {
                 self.admit(index, link);
             }
-            Action::Persist { lsn, record } => {
-                self.hosts[index].disk.append(lsn, &record);
-                let is_vote = crate::disk::vote_of(&record).is_some();
+            Action::Persist { lsn, ref record } => {
+                self.hosts[index].disk.append(lsn, record);
+                let is_vote = crate::disk::vote_of(record).is_some();
                 return self.count_down(index, |moment| match moment {
                     CrashPoint::Persist(_) => true,
                     CrashPoint::Vote(_) => is_vote,
                     CrashPoint::Now | CrashPoint::VoteSent(_) | CrashPoint::Synced(_) => false,
                 });
             }
-            Action::Reply { ticket, answer } => self.on_reply(index, ticket, answer),
-            Action::Machines(work) => self.on_machine_work(index, work),
+            Action::Reply { ticket, ref answer } => self.on_reply(index, ticket, answer),
+            Action::Machines(ref work) => self.on_machine_work(index, work),
             Action::PublishRoutes(_) => {}
             Action::Halt(_) => return self.on_incompatible(index),
-            Action::Notify(notice) if levels::is_level_rejection(&notice) => {
+            Action::Notify(ref notice) if levels::is_level_rejection(notice) => {
                 return self.on_incompatible(index);
             }
-            Action::Notify(notice) => {
-                if self.note_restart(index, &notice) {
+            Action::Notify(ref notice) => {
+                if self.note_restart(index, notice) {
                     return true;
                 }
-                self.note_services(index, &notice);
-                if let Notice::Member(MemberEvent::Died { peer, .. }) = notice {
+                self.note_services(index, notice);
+                if let Notice::Member(MemberEvent::Died { peer, .. }) = *notice {
                     self.on_peer_dead(index, peer);
                 }
                 if let Notice::Started { .. } = notice {

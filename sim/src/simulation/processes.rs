@@ -1,10 +1,12 @@
 //! The life cycle of a process: it starts from its disk, joins the cluster, syncs writes, and
 //! crashes or stops.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use quorate_core::id::{Epoch, Lsn, Ticket};
+use quorate_core::id_map::IdMap;
 use quorate_core::node::{Command, Event};
 use quorate_core::recording::Start;
 use quorate_core::time::Time;
@@ -85,11 +87,12 @@ impl Simulation {
             armed: NEVER,
             links: Vec::new(),
             open_links: BTreeSet::new(),
+            transport: Arc::new(host.config.transport.clone()),
             sessions: Sessions::default(),
             process_workload: ProcessWorkload::default(),
             dials: Vec::new(),
             soft_state,
-            contacts: BTreeMap::new(),
+            contacts: IdMap::default(),
             released: Epoch(0),
             voters,
             seen: commit,

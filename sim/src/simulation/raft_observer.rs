@@ -100,6 +100,9 @@ impl Simulation {
         };
         let (view, voters) = (process.node.view(), &process.voters);
         let (raft, commit) = (view.raft(), view.raft().commit());
+        if process.seen >= commit {
+            return granted;
+        }
         let (mut agreed, mut earned, mut state) = (Ok(()), Ok(()), Ok(()));
         while process.seen < commit {
             process.seen = process.seen.next();

@@ -2,6 +2,7 @@
 //! connection, and handling stalls.
 
 use quorate_core::id::Peer;
+use quorate_core::time::Time;
 use quorate_core::transport::{
     CloseReason, Hello, Output, Priority, Stall, Traffic, TrafficOutput,
 };
@@ -10,7 +11,7 @@ use quorate_core::wire::{Message, codec};
 use super::host::PendingDial;
 use super::message_workload::Waiter;
 use super::traffic::SessionIds;
-use super::{Direction, Simulation, services};
+use super::{Direction, NEVER, Simulation, services};
 use crate::checkers::sends_end::Outcome;
 use crate::sends;
 
@@ -29,9 +30,10 @@ pub(super) enum LinkOutput {
 /// An output for the node. It is dropped if the connection has closed.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum NodeInput {
-    Established(Hello),
-    Node(Result<Message, String>),
-    Closed(CloseReason),
+    Established(Box<Hello>),
+    Message(Message),
+    Unreadable(String),
+    Closed(Box<CloseReason>),
     /// A frame that no simulated host sends.
     Unexpected,
 }
@@ -75,8 +77,39 @@ pub(super) enum SessionOutput {
     Room,
 }
 
+/// The outputs of one call of a connection.
+#[derive(Default)]
+pub(super) struct LinkOutputs {
+    pub(super) for_host: Vec<LinkOutput>,
+    pub(super) for_node: Vec<NodeInput>,
+}
+
+impl LinkOutputs {
+    #[inline]
+    pub(super) fn push(&mut self, output: TrafficOutput<'_, Waiter>) {
+        if let TrafficOutput::Link(Output::Node { code, body }) = output {
+            return self.for_node.push(NodeInput::of(code, body));
+        }
+        let output = owned_output(output);
+        if let LinkOutput::NodeInput(input) = output {
+            return self.for_node.push(input);
+        }
+        self.for_host.push(output);
+    }
+}
+
+impl NodeInput {
+    #[inline]
+    fn of(code: u8, body: &[u8]) -> NodeInput {
+        match Message::decode(code, body) {
+            Ok(message) => NodeInput::Message(message),
+            Err(error) => NodeInput::Unreadable(format!("type {code}: {error}")),
+        }
+    }
+}
+
 /// Copies the parts of a transport output that the simulation needs.
-pub(super) fn owned_output(output: TrafficOutput<'_, Waiter>) -> LinkOutput {
+fn owned_output(output: TrafficOutput<'_, Waiter>) -> LinkOutput {
     let output = match output {
         TrafficOutput::Ended(waiter, outcome) => {
             return LinkOutput::Ended(waiter, Outcome::from(outcome));
@@ -86,13 +119,11 @@ pub(super) fn owned_output(output: TrafficOutput<'_, Waiter>) -> LinkOutput {
     let session_output = match output {
         Output::Resumed => return LinkOutput::Resumed,
         Output::Lost(_) => return LinkOutput::Lost,
-        Output::Established(hello) => return LinkOutput::NodeInput(NodeInput::Established(hello)),
-        Output::Node { code, body } => {
-            let decoded = Message::decode(code, body);
-            let decoded = decoded.map_err(|error| format!("type {code}: {error}"));
-            return LinkOutput::NodeInput(NodeInput::Node(decoded));
+        Output::Established(hello) => {
+            return LinkOutput::NodeInput(NodeInput::Established(hello.into()));
         }
-        Output::Closed(reason) => return LinkOutput::NodeInput(NodeInput::Closed(reason)),
+        Output::Node { code, body } => return LinkOutput::NodeInput(NodeInput::of(code, body)),
+        Output::Closed(reason) => return LinkOutput::NodeInput(NodeInput::Closed(reason.into())),
         Output::Datagram { .. } => return LinkOutput::NodeInput(NodeInput::Unexpected),
         Output::Service { body } => {
             let decoded = codec::decode(body).ok();
@@ -155,33 +186,49 @@ pub(super) fn owned_output(output: TrafficOutput<'_, Waiter>) -> LinkOutput {
 /// The sessions of one process, by the host at the other end.
 #[derive(Default)]
 pub(super) struct Sessions {
-    by_host: Vec<Option<Box<Traffic<Waiter>>>>,
+    by_host: Vec<SessionSlot>,
+}
+
+#[derive(Default)]
+struct SessionSlot {
+    traffic: Option<Box<Traffic<Waiter>>>,
+    /// The session is not due before this time. Spares a look at each idle one.
+    idle_until: Time,
 }
 
 impl Sessions {
     pub(super) fn get(&self, host: usize) -> Option<&Traffic<Waiter>> {
-        self.by_host.get(host)?.as_deref()
+        self.by_host.get(host)?.traffic.as_deref()
     }
 
     pub(super) fn get_mut(&mut self, host: usize) -> Option<&mut Traffic<Waiter>> {
-        self.by_host.get_mut(host)?.as_deref_mut()
+        let slot = self.by_host.get_mut(host)?;
+        slot.idle_until = Time::ZERO;
+        slot.traffic.as_deref_mut()
     }
 
     /// Creates the session with a host, unless it exists.
     pub(super) fn begin(&mut self, host: usize, traffic: impl FnOnce() -> Traffic<Waiter>) {
         if self.by_host.len() <= host {
-            self.by_host.resize_with(host + 1, || None);
+            self.by_host.resize_with(host + 1, SessionSlot::default);
         }
-        self.by_host[host].get_or_insert_with(|| Box::new(traffic()));
+        let slot = &mut self.by_host[host].traffic;
+        slot.get_or_insert_with(|| Box::new(traffic()));
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Traffic<Waiter>> {
-        self.by_host.iter().flatten().map(Box::as_ref)
+        self.by_host.iter().filter_map(|it| it.traffic.as_deref())
     }
 
-    fn iter_mut(&mut self) -> impl Iterator<Item = (usize, &mut Traffic<Waiter>)> {
+    /// The sessions whose deadline has come, each with the host at its other end.
+    fn due(&mut self, now: Time) -> impl Iterator<Item = (usize, &mut Traffic<Waiter>)> {
         let all = self.by_host.iter_mut().enumerate();
-        all.filter_map(|(host, traffic)| Some((host, traffic.as_deref_mut()?)))
+        all.filter_map(move |(host, slot)| {
+            let traffic = slot.traffic.as_deref_mut();
+            let traffic = traffic.filter(|_| slot.idle_until <= now)?;
+            slot.idle_until = traffic.deadline().unwrap_or(Time(NEVER));
+            (slot.idle_until <= now).then_some((host, traffic))
+        })
     }
 }
 
@@ -279,10 +326,7 @@ impl Simulation {
                 continue;
             };
             let now = process.clock.at(self.now);
-            for (peer, traffic) in process.sessions.iter_mut() {
-                if traffic.deadline().is_none_or(|at| at > now) {
-                    continue;
-                }
+            for (peer, traffic) in process.sessions.due(now) {
                 let stall = traffic.tick(now, &mut |output| {
                     outputs.push((index, peer, owned_output(output)));
                 });

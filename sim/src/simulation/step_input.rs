@@ -3,11 +3,12 @@
 use quorate_core::health::Relay;
 use quorate_core::id::{Incarnation, LinkId, LogIndex, NodeId, Peer, Term, Ticket};
 use quorate_core::membership::{self, State, Update};
-use quorate_core::node::Event;
+use quorate_core::node::{Event, View};
 use quorate_core::raft::{self, SoftState};
 use quorate_core::wire::Message;
 
 use super::Simulation;
+use super::host::Host;
 use crate::checkers::election_restriction::End;
 
 /// The parts of a step's event that the checkers need.
@@ -55,27 +56,36 @@ pub(super) struct Before {
 }
 
 impl Simulation {
+    /// The host that sent a message, and whether the message came over a detour.
+    pub(super) fn sender_of(&self, index: usize, event: &Event) -> Option<(usize, bool)> {
+        let Event::Received { link, .. } = event else {
+            return None;
+        };
+        let (conn, end) = self.end_of(index, *link)?;
+        let conn = self.conns[conn].as_ref()?;
+        Some((conn.ends[1 - end].host, conn.is_detour))
+    }
+
     /// Captures a node's state before it handles an event.
-    pub(super) fn before(&self, index: usize, event: &Event) -> Option<Before> {
+    pub(super) fn before(
+        &self,
+        index: usize,
+        event: &Event,
+        from: Option<(usize, bool)>,
+    ) -> Option<Before> {
         let view = self.hosts[index].view()?;
         let is_ignored = matches!(event, Event::Received { link, .. } if view.is_held(*link))
-            || self.is_from_hostile(index, event);
+            || self.had_hostile_peer && self.is_from_hostile(index, event);
         let (input, accused) = match is_ignored {
             true => (StepInput::Other, None),
             false => (
-                self.step_input(index, event),
+                self.step_input(index, event, from.map(|(host, _)| host)),
                 accused(self.hosts[index].id, event),
             ),
         };
         let raft = view.raft();
         let has_another =
             matches!(input, StepInput::Up { peer, .. } if view.link(peer.node).is_some());
-        let over_detour = |link: LinkId| {
-            let (conn, _) = self.end_of(index, link)?;
-            Some(self.conns[conn].as_ref()?.is_detour)
-        };
-        let is_over_detour =
-            matches!(event, Event::Received { link, .. } if over_detour(*link) == Some(true));
         Some(Before {
             input,
             soft_state: raft.soft_state(),
@@ -85,14 +95,14 @@ impl Simulation {
             incarnation: view.membership().incarnation(),
             accused,
             has_another,
-            is_over_detour,
+            is_over_detour: from.is_some_and(|(_, is_detour)| is_detour),
         })
     }
 
-    fn step_input(&self, index: usize, event: &Event) -> StepInput {
+    fn step_input(&self, index: usize, event: &Event, from: Option<usize>) -> StepInput {
         match event {
-            Event::Received { link, message } => match self.other_end(index, *link) {
-                Some(from) => self.message_input(index, self.hosts[from].id, message),
+            Event::Received { message, .. } => match from {
+                Some(from) => self.message_input(index, Host::id_of(from), message),
                 None => StepInput::Other,
             },
             Event::LinkUp {
@@ -120,21 +130,14 @@ impl Simulation {
     /// Classifies a message. Replication from neither a voter nor the leader counts as `Other`.
     fn message_input(&self, index: usize, from: NodeId, message: &Message) -> StepInput {
         let input = read_message(from, message);
-        let is_obeyed = self.hosts[index].view().is_some_and(|view| {
+        let is_obeyed = |view: View<'_>| {
             let raft = view.raft();
-            raft.names_voter(from) || raft.soft_state().leader == Some(from)
-        });
+            raft.soft_state().leader == Some(from) || raft.names_voter(from)
+        };
         let is_replication = matches!(input, StepInput::Append { .. } | StepInput::AppendReply(_));
-        match is_replication && !is_obeyed {
+        match is_replication && !self.hosts[index].view().is_some_and(is_obeyed) {
             true => StepInput::Other,
             false => input,
-        }
-    }
-
-    pub(super) fn note_contact(&mut self, index: usize, link: LinkId) {
-        let from = self.other_end(index, link).map(|it| self.hosts[it].id);
-        if let (Some(from), Some(process)) = (from, &mut self.hosts[index].process) {
-            process.contacts.insert(from, self.now);
         }
     }
 

@@ -40,12 +40,16 @@ impl Simulation {
                 .transfer_targets_hold_the_log
                 .transfers_to_self(id, soft_state.term);
         }
+        let mut sends_page = false;
         for action in actions {
             match action {
                 Action::Persist { lsn, record } => {
                     self.observe_record(index, before, *lsn, record);
                 }
-                Action::Send { to, message, .. } => self.observe_send(index, *to, message),
+                Action::Send { to, message, .. } => {
+                    sends_page |= page_sent(action).is_some();
+                    self.observe_send(index, *to, message);
+                }
                 Action::Notify(notice) => self.observe_notice(index, before, notice),
                 Action::Reply { ticket, answer } => {
                     let id = self.hosts[index].id;
@@ -70,7 +74,9 @@ impl Simulation {
             self.marks.hit(Mark::SpareKept);
         }
         self.observe_accusation(index, before);
-        self.observe_exchange(index, actions);
+        if sends_page {
+            self.observe_exchange(index, actions);
+        }
         self.observe_vote(index, before, actions);
         self.observe_consensus(index, before);
     }
@@ -301,7 +307,7 @@ impl Simulation {
         if actions.iter().any(is_up) {
             return None;
         }
-        let mut sent: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+        let mut sent: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
         // Members learnt after the list was sent, from messages held until their sender joined.
         let mut learnt_later = BTreeSet::new();
         for action in actions {
@@ -310,24 +316,16 @@ impl Simulation {
             {
                 learnt_later.insert(member.node);
             }
-            let Action::Send { to, message, .. } = action else {
-                continue;
-            };
-            let page = match message {
-                Message::Membership(membership::Message::Join(join)) => &join.updates,
-                Message::Membership(membership::Message::JoinReply(reply)) => &reply.updates,
-                _ => continue,
-            };
-            let names = page.iter().map(|update| update.node);
-            sent.entry(*to).or_default().extend(names);
-        }
-        if sent.is_empty() {
-            return None;
+            if let Some((to, page)) = page_sent(action) {
+                let names = page.iter().map(|update| update.node);
+                sent.entry(to).or_default().extend(names);
+            }
         }
         let members = self.hosts[index].view()?.membership().members();
         let known = members.map(|member| member.node);
         let known = known.filter(|node| !learnt_later.contains(node)).collect();
         for (to, sent) in sent {
+            let sent = sent.into_iter().collect();
             verify!(self: exchange_is_full::check(self.hosts[index].id, to, &sent, &known));
         }
         Some(())
@@ -421,6 +419,18 @@ impl Simulation {
             self.verify("commit_is_earned", commit_is_earned::leads(id, term, last));
         }
         Some(())
+    }
+}
+
+/// The receiver and the updates of a page of a full sync that an action sends, if any.
+fn page_sent(action: &Action) -> Option<(NodeId, &[membership::Update])> {
+    let Action::Send { to, message, .. } = action else {
+        return None;
+    };
+    match message {
+        Message::Membership(membership::Message::Join(join)) => Some((*to, &join.updates)),
+        Message::Membership(membership::Message::JoinReply(reply)) => Some((*to, &reply.updates)),
+        _ => None,
     }
 }
 

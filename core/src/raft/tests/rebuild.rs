@@ -1,5 +1,6 @@
 //! Voters that have lost their disks.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -105,12 +106,12 @@ fn older_snapshot_of_the_leader_also_proves_the_demotion() {
     let voters = (1..=3).map(n).collect();
     let snapshot = Snapshot::new(LogIndex(5), Term(4), voters, data(5));
     let install = |commit| {
-        Message::InstallSnapshot(InstallSnapshot {
+        Message::InstallSnapshot(Box::new(InstallSnapshot {
             term: Term(4),
             round: 3,
             commit: LogIndex(commit),
             part: snapshot.part(0, 0),
-        })
+        }))
     };
     receive(&mut raft, 20, 1, install(8));
     let at = LogIndex(9);

@@ -1,5 +1,6 @@
 //! The log is cut short, and those who need what is gone get the state instead.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -17,12 +18,12 @@ fn snapshot(index: u64, term: u64, len: usize) -> Snapshot {
 }
 
 fn install(term: u64, part: SnapshotPart) -> Message {
-    Message::InstallSnapshot(InstallSnapshot {
+    Message::InstallSnapshot(Box::new(InstallSnapshot {
         term: Term(term),
         round: 9,
         commit: part.of.index,
         part,
-    })
+    }))
 }
 
 fn held(term: u64, index: u64, held: u64) -> Message {

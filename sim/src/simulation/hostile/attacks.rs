@@ -184,12 +184,14 @@ fn forged_snapshots(random: &mut Random, it: &Knowledge) -> Message {
         offset: 0,
         bytes: Payload::copy_from(&[0; 8]),
     };
-    Message::Raft(raft::Message::InstallSnapshot(raft::InstallSnapshot {
-        term,
-        round: 1,
-        commit: index,
-        part,
-    }))
+    Message::Raft(raft::Message::InstallSnapshot(Box::new(
+        raft::InstallSnapshot {
+            term,
+            round: 1,
+            commit: index,
+            part,
+        },
+    )))
 }
 
 fn votes(random: &mut Random, it: &Knowledge) -> Message {
