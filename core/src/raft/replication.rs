@@ -4,7 +4,7 @@
 //! A message carries entries and the commit index, and shows the leader is up. A heartbeat is a
 //! message without entries that claims everything sent before it, so its answer tells of any loss.
 //! When the commit index advances, followers with nothing in flight get it at once, the others with
-//! their next message. A learner does not answer such a message, because nothing depends on it.
+//! their next message. Nobody answers such a message, because nothing depends on it.
 //!
 //! Voters get every heartbeat, because elections and leases depend on it. A learner with an
 //! up-to-date log needs only one in `learner_heartbeat_divisor`, or fewer where more than
@@ -438,11 +438,10 @@ impl Raft {
         }
         self.commit_up_to(held);
         self.stream_to_all();
-        // Followers with nothing in flight get the commit index. The voters' answers confirm reads.
-        self.for_each_follower(|context, to, progress| match progress.is_idle() {
-            true if context.voters.contains(to) => context.send(to, progress, false),
-            true => context.send_commit(to, progress),
-            false => {}
+        self.for_each_follower(|context, to, progress| {
+            if progress.is_idle() {
+                context.send_commit(to, progress);
+            }
         });
         self.confirm_waiting_reads();
         self.conclude_change(now);

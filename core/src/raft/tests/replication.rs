@@ -199,7 +199,7 @@ fn lost_acknowledgements_fill_the_window_until_the_next_heartbeat() {
 }
 
 #[test]
-fn one_proposal_costs_six_messages() {
+fn one_proposal_costs_five_messages() {
     let mut cluster = Cluster::new(3, 0, 18);
     let leader = cluster.elect();
     cluster.latency = (Duration::from_micros(50), Duration::from_micros(100));
@@ -209,7 +209,7 @@ fn one_proposal_costs_six_messages() {
     cluster.propose(leader, 1);
     cluster.run(10 * MS);
     assert!(cluster.has_committed(leader, 1));
-    assert_eq!(cluster.sent - before, 6);
+    assert_eq!(cluster.sent - before, 5);
 }
 
 #[test]
