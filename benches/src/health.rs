@@ -5,7 +5,7 @@ mod endpoints;
 
 use std::hint::black_box;
 
-use quorate_core::health::routes::{LinkTable, Routes, Way};
+use quorate_core::health::routes::{LinkTable, PeerPath, Routes};
 use quorate_core::health::{LINKS_MAX, PublishedLink};
 use quorate_core::id::NodeId;
 use quorate_core::seed::{Seed, Stream};
@@ -40,8 +40,8 @@ fn routes(rounds: u32) -> Vec<Figure> {
         is_more_better: false,
     };
     let figure = |(nodes, most)| {
-        let (links, table, ways) = published(nodes);
-        let look = |_| drop(black_box(Routes::default().look(NodeId(1), &ways, &table)));
+        let (links, table, paths) = published(nodes);
+        let look = |_| drop(black_box(Routes::default().look(NodeId(1), &paths, &table)));
         let read = |_| {
             let all = links.iter().flatten();
             black_box(all.map(|link| u64::from(link.latency)).sum::<u64>());
@@ -61,7 +61,7 @@ fn routes(rounds: u32) -> Vec<Figure> {
 }
 
 /// Returns the links that each member publishes, their table, and node 1's paths to the others.
-fn published(nodes: u64) -> (Vec<Vec<PublishedLink>>, LinkTable, Vec<Way>) {
+fn published(nodes: u64) -> (Vec<Vec<PublishedLink>>, LinkTable, Vec<PeerPath>) {
     let mut random = Seed::from_number(nodes).stream(Stream::Plan);
     let mut table = LinkTable::default();
     let all = || (1..=nodes).map(NodeId);
@@ -81,14 +81,14 @@ fn published(nodes: u64) -> (Vec<Vec<PublishedLink>>, LinkTable, Vec<Way>) {
         links
     });
     let links = links.collect();
-    let way = |node| Way {
+    let path = |node| PeerPath {
         node,
         latency: 100 + (node.0 * 37 % 8_000) as u16,
         forwards: true,
         relay: None,
     };
-    let ways = all().skip(1).map(way).collect();
-    (links, table, ways)
+    let paths = all().skip(1).map(path).collect();
+    (links, table, paths)
 }
 
 /// Measures 100 idle nodes from simulated minute 10 to 20, against the same nodes with link

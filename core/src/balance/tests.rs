@@ -66,10 +66,10 @@ fn offered_from(
     datacenter: Option<Zone>,
     changes: impl IntoIterator<Item = Change>,
 ) -> Input {
-    let mut says = Balance::new(datacenter);
-    let mut offer = says.offer().unwrap();
+    let mut publisher = Balance::new(datacenter);
+    let mut offer = publisher.offer().unwrap();
     for change in changes {
-        offer = says.change_offer(change).unwrap();
+        offer = publisher.change_offer(change).unwrap();
     }
     let (peer, offer) = (peer(node), Some(offer));
     Input::Offered { peer, offer }
@@ -189,14 +189,14 @@ fn same_table_and_word_lead_to_the_same_choice() {
         );
         assert!(first.explain().rival.is_some());
     }
-    let told = table.pick(&ANY(), 7).unwrap().explain().to_string();
+    let explanation = table.pick(&ANY(), 7).unwrap().explain().to_string();
     assert!(
-        told.starts_with("routes v1, random 0x7, adaptive (30 %"),
-        "{told}"
+        explanation.starts_with("routes v1, random 0x7, adaptive (30 %"),
+        "{explanation}"
     );
     assert!(
-        told.contains(": chose n8 (0 in flight, 0.0% busy, Zone) before n"),
-        "{told}"
+        explanation.contains(": chose n8 (0 in flight, 0.0% busy, Zone) before n"),
+        "{explanation}"
     );
 }
 

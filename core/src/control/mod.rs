@@ -973,7 +973,7 @@ mod tests {
             envelope: envelope(request).into(),
             refused: refused.clone(),
         };
-        let told = |request| {
+        let reply_to = |request| {
             let answer = Answer {
                 client: ClientId(9),
                 request: RequestId(request),
@@ -995,7 +995,7 @@ mod tests {
         });
         let (from, message) = (OTHER, forward);
         step(&mut leader, 2, Input::Received { from, message });
-        let (to, message) = (OTHER, told(2));
+        let (to, message) = (OTHER, reply_to(2));
         assert_eq!(
             step(&mut leader, 2, full(2)),
             [Output::Send { to, message }]
@@ -1005,12 +1005,12 @@ mod tests {
         step(&mut follower, 0, Input::Leader(Some(OTHER)));
         step(&mut follower, 1, propose(1, 1));
         step(&mut follower, 1, propose(2, 2));
-        let (from, message) = (OTHER, told(1));
+        let (from, message) = (OTHER, reply_to(1));
         let out = step(&mut follower, 2, Input::Received { from, message });
         assert_eq!(out, [reply(1, ProposalResult::Busy)]);
         let from = NodeId(3);
         step(&mut follower, 3, Input::Leader(Some(from)));
-        let message = told(2);
+        let message = reply_to(2);
         let out = step(&mut follower, 4, Input::Received { from, message });
         assert_eq!(out, [], "the first leader may have appended it");
         let out = commit(&mut follower, 7, &envelope(2));
@@ -1152,7 +1152,7 @@ mod tests {
             epoch: Epoch(1),
             holder: Some(holder),
         };
-        let told = Output::RoleChanged {
+        let role_changed = Output::RoleChanged {
             role,
             state: granted,
         };
@@ -1167,7 +1167,7 @@ mod tests {
         };
         assert_eq!(
             step(Input::Restored(state.clone().into())),
-            [told, answered]
+            [role_changed, answered]
         );
         assert_eq!(step(Input::Restored(state.into())), [], "nothing new");
     }

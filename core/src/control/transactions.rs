@@ -155,7 +155,7 @@ pub enum Decision {
     Committed,
     /// It takes effect nowhere.
     Aborted,
-    /// Either, but the log does not hold it any more.
+    /// Either, but the log no longer holds it.
     Forgotten,
     /// The log has never opened its epoch, so that it has never committed it.
     Unopened,
@@ -544,7 +544,7 @@ mod tests {
         assert_eq!(effect, Ok(TransactionEffect::Settled));
         assert_eq!(state.len(), 2);
         resolve(&mut state, &[], true);
-        let told = resolve(&mut state, &[0, 2, 4, 5, 6], false);
+        let resolved = resolve(&mut state, &[0, 2, 4, 5, 6], false);
         let expected = [
             Decision::Settled,
             Decision::Committed,
@@ -552,7 +552,7 @@ mod tests {
             Decision::Aborted,
             Decision::Aborted,
         ];
-        assert_eq!(told, expected);
+        assert_eq!(resolved, expected);
         // Forgotten ones do not come back as aborted.
         assert!(state.apply(Epoch(31), &settle(7, vec![0])).is_ok());
         assert_eq!(resolve(&mut state, &[0], false), [Decision::Settled]);
@@ -596,8 +596,8 @@ mod tests {
         for round in 1..=64 {
             let first = u64::MAX - round * NUMBERS_MAX as u64;
             let numbers: Vec<u64> = (first..first + NUMBERS_MAX as u64).collect();
-            let told = resolve(&mut state, &numbers, false);
-            assert!(told.iter().all(|it| *it == Decision::Aborted));
+            let resolved = resolve(&mut state, &numbers, false);
+            assert!(resolved.iter().all(|it| *it == Decision::Aborted));
         }
         let (epoch, number) = (Epoch(20), 0);
         let transaction = TransactionId { epoch, number };

@@ -111,7 +111,7 @@ impl Write {
     }
 
     /// Marks the records before which everything is durable. To be called once, before the write
-    /// is done: those before it must be durable, and it is not joined with others any more.
+    /// is done: those before it must be durable, and it is no longer joined with others.
     pub fn seal(&mut self) {
         match self {
             Write::Append(bytes) => frame::mark(bytes),

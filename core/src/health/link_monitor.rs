@@ -31,7 +31,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::PublishedLink;
-use super::routes::Way;
+use super::routes::PeerPath;
 use super::window::{Latency, Loss, Window};
 use crate::id::NodeId;
 use crate::id_map::IdMap;
@@ -276,9 +276,9 @@ impl LinkMonitor {
     }
 
     /// The routes to the directly connected members, by id.
-    pub(super) fn ways(&self) -> impl Iterator<Item = Way> {
+    pub(super) fn paths(&self) -> impl Iterator<Item = PeerPath> {
         let direct = self.links.iter().filter(|(_, link)| link.is_connected);
-        direct.map(|(node, link)| Way {
+        direct.map(|(node, link)| PeerPath {
             node,
             latency: match link.window.is_empty() {
                 true => u16::MAX,
@@ -588,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn round_trip_over_a_pause_or_a_jump_of_the_clock_says_nothing() {
+    fn round_trip_over_a_pause_or_a_jump_of_the_clock_is_ignored() {
         let mut scenario = Scenario::new();
         (0..10).for_each(|_| drop(scenario.look(&[millis(1); 10])));
         let before = scenario.link();

@@ -49,7 +49,7 @@ pub use link_monitor::{Bandwidth, Delays, LinkHealth, LinkState, Measurement};
 use link_monitor::{LinkMonitor, PROBES_BEYOND_MESH, PROBES_MAX};
 pub use window::{Latency, Loss};
 
-use self::routes::{LinkTable, Routes, Way};
+use self::routes::{LinkTable, PeerPath, Routes};
 use crate::histogram::Histogram;
 use crate::id::{NodeId, Peer};
 use crate::id_map::{IdMap, IdSet};
@@ -177,7 +177,7 @@ pub enum Output {
     Status(PartitionStatus),
     /// The state of a link changed.
     Link(LinkHealth),
-    /// The messages of the hosts take another way to a member.
+    /// The messages of the hosts take another route to a member.
     Route {
         /// The member.
         node: NodeId,
@@ -212,7 +212,7 @@ pub struct Stats {
     pub links_disputed: u64,
     /// Links that were found to be degraded or bad.
     pub links_degraded: u64,
-    /// Times the messages of the hosts got another way through a member.
+    /// Times the messages of the hosts got another route through a member.
     pub routes: u64,
     /// Round trips to peers.
     pub round_trips: Histogram,
@@ -548,16 +548,16 @@ impl Health {
     /// was asked already may have refused, so it comes last.
     fn relay_to(&self, node: NodeId, members: &Membership) -> Option<NodeId> {
         let reaches = |relay| !self.lists.get(&relay).is_some_and(|it| it.contains(&node));
-        let ways = self.monitor.ways().filter(|way| {
-            way.node != node && members.live_address(way.node).is_some() && reaches(way.node)
+        let paths = self.monitor.paths().filter(|path| {
+            path.node != node && members.live_address(path.node).is_some() && reaches(path.node)
         });
-        let best = ways.min_by_key(|way| {
-            let there = self.links.latency(way.node, node);
-            let is_asked = self.relays_asked.contains(&(node, way.node));
-            let takes = u32::from(way.latency) + u32::from(there);
-            (is_asked, takes, way.node)
+        let best = paths.min_by_key(|path| {
+            let there = self.links.latency(path.node, node);
+            let is_asked = self.relays_asked.contains(&(node, path.node));
+            let takes = u32::from(path.latency) + u32::from(there);
+            (is_asked, takes, path.node)
         });
-        best.map(|way| way.node)
+        best.map(|path| path.node)
     }
 
     /// The messages of the hosts take another route to a member.
@@ -714,8 +714,8 @@ impl Health {
             return;
         }
         self.routes_due = cx.now + self.config.route_interval;
-        let ways: Vec<Way> = self.monitor.ways().collect();
-        for (node, relay) in self.routes.look(self.me, &ways, &self.links) {
+        let paths: Vec<PeerPath> = self.monitor.paths().collect();
+        for (node, relay) in self.routes.look(self.me, &paths, &self.links) {
             let detour = relay.map(|relay| dial_through(node, relay, true));
             cx.out.push(detour.unwrap_or(Output::LeaveRelay(node)));
         }

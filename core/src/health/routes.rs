@@ -78,7 +78,7 @@ pub struct LinkTable {
 
 /// How a node reaches a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Way {
+pub struct PeerPath {
     /// The member.
     pub node: NodeId,
     /// How long the direct route takes.
@@ -195,11 +195,11 @@ impl LinkTable {
     }
 
     /// How long the route to each relay takes, by place.
-    fn to_relays(&self, ways: &[Way]) -> Vec<u16> {
+    fn to_relays(&self, paths: &[PeerPath]) -> Vec<u16> {
         let mut to_relays = vec![FAR; self.nodes.len()];
-        for way in ways.iter().filter(|way| way.forwards) {
-            if let Some(place) = self.places.get(&way.node) {
-                to_relays[usize::from(*place)] = way.latency;
+        for path in paths.iter().filter(|path| path.forwards) {
+            if let Some(place) = self.places.get(&path.node) {
+                to_relays[usize::from(*place)] = path.latency;
             }
         }
         to_relays
@@ -215,9 +215,9 @@ impl LinkTable {
             }
             let here = u64::from(*here) << 16 | relay;
             for link in &row.links {
-                let way = here + (u64::from(link.latency) << 16);
+                let path = here + (u64::from(link.latency) << 16);
                 if let Some(fastest) = fastest.get_mut(usize::from(link.to)) {
-                    *fastest = way.min(*fastest);
+                    *fastest = path.min(*fastest);
                 }
             }
         }
@@ -233,48 +233,48 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Compares all routes. `ways` are those to the members that `me` reaches directly, in their
+    /// Compares all routes. `paths` are those to the members that `me` reaches directly, in their
     /// order. Returns the members to which another route is to be taken, each with its relay;
     /// `None` is the direct route.
     pub fn look(
         &mut self,
         me: NodeId,
-        ways: &[Way],
+        paths: &[PeerPath],
         table: &LinkTable,
     ) -> Vec<(NodeId, Option<NodeId>)> {
-        let to_relays = table.to_relays(ways);
+        let to_relays = table.to_relays(paths);
         let fastest = table.fastest(&to_relays);
         let mut before = core::mem::take(&mut self.looks).into_iter().peekable();
         let mut changes = Vec::new();
         // The lower id chooses (I1).
-        let first = ways.partition_point(|way| way.node <= me);
-        for way in &ways[first..] {
-            let Some(place) = table.places.get(&way.node) else {
+        let first = paths.partition_point(|path| path.node <= me);
+        for path in &paths[first..] {
+            let Some(place) = table.places.get(&path.node) else {
                 continue;
             };
             let found = fastest[usize::from(*place)];
             let takes = u16::try_from(found >> 16).unwrap_or(FAR);
             let relay = (found & 0xffff) as usize;
-            let is_settled = match way.relay {
-                None => !is_better(takes, way.latency),
+            let is_settled = match path.relay {
+                None => !is_better(takes, path.latency),
                 Some(relay) => {
                     let place = table.places.get(&relay);
                     let here = place.map_or(FAR, |place| to_relays[usize::from(*place)]);
-                    let now = here.saturating_add(table.latency(relay, way.node));
-                    is_better(now, way.latency) && !is_better(takes, now)
+                    let now = here.saturating_add(table.latency(relay, path.node));
+                    is_better(now, path.latency) && !is_better(takes, now)
                 }
             };
             if is_settled {
                 continue;
             }
-            while before.next_if(|(node, _)| *node < way.node).is_some() {}
-            let looks = before.next_if(|(node, _)| *node == way.node);
+            while before.next_if(|(node, _)| *node < path.node).is_some() {}
+            let looks = before.next_if(|(node, _)| *node == path.node);
             let looks = looks.map_or(1, |(_, looks)| looks + 1);
             if looks < LOOKS {
-                self.looks.push((way.node, looks));
+                self.looks.push((path.node, looks));
             } else {
-                let is_detour = is_better(takes, way.latency);
-                changes.push((way.node, is_detour.then(|| table.nodes[relay])));
+                let is_detour = is_better(takes, path.latency);
+                changes.push((path.node, is_detour.then(|| table.nodes[relay])));
             }
         }
         changes
@@ -282,8 +282,8 @@ impl Routes {
 }
 
 /// Whether a route is clearly faster than another one.
-fn is_better(way: u16, than: u16) -> bool {
-    let saved = than.saturating_sub(way);
+fn is_better(path: u16, than: u16) -> bool {
+    let saved = than.saturating_sub(path);
     saved >= SAVED_MIN && u32::from(saved) * 5 >= u32::from(than)
 }
 
@@ -312,7 +312,7 @@ mod tests {
 
     /// The naive twin keeps all links by name, and tries every relay.
     #[test]
-    fn fastest_ways_agree_with_a_naive_twin_while_members_come_and_go() {
+    fn fastest_paths_agree_with_a_naive_twin_while_members_come_and_go() {
         let mut random = Seed::from_number(5).stream(Stream::Plan);
         let mut table = LinkTable::default();
         let mut rows: BTreeMap<NodeId, BTreeMap<NodeId, u16>> = BTreeMap::new();
@@ -339,24 +339,24 @@ mod tests {
                 let row = row.map(|link| (link.node, latency(link))).collect();
                 rows.insert(node, row);
             }
-            let ways: Vec<Way> = random_links(&mut random, members)
+            let paths: Vec<PeerPath> = random_links(&mut random, members)
                 .into_iter()
-                .map(|link| Way {
+                .map(|link| PeerPath {
                     node: link.node,
                     latency: link.latency,
                     forwards: link.quality > 0,
                     relay: None,
                 })
                 .collect();
-            let fastest = table.fastest(&table.to_relays(&ways));
+            let fastest = table.fastest(&table.to_relays(&paths));
             let published = |from: NodeId, to: NodeId| rows.get(&from)?.get(&to).copied();
             for (to, place) in table.places.iter() {
-                let through = |way: &Way| {
-                    let there = published(way.node, to)?;
-                    let there = there.max(published(to, way.node).unwrap_or(0));
-                    Some(way.latency.saturating_add(there))
+                let through = |path: &PeerPath| {
+                    let there = published(path.node, to)?;
+                    let there = there.max(published(to, path.node).unwrap_or(0));
+                    Some(path.latency.saturating_add(there))
                 };
-                let relays = ways.iter().filter(|way| way.forwards);
+                let relays = paths.iter().filter(|path| path.forwards);
                 let best = relays.filter_map(through).min().unwrap_or(FAR);
                 assert_eq!(
                     (fastest[usize::from(*place)] >> 16).min(u64::from(FAR)),
@@ -375,7 +375,7 @@ mod tests {
             quality: 100,
             latency,
         };
-        let way = |node, latency| Way {
+        let path = |node, latency| PeerPath {
             node,
             latency,
             forwards: true,
@@ -386,10 +386,10 @@ mod tests {
             table.add(node);
         }
         assert_eq!(table.publish(liar, &[link(far, 1)]), 0);
-        let ways = [way(far, 8_000), way(liar, 1_000)];
+        let paths = [path(far, 8_000), path(liar, 1_000)];
         let look = |table: &LinkTable| {
             let mut routes = Routes::default();
-            let looks = (0..3).flat_map(|_| routes.look(me, &ways, table));
+            let looks = (0..3).flat_map(|_| routes.look(me, &paths, table));
             looks.collect::<Vec<_>>()
         };
         assert_eq!(look(&table), [(far, Some(liar))], "nobody knows better");

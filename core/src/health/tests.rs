@@ -291,8 +291,8 @@ fn a_list_is_bounded() {
     let mut scenario = Scenario::of(200);
     (2..=200).for_each(|node| scenario.input(Input::Down(NodeId(node))));
     scenario.run(UNREACHABLE);
-    let told = scenario.published.last().cloned().flatten().unwrap();
-    assert_eq!(told.len(), 8 * UNREACHABLE_MAX);
+    let unreachable_list = scenario.published.last().cloned().flatten().unwrap();
+    assert_eq!(unreachable_list.len(), 8 * UNREACHABLE_MAX);
 }
 
 #[test]
@@ -423,7 +423,7 @@ fn measure(scenario: &mut Scenario, millis: u64) {
 }
 
 #[test]
-fn faster_way_is_taken_after_three_looks_and_left_with_its_relay() {
+fn faster_route_is_taken_after_three_checks_and_left_with_its_relay() {
     let interval = Config::LAN.route_interval;
     let mut scenario = with_slow_link(80);
     let look = |scenario: &mut Scenario, millis| {
@@ -461,7 +461,7 @@ fn faster_way_is_taken_after_three_looks_and_left_with_its_relay() {
 }
 
 #[test]
-fn way_that_saves_little_is_not_taken() {
+fn route_that_saves_little_is_not_taken() {
     for millis in [1, 22, 27] {
         let mut scenario = with_slow_link(millis);
         scenario.run(Config::LAN.route_interval * 9);

@@ -96,8 +96,8 @@ impl Membership {
         self.table.is_hearsay(node)
     }
 
-    /// How many live members may be invented: those known by hearsay, unless they are so many that
-    /// the cluster must be large.
+    /// How many live members may be invented: those known by hearsay, unless their number shows
+    /// that the cluster is large.
     pub(super) fn possibly_invented(&self) -> usize {
         match self.table.hearsay_live() {
             count @ ..=FEW => count,

@@ -215,8 +215,8 @@ impl Membership {
     fn is_contradicted(&self, now: Time, from: NodeId, update: &Update, known: &Known) -> bool {
         let is_own_word = from == known.node || from == self.me.node;
         let is_end = !update.state.is_live() || update.peer() != known.peer();
-        let is_news = is_end && known.state.is_live() && update.incarnation >= known.incarnation;
-        if !is_news || is_own_word || mutant!(BelievesOthersOverAnswers) {
+        let is_new_end = is_end && known.state.is_live() && update.incarnation >= known.incarnation;
+        if !is_new_end || is_own_word || mutant!(BelievesOthersOverAnswers) {
             return false;
         }
         let answers = known.state == State::Alive || !self.suspicions.is_silent(now, known.node);

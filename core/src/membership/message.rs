@@ -308,6 +308,6 @@ impl fmt::Display for Reason {
 /// The answer to a node that may not join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JoinRejected {
-    /// Why.
+    /// The reason for which the node may not join.
     pub reason: Reason,
 }

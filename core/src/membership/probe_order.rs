@@ -113,9 +113,9 @@ mod tests {
     use super::*;
     use crate::seed::{Seed, Stream};
 
-    type Places = BTreeMap<NodeId, usize>;
+    type SlotMap = BTreeMap<NodeId, usize>;
 
-    impl Slots for Places {
+    impl Slots for SlotMap {
         fn slot(&self, node: NodeId) -> Option<usize> {
             self.get(&node).copied()
         }
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn probe_order_visits_every_member_once_per_round() {
         let mut random = Seed::from_number(1).stream(Stream::Membership);
-        let (mut probe_order, mut slots) = (ProbeOrder::default(), Places::new());
+        let (mut probe_order, mut slots) = (ProbeOrder::default(), SlotMap::new());
         assert_eq!(probe_order.draw(&mut random, &mut slots), None);
         (1..=10).for_each(|n| probe_order.insert(NodeId(n), &mut slots));
         let first: Vec<NodeId> = (0..10)
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn probe_order_slots_match_under_random_changes() {
         let mut random = Seed::from_number(2).stream(Stream::Membership);
-        let (mut probe_order, mut slots) = (ProbeOrder::default(), Places::new());
+        let (mut probe_order, mut slots) = (ProbeOrder::default(), SlotMap::new());
         let mut twin = BTreeSet::new();
         for _ in 0..5_000 {
             let node = NodeId(random.below(40));
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn samples_are_distinct_and_omit_the_excluded_node() {
         let mut random = Seed::from_number(3).stream(Stream::Membership);
-        let (mut probe_order, mut slots) = (ProbeOrder::default(), Places::new());
+        let (mut probe_order, mut slots) = (ProbeOrder::default(), SlotMap::new());
         assert_eq!(probe_order.sample(3, None, &mut random), []);
         (1..=6).for_each(|n| probe_order.insert(NodeId(n), &mut slots));
         let mut seen = BTreeSet::new();

@@ -165,7 +165,7 @@ pub enum Answer {
         /// The version of its write in force.
         version: u64,
     },
-    /// The key has no value any more.
+    /// The key no longer has a value.
     StateDeleted {
         /// Whether it had one.
         existed: bool,

@@ -708,9 +708,9 @@ mod tests {
                 for link in [first, 3 - first] {
                     let dialed = link == me;
                     let out = step(&mut links, 0, up(link, 3 - me, 1, dialed));
-                    let called =
+                    let is_dialed =
                         |output: &Output| matches!(output, Output::Up { dialed: true, .. });
-                    if out.iter().any(called) && link == 1 {
+                    if out.iter().any(is_dialed) && link == 1 {
                         calls.push((me, link));
                     }
                 }
@@ -727,8 +727,8 @@ mod tests {
         let (mut one, mut two) = (links(1), links(2));
         step(&mut one, 0, up(1, 2, 1, true));
         assert_eq!(hung_up(&step(&mut one, 1, relayed(2, 2, false))), [0; 0]);
-        let mut called_again = one.clone();
-        let out = step(&mut called_again, 2, relayed(3, 2, false));
+        let mut redialed = one.clone();
+        let out = step(&mut redialed, 2, relayed(3, 2, false));
         assert_eq!(hung_up(&out), [2], "the direct one stays the spare");
         assert!(is_up(&step(&mut two, 1, relayed(2, 1, true))));
         assert_eq!(one.active(NodeId(2)), Some(LinkId(2)));
@@ -798,7 +798,7 @@ mod tests {
     }
 
     #[test]
-    fn connected_node_that_answers_at_another_address_is_told_to_membership() {
+    fn connected_node_that_answers_at_another_address_is_reported_to_membership() {
         let mut links = links(2);
         step(&mut links, 0, up(1, 1, 1, false));
         let crossing = step(&mut links, 1, up(2, 1, 1, true));

@@ -41,7 +41,7 @@ pub enum MachineWork {
     Apply {
         /// Its place in the log.
         index: LogIndex,
-        /// Whose last request it is: the reply to the one before need not be remembered any more.
+        /// Whose last request it is: the reply to the one before can be forgotten.
         client: ClientId,
         /// The command and its machine.
         command: MachineCommand,

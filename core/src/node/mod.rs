@@ -101,7 +101,7 @@ pub enum Event {
     Command {
         /// Identifies the answer.
         ticket: Ticket,
-        /// What.
+        /// The operation that the host asks for.
         command: Command,
     },
 }
@@ -131,7 +131,7 @@ pub enum Action {
     },
     /// Connect; ends in `LinkUp` or `DialFailed`.
     Dial {
-        /// Where.
+        /// The address to connect to.
         address: SocketAddr,
         /// Who must answer, if known.
         expected: Option<NodeId>,
@@ -149,7 +149,7 @@ pub enum Action {
     },
     /// Close a connection; ends in `LinkDown`.
     Hangup {
-        /// Which.
+        /// The connection to close.
         link: LinkId,
     },
     /// Let the host talk with the node at the other end, by

@@ -125,7 +125,7 @@ impl<'a> Cluster<'a> {
     #[must_use]
     pub fn has_others(&self) -> bool {
         let mut others = self.live().filter(|member| member.node != self.me.node);
-        others.any(|member| !self.is_unwanted(member.node))
+        others.any(|member| !self.is_removed_or_leaving(member.node))
     }
 
     /// The live members, this node included.
@@ -147,7 +147,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Whether a node is removed or is leaving.
-    fn is_unwanted(&self, node: NodeId) -> bool {
+    fn is_removed_or_leaving(&self, node: NodeId) -> bool {
         self.state.removed().contains_key(&node) || self.leaving.contains(&node)
     }
 }

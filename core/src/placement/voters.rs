@@ -161,13 +161,13 @@ impl VoterManagement {
         self.kept_for.retain(|node, until| {
             let member = cluster.membership.member(*node);
             let stays = member.is_some_and(|it| it.state != State::Left && !it.is_witness);
-            now < *until && stays && !voters.contains(node) && !cluster.is_unwanted(*node)
+            now < *until && stays && !voters.contains(node) && !cluster.is_removed_or_leaving(*node)
         });
     }
 
     /// When a voter is to be replaced; `None` while it stays.
     fn replace_at(&self, node: NodeId, review: &Review) -> Option<Time> {
-        if review.cluster.is_unwanted(node) {
+        if review.cluster.is_removed_or_leaving(node) {
             return Some(review.now);
         }
         if self.target == 0 || review.cluster.live_member(node).is_some() {
@@ -195,7 +195,8 @@ impl VoterManagement {
                 return Some(swap);
             }
         }
-        let must_go = |node: &NodeId| cluster.is_unwanted(*node) || has_left(*node, cluster);
+        let must_go =
+            |node: &NodeId| cluster.is_removed_or_leaving(*node) || has_left(*node, cluster);
         let mut fewer = VoterChange {
             add: BTreeSet::new(),
             remove: dead.iter().copied().filter(must_go).collect(),
@@ -232,7 +233,7 @@ impl VoterManagement {
             let is_voter = cluster.voters.contains(it.node);
             let is_ready =
                 !self.not_ready.contains_key(&it.node) && !cluster.membership.is_hearsay(it.node);
-            !is_voter && !cluster.is_unwanted(it.node) && is_ready
+            !is_voter && !cluster.is_removed_or_leaving(it.node) && is_ready
         });
         learners.collect()
     }

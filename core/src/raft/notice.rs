@@ -19,7 +19,7 @@ pub enum Notice {
         to: Role,
         /// In which term.
         term: Term,
-        /// Why.
+        /// What caused the change of role.
         cause: Cause,
     },
     /// An election failed and is repeated. Reported for the 1st, 2nd, 4th, … failure in a row.
@@ -35,9 +35,9 @@ pub enum Notice {
     },
     /// The leader transfers leadership; [`Notice::TransferEnded`] reports the outcome.
     TransferBegun {
-        /// To whom.
+        /// The transfer target.
         to: NodeId,
-        /// Why.
+        /// What caused the transfer.
         why: TransferCause,
     },
     /// The transfer of leadership succeeded or failed.

@@ -214,7 +214,7 @@ impl<M: StateMachine> Replica<M> {
     /// the checksum of an interval that this ends.
     ///
     /// # Errors
-    /// [`ReplicaError`]: the replica must not be used any more.
+    /// [`ReplicaError`]: the replica must no longer be used.
     pub fn apply(
         &mut self,
         index: LogIndex,
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_another_type_are_told_before_they_halt_a_replica() {
+    fn commands_of_another_type_are_detected_before_they_halt_a_replica() {
         let mut data = commands(&["a"]);
         assert!(are_commands::<String>(&data) && are_commands::<String>(&[]));
         assert!(!are_commands::<String>(&data[1..]), "no whole part");

@@ -143,13 +143,13 @@ impl Cluster {
     }
 
     /// The same, answered at once.
-    fn told(&mut self, node: u64, holder: Holder, request: Request) -> Answer {
+    fn answer_to(&mut self, node: u64, holder: Holder, request: Request) -> Answer {
         let ticket = self.ask(node, holder, request);
         self.answers.get(&ticket).cloned().expect("an answer")
     }
 
     fn held(&mut self, node: u64, holder: Holder, request: Request) -> Record {
-        let Answer::Held(record) = self.told(node, holder, request) else {
+        let Answer::Held(record) = self.answer_to(node, holder, request) else {
             panic!("it is not held");
         };
         record
@@ -161,15 +161,15 @@ fn session_goes_on_elsewhere_with_its_last_saved_state() {
     let mut cluster = Cluster::new();
     let (first, second) = (holder(3, 1), holder(4, 1));
     cluster.held(3, first, Request::Open);
-    assert_eq!(cluster.told(3, first, save(1, "5")), Answer::Saved);
+    assert_eq!(cluster.answer_to(3, first, save(1, "5")), Answer::Saved);
     // The owner dies, and the backup takes over.
     cluster.cut.insert(1);
     cluster.place(2, Some(4));
     let record = cluster.held(4, second, Request::Resume);
     assert_eq!((record.sequence, &*record.state), (1, &b"5"[..]));
     assert_eq!(record.turn(1), Turn::Done(Payload::copy_from(b"done")));
-    assert_eq!(cluster.told(3, first, save(2, "6")), Answer::Moved);
-    assert_eq!(cluster.told(4, second, save(2, "7")), Answer::Saved);
+    assert_eq!(cluster.answer_to(3, first, save(2, "6")), Answer::Moved);
+    assert_eq!(cluster.answer_to(4, second, save(2, "7")), Answer::Saved);
     // And so does the next one.
     cluster.tick(200);
     cluster.cut.insert(2);
@@ -219,8 +219,14 @@ fn session_whose_owner_and_backup_are_gone_is_lost_and_said_to_be() {
     cluster.held(3, holder(3, 1), Request::Open);
     cluster.cut.extend([1, 2]);
     cluster.place(3, Some(4));
-    assert_eq!(cluster.told(4, holder(4, 1), Request::Resume), Answer::Lost);
-    assert_eq!(cluster.told(3, holder(3, 1), save(1, "x")), Answer::Lost);
+    assert_eq!(
+        cluster.answer_to(4, holder(4, 1), Request::Resume),
+        Answer::Lost
+    );
+    assert_eq!(
+        cluster.answer_to(3, holder(3, 1), save(1, "x")),
+        Answer::Lost
+    );
 }
 
 /// n4 hears no answer to its wish for a session, which n1 and n2 have begun and then lost.
@@ -233,7 +239,10 @@ fn lost_session_is_not_begun_again_by_a_late_question() {
     cluster.place(3, Some(4));
     cluster.run();
     assert_eq!(cluster.answers.get(&waiting), Some(&Answer::Lost));
-    assert_eq!(cluster.told(3, holder(3, 1), Request::Resume), Answer::Lost);
+    assert_eq!(
+        cluster.answer_to(3, holder(3, 1), Request::Resume),
+        Answer::Lost
+    );
 }
 
 #[test]
@@ -264,28 +273,28 @@ fn question_that_nobody_waits_for_takes_no_session_away() {
     cluster.step(3, Input::Abandoned { session, holder });
     cluster.cut.clear();
     cluster.tick(60_000);
-    let saved = cluster.told(4, self::holder(4, 1), save(1, "5"));
+    let saved = cluster.answer_to(4, self::holder(4, 1), save(1, "5"));
     assert_eq!(saved, Answer::Saved);
 }
 
 /// n3 takes the session for a moment, and does the request that n4 is about to do.
 #[test]
-fn holder_that_missed_a_request_is_told_not_to_reply() {
+fn holder_that_missed_a_request_is_instructed_not_to_reply() {
     let mut cluster = Cluster::new();
     cluster.held(4, holder(4, 1), Request::Open);
     cluster.held(3, holder(3, 1), Request::Resume);
-    let done = cluster.told(3, holder(3, 1), save(1, "theirs"));
+    let done = cluster.answer_to(3, holder(3, 1), save(1, "theirs"));
     assert_eq!(done, Answer::Saved);
     // A late question does not give it back to n4 ...
-    let late = cluster.told(4, holder(4, 1), Request::Resume);
+    let late = cluster.answer_to(4, holder(4, 1), Request::Resume);
     assert_eq!(late, Answer::Moved);
     // ... unless another node owns it by now. n4 goes by an earlier answer then.
     cluster.tick(200);
     cluster.place(2, Some(3));
     cluster.held(4, holder(4, 1), Request::Resume);
-    let doubled = cluster.told(4, holder(4, 1), save(1, "ours"));
+    let doubled = cluster.answer_to(4, holder(4, 1), save(1, "ours"));
     assert_eq!(doubled, Answer::Moved);
-    let repeated = cluster.told(4, holder(4, 1), save(1, "theirs"));
+    let repeated = cluster.answer_to(4, holder(4, 1), save(1, "theirs"));
     assert_eq!(repeated, Answer::Saved);
 }
 
@@ -294,18 +303,18 @@ fn former_backup_that_returns_does_not_bring_back_an_old_state() {
     let mut cluster = Cluster::new();
     let holder = holder(4, 1);
     cluster.held(4, holder, Request::Open);
-    cluster.told(4, holder, save(1, "old"));
+    cluster.answer_to(4, holder, save(1, "old"));
     // n2 misses that n3 was the backup for a while.
     cluster.cut.insert(2);
     cluster.place(1, Some(3));
-    assert_eq!(cluster.told(4, holder, save(2, "new")), Answer::Saved);
+    assert_eq!(cluster.answer_to(4, holder, save(2, "new")), Answer::Saved);
     cluster.place(1, Some(2));
     cluster.cut.clear();
     cluster.learn(2);
     cluster.messages.clear();
     cluster.cut.insert(1);
     cluster.place(2, Some(3));
-    assert_eq!(cluster.told(4, holder, Request::Resume), Answer::Lost);
+    assert_eq!(cluster.answer_to(4, holder, Request::Resume), Answer::Lost);
 }
 
 #[test]
@@ -464,7 +473,10 @@ fn request_for_a_client_of_another_node_changes_nothing() {
     cluster.held(3, holder(3, 1), Request::Open);
     let end = cluster.ask(4, holder(3, 1), Request::End);
     assert_eq!(cluster.answers.get(&end), None);
-    assert_eq!(cluster.told(3, holder(3, 1), save(1, "5")), Answer::Saved);
+    assert_eq!(
+        cluster.answer_to(3, holder(3, 1), save(1, "5")),
+        Answer::Saved
+    );
 }
 
 #[test]
@@ -473,8 +485,11 @@ fn session_that_is_too_large_or_in_a_full_bucket_is_not_saved() {
     let long = "x".repeat(STATE_BYTES_MAX);
     cluster.held(3, holder(3, 1), Request::Open);
     let longer = save(1, &(long.clone() + "x"));
-    assert_eq!(cluster.told(3, holder(3, 1), longer), Answer::Full);
-    assert_eq!(cluster.told(3, holder(3, 1), save(1, &long)), Answer::Saved);
+    assert_eq!(cluster.answer_to(3, holder(3, 1), longer), Answer::Full);
+    assert_eq!(
+        cluster.answer_to(3, holder(3, 1), save(1, &long)),
+        Answer::Saved
+    );
     for node in [1, 2] {
         let held = cluster.nodes.get_mut(&node).unwrap().held.get_mut(&0);
         let held = held.unwrap();
@@ -482,8 +497,11 @@ fn session_that_is_too_large_or_in_a_full_bucket_is_not_saved() {
         held.bytes = BUCKET_BYTES_MAX;
     }
     let more = save(2, &long);
-    assert_eq!(cluster.told(3, holder(3, 1), more), Answer::Full);
-    assert_eq!(cluster.told(3, holder(3, 1), save(2, "5")), Answer::Saved);
+    assert_eq!(cluster.answer_to(3, holder(3, 1), more), Answer::Full);
+    assert_eq!(
+        cluster.answer_to(3, holder(3, 1), save(2, "5")),
+        Answer::Saved
+    );
 }
 
 #[test]
@@ -497,7 +515,7 @@ fn reply_over_the_limit_is_not_saved() {
             reply: Payload::from(vec![0; REPLIES_BYTES_MAX + excess]),
             may_lag: false,
         };
-        assert_eq!(cluster.told(3, holder(3, 1), save), answer);
+        assert_eq!(cluster.answer_to(3, holder(3, 1), save), answer);
     }
 }
 
@@ -508,7 +526,10 @@ fn idle_sessions_end() {
     for _ in 0..62 {
         cluster.tick(60_000);
     }
-    assert_eq!(cluster.told(3, holder(3, 2), Request::Resume), Answer::Lost);
+    assert_eq!(
+        cluster.answer_to(3, holder(3, 2), Request::Resume),
+        Answer::Lost
+    );
     assert_eq!(cluster.nodes[&2].held[&0].records.len(), 0);
 }
 

@@ -270,8 +270,12 @@ fn participants_ask_the_log_when_their_coordinator_dies() {
         let id = cluster.first();
         let expected = Some(is_decided);
         assert_eq!(cluster.ended(id), [None, expected, expected]);
-        let told = cluster.outcomes.len();
-        assert_eq!(told, usize::from(is_decided), "its host has died with it");
+        let reported = cluster.outcomes.len();
+        assert_eq!(
+            reported,
+            usize::from(is_decided),
+            "its host has died with it"
+        );
         let recovered = cluster.hosts[1].machine.stats().recovered;
         assert_eq!(recovered, 1);
     }
@@ -327,11 +331,11 @@ fn restarted_participant_confirms_nothing_before_its_host_has_said_what_it_prepa
         outcome: Some(Ok(Effect::Transactions(decided))),
     };
     let commits = true;
-    let told = Output::Finish {
+    let expected = Output::Finish {
         transaction,
         commits,
     };
-    assert_eq!(step(decided), [told]);
+    assert_eq!(step(decided), [expected]);
     assert_eq!(step(Input::Finished { transaction }), []);
     assert_eq!(step(finish()).len(), 1, "it is confirmed now");
 }
@@ -482,7 +486,7 @@ fn lone_participant_that_has_refused_does_not_do_it_when_it_is_asked_again() {
 }
 
 #[test]
-fn coordinator_that_did_not_hear_of_its_last_epoch_commits_again() {
+fn coordinator_that_did_not_receive_its_last_epoch_commits_again() {
     let mut cluster = Cluster::new(3);
     cluster.begin(1, &[(2, YES), (3, YES)]);
     cluster.run();
@@ -498,7 +502,7 @@ fn coordinator_that_did_not_hear_of_its_last_epoch_commits_again() {
 }
 
 #[test]
-fn participant_that_does_not_confirm_the_end_is_told_it_less_and_less_often() {
+fn end_is_resent_with_backoff_to_a_participant_that_does_not_confirm_it() {
     let mut cluster = Cluster::new(3);
     cluster.begin(1, &[(2, YES), (3, YES)]);
     cluster.run();
@@ -507,17 +511,17 @@ fn participant_that_does_not_confirm_the_end_is_told_it_less_and_less_often() {
     let gone = Input::Gone(peer(3, 1));
     cluster.step(0, gone);
     cluster.run();
-    let mut told = [0, 0];
-    for (minute, told) in told.iter_mut().enumerate() {
+    let mut sent = [0, 0];
+    for (minute, sent) in sent.iter_mut().enumerate() {
         let end = Time::from_millis(60_000 * (minute as u64 + 1));
         while let Some(next) = cluster.hosts[0].machine.deadline().filter(|it| it.at < end) {
             cluster.now = next.at;
             cluster.step(0, Input::Tick);
-            *told += cluster.messages.len();
+            *sent += cluster.messages.len();
             cluster.run();
         }
     }
-    assert!(told[0] > 2 * told[1] && told[1] >= 2, "{told:?}");
+    assert!(sent[0] > 2 * sent[1] && sent[1] >= 2, "{sent:?}");
 }
 
 #[test]

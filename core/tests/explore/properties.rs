@@ -71,7 +71,9 @@ fn one_leader_per_term(_: &Explorer, cluster: &Cluster) -> bool {
 fn one_vote_per_term(_: &Explorer, cluster: &Cluster) -> bool {
     let mut votes = BTreeMap::new();
     let mut proofs = cluster.packets().filter_map(vote_in);
-    proofs.all(|(voter, term, whom)| *votes.entry((voter, term)).or_insert(whom) == whom)
+    proofs.all(|(voter, term, candidate)| {
+        *votes.entry((voter, term)).or_insert(candidate) == candidate
+    })
 }
 
 fn own_vote_is_durable(_: &Explorer, cluster: &Cluster) -> bool {

@@ -85,7 +85,7 @@ fn the_queue_and_the_table_stay_bounded_under_churn() {
 fn more_members_than_the_maximum_are_a_fault() {
     let mut machine = knowing(&[2, 3]);
     // Only a cluster that grows fast has room for that many.
-    meet(&mut machine, Time(1), 20_000..20_600);
+    add_members(&mut machine, Time(1), 20_000..20_600);
     let ids: Vec<u64> = (10..10 + MEMBERS_MAX as u64).collect();
     let mut faults = 0;
     for ids in ids.chunks(UPDATES_MAX) {
@@ -128,9 +128,9 @@ fn more_members_than_the_maximum_are_a_fault() {
 #[test]
 fn full_sync_is_paged_and_an_unknown_peer_is_asked_once_per_period() {
     let mut machine = knowing(&[2]);
-    meet(&mut machine, Time(0), 3..61);
+    add_members(&mut machine, Time(0), 3..61);
     report(&mut machine, Time(0), 4, 61..301, State::Alive);
-    meet(&mut machine, Time(0), 301..501);
+    add_members(&mut machine, Time(0), 301..501);
     report(&mut machine, Time(0), 3, 301..501, State::Left);
     let join = Message::Join(Join {
         updates: [update(900, 1, State::Alive)].to_vec(),
@@ -171,7 +171,7 @@ fn full_sync_is_paged_and_an_unknown_peer_is_asked_once_per_period() {
 }
 
 /// Each node introduces itself.
-fn meet(machine: &mut Membership, now: Time, nodes: Range<u64>) {
+fn add_members(machine: &mut Membership, now: Time, nodes: Range<u64>) {
     for node in nodes {
         report(machine, now, node, node..node + 1, State::Alive);
     }
@@ -189,7 +189,7 @@ fn report(machine: &mut Membership, now: Time, from: u64, nodes: Range<u64>, sta
 #[test]
 fn invented_members_are_bounded_over_all_senders_and_all_time() {
     let mut machine = knowing(&[2]);
-    meet(&mut machine, Time(0), 3..5);
+    add_members(&mut machine, Time(0), 3..5);
     for (minute, from) in (0..30).zip([2, 3, 4].into_iter().cycle()) {
         let (now, first) = (Time(1) + SECOND * 60 * minute, u64::from(minute + 1) * 100);
         report(&mut machine, now, from, first..first + 100, State::Alive);
@@ -223,7 +223,7 @@ fn real_member_joins_a_table_full_of_invented_ones_and_allows_more_ids() {
     }
     report(&mut machine, Time(1), 2, 8..10, State::Alive);
     assert_eq!(machine.live_others(), 1);
-    meet(&mut machine, Time(1), 8..9);
+    add_members(&mut machine, Time(1), 8..9);
     report(&mut machine, Time(1), 2, 9..20, State::Alive);
     let live: Vec<u64> = machine.live_addresses().map(|it| it.0.0).collect();
     assert_eq!(live, [2, 8, 9, 10, 11, 12]);
@@ -233,7 +233,7 @@ fn real_member_joins_a_table_full_of_invented_ones_and_allows_more_ids() {
 fn room_for_hearsay_grows_with_first_contacts_for_a_minute() {
     let hearsay_taken_after = |wait| {
         let mut machine = knowing(&[2]);
-        meet(&mut machine, Time(0), 3..42);
+        add_members(&mut machine, Time(0), 3..42);
         report(&mut machine, Time(0) + wait, 2, 100..2_100, State::Alive);
         let members = machine.members();
         members.filter(|it| machine.is_hearsay(it.node)).count()
@@ -301,7 +301,7 @@ fn seed_of_a_small_cluster_adds_limited_room_for_hearsay() {
 #[test]
 fn invented_members_are_no_relays_and_do_not_delay_dials_of_real_dead_ones() {
     let mut machine = knowing(&[2]);
-    meet(&mut machine, Time(0), 3..9);
+    add_members(&mut machine, Time(0), 3..9);
     report(&mut machine, Time(0), 2, 100..108, State::Alive);
     report(&mut machine, Time(0), 2, 200..264, State::Dead);
     report(&mut machine, Time(0), 2, 8..9, State::Dead);

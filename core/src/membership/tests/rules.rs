@@ -112,14 +112,14 @@ fn member_events_of_every_transition() {
             Time(1),
             gossip(3, [believed(2, 1, held)].to_vec()),
         );
-        let told_again = || gossip(3, [believed(2, boot, observed)].to_vec());
-        let out = step(&mut machine, Time(2), told_again());
+        let repeated_gossip = || gossip(3, [believed(2, boot, observed)].to_vec());
+        let out = step(&mut machine, Time(2), repeated_gossip());
         assert_eq!(
             member_events(&out),
             expected,
             "{held:?} then {observed:?} of boot {boot}"
         );
-        let again = step(&mut machine, Time(3), told_again());
+        let again = step(&mut machine, Time(3), repeated_gossip());
         assert_eq!(member_events(&again), [], "a replay says nothing new");
     }
 }
@@ -260,8 +260,8 @@ fn death_that_others_ascribe_to_this_node_is_not_withdrawn() {
     let mut machine = knowing(&[2, 3]);
     let mut dead = update(2, 2, State::Dead);
     dead.evidence = Some(Evidence::of(NodeId(1)));
-    for told in [dead, update(2, 2, State::Alive)] {
-        step(&mut machine, Time(1), gossip(3, [told].to_vec()));
+    for incoming in [dead, update(2, 2, State::Alive)] {
+        step(&mut machine, Time(1), gossip(3, [incoming].to_vec()));
         let held = machine.member(NodeId(2)).map(|it| (it.peer(), it.state));
         assert_eq!(held, Some((peer(2, 2), State::Dead)));
     }

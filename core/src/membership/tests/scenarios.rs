@@ -341,7 +341,7 @@ fn same_seed_gives_the_same_run() {
 }
 
 #[test]
-fn killed_processes_are_dead_within_milliseconds_if_their_machines_say_so() {
+fn killed_processes_are_dead_within_milliseconds_if_their_machines_report_it() {
     let mut net = Net::joined(8);
     net.refuses = true;
     let killed = net.now;
@@ -350,8 +350,8 @@ fn killed_processes_are_dead_within_milliseconds_if_their_machines_say_so() {
     net.run(LATENCY * 20);
     for observer in [1, 2, 4, 5, 7, 8] {
         for dead in [3, 6] {
-            let told = net.about(observer, dead, killed);
-            assert_eq!(net.state(observer, dead), Some(State::Dead), "{told:?}");
+            let reported = net.about(observer, dead, killed);
+            assert_eq!(net.state(observer, dead), Some(State::Dead), "{reported:?}");
         }
     }
     net.start(3, 2, &[1]);

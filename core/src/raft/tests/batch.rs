@@ -35,14 +35,14 @@ fn records(out: &[Output]) -> Vec<Vec<u64>> {
 fn messages(to: u64, out: &[Output]) -> Vec<Vec<u64>> {
     let indexes = |output: &Output| {
         let Output::Send {
-            to: whom,
+            to: recipient,
             message: Message::Append(append),
         } = output
         else {
             return None;
         };
         let indexes = append.entries.iter().map(|it| it.index.0);
-        (*whom == n(to)).then(|| indexes.collect())
+        (*recipient == n(to)).then(|| indexes.collect())
     };
     out.iter().filter_map(indexes).collect()
 }

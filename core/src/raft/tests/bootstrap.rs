@@ -103,7 +103,7 @@ fn voter_with_an_empty_disk_is_rebuilt_and_votes_again() {
     cluster.restart(lost);
     cluster.run(20 * MS);
     assert_eq!(cluster.raft(lost).waiting(), Some(Waiting::Leader));
-    assert_eq!(cluster.nodes[&lost].unwanted.first(), Some(&77));
+    assert_eq!(cluster.nodes[&lost].demotions_needed.first(), Some(&77));
     take_vote(&mut cluster, leader, lost);
     cluster.run(50 * MS);
     assert!(
@@ -141,9 +141,12 @@ fn initial_voter_joins_though_another_is_lost_for_good() {
     let leader = cluster.elect();
     cluster.run(1_000 * MS);
     assert_eq!(missing(cluster.raft(n(5))), Some(Vec::from([n(1)])));
-    assert!(cluster.nodes[&n(5)].unwanted.is_empty(), "it may come back");
+    assert!(
+        cluster.nodes[&n(5)].demotions_needed.is_empty(),
+        "it may come back"
+    );
     cluster.run(3_000 * MS);
-    assert!(!cluster.nodes[&n(5)].unwanted.is_empty());
+    assert!(!cluster.nodes[&n(5)].demotions_needed.is_empty());
     take_vote(&mut cluster, leader, n(5));
     cluster.run(100 * MS);
     let last = |node| cluster.raft(node).last_index();
@@ -163,7 +166,7 @@ fn learner_joins_without_reporting_a_lost_disk() {
         cluster.connect(voter, learner);
     }
     cluster.run(10 * MS);
-    assert!(!cluster.nodes[&learner].unwanted.is_empty());
+    assert!(!cluster.nodes[&learner].demotions_needed.is_empty());
     take_vote(&mut cluster, leader, learner);
     cluster.run(50 * MS);
     assert_eq!(

@@ -34,7 +34,7 @@ pub(super) struct Slot {
     pub(super) changes_refused: Vec<ChangeRefused>,
     pub(super) transfers: Vec<Result<NodeId, TransferRefused>>,
     /// The tokens under which its vote was to be taken.
-    pub(super) unwanted: Vec<u64>,
+    pub(super) demotions_needed: Vec<u64>,
     held: Vec<(usize, NodeId, Message)>,
     boot: u64,
 }
@@ -164,7 +164,7 @@ impl Cluster {
                     reads: Vec::new(),
                     changes_refused: Vec::new(),
                     transfers: Vec::new(),
-                    unwanted: Vec::new(),
+                    demotions_needed: Vec::new(),
                     held: Vec::new(),
                     boot: 0,
                 },
@@ -335,7 +335,7 @@ impl Cluster {
             Output::Rejected { .. } => self.slot(node).rejected += 1,
             Output::ChangeRefused { data: _, why } => self.slot(node).changes_refused.push(why),
             Output::Voters(_) | Output::LeavingChanged => {}
-            Output::DemotionNeeded { token } => self.slot(node).unwanted.push(token),
+            Output::DemotionNeeded { token } => self.slot(node).demotions_needed.push(token),
             Output::Readable { ticket, index } => self.slot(node).reads.push(Ok((ticket, index))),
             Output::ReadRefused { ticket, why: _ } => self.slot(node).reads.push(Err(ticket)),
             Output::Transferred(outcome) => self.slot(node).transfers.push(outcome),

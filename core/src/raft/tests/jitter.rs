@@ -59,14 +59,14 @@ fn a_delay_is_forgotten_after_five_to_ten_seconds() {
 #[test]
 fn only_delays_within_a_term_count() {
     let mut jitter = Jitter::default();
-    let mut hear = |term, now| {
+    let mut timeout_after = |term, now| {
         jitter.on_contact(Term(term), at(now), 50 * MS);
         stretched(&jitter, now, (150, 300))
     };
-    hear(1, 0);
-    assert_eq!(hear(2, 400), (150, 300));
-    assert_eq!(hear(2, 440), (150, 300));
-    assert_eq!(hear(2, 570), (320, 640));
+    timeout_after(1, 0);
+    assert_eq!(timeout_after(2, 400), (150, 300));
+    assert_eq!(timeout_after(2, 440), (150, 300));
+    assert_eq!(timeout_after(2, 570), (320, 640));
 }
 
 /// A follower that got a heartbeat of term 1 every 50 ms until 1000 ms.

@@ -54,7 +54,7 @@ fn heartbeats_to_learners_are_spread_whatever_their_ids() {
 fn learner_receives_every_heartbeat_until_its_log_matches() {
     let mut raft = leading();
     do_step(&mut raft, 1000, Input::PeerUp { node: n(4) });
-    let hears = |raft: &mut Raft, heartbeat: u64| {
+    let receives = |raft: &mut Raft, heartbeat: u64| {
         let out = do_step(raft, 1000 + 50 * heartbeat, Input::Tick);
         receive(
             raft,
@@ -64,13 +64,13 @@ fn learner_receives_every_heartbeat_until_its_log_matches() {
         );
         out.iter().filter_map(receiver).any(|to| to == n(4))
     };
-    assert!((1..=4).all(|heartbeat| hears(&mut raft, heartbeat)));
+    assert!((1..=4).all(|heartbeat| receives(&mut raft, heartbeat)));
     receive(&mut raft, 1200, 4, append_reply(1, 1, matched(1)));
-    let received = (5..=9).filter(|heartbeat| hears(&mut raft, *heartbeat));
+    let received = (5..=9).filter(|heartbeat| receives(&mut raft, *heartbeat));
     assert_eq!(received.count(), 1, "one in learner_heartbeat_divisor");
     let dead = false;
     do_step(&mut raft, 1450, Input::PeerDown { node: n(4), dead });
-    assert!((10..=13).all(|heartbeat| hears(&mut raft, heartbeat)));
+    assert!((10..=13).all(|heartbeat| receives(&mut raft, heartbeat)));
 }
 
 #[test]

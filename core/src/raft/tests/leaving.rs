@@ -42,7 +42,7 @@ fn transfer_to_a_leaving_voter_is_refused() {
 }
 
 #[test]
-fn draining_leader_says_why_it_transfers_leadership() {
+fn draining_leader_reports_why_it_transfers_leadership() {
     let mut cluster = Cluster::new(3, 0, 9);
     let leader = cluster.elect();
     cluster.step(leader, Input::Draining(true));

@@ -39,7 +39,7 @@ fn rebuilding_node_neither_answers_nor_campaigns_before_its_demotion() {
         "whatever the log says"
     );
     assert_eq!(raft.deadline(), None);
-    let deaf = [
+    let ignored_messages = [
         vote(5, (9, 4)),
         pre_vote(5, (9, 4)),
         vote_reply(5, true),
@@ -48,7 +48,7 @@ fn rebuilding_node_neither_answers_nor_campaigns_before_its_demotion() {
         append_reply(0, 1, conflict(0, 0)),
         Message::TimeoutNow(TimeoutNow { term: Term(0) }),
     ];
-    for message in deaf {
+    for message in ignored_messages {
         assert_eq!(
             receive(&mut raft, 10, 1, message.clone()),
             [],
@@ -197,7 +197,7 @@ fn voter_with_a_lost_log_elects_nobody() {
     cluster.restart(leader);
     cluster.expect_commit(8, 3_000 * MS);
     assert_eq!(cluster.leader(), Some(leader), "only it holds the entry");
-    assert_eq!(cluster.nodes[&loser].unwanted.first(), Some(&77));
+    assert_eq!(cluster.nodes[&loser].demotions_needed.first(), Some(&77));
     take_vote(&mut cluster, leader, loser);
     cluster.run(2_000 * MS);
     let rebuilt = cluster.raft(loser);

@@ -63,14 +63,14 @@ fn unacknowledged_frames_are_retransmitted_and_delivered_once() {
 fn latest_of_two_connections_sends_and_both_receive() {
     let (mut a, mut b) = pair();
     a.send(Priority::Low, b"one").unwrap();
-    let on_its_way = a.transmit_all();
+    let in_transit = a.transmit_all();
     let (mut old_a, mut old_b) = (a.link.clone(), b.link.clone());
     let (_, at_b) = reconnected(&mut a, &mut b);
     assert_eq!(messages(&at_b), ["one"]);
     assert!(!old_a.carries(&a.session) && a.link.carries(&a.session));
     // The old connection delivers duplicates.
     core::mem::swap(&mut b.link, &mut old_b);
-    assert_eq!(b.receive(&on_its_way), []);
+    assert_eq!(b.receive(&in_transit), []);
     assert_eq!(b.session.stats().duplicates, 1);
     // It takes over when the later one ends.
     a.send(Priority::Low, b"two").unwrap();
@@ -100,7 +100,7 @@ fn another_connection_takes_over_after_a_goodbye() {
 }
 
 #[test]
-fn last_goodbye_says_what_was_not_taken() {
+fn last_goodbye_reports_what_was_not_taken() {
     let (mut a, mut b) = pair();
     a.send(Priority::Normal, b"one").unwrap();
     assert_eq!(messages(&b.receive(&a.transmit_all())), ["one"]);
@@ -111,8 +111,8 @@ fn last_goodbye_says_what_was_not_taken() {
     assert_eq!(b.receive(&a.transmit_all()), [], "too late");
     let closed = Event::Closed(CloseReason::Goodbye);
     let acked = Event::Acked(Priority::Normal, 1);
-    let told = a.receive(&goodbye);
-    assert_eq!(told, [acked, Event::Lost([0, 0, 1, 0]), closed]);
+    let events = a.receive(&goodbye);
+    assert_eq!(events, [acked, Event::Lost([0, 0, 1, 0]), closed]);
     assert_eq!(a.session.owed(), 0, "nothing is sent again");
 }
 

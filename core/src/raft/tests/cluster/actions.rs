@@ -74,11 +74,11 @@ impl Cluster {
 
     /// The leader of the highest term, if it is up and leads.
     pub(in super::super) fn leader(&self) -> Option<NodeId> {
-        let standings = self.nodes.iter().filter_map(|(node, slot)| {
+        let leaders = self.nodes.iter().filter_map(|(node, slot)| {
             let soft_state = slot.raft.as_ref()?.soft_state();
             (soft_state.role == Role::Leader).then_some((soft_state.term, *node))
         });
-        standings.max().map(|(_, node)| node)
+        leaders.max().map(|(_, node)| node)
     }
 
     pub(in super::super) fn elect(&mut self) -> NodeId {
