@@ -8,14 +8,18 @@
 //! Example: n1, n3 and n70 make two pages. Page 0 has the bits 1 and 3, and page 1 has bit 6. One
 //! bit is set below bit 3, so n3 has the second value of page 0.
 //!
-//! Ids are usually consecutive, and then a page is found at once. Otherwise a binary search finds
-//! it. Memory grows with the number of entries, whatever their ids are.
+//! The pages of small ids, which are the usual ones, stand in an array. All others are in a B-tree,
+//! so a peer that chooses its ids can make neither the array large nor an insertion slow.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::fmt;
 use core::marker::PhantomData;
 
 use crate::id::{ClientId, LinkId, NodeId};
+
+/// The pages of the ids below 4096 are in the array.
+const LOW_PAGES: usize = 64;
 
 /// A key of an [`IdMap`].
 pub trait Id: Copy {
@@ -44,10 +48,10 @@ ids!(NodeId, LinkId, ClientId);
 /// A map that iterates in the order of its keys. Its methods are those of a `BTreeMap`.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct IdMap<K, V> {
-    /// Ordered by number. None is empty, so equal maps have equal pages.
-    pages: Vec<Page<V>>,
-    /// The number of the first page, or 0. Kept here to spare a lookup one cache miss.
-    first: u64,
+    /// By number. The last one is not empty, so equal maps have equal pages.
+    low: Vec<Page<V>>,
+    /// By number. None is empty.
+    high: BTreeMap<u64, Page<V>>,
     len: usize,
     key: PhantomData<K>,
 }
@@ -57,13 +61,16 @@ pub type IdSet<K> = IdMap<K, ()>;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Page<V> {
-    /// An id of this page, divided by 64.
-    number: u64,
     present: u64,
     values: Vec<V>,
 }
 
 impl<V> Page<V> {
+    const fn new() -> Page<V> {
+        let values = Vec::new();
+        Page { present: 0, values }
+    }
+
     /// The index of the value of `id`, or else the index at which to insert it.
     #[inline]
     fn find(&self, id: u64) -> Result<usize, usize> {
@@ -72,13 +79,6 @@ impl<V> Page<V> {
         match self.present & bit {
             0 => Err(index),
             _ => Ok(index),
-        }
-    }
-
-    /// Frees memory when most values are gone.
-    fn shrink(&mut self) {
-        if self.values.len() * 8 <= self.values.capacity() {
-            self.values.shrink_to(self.values.len() * 4);
         }
     }
 }
@@ -90,29 +90,51 @@ fn next_id<K: Id>(page: u64, present: &mut u64) -> K {
     K::from_number(page * 64 + bit)
 }
 
+/// The index of the page of `id` in the array, if it belongs there.
+#[inline]
+fn low_index(id: u64) -> Option<usize> {
+    usize::try_from(id / 64).ok().filter(|it| *it < LOW_PAGES)
+}
+
 impl<K: Id, V> IdMap<K, V> {
-    /// The index of the page of `id`, or else the index at which to insert it.
     #[inline]
-    fn find_page(&self, id: u64) -> Result<usize, usize> {
-        let guess = usize::try_from((id / 64).wrapping_sub(self.first)).unwrap_or(usize::MAX);
-        match self.pages.get(guess) {
-            Some(page) if page.number == id / 64 => Ok(guess),
-            _ => self.pages.binary_search_by_key(&(id / 64), |it| it.number),
+    fn page(&self, id: u64) -> Option<&Page<V>> {
+        match low_index(id) {
+            Some(index) => self.low.get(index),
+            None => self.high.get(&(id / 64)),
         }
+    }
+
+    #[inline]
+    fn page_mut(&mut self, id: u64) -> Option<&mut Page<V>> {
+        match low_index(id) {
+            Some(index) => self.low.get_mut(index),
+            None => self.high.get_mut(&(id / 64)),
+        }
+    }
+
+    /// All pages with their numbers.
+    fn pages(&self) -> impl Iterator<Item = (u64, &Page<V>)> + Clone {
+        let high = self.high.iter().map(|(number, page)| (*number, page));
+        (0..).zip(&self.low).chain(high)
+    }
+
+    fn pages_mut(&mut self) -> impl Iterator<Item = (u64, &mut Page<V>)> {
+        let high = self.high.iter_mut().map(|(number, page)| (*number, page));
+        (0..).zip(&mut self.low).chain(high)
     }
 
     /// The value of a key.
     #[inline]
     pub fn get(&self, key: &K) -> Option<&V> {
-        let page = &self.pages[self.find_page(key.number()).ok()?];
+        let page = self.page(key.number())?;
         page.values.get(page.find(key.number()).ok()?)
     }
 
     /// The value of a key.
     #[inline]
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        let page = self.find_page(key.number()).ok()?;
-        let page = &mut self.pages[page];
+        let page = self.page_mut(key.number())?;
         let index = page.find(key.number()).ok()?;
         page.values.get_mut(index)
     }
@@ -120,25 +142,25 @@ impl<K: Id, V> IdMap<K, V> {
     /// Whether a key has a value.
     #[inline]
     pub fn contains(&self, key: &K) -> bool {
-        let page = self.find_page(key.number());
-        page.is_ok_and(|page| self.pages[page].find(key.number()).is_ok())
+        let page = self.page(key.number());
+        page.is_some_and(|page| page.find(key.number()).is_ok())
     }
 
     /// The value of a key, which `new` creates if there is none.
     pub fn get_or_insert_with(&mut self, key: K, new: impl FnOnce() -> V) -> &mut V {
         let id = key.number();
-        let page = self.find_page(id).unwrap_or_else(|index| {
-            let page = Page {
-                number: id / 64,
-                present: 0,
-                values: Vec::with_capacity(1),
-            };
-            self.pages.insert(index, page);
-            self.first = self.pages[0].number;
-            index
-        });
-        let page = &mut self.pages[page];
+        let page = match low_index(id) {
+            Some(index) => {
+                if self.low.len() <= index {
+                    self.low.resize_with(index + 1, Page::new);
+                }
+                &mut self.low[index]
+            }
+            None => self.high.entry(id / 64).or_insert_with(Page::new),
+        };
         let index = page.find(id).unwrap_or_else(|index| {
+            // An id that is far from all others keeps its page to itself.
+            page.values.reserve_exact(usize::from(page.present == 0));
             page.present |= 1 << (id % 64);
             page.values.insert(index, new());
             self.len += 1;
@@ -158,15 +180,16 @@ impl<K: Id, V> IdMap<K, V> {
 
     /// Removes a key, and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let at = self.find_page(key.number()).ok()?;
-        let page = &mut self.pages[at];
-        let value = page.values.remove(page.find(key.number()).ok()?);
-        page.present &= !(1 << (key.number() % 64));
+        let id = key.number();
+        let page = self.page_mut(id)?;
+        let value = page.values.remove(page.find(id).ok()?);
+        page.present &= !(1 << (id % 64));
+        if page.values.len() * 8 <= page.values.capacity() {
+            page.values.shrink_to(page.values.len() * 4);
+        }
         if page.present == 0 {
-            self.pages.remove(at);
-            self.first = self.pages.first().map_or(0, |it| it.number);
-        } else {
-            page.shrink();
+            self.high.remove(&(id / 64));
+            while self.low.pop_if(|page| page.present == 0).is_some() {}
         }
         self.len -= 1;
         Some(value)
@@ -174,19 +197,10 @@ impl<K: Id, V> IdMap<K, V> {
 
     /// Removes the keys that `keeps` rejects.
     pub fn retain(&mut self, mut keeps: impl FnMut(K) -> bool) {
-        self.pages.retain_mut(|page| {
-            let mut left = page.present;
-            page.values.retain(|_| {
-                let key: K = next_id(page.number, &mut left);
-                let is_kept = keeps(key);
-                page.present &= !(u64::from(!is_kept) << (key.number() % 64));
-                is_kept
-            });
-            page.shrink();
-            page.present != 0
-        });
-        self.first = self.pages.first().map_or(0, |it| it.number);
-        self.len = self.pages.iter().map(|page| page.values.len()).sum();
+        let rejected: Vec<K> = self.keys().filter(|key| !keeps(*key)).collect();
+        for key in rejected {
+            self.remove(&key);
+        }
     }
 
     /// The number of keys.
@@ -203,17 +217,16 @@ impl<K: Id, V> IdMap<K, V> {
 
     /// All keys and values.
     pub fn iter(&self) -> impl Iterator<Item = (K, &V)> + Clone {
-        self.pages.iter().flat_map(|page| {
+        self.pages().flat_map(|(number, page)| {
             let (values, mut present) = (page.values.iter(), page.present);
-            values.map(move |value| (next_id(page.number, &mut present), value))
+            values.map(move |value| (next_id(number, &mut present), value))
         })
     }
 
     /// All keys and values.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (K, &mut V)> {
-        self.pages.iter_mut().flat_map(|page| {
-            let (number, mut present) = (page.number, page.present);
-            let values = page.values.iter_mut();
+        self.pages_mut().flat_map(|(number, page)| {
+            let (values, mut present) = (page.values.iter_mut(), page.present);
             values.map(move |value| (next_id(number, &mut present), value))
         })
     }
@@ -226,22 +239,23 @@ impl<K: Id, V> IdMap<K, V> {
     /// The highest key.
     #[must_use]
     pub fn last_key(&self) -> Option<K> {
-        let page = self.pages.last()?;
+        let high = self.high.last_key_value().map(|(at, page)| (*at, page));
+        let (number, page) = high.or_else(|| (0..).zip(&self.low).last())?;
         let bit = u64::from(page.present.ilog2());
-        Some(K::from_number(page.number * 64 + bit))
+        Some(K::from_number(number * 64 + bit))
     }
 
     /// All values.
     pub fn values(&self) -> impl Iterator<Item = &V> {
-        self.pages.iter().flat_map(|page| &page.values)
+        self.pages().flat_map(|(_, page)| &page.values)
     }
 }
 
 impl<K, V> Default for IdMap<K, V> {
     fn default() -> IdMap<K, V> {
         IdMap {
-            pages: Vec::new(),
-            first: 0,
+            low: Vec::new(),
+            high: BTreeMap::new(),
             len: 0,
             key: PhantomData,
         }
@@ -266,15 +280,13 @@ impl<K: Id + fmt::Debug, V: fmt::Debug> fmt::Debug for IdMap<K, V> {
 
 #[cfg(test)]
 mod tests {
-    use alloc::collections::BTreeMap;
-
     use super::*;
     use crate::seed::{Seed, Stream};
 
     #[test]
     fn behaves_like_a_btree_map_with_dense_sparse_and_extreme_ids() {
         let mut random = Seed::from_number(1).stream(Stream::Workload);
-        for (first, count, apart) in [(0, 200, 1), (5_000, 40, 37), (u64::MAX - 99, 100, 1)] {
+        for (first, count, apart) in [(0, 200, 1), (3_500, 40, 37), (u64::MAX - 99, 100, 1)] {
             let (mut map, mut twin) = (IdMap::default(), BTreeMap::new());
             for turn in 0..6_000_u64 {
                 let node = NodeId(first + random.below(count) * apart);

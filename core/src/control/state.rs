@@ -414,8 +414,9 @@ impl State {
         };
         let mut ranked: Vec<_> = newest.into_iter().map(count).collect();
         ranked[CLIENTS_MIN / 2..].sort_unstable();
-        let forgotten: BTreeSet<_> = ranked[CLIENTS_MIN..].iter().map(|it| it.2).collect();
-        self.clients.retain(|id| !forgotten.contains(&id));
+        for (_, _, id) in &ranked[CLIENTS_MIN..] {
+            self.clients.remove(id);
+        }
     }
 }
 

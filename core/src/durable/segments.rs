@@ -340,7 +340,15 @@ impl Writer {
                 let forget = self.snapshot.take().map(|before| Write::Forget { before });
                 self.writes.extend(forget);
             }
-            Record::Raft(_) => {}
+            Record::Raft(
+                raft::Record::Append { .. }
+                | raft::Record::Snapshot(_)
+                | raft::Record::LogTail { .. }
+                | raft::Record::Rebuild { .. }
+                | raft::Record::Rebuilt
+                | raft::Record::NewLog { .. }
+                | raft::Record::Bootstrapped { .. },
+            ) => {}
         }
     }
 

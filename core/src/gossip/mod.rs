@@ -366,8 +366,9 @@ impl Gossip {
         of: Option<NodeId>,
         prefix: &'a str,
     ) -> impl Iterator<Item = StateEntry> + 'a {
-        let is_asked = move |(node, _): &_| of.is_none_or(|of| of == *node);
-        let states = self.states.iter().filter(is_asked);
+        let one = of.and_then(|node| Some((node, self.states.get(&node)?)));
+        let all = of.is_none().then(|| self.states.iter());
+        let states = all.into_iter().flatten().chain(one);
         states.flat_map(move |(node, state)| {
             let is_live = self.departed.moment(&node).is_none();
             let entries = state.entries.iter();

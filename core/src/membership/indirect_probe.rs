@@ -28,7 +28,6 @@ struct IndirectProbe {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Relays {
     probes: BTreeMap<u64, IndirectProbe>,
-
     timers: Timers<u64>,
 }
 
@@ -105,7 +104,6 @@ impl Membership {
         let Some(probe) = self.relays.remove(number) else {
             return;
         };
-
         let ack = Ack {
             probe: probe.requester_number,
             alive: probe.target,

@@ -17,7 +17,6 @@ mod admission;
 mod broadcast;
 mod config;
 mod event;
-
 mod flap_damping;
 mod health;
 mod hearsay;

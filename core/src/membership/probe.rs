@@ -22,7 +22,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::health::REACHED_BY_RELAYS_ONLY;
-
 use super::message::{Ack, Evidence, Message, Nack, Ping, PingReq, State, Update};
 use super::{Membership, Output, PeerFault};
 use crate::id::{Incarnation, NodeId, Peer};

@@ -22,7 +22,6 @@
 //! has answered.
 
 use alloc::collections::BTreeMap;
-
 use core::time::Duration;
 
 use super::Membership;

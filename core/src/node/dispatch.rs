@@ -219,7 +219,7 @@ impl Node {
         self.raft.step(now, input, &mut out);
         let earlier = next.len();
         for output in out.drain(..) {
-            let is_next = next.len() == earlier;
+            let is_next = next.len() == earlier && self.halted.is_none();
             self.on_raft(now, output, is_next, next, actions);
         }
         self.buffers.raft = out;
@@ -246,6 +246,7 @@ impl Node {
             match held {
                 Held::Start => {
                     self.started = true;
+                    self.other_deadline = None;
                     let placed = self.control.state().buckets().all().iter();
                     let placed: Vec<_> = placed.map(|(number, it)| (*number, *it)).collect();
                     let incarnation = self.membership.incarnation();
@@ -424,7 +425,7 @@ impl Node {
         }));
     }
 
-    /// `is_next`: no earlier output has left work, so a message need not wait on the stack.
+    /// `is_next`: no earlier output has left work or halted the node, so a message leaves at once.
     fn on_raft(
         &mut self,
         now: Time,

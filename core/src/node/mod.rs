@@ -107,7 +107,8 @@ pub enum Event {
 }
 
 impl Event {
-    /// Whether it reaches subsystems other than Raft and control only through `Work`.
+    /// Whether it usually concerns only Raft and control. Where it reaches another subsystem,
+    /// `other_deadline` is cleared there.
     fn is_replication(&self) -> bool {
         let is_proposal = |command: &Command| matches!(command, Command::Propose { .. });
         matches!(self, Event::Received { .. } | Event::Persisted(_))

@@ -5,7 +5,7 @@
 //! majority has answered a message that was sent after the read came. Any other node asks the
 //! leader for the read index (the last part of this file).
 //!
-//! * I1. Every message of a leadership has a number of its own, so an answer that was on its way
+//! * I1. Every message that is answered has a number of its own, so an answer that was on its way
 //!   when the read came confirms nothing.
 //! * I2. Each read is answered once: with its index, or with a refusal when the leader steps down
 //!   or, after [`READ_TIMEOUT_FACTOR`] election timeouts, at the next quorum check: a majority

@@ -142,7 +142,7 @@ impl SendContext<'_> {
         }
     }
 
-    /// Sends the commit index to a learner that holds everything. It does not answer.
+    /// Sends the commit index to a follower that holds everything. It does not answer.
     fn send_commit(&mut self, to: NodeId, progress: &mut Progress) {
         self.send_append(to, progress, Append::UNANSWERED, Vec::new());
     }
