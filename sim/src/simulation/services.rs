@@ -522,7 +522,8 @@ impl Simulation {
 
     // Sessions.
 
-    /// A session with an honest owner and backup, preferably one at `host`; else an invented one.
+    /// A session with an honest holder, owner and backup, preferably one at `host`; else an
+    /// invented one.
     pub(super) fn known_session(&self, host: usize, random: &mut Random) -> KnownSession {
         let known = |client: &Client| {
             let (at, _, holder, _) = client.at.as_ref()?;
@@ -530,7 +531,9 @@ impl Simulation {
             let services = self.hosts[*at].process.as_ref()?.services.as_deref()?;
             let bucket = services.sessions.bucket(id.bucket())?;
             let is_honest = |peer: Peer| !self.is_ever_hostile(peer.node);
-            let is_honest = is_honest(bucket.owner.peer)
+            // The node that a session runs on may end it, also after it has turned hostile.
+            let is_honest = is_honest(holder.peer)
+                && is_honest(bucket.owner.peer)
                 && bucket.backup.is_none_or(|backup| is_honest(backup.peer));
             let session = KnownSession {
                 id,
