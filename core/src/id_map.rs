@@ -1,14 +1,14 @@
 //! An ordered map and set with ids as keys, for tables of members, connections and clients.
 //!
-//! A step looks its peer up in several such tables. In a B-tree of 1000 members each lookup misses
-//! the cache half a dozen times, and here twice. Ids are grouped into pages of 64. A page has one
-//! bit for each id and stores only the values that exist, so the bits below an id count to its
-//! value.
+//! A step looks its peer up in several such tables. A lookup here reads one page and one value,
+//! where a B-tree searches a node on each level. Ids are grouped into pages of 64. A page has one
+//! bit for each id and stores only the values that exist. The number of bits that are set below an
+//! id is the index of its value.
 //!
 //! Example: n1, n3 and n70 make two pages. Page 0 has the bits 1 and 3, and page 1 has bit 6. One
 //! bit is set below bit 3, so n3 has the second value of page 0.
 //!
-//! The pages of small ids, which are the usual ones, stand in an array. All others are in a B-tree,
+//! The pages of small ids, which are the usual ones, are in an array. All others are in a B-tree,
 //! so a peer that chooses its ids can make neither the array large nor an insertion slow.
 
 use alloc::collections::BTreeMap;
@@ -45,7 +45,7 @@ macro_rules! ids {
 
 ids!(NodeId, LinkId, ClientId);
 
-/// A map that iterates in the order of its keys. Its methods are those of a `BTreeMap`.
+/// A map that iterates in the order of its keys. Its methods resemble those of a `BTreeMap`.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct IdMap<K, V> {
     /// By number. The last one is not empty, so equal maps have equal pages.
@@ -159,7 +159,7 @@ impl<K: Id, V> IdMap<K, V> {
             None => self.high.entry(id / 64).or_insert_with(Page::new),
         };
         let index = page.find(id).unwrap_or_else(|index| {
-            // An id that is far from all others keeps its page to itself.
+            // A random id is alone in its page, so a new page gets room for one value only.
             page.values.reserve_exact(usize::from(page.present == 0));
             page.present |= 1 << (id % 64);
             page.values.insert(index, new());

@@ -69,7 +69,7 @@ pub(crate) fn apply(members: &mut Membership, me: NodeId, event: &MemberEvent) {
         MemberEvent::Suspected { .. } => State::Suspect,
         MemberEvent::Died { .. } => State::Dead,
         MemberEvent::Left { .. } => State::Left,
-        MemberEvent::Moved { .. } => unimplemented!("test members keep their addresses"),
+        MemberEvent::Moved { .. } => unreachable!("test members keep their addresses"),
     };
     if event.peer().node != me {
         members.set_member(member(event.peer(), state));

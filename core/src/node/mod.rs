@@ -107,8 +107,8 @@ pub enum Event {
 }
 
 impl Event {
-    /// Whether it usually concerns only Raft and control. Where it reaches another subsystem,
-    /// `other_deadline` is cleared there.
+    /// Whether a step may start with the cached `other_deadline`: most such events concern only
+    /// Raft and control. Code that passes one on to another subsystem clears the cache.
     fn is_replication(&self) -> bool {
         let is_proposal = |command: &Command| matches!(command, Command::Propose { .. });
         matches!(self, Event::Received { .. } | Event::Persisted(_))
