@@ -16,10 +16,9 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// These take hundreds of seeds; `sim soak --mutants` finds them in an optimised build. The second
 /// needs a hostile peer, and the scenario `hostile-peers` catches it. `suspicion-never-expires` and
 /// `takes-all-hearsay` have their own tests.
-const RARE: [&str; 8] = [
+const RARE: [&str; 7] = [
     "rejoin-reaches-nobody",
     "believes-others-over-answers",
-    "saves-for-former-holder",
     "saves-without-backup",
     "suspicion-never-expires",
     "takes-all-hearsay",

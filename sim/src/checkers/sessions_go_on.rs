@@ -1,9 +1,11 @@
 //! Sessions: a client request takes effect once and has one reply, a session resumed on another
-//! node has every acknowledged change, and no node reports a session as lost that it holds itself.
+//! node has every acknowledged change, its former holder can save no more, and no node reports a
+//! session as lost that it holds itself.
 
 use std::collections::BTreeMap;
 
 use quorate_core::control::sessions::{Bucket, Replica};
+use quorate_core::sessions::Holder;
 
 use super::Verdict;
 
@@ -12,8 +14,10 @@ use super::Verdict;
 struct Client {
     /// The replies to its requests, the first one first.
     replies: Vec<u64>,
-    /// Who held the session when the last of them was acknowledged.
-    holders: Vec<Replica>,
+    /// The nodes that stored the session when the last of them was acknowledged.
+    replicas: Vec<Replica>,
+    /// Who opened or resumed the session last.
+    holder: Option<Holder>,
 }
 
 /// All clients.
@@ -31,9 +35,9 @@ impl Checker {
     /// A bucket's owner reports a change as saved. From now on only the owner and the backup are
     /// certain to hold the session.
     pub fn saved(&mut self, client: usize, bucket: &Bucket) {
-        let holders = [Some(bucket.owner), bucket.backup];
+        let replicas = [Some(bucket.owner), bucket.backup];
         let client = self.clients.entry(client).or_default();
-        client.holders = holders.into_iter().flatten().collect();
+        client.replicas = replicas.into_iter().flatten().collect();
     }
 
     /// A client is told the reply to a request.
@@ -55,16 +59,30 @@ impl Checker {
         }
     }
 
-    /// A session resumes with `done` requests applied.
+    /// `holder` opens or resumes a session, with `done` requests applied.
     ///
     /// # Errors
     /// The client has replies to more.
-    pub fn resumed(&self, client: usize, done: u64) -> Verdict {
-        let known = self.clients.get(&client).map_or(0, |it| it.replies.len());
+    pub fn resumed(&mut self, client: usize, holder: Holder, done: u64) -> Verdict {
+        let known = self.clients.entry(client).or_default();
+        known.holder = Some(holder);
+        let known = known.replies.len();
         must!(
             done >= known as u64,
             "the session of client {client} goes on after {done} requests, and {known} were \
              acknowledged"
+        )
+    }
+
+    /// `holder` is told that its change is saved.
+    ///
+    /// # Errors
+    /// Another holder had resumed the session before it asked.
+    pub fn saved_for(&self, client: usize, holder: Holder) -> Verdict {
+        must!(
+            self.clients.get(&client).and_then(|it| it.holder) == Some(holder),
+            "{} saves the session of client {client}, which has moved away from it",
+            holder.peer
         )
     }
 
@@ -75,7 +93,7 @@ impl Checker {
     pub fn lost(&self, client: usize, by: Replica) -> Verdict {
         let known = self.clients.get(&client);
         must!(
-            !known.is_some_and(|it| it.holders.contains(&by)),
+            !known.is_some_and(|it| it.replicas.contains(&by)),
             "{} says that the session of client {client} is lost, and held it",
             by.peer
         )
@@ -95,6 +113,21 @@ mod tests {
         }
     }
 
+    fn holder(number: u64) -> Holder {
+        let peer = replica(1, 1).peer;
+        Holder { peer, number }
+    }
+
+    #[test]
+    fn only_the_latest_holder_saves() {
+        let mut checker = Checker::default();
+        assert_eq!(checker.resumed(0, holder(1), 0), Ok(()));
+        assert_eq!(checker.saved_for(0, holder(1)), Ok(()));
+        assert_eq!(checker.resumed(0, holder(2), 0), Ok(()));
+        assert_eq!(checker.saved_for(0, holder(2)), Ok(()));
+        assert!(checker.saved_for(0, holder(1)).is_err());
+    }
+
     #[test]
     fn a_request_has_one_reply_and_none_is_forgotten() {
         let mut checker = Checker::default();
@@ -103,9 +136,13 @@ mod tests {
         assert_eq!(checker.replied(0, 1, 70), Ok(()), "repeated");
         assert!(checker.replied(0, 1, 71).is_err());
         assert!(checker.replied(0, 3, 72).is_err());
-        assert_eq!(checker.resumed(0, 1), Ok(()));
-        assert_eq!(checker.resumed(0, 2), Ok(()), "the reply was lost");
-        assert!(checker.resumed(0, 0).is_err());
+        assert_eq!(checker.resumed(0, holder(1), 1), Ok(()));
+        assert_eq!(
+            checker.resumed(0, holder(1), 2),
+            Ok(()),
+            "the reply was lost"
+        );
+        assert!(checker.resumed(0, holder(1), 0).is_err());
     }
 
     #[test]

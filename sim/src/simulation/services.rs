@@ -121,8 +121,9 @@ struct Client {
     session: Option<SessionId>,
     /// The sequence number of its current request.
     request: u64,
-    /// The host and boot that run its session, the holder, and that host's copy of the record.
-    at: Option<(usize, u64, Holder, Option<Record>)>,
+    at: Option<Connection>,
+    /// An earlier connection that is still open, as in a pool. The client returns to it once.
+    former: Option<Connection>,
     /// The reply that the host will give once it is saved.
     reply: u64,
     asked: Option<Ticket>,
@@ -131,6 +132,16 @@ struct Client {
     /// The answers that owners have given to the pending request.
     answers: Vec<sessions::Answer>,
     turn: u64,
+}
+
+/// A client's connection to a process that runs its session, or believes so.
+#[derive(Clone, Debug)]
+struct Connection {
+    host: usize,
+    boot: u64,
+    holder: Holder,
+    /// The host's copy of the session, once it is opened or resumed.
+    record: Option<Record>,
 }
 
 /// The workload state that all hosts share.
@@ -526,9 +537,9 @@ impl Simulation {
     /// invented one.
     pub(super) fn known_session(&self, host: usize, random: &mut Random) -> KnownSession {
         let known = |client: &Client| {
-            let (at, _, holder, _) = client.at.as_ref()?;
+            let Connection { host, holder, .. } = client.at.as_ref()?;
             let (id, asked) = (client.session?, client.asked?);
-            let services = self.hosts[*at].process.as_ref()?.services.as_deref()?;
+            let services = self.hosts[*host].process.as_ref()?.services.as_deref()?;
             let bucket = services.sessions.bucket(id.bucket())?;
             let is_honest = |peer: Peer| !self.is_ever_hostile(peer.node);
             // The node that a session runs on may end it, also after it has turned hostile.
@@ -538,7 +549,7 @@ impl Simulation {
             let session = KnownSession {
                 id,
                 holder: *holder,
-                host: Some(*at),
+                host: Some(*host),
                 asked,
                 epoch: bucket.epoch,
                 since: bucket.owner.since,
@@ -635,9 +646,9 @@ impl Simulation {
         let client = self.client_of(ticket)?;
         self.services.clients[client].answers.push(answer.clone());
         let bucket = self.bucket_of(owner, ticket)?;
-        let (asker, ..) = self.services.clients[client].at.as_ref()?;
+        let asker = self.services.clients[client].at.as_ref()?.host;
         let me = self.hosts[owner].view()?.me();
-        if self.hosts[*asker].id != by || bucket.owner.peer != me {
+        if self.hosts[asker].id != by || bucket.owner.peer != me {
             return None;
         }
         if let sessions::Answer::Held(_) | sessions::Answer::Saved = answer {
@@ -667,15 +678,23 @@ impl Simulation {
             return;
         }
         let live = self.live();
-        let state = &self.services.clients[client];
-        let is_there = |it: &&(usize, u64, Holder, Option<Record>)| {
-            // A request that is still pending has timed out, so the client reconnects.
-            self.is_current_boot(it.0, it.1) && live.contains(&it.0) && state.asked.is_none()
+        let state = &mut self.services.clients[client];
+        let request = state.request;
+        let would_execute = |it: &Connection| {
+            let record = it.record.as_ref();
+            record.is_some_and(|record| record.turn(request) == Turn::New)
         };
-        let at = state.at.as_ref().filter(is_there).cloned();
-        match at {
-            Some((host, _, holder, Some(record))) => self.serve(client, host, holder, record),
-            Some(_) | None => {
+        if state.at.as_ref().is_some_and(would_execute)
+            && let Some(former) = state.former.take().filter(would_execute)
+        {
+            state.at = Some(former);
+        }
+        // A request that is still pending has timed out, so the client reconnects.
+        let at = state.at.clone().filter(|_| state.asked.is_none());
+        let at = at.filter(|it| self.is_current_boot(it.host, it.boot) && live.contains(&it.host));
+        match at.and_then(|it| Some((it.host, it.holder, it.record?))) {
+            Some((host, holder, record)) => self.serve(client, host, holder, record),
+            None => {
                 self.connect(client, &live);
             }
         }
@@ -707,12 +726,17 @@ impl Simulation {
         let request = match state.session {
             Some(_) => Request::Resume,
             None => {
-                (state.session, state.request) = (Some(id), 1);
+                (state.session, state.request, state.former) = (Some(id), 1, None);
                 self.checkers.sessions_go_on.begun(client);
                 Request::Open
             }
         };
-        state.at = Some((host, self.hosts[host].boot, holder, None));
+        state.at = Some(Connection {
+            host,
+            boot: self.hosts[host].boot,
+            holder,
+            record: None,
+        });
         self.ask_session(client, host, holder, request)
     }
 
@@ -772,7 +796,7 @@ impl Simulation {
         let is_lost = self.services.random.chance(100);
         let state = &mut self.services.clients[client];
         match is_lost {
-            true => state.at = None,
+            true => state.former = state.at.take(),
             false => state.request = request + 1,
         }
     }
@@ -784,17 +808,17 @@ impl Simulation {
         let (request, reply) = (state.request, state.reply);
         match answer {
             sessions::Answer::Held(record) => {
-                verify!(self: sessions_go_on.resumed(client, record.sequence));
-                let state = &mut self.services.clients[client];
-                if let Some(at) = &mut state.at {
-                    at.3 = Some(record);
+                verify!(self: sessions_go_on.resumed(client, record.holder, record.sequence));
+                if let Some(at) = &mut self.services.clients[client].at {
+                    at.record = Some(record);
                 }
             }
             sessions::Answer::Saved => {
-                if let Some((.., Some(record))) = &mut state.at {
-                    let bytes = |word: u64| Payload::copy_from(&word.to_le_bytes());
-                    record.save(request, &bytes(request), &bytes(reply));
-                }
+                let at = state.at.as_mut()?;
+                let bytes = |word: u64| Payload::copy_from(&word.to_le_bytes());
+                let record = at.record.as_mut()?;
+                record.save(request, &bytes(request), &bytes(reply));
+                verify!(self: sessions_go_on.saved_for(client, at.holder));
                 self.on_session_reply(client, request, reply);
             }
             sessions::Answer::Lost => {
