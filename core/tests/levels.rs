@@ -7,9 +7,11 @@ use quorate_core::control::{self, Effect, Outcome, Refused};
 use quorate_core::id::NodeId;
 use quorate_core::level::{Incompatible, Level, LevelRange, RaiseRefused};
 use quorate_core::membership::Reason;
-use quorate_core::node::{Answer, Command, Refusal};
+use quorate_core::node::{Action, Answer, Command, Event, Refusal};
 use quorate_core::notice::Notice;
-use quorate_core::raft::Unconfirmed;
+use quorate_core::raft::{self, InstallSnapshot, Unconfirmed};
+use quorate_core::time::Time;
+use quorate_core::wire::Message;
 
 const OLD: LevelRange = LevelRange::FIRST;
 const NEW: LevelRange = LevelRange::OURS;
@@ -169,4 +171,32 @@ fn node_halts_on_an_unsupported_level_in_its_own_log() {
     assert!(!cluster.answers.contains_key(&silent));
     assert_eq!(cluster.node(1).deadline(), None);
     assert_eq!(level_of(&cluster, 1), Level(1), "it has not applied it");
+}
+
+#[test]
+fn node_halts_on_a_snapshot_of_an_unsupported_level_and_does_not_acknowledge_it() {
+    let mut newer = three_nodes(NEW);
+    for _ in 0..20 {
+        let (request, command) = (None, control::Command::Barrier);
+        assert!(ask(&mut newer, 1, Command::Propose { request, command }).is_ok());
+    }
+    assert!(ask(&mut newer, 1, Command::Backup { offset: 0 }).is_ok());
+    let snapshot = newer.node(1).view().raft().snapshot().expect("the backup");
+
+    let older = three_nodes(OLD);
+    let leader = older.leader().expect("settled");
+    let mut follower = older.node(leader % 3 + 1).clone();
+    let link = follower.view().link(NodeId(leader)).expect("connected");
+    let message = Message::Raft(raft::Message::InstallSnapshot(Box::new(InstallSnapshot {
+        term: follower.view().status().term,
+        round: 1,
+        commit: snapshot.meta().index,
+        part: snapshot.part(0, snapshot.state().len()),
+    })));
+    let (now, mut actions) = (Time::from_millis(older.now), Vec::new());
+    follower.step(now, Event::Received { link, message }, &mut actions);
+    assert!(
+        matches!(actions.last(), Some(Action::Halt(_))),
+        "{actions:?}"
+    );
 }
