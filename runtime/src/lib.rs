@@ -126,6 +126,9 @@ pub use replicated::on_disk::StateOnDisk;
 pub use replicated::remote::RemoteState;
 pub use restart::{RESTART_EXIT_CODE, RestartMethod};
 pub use router::{RequestOutcome, RoutedTarget, RoutingMetrics};
+/// The version of rustls whose `CryptoProvider` [`Builder::crypto`] takes.
+#[doc(no_inline)]
+pub use rustls;
 pub use sql::SqlDialect;
 pub use stream::{IncomingStream, OutgoingStream};
 pub use tls::Certificate;

@@ -172,8 +172,9 @@ impl Reply {
     /// [`Error`] when the reply cannot be queued. The requester then times out or gets
     /// [`Error::Unanswered`]. [`Error::Disconnected`] when the transport session that carried the
     /// request has ended, which fails the request on the requester's side, too.
-    pub fn send(mut self, payload: &[u8]) -> Result<(), Error> {
-        self.finish(Answered::body_of_reply(payload, self.serving.report()))
+    pub fn send(mut self, payload: impl AsRef<[u8]>) -> Result<(), Error> {
+        let report = self.serving.report();
+        self.finish(Answered::body_of_reply(payload.as_ref(), report))
     }
 
     /// Tells the requester why there is no reply.

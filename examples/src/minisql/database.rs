@@ -76,7 +76,7 @@ impl Database {
                     Err(error) => Err(error),
                 };
                 // A client that is gone has asked another node.
-                let _ = reply.map(|reply| reply.send(&encode(&answer)));
+                let _ = reply.map(|reply| reply.send(encode(&answer)));
             });
         }
     }

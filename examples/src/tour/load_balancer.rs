@@ -15,7 +15,7 @@ async fn serve(manager: ClusterNetworkManager) {
         tokio::spawn(async move {
             sleep(Duration::from_millis(if me == NodeId(3) { 20 } else { 1 })).await;
             // A requester that is gone needs no answer.
-            let _ = request.reply.map(|reply| reply.send(&me.0.to_le_bytes()));
+            let _ = request.reply.map(|reply| reply.send(me.0.to_le_bytes()));
         });
     }
 }

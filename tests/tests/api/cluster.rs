@@ -217,7 +217,7 @@ async fn hosts_exchange_messages_and_requests() {
         while let Some(incoming) = messages.next().await {
             match (incoming.reply, &*incoming.payload) {
                 (Some(reply), b"ignore me") => drop(reply),
-                (Some(reply), payload) => reply.send(&[payload, b"!"].concat()).expect("queued"),
+                (Some(reply), payload) => reply.send([payload, b"!"].concat()).expect("queued"),
                 (None, _) => {}
             }
         }

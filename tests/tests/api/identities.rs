@@ -60,7 +60,7 @@ async fn client_reaches_hosts_and_writes_under_a_role<S: Runtime>() {
         let request = messages.next().await.expect("it runs");
         let name = request.client.expect("no node sent it").to_string();
         let reply = request.reply.expect("a request");
-        reply.send(&[name.as_bytes(), b": ", &request.payload].concat())
+        reply.send([name.as_bytes(), b": ", &request.payload].concat())
     };
     let asking = client.request("bill", TIMEOUT);
     let (reply, answered) = with_timeout(&S::default(), "request", zip(asking, answering)).await;

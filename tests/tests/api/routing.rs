@@ -94,7 +94,7 @@ fn answer<S: Runtime>(manager: &Manager<S>, delay: Duration) {
             let Some(reply) = message.reply else { continue };
             S::default().spawn(async move {
                 S::default().sleep(delay).await;
-                let _requester_gone = reply.send(&node.0.to_le_bytes());
+                let _requester_gone = reply.send(node.0.to_le_bytes());
             });
         }
     });

@@ -63,7 +63,7 @@ async fn replies_wait_for_room<S: Runtime, T: Runtime>() {
         // Two of them fill the queue of their class.
         for incoming in asked {
             let reply = incoming.reply.expect("it is a request");
-            reply.send(&text(3 << 20)).expect("it waits");
+            reply.send(text(3 << 20)).expect("it waits");
         }
     };
     let all = zip(zip(ask(), ask()), zip(ask(), answer));
