@@ -44,7 +44,7 @@ pub enum Stream {
     /// The simulator: clients.
     Workload = 103,
     /// The simulator: order of events at the same moment.
-    Order = 104,
+    EventOrder = 104,
 }
 
 impl Seed {

@@ -5,7 +5,7 @@ mod harness;
 
 use harness::{Cluster, address, primary};
 use quorate_core::control::{
-    self, Effect, Envelope, Forward, MachineCommand, Order, Refused, TransactionCommand,
+    self, Effect, Envelope, Forward, MachineCommand, MachineOperation, Refused, TransactionCommand,
 };
 use quorate_core::id::{
     ClientId, Epoch, LogIndex, MachineName, NodeId, Peer, RequestId, Term, Ticket,
@@ -241,7 +241,7 @@ fn command_too_large_for_an_append_does_not_block_writes() {
     let command = control::Command::Machine(MachineCommand {
         machine: MachineName::new("catalog").expect("a name"),
         guard: None,
-        order: Order::Apply(Payload::from(vec![0; (1 << 20) + 64 * 1024 - 100])),
+        operation: MachineOperation::Apply(Payload::from(vec![0; (1 << 20) + 64 * 1024 - 100])),
     });
     forward(&mut cluster, ClientId(7), 1, command);
     cluster.run_for(100);

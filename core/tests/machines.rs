@@ -5,7 +5,7 @@
 mod harness;
 
 use harness::{Cluster, address};
-use quorate_core::control::{self, Effect, Guard, MachineCommand, Order, Refused};
+use quorate_core::control::{self, Effect, Guard, MachineCommand, MachineOperation, Refused};
 use quorate_core::id::{ClientId, Epoch, LogIndex, MachineName, RequestId};
 use quorate_core::node::{Answer, Command, MachineWork, Refusal};
 use quorate_core::payload::Payload;
@@ -18,7 +18,7 @@ fn command(data: Vec<u8>, guard: Option<Guard>) -> control::Command {
     control::Command::Machine(MachineCommand {
         machine: catalog(),
         guard,
-        order: Order::Apply(Payload::from(data)),
+        operation: MachineOperation::Apply(Payload::from(data)),
     })
 }
 
@@ -42,9 +42,9 @@ fn propose(
 fn applied_by(cluster: &Cluster, node: u64) -> Vec<u8> {
     let work = cluster.machine_work.iter().filter(|(at, _)| *at == node);
     let first_byte = |(_, work): &(u64, MachineWork)| match work {
-        MachineWork::Apply { command, .. } => match &command.order {
-            Order::Apply(data) => Some(data[0]),
-            Order::Check { .. } => None,
+        MachineWork::Apply { command, .. } => match &command.operation {
+            MachineOperation::Apply(data) => Some(data[0]),
+            MachineOperation::Check { .. } => None,
         },
         MachineWork::Save { .. } | MachineWork::Restore { .. } => None,
     };

@@ -37,7 +37,7 @@ enum Act {
         kind: u8,
         sequence: u64,
     },
-    HandOver {
+    Switchover {
         at: u8,
     },
     Move {
@@ -313,7 +313,7 @@ impl World {
                     },
                 );
             }
-            Act::HandOver { at } => self.sessions(node(at), sessions::Input::HandOver),
+            Act::Switchover { at } => self.sessions(node(at), sessions::Input::Switchover),
             Act::Move {
                 bucket,
                 owner,

@@ -84,10 +84,10 @@ pub(crate) struct DriverParts<S: Runtime> {
     pub(crate) tasks: Receiver<Infallible>,
     pub(crate) wal_writer: Sender<Batch>,
     /// Closes when the task of the WAL writer is over.
-    pub(crate) wal_writer_over: Receiver<Infallible>,
+    pub(crate) wal_writer_finished: Receiver<Infallible>,
     pub(crate) recorder: Recorder,
     /// Closes when the recorder's task is over.
-    pub(crate) recorder_over: Receiver<Infallible>,
+    pub(crate) recorder_finished: Receiver<Infallible>,
     /// Waits here until the node has started.
     pub(crate) listener: Option<S::Listener>,
     /// The HTTP listeners, which also wait here until the node has started.
@@ -428,7 +428,10 @@ impl<S: Runtime> Driver<S> {
         }
         // If it ends without that event, it has panicked.
         let parts = &self.parts;
-        if parts.wal_writer_over.is_closed() && parts.mailbox.is_empty() && self.halted.is_none() {
+        if parts.wal_writer_finished.is_closed()
+            && parts.mailbox.is_empty()
+            && self.halted.is_none()
+        {
             self.halted = Some("the task that writes the log has ended".into());
         }
         for link in std::mem::take(&mut self.touched) {
@@ -568,11 +571,11 @@ impl<S: Runtime> Driver<S> {
         parts.wal_writer.close();
         let _late = context
             .runtime
-            .within(FLUSH_TIMEOUT, parts.wal_writer_over.recv())
+            .within(FLUSH_TIMEOUT, parts.wal_writer_finished.recv())
             .await;
         let _late = context
             .runtime
-            .within(STOP_TIMEOUT, parts.recorder_over.recv())
+            .within(STOP_TIMEOUT, parts.recorder_finished.recv())
             .await;
     }
 }

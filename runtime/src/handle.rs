@@ -103,7 +103,7 @@ struct Running<S: Runtime> {
     listens_on: SocketAddr,
     http: HttpConfig,
     /// Closes when the node has stopped.
-    over: Receiver<Infallible>,
+    finished: Receiver<Infallible>,
     /// Its closing tells the driver that no handle is left.
     _handles: Sender<Infallible>,
 }
@@ -275,7 +275,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return;
         };
         let _already_stopped = running.context.mailbox.send(DriverEvent::Shutdown).await;
-        let _closed = running.over.recv().await;
+        let _closed = running.finished.recv().await;
     }
 
     /// Returns the time on this node's monotonic clock.

@@ -130,9 +130,9 @@ pub(crate) fn launch<S: Runtime>(
     recording: Option<Recording>,
     start: Start,
 ) -> (Recorder, Receiver<Infallible>) {
-    let (token, over) = async_channel::bounded(1);
+    let (token, finished) = async_channel::bounded(1);
     let Some(recording) = recording else {
-        return (Recorder { active: None }, over);
+        return (Recorder { active: None }, finished);
     };
     // Bounded by `waiting`.
     let (queue, batches) = async_channel::unbounded();
@@ -158,7 +158,7 @@ pub(crate) fn launch<S: Runtime>(
         Recorder {
             active: Some(active),
         },
-        over,
+        finished,
     )
 }
 

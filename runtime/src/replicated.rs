@@ -21,7 +21,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use quorate_core::control::{Guard, MachineCommand, Order, outside_client};
+use quorate_core::control::{Guard, MachineCommand, MachineOperation, outside_client};
 use quorate_core::id::{ClientId, Epoch, LogIndex, MachineName, RequestId, RoleName};
 use quorate_core::node::Refusal;
 use quorate_core::raft::SNAPSHOT_BYTES_MAX;
@@ -268,7 +268,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
                 command: MachineCommand {
                     machine: self.slot.name.clone(),
                     guard: self.guard.clone(),
-                    order: Order::Apply(alone.into()),
+                    operation: MachineOperation::Apply(alone.into()),
                 },
                 waiter,
             };

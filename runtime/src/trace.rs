@@ -147,7 +147,7 @@ fn placement(node: NodeId, notice: &placement::Notice) {
                 %node,
                 plan = %plan.id,
                 done = plan.done,
-                left = plan.order.nodes.len(),
+                left = plan.schedule.nodes.len(),
                 current = ?plan.current,
                 "rolling restart"
             ),

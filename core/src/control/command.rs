@@ -7,7 +7,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::PlacementCommand;
-use super::machines::{MACHINE_COMMAND_MAX, MachineCommand, Order};
+use super::machines::{MACHINE_COMMAND_MAX, MachineCommand, MachineOperation};
 use super::sessions::{SessionCommand, SessionEffect};
 use super::strategy::Strategy;
 use super::transactions::{TransactionCommand, TransactionEffect};
@@ -111,7 +111,7 @@ impl Envelope {
             self.command = Command::Machine(MachineCommand {
                 machine,
                 guard,
-                order: Order::Apply(data.tail(bytes.len())),
+                operation: MachineOperation::Apply(data.tail(bytes.len())),
             });
         } else {
             *self = codec::decode(data)?;
@@ -241,7 +241,7 @@ impl Command {
         }
         if let Command::Machine(command) = self {
             let role = command.guard.as_ref().map(|guard| &guard.role);
-            return codec::digest(&(1_u8, &command.machine, role, &command.order));
+            return codec::digest(&(1_u8, &command.machine, role, &command.operation));
         }
         let mut command = self.clone();
         if let Command::GrantRole { expected, .. }
@@ -264,9 +264,9 @@ impl Command {
                 let fits = change.add.len() <= VOTERS_MAX && change.remove.len() <= VOTERS_MAX;
                 fits && change.add.is_disjoint(&change.remove)
             }
-            Command::Machine(command) => match &command.order {
-                Order::Apply(data) => data.len() <= MACHINE_COMMAND_MAX,
-                Order::Check { .. } => true,
+            Command::Machine(command) => match &command.operation {
+                MachineOperation::Apply(data) => data.len() <= MACHINE_COMMAND_MAX,
+                MachineOperation::Check { .. } => true,
             },
             Command::Transactions(command) => return command.check(),
             Command::Sessions(command) => return command.check(),
@@ -459,7 +459,7 @@ mod tests {
         }
     }
 
-    fn to_machine(epoch: Option<u64>, order: Order) -> Command {
+    fn to_machine(epoch: Option<u64>, operation: MachineOperation) -> Command {
         let guard = epoch.map(|epoch| Guard {
             role: RoleName::new("primary").unwrap(),
             epoch: Epoch(epoch),
@@ -468,12 +468,12 @@ mod tests {
         Command::Machine(MachineCommand {
             machine,
             guard,
-            order,
+            operation,
         })
     }
 
-    fn apply(bytes: &[u8]) -> Order {
-        Order::Apply(Payload::copy_from(bytes))
+    fn apply(bytes: &[u8]) -> MachineOperation {
+        MachineOperation::Apply(Payload::copy_from(bytes))
     }
 
     fn entry_of(command: Command) -> Vec<u8> {
@@ -499,7 +499,7 @@ mod tests {
             let data = Payload::from(entry_of(command));
             let (Command::Write { value, .. }
             | Command::Machine(MachineCommand {
-                order: Order::Apply(value),
+                operation: MachineOperation::Apply(value),
                 ..
             })) = Envelope::of_entry(&data).unwrap().command
             else {
@@ -518,7 +518,7 @@ mod tests {
             write("primary", 5, "k", b""),
             to_machine(Some(5), apply(b"value")),
             to_machine(None, apply(b"")),
-            to_machine(None, Order::Check { from, sum }),
+            to_machine(None, MachineOperation::Check { from, sum }),
             Command::Barrier,
         ] {
             let bytes = entry_of(command);

@@ -25,12 +25,12 @@ pub struct MachineCommand {
     /// It takes effect only while this holds.
     pub guard: Option<Guard>,
     /// What it is to do.
-    pub order: Order,
+    pub operation: MachineOperation,
 }
 
 /// What a state machine of the host is to do.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Order {
+pub enum MachineOperation {
     /// Apply these commands of the host, one after the other; together at most
     /// [`MACHINE_COMMAND_MAX`] bytes. See `replicated` for what stands in them.
     Apply(Payload),

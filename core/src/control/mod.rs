@@ -40,12 +40,12 @@ use core::time::Duration;
 
 pub use client_ids::{may_use, outside_client};
 pub use command::{Command, Effect, Envelope, KEY_MAX, Outcome, Refused, VALUE_MAX};
-pub use machines::{Guard, MACHINE_COMMAND_MAX, MACHINES_MAX, MachineCommand, Order};
+pub use machines::{Guard, MACHINE_COMMAND_MAX, MACHINES_MAX, MachineCommand, MachineOperation};
 pub use message::{Answer, Forward, Message};
 pub use permission::may_propose;
 pub use placement::{
     CREATED_ROLES_MAX, DRAINING_MAX, Placement, PlacementCommand, PlacementState, RestartEnd,
-    RestartOrder, RestartPlan, RoleSpec,
+    RestartPlan, RestartSchedule, RoleSpec,
 };
 use sessions::Bucket;
 pub use sessions::{SessionCommand, SessionEffect};

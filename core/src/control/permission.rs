@@ -20,7 +20,8 @@
 //! The leader judges each proposal that reaches it from another node, before it is appended.
 
 use super::{
-    Command, Order, PlacementCommand, SessionCommand, State, TransactionCommand, TransactionId,
+    Command, MachineOperation, PlacementCommand, SessionCommand, State, TransactionCommand,
+    TransactionId,
 };
 use crate::id::{Epoch, NodeId};
 
@@ -29,9 +30,9 @@ use crate::id::{Epoch, NodeId};
 pub fn may_propose(member: NodeId, command: &Command, state: &State) -> bool {
     match command {
         Command::Barrier | Command::Write { .. } => true,
-        Command::Machine(command) => match command.order {
-            Order::Apply(_) => true,
-            Order::Check { .. } => false,
+        Command::Machine(command) => match command.operation {
+            MachineOperation::Apply(_) => true,
+            MachineOperation::Check { .. } => false,
         },
         Command::ReleaseRole { role, expected: _ } => {
             let holder = state.role(role).and_then(|role| role.holder);
@@ -59,7 +60,7 @@ pub fn may_propose(member: NodeId, command: &Command, state: &State) -> bool {
         Command::Sessions(command) => match command {
             SessionCommand::Start => true,
             SessionCommand::Place { .. } => false,
-            SessionCommand::HandOver { from, .. } => from.node == member,
+            SessionCommand::Switchover { from, .. } => from.node == member,
         },
         Command::Placement(
             PlacementCommand::Drain { peer } | PlacementCommand::EndDrain { peer },
@@ -118,18 +119,18 @@ mod tests {
             let peer = Peer { node, boot: 1 };
             Command::Placement(PlacementCommand::Drain { peer })
         };
-        let machine = |order| {
+        let machine = |operation| {
             Command::Machine(MachineCommand {
                 machine: MachineName::new("catalog").unwrap(),
                 guard: None,
-                order,
+                operation,
             })
         };
         let (from, sum) = (LogIndex(0), 7);
         let table = [
             (Command::Barrier, true),
-            (machine(Order::Apply(Payload::default())), true),
-            (machine(Order::Check { from, sum }), false),
+            (machine(MachineOperation::Apply(Payload::default())), true),
+            (machine(MachineOperation::Check { from, sum }), false),
             (release("mine"), true),
             (release("theirs"), false),
             (release("nobodys"), false),

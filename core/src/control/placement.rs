@@ -101,7 +101,7 @@ pub enum PlacementCommand {
         peer: Peer,
     },
     /// Restart these boots one after the other.
-    BeginRestart(RestartOrder),
+    BeginRestart(RestartSchedule),
     /// It is this boot's turn.
     RestartNode {
         /// The entry that began the plan.
@@ -120,7 +120,7 @@ pub enum PlacementCommand {
 
 /// What a rolling restart is to do.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct RestartOrder {
+pub struct RestartSchedule {
     /// The boots to restart; the leader is the last, wherever it stands.
     pub nodes: Vec<Peer>,
     /// How long a restarted node must be well before the next one's turn.
@@ -135,7 +135,7 @@ pub struct RestartPlan {
     /// The entry that began it.
     pub id: LogIndex,
     /// What it is to do; `nodes` holds those whose turn has not come.
-    pub order: RestartOrder,
+    pub schedule: RestartSchedule,
     /// The boot that restarts now.
     pub current: Option<Peer>,
     /// How many are restarted, and back and well.
@@ -227,7 +227,7 @@ impl PlacementState {
         self.roles.len() <= CREATED_ROLES_MAX
             && self.draining.len() <= DRAINING_MAX
             && self.pause.is_none_or(|(at, _)| at <= applied)
-            && plan.is_none_or(|it| it.id <= applied && it.order.nodes.len() <= DRAINING_MAX)
+            && plan.is_none_or(|it| it.id <= applied && it.schedule.nodes.len() <= DRAINING_MAX)
     }
 
     pub(super) fn apply(
@@ -258,12 +258,12 @@ impl PlacementState {
                     self.draining.remove(&peer.node);
                 }
             }
-            PlacementCommand::BeginRestart(order) => self.begin_restart(index, order)?,
+            PlacementCommand::BeginRestart(schedule) => self.begin_restart(index, schedule)?,
             PlacementCommand::RestartNode { plan, peer } => {
                 let plan = self.plan(*plan)?;
-                let place = plan.order.nodes.iter().position(|it| it == peer);
+                let place = plan.schedule.nodes.iter().position(|it| it == peer);
                 let place = place.ok_or(Refused::NoSuchRestart)?;
-                plan.order.nodes.remove(place);
+                plan.schedule.nodes.remove(place);
                 plan.done += u32::from(plan.current.is_some());
                 plan.current = Some(*peer);
             }
@@ -279,16 +279,20 @@ impl PlacementState {
         Ok(())
     }
 
-    fn begin_restart(&mut self, index: LogIndex, order: &RestartOrder) -> Result<(), Refused> {
+    fn begin_restart(
+        &mut self,
+        index: LogIndex,
+        schedule: &RestartSchedule,
+    ) -> Result<(), Refused> {
         if let Some(plan) = self.running_restart() {
             return Err(Refused::RestartUnderWay { plan: plan.id });
         }
-        if order.nodes.len() > DRAINING_MAX {
+        if schedule.nodes.len() > DRAINING_MAX {
             return Err(Refused::OutOfBounds);
         }
         self.restart = Some(RestartPlan {
             id: index,
-            order: order.clone(),
+            schedule: schedule.clone(),
             current: None,
             done: 0,
             end: None,
@@ -312,8 +316,8 @@ mod tests {
         Peer { node, boot }
     }
 
-    fn order(nodes: &[Peer]) -> PlacementCommand {
-        PlacementCommand::BeginRestart(RestartOrder {
+    fn schedule(nodes: &[Peer]) -> PlacementCommand {
+        PlacementCommand::BeginRestart(RestartSchedule {
             nodes: nodes.to_vec(),
             verify: Duration::from_secs(30),
             timeout: Duration::from_secs(60),
@@ -329,9 +333,9 @@ mod tests {
             plan: LogIndex(plan),
             peer,
         };
-        assert_eq!(apply(3, order(&[first, second])), Ok(()));
+        assert_eq!(apply(3, schedule(&[first, second])), Ok(()));
         let under_way = Refused::RestartUnderWay { plan: LogIndex(3) };
-        assert_eq!(apply(4, order(&[first])), Err(under_way));
+        assert_eq!(apply(4, schedule(&[first])), Err(under_way));
         assert_eq!(apply(5, turn(3, second)), Ok(()));
         let again = Err(Refused::NoSuchRestart);
         assert_eq!(apply(6, turn(3, second)), again, "its turn is over");
@@ -345,7 +349,11 @@ mod tests {
         let plan = state.restart.as_ref().map(|plan| (plan.done, plan.end));
         assert_eq!(plan, Some((2, Some(end))));
         assert!(!state.is_draining(first));
-        assert_eq!(state.apply(LogIndex(10), &order(&[])), Ok(()), "a new one");
+        assert_eq!(
+            state.apply(LogIndex(10), &schedule(&[])),
+            Ok(()),
+            "a new one"
+        );
     }
 
     #[test]

@@ -83,7 +83,7 @@ pub enum SessionCommand {
     },
     /// The owner of these buckets, at most [`PLACED_MAX`], hands them over: it changes places with
     /// the backup, which holds every session.
-    HandOver {
+    Switchover {
         /// The owner.
         from: Peer,
         /// The buckets and their epochs.
@@ -102,7 +102,7 @@ impl SessionCommand {
                 };
                 buckets.len() <= PLACED_MAX && buckets.iter().all(is_possible)
             }
-            SessionCommand::HandOver { buckets, .. } => buckets.len() <= PLACED_MAX,
+            SessionCommand::Switchover { buckets, .. } => buckets.len() <= PLACED_MAX,
         };
         fits.then_some(()).ok_or(Refused::OutOfBounds)
     }
@@ -185,9 +185,9 @@ impl Buckets {
             SessionCommand::Place { buckets } => {
                 buckets.iter().filter(|it| self.place(epoch, it)).count()
             }
-            SessionCommand::HandOver { from, buckets } => {
-                let hand_over = |it: &&(u16, Epoch)| self.hand_over(epoch, *from, **it);
-                buckets.iter().filter(hand_over).count()
+            SessionCommand::Switchover { from, buckets } => {
+                let switch_over = |it: &&(u16, Epoch)| self.switch_over(epoch, *from, **it);
+                buckets.iter().filter(switch_over).count()
             }
         };
         let buckets = u16::try_from(changed).unwrap_or(u16::MAX);
@@ -212,7 +212,7 @@ impl Buckets {
         true
     }
 
-    fn hand_over(&mut self, epoch: Epoch, from: Peer, (number, expected): (u16, Epoch)) -> bool {
+    fn switch_over(&mut self, epoch: Epoch, from: Peer, (number, expected): (u16, Epoch)) -> bool {
         if let Some(mut bucket) = self.placed.get(&number).copied()
             && (bucket.epoch, bucket.owner.peer) == (expected, from)
             && let Some(backup) = &mut bucket.backup
@@ -285,14 +285,14 @@ mod tests {
     fn only_the_owner_hands_a_bucket_over_and_only_to_its_backup() {
         let mut buckets = Buckets::default();
         buckets.apply(Epoch(40), &place(7, 0, 1, 2));
-        let hand_over = |from, epoch| SessionCommand::HandOver {
+        let switch_over = |from, epoch| SessionCommand::Switchover {
             from: peer(from),
             buckets: vec![(7, Epoch(epoch)), (8, Epoch(epoch))],
         };
         let placed = |buckets| SessionEffect::Placed { buckets };
-        assert_eq!(buckets.apply(Epoch(41), &hand_over(2, 40)), placed(0));
-        assert_eq!(buckets.apply(Epoch(42), &hand_over(1, 39)), placed(0));
-        assert_eq!(buckets.apply(Epoch(43), &hand_over(1, 40)), placed(1));
+        assert_eq!(buckets.apply(Epoch(41), &switch_over(2, 40)), placed(0));
+        assert_eq!(buckets.apply(Epoch(42), &switch_over(1, 39)), placed(0));
+        assert_eq!(buckets.apply(Epoch(43), &switch_over(1, 40)), placed(1));
         let bucket = buckets.get(7).unwrap();
         assert_eq!(bucket.owner, replica(2, 40));
         assert_eq!(bucket.backup, Some(replica(1, 40)));

@@ -303,7 +303,7 @@ impl State {
             }
             Command::DemoteVoter { node: _ } => Ok(Effect::VoterDemoted),
             Command::RaiseLevel { to } => self.raise(*to),
-            Command::Machine(command) => self.order(command),
+            Command::Machine(command) => self.accept_for_machine(command),
             Command::SetStrategy(strategy) => {
                 self.strategy = Some(*strategy);
                 Ok(Effect::StrategySet)
@@ -369,7 +369,7 @@ impl State {
     }
 
     /// Gives a command for a state machine of the host its place in the log.
-    fn order(&mut self, command: &MachineCommand) -> Outcome {
+    fn accept_for_machine(&mut self, command: &MachineCommand) -> Outcome {
         if let Some(Guard { role, epoch }) = &command.guard {
             self.check_epoch(role, *epoch)?;
         }

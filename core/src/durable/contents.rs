@@ -73,7 +73,7 @@ mod tests {
     use alloc::vec;
 
     use super::*;
-    use crate::control::{Command, Envelope, MachineCommand, Order};
+    use crate::control::{Command, Envelope, MachineCommand, MachineOperation};
     use crate::id::{ClientId, LogIndex, RequestId};
 
     fn name(text: &str) -> MachineName {
@@ -87,7 +87,7 @@ mod tests {
             let command = MachineCommand {
                 machine: name(machine),
                 guard: None,
-                order: Order::Apply(Payload::default()),
+                operation: MachineOperation::Apply(Payload::default()),
             };
             let envelope = Envelope {
                 client: ClientId(index),

@@ -9,7 +9,7 @@
 use core::fmt;
 
 use super::Command;
-use crate::control::{self, Order};
+use crate::control::{self, MachineOperation};
 
 /// The kinds of certificate holders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -139,7 +139,9 @@ impl Right {
     pub fn to_propose(command: &control::Command) -> Right {
         match command {
             // Nodes compare their replies, and halt what differs.
-            control::Command::Machine(command) if matches!(command.order, Order::Check { .. }) => {
+            control::Command::Machine(command)
+                if matches!(command.operation, MachineOperation::Check { .. }) =>
+            {
                 Right::Join
             }
             control::Command::Write { .. }

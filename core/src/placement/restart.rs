@@ -59,7 +59,7 @@ impl Restarts {
         let next = match plan.current.filter(|_| !mutant!(RestartHurries)) {
             None => next(plan, cluster),
             Some(old) if has_restarted(old, cluster) && is_well(old.node, cluster) => {
-                let verified = *self.well.get_or_insert(now) + plan.order.verify;
+                let verified = *self.well.get_or_insert(now) + plan.schedule.verify;
                 if now < verified {
                     return review.again_at(verified.min(now + POLL));
                 }
@@ -70,7 +70,7 @@ impl Restarts {
                 Err(RestartEnd::NotBack { node: old.node })
             }
         };
-        let (plan, give_up) = (plan.id, since + plan.order.timeout);
+        let (plan, give_up) = (plan.id, since + plan.schedule.timeout);
         let command = match next {
             Ok(peer) => PlacementCommand::RestartNode { plan, peer },
             Err(end) if end == RestartEnd::Finished || give_up <= now => {
@@ -93,7 +93,7 @@ fn has_restarted(old: Peer, cluster: &Cluster<'_>) -> bool {
 fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     // One that has restarted by itself in the meantime is not restarted again.
     let is_due = |peer: &&Peer| !has_restarted(**peer, cluster);
-    let waiting = plan.order.nodes.iter().filter(is_due);
+    let waiting = plan.schedule.nodes.iter().filter(is_due);
     let order = |peer: &&Peer| {
         let votes = cluster.voters.contains(peer.node);
         (peer.node == cluster.me.node, votes, peer.node)

@@ -930,7 +930,7 @@ mod leases_and_drains {
 fn rolling_restart_that_ended_before_this_boot_is_not_reported() {
     let mut fixture = Fixture::new(&[1], 1, Vec::new());
     for (index, restarts) in [(5, 0), (12, 1)] {
-        let order = crate::control::RestartOrder {
+        let order = crate::control::RestartSchedule {
             nodes: Vec::new(),
             verify: Duration::ZERO,
             timeout: Duration::ZERO,
@@ -1017,7 +1017,7 @@ fn quorum_must_be_missing_at_two_looks_before_a_node_is_advised_to_stop() {
 
 mod restarts {
     use super::*;
-    use crate::control::{RestartEnd, RestartOrder};
+    use crate::control::{RestartEnd, RestartSchedule};
 
     /// A rolling restart of all voters. n1 leads, and its proposals are applied at once.
     struct Cluster {
@@ -1032,7 +1032,7 @@ mod restarts {
                 step(&mut fixture, 0, alive(peer(*node, 1)));
             }
             step(&mut fixture, 0, leading);
-            let order = RestartOrder {
+            let order = RestartSchedule {
                 nodes: voters.iter().map(|node| peer(*node, 1)).collect(),
                 verify: Duration::from_secs(2),
                 timeout: Duration::from_secs(20),

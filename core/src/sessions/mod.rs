@@ -69,7 +69,7 @@ const UNCONFIRMED_MAX: usize = 256;
 /// How long buckets that are handed over answer nothing.
 const FREEZE: Duration = Duration::from_millis(500);
 /// The log decides a handover within this time. Until then every answer waits for the backup.
-const HANDED_OVER: Duration = Duration::from_secs(30);
+const AFTER_SWITCHOVER: Duration = Duration::from_secs(30);
 /// How often idle sessions are looked for.
 const SWEEP: Duration = Duration::from_secs(60);
 
@@ -184,7 +184,7 @@ pub enum Input {
         holder: Holder,
     },
     /// Hand the buckets of this node over to their backups; repeated until it has none.
-    HandOver,
+    Switchover,
     /// A message of another node.
     Received {
         /// The authenticated sender.
@@ -281,7 +281,7 @@ pub struct Sessions {
     /// When the last freeze began.
     frozen_at: Option<Time>,
     /// When the host last asked for a handover.
-    handed_over_at: Option<Time>,
+    switchover_at: Option<Time>,
     sweep: Timer,
     migrated: u64,
     /// Messages of this node to itself.
@@ -306,7 +306,7 @@ impl Sessions {
             changes: 0,
             frozen: Timer::stopped(),
             frozen_at: None,
-            handed_over_at: None,
+            switchover_at: None,
             sweep: Timer::stopped(),
             migrated: 0,
             loopback: VecDeque::new(),
@@ -341,7 +341,7 @@ impl Sessions {
                 self.asks
                     .retain(|_, ask| (ask.session, ask.holder) != (session, holder));
             }
-            Input::HandOver => self.on_hand_over(now, out),
+            Input::Switchover => self.on_switchover(now, out),
             Input::Received { from, message } => self.on_message(now, from, message, out),
             Input::Placed(buckets) => self.on_placed(now, buckets, out),
         }
@@ -517,7 +517,9 @@ impl Sessions {
         };
         let may_lag = matches!(ask.request, Request::Save { may_lag: true, .. })
             && self.changes_at_risk(number) < LAG_MAX
-            && self.handed_over_at.is_none_or(|at| now >= at + HANDED_OVER);
+            && self
+                .switchover_at
+                .is_none_or(|at| now >= at + AFTER_SWITCHOVER);
         let stamp = self.next_stamp(bucket);
         let (answer, is_changed) = self.store(session).execute(now, stamp, &ask);
         self.changes += u64::from(is_changed);
@@ -608,24 +610,24 @@ impl Sessions {
         }
         self.send_queued(now, out);
         if self.frozen.is_set() && self.copies.is_empty() {
-            self.hand_over(out);
+            self.switch_over(out);
         }
     }
 
     /// The node answers nothing while the log decides. To keep that freeze short, it begins only
     /// when few copies are missing. Between two tries the node answers for equally long.
-    fn on_hand_over(&mut self, now: Time, out: &mut Vec<Output>) {
-        self.handed_over_at = Some(now);
+    fn on_switchover(&mut self, now: Time, out: &mut Vec<Output>) {
+        self.switchover_at = Some(now);
         let is_rested = self.frozen_at.is_none_or(|at| now >= at + 2 * FREEZE);
         if is_rested && self.copies.len() <= COPIES_MAX {
             self.frozen.set(now + FREEZE);
             self.frozen_at = Some(now);
-            self.hand_over(out);
+            self.switch_over(out);
         }
     }
 
     /// Proposes to hand over all buckets whose backup has everything.
-    fn hand_over(&self, out: &mut Vec<Output>) {
+    fn switch_over(&self, out: &mut Vec<Output>) {
         let is_copied = |number| self.uncopied(number).next().is_none();
         let ready = self
             .owned()
@@ -633,7 +635,10 @@ impl Sessions {
         let ready: Vec<(u16, Epoch)> = ready.map(|(number, it)| (*number, it.epoch)).collect();
         for chunk in ready.chunks(PLACED_MAX) {
             let (from, buckets) = (self.me, chunk.to_vec());
-            out.push(Output::Propose(SessionCommand::HandOver { from, buckets }));
+            out.push(Output::Propose(SessionCommand::Switchover {
+                from,
+                buckets,
+            }));
         }
     }
 

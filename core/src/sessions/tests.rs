@@ -336,7 +336,7 @@ fn bucket_is_handed_over_once_its_backup_has_everything() {
     };
     cluster.step(1, input);
     assert_eq!(cluster.answers[&99], Answer::Saved);
-    cluster.step(1, Input::HandOver);
+    cluster.step(1, Input::Switchover);
     assert_eq!(cluster.proposed, []);
     cluster.run();
     let command = cluster.proposed.pop().expect("the backup has it now");

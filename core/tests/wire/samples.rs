@@ -6,9 +6,9 @@ use std::time::Duration;
 use quorate_core::control::sessions::Placement;
 use quorate_core::control::transactions::Decision;
 use quorate_core::control::{
-    self, Answer, Command, Effect, Envelope, Forward, Guard, MachineCommand, Order, Outcome,
-    PlacementCommand, Refused, RestartEnd, RestartOrder, RoleSpec, SessionCommand, SessionEffect,
-    Strategy, TransactionCommand, TransactionEffect, TransactionId,
+    self, Answer, Command, Effect, Envelope, Forward, Guard, MachineCommand, MachineOperation,
+    Outcome, PlacementCommand, Refused, RestartEnd, RestartSchedule, RoleSpec, SessionCommand,
+    SessionEffect, Strategy, TransactionCommand, TransactionEffect, TransactionId,
 };
 use quorate_core::gossip;
 use quorate_core::id::{
@@ -324,7 +324,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         control::Placement::Voter,
     );
     spec.zone = Some(Zone::new("eu-1a").unwrap());
-    let begin = PlacementCommand::BeginRestart(RestartOrder {
+    let begin = PlacementCommand::BeginRestart(RestartSchedule {
         nodes: vec![peer],
         verify: minute,
         timeout: minute,
@@ -370,7 +370,7 @@ fn machine_command() -> MachineCommand {
     MachineCommand {
         machine: MachineName::new("catalog").unwrap(),
         guard: Some(Guard { role, epoch }),
-        order: Order::Apply(Payload::copy_from(b"command")),
+        operation: MachineOperation::Apply(Payload::copy_from(b"command")),
     }
 }
 
@@ -424,7 +424,7 @@ fn service_commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "sessions-hand-over",
-            SessionCommand::HandOver {
+            SessionCommand::Switchover {
                 from: peer,
                 buckets: vec![(1023, epoch)],
             },

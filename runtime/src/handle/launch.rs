@@ -171,8 +171,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         } = prepared;
         let (mailbox, driver_events) = async_channel::bounded(MAILBOX);
         let (handles_token, handles) = async_channel::bounded(1);
-        let (wal_writer_token, wal_writer_over) = async_channel::bounded::<Infallible>(1);
-        let (over_token, over) = async_channel::bounded::<Infallible>(1);
+        let (wal_writer_token, wal_writer_finished) = async_channel::bounded::<Infallible>(1);
+        let (finished_token, finished) = async_channel::bounded::<Infallible>(1);
         let (started, has_started) = async_channel::bounded(1);
         let known = setup.known_members;
         // Bounded by what the core lets wait for the disk.
@@ -206,7 +206,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             now: runtime.now(),
         };
         let node = start.node();
-        let (recorder, recorder_over) = recorder::launch(runtime, setup.recording, start);
+        let (recorder, recorder_finished) = recorder::launch(runtime, setup.recording, start);
         let writing = wal_writer::write(runtime.clone(), setup.disk, records, mailbox);
         spawn(runtime, writing, wal_writer_token);
         let (found, resolver, port) = (setup.discovery, setup.resolver, address.port());
@@ -220,9 +220,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             handles,
             tasks,
             wal_writer,
-            wal_writer_over,
+            wal_writer_finished,
             recorder,
-            recorder_over,
+            recorder_finished,
             listener: Some(listener),
             http: Some(http),
             started,
@@ -233,11 +233,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             context,
             listens_on,
             http: http_addresses,
-            over,
+            finished,
             _handles: handles_token,
         };
         let _only_once = self.inner.running.set(running);
-        spawn(runtime, driver.run(), over_token);
+        spawn(runtime, driver.run(), finished_token);
         has_started
     }
 }

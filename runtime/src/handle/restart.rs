@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::control::{self, PlacementCommand, RestartEnd, RestartOrder};
+use quorate_core::control::{self, PlacementCommand, RestartEnd, RestartSchedule};
 use quorate_core::id::{LogIndex, NodeId, Peer};
 use quorate_core::membership::Member;
 use quorate_core::raft::Role;
@@ -133,7 +133,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             let address = None;
             return Err(Error::Unreachable { target, address });
         }
-        let begin = PlacementCommand::BeginRestart(RestartOrder {
+        let begin = PlacementCommand::BeginRestart(RestartSchedule {
             nodes: peers,
             verify: restart.verify,
             timeout: restart.timeout,

@@ -185,7 +185,7 @@ impl<S: Runtime> Endpoints<S> {
             json!({
                 "id": plan.id.0,
                 "done": plan.done,
-                "left": plan.order.nodes.len(),
+                "left": plan.schedule.nodes.len(),
                 "current": plan.current.map(|peer| peer.node.0),
                 "finished": plan.end == Some(RestartEnd::Finished),
                 "end": plan.end.map(|end| end.to_string()),

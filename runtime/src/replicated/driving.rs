@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_core::control::{self, MachineCommand, Order};
+use quorate_core::control::{self, MachineCommand, MachineOperation};
 use quorate_core::id::{ClientId, MachineName, RequestId};
 use quorate_core::node::{Answer, Command, MachineWork, Refusal};
 use quorate_core::replicated::Checksum;
@@ -66,17 +66,20 @@ impl Machines {
             MachineWork::Apply {
                 index,
                 client,
-                command: MachineCommand { machine, order, .. },
+                command:
+                    MachineCommand {
+                        machine, operation, ..
+                    },
             } => {
                 let driven = self.named(slots, &machine);
-                if let Order::Apply(data) = &order {
+                if let MachineOperation::Apply(data) = &operation {
                     let unapplied = &driven.slot.unapplied;
                     unapplied.fetch_add(data.len(), Ordering::Relaxed);
                 }
-                driven.work.push(Work::Order {
+                driven.work.push(Work::Operation {
                     index,
                     client,
-                    order,
+                    operation,
                 });
             }
             MachineWork::Save { index } => {
@@ -112,7 +115,7 @@ impl Machines {
                 }
             },
             Call::Check(slot, Checksum { from, sum }) => {
-                let command = command(&slot, Order::Check { from, sum });
+                let command = command(&slot, MachineOperation::Check { from, sum });
                 is_leader.then(|| (propose(None, command), Asked::Nobody))
             }
         }
@@ -131,7 +134,7 @@ impl Machines {
                 && let Some(commands) = slot.next_commands()
             {
                 driven.entries_in_flight += 1;
-                let command = command(&slot, Order::Apply(commands.data.into()));
+                let command = command(&slot, MachineOperation::Apply(commands.data.into()));
                 let asked = Asked::Gathered(slot, commands.waiters);
                 return Some((propose(None, command), asked));
             }
@@ -203,11 +206,11 @@ impl Driven {
     }
 }
 
-fn command(slot: &Slot, order: Order) -> MachineCommand {
+fn command(slot: &Slot, operation: MachineOperation) -> MachineCommand {
     MachineCommand {
         machine: slot.name.clone(),
         guard: None,
-        order,
+        operation,
     }
 }
 
@@ -252,7 +255,7 @@ mod tests {
             let work = MachineWork::Apply {
                 index: LogIndex(index),
                 client: ClientId(index),
-                command: command(&slot, Order::Apply(data.clone())),
+                command: command(&slot, MachineOperation::Apply(data.clone())),
             };
             machines.add(&slots, work);
         }
@@ -266,7 +269,7 @@ mod tests {
             let alone = Call::Propose {
                 slot: slot.clone(),
                 request: None,
-                command: command(&slot, Order::Apply(Payload::default())),
+                command: command(&slot, MachineOperation::Apply(Payload::default())),
                 waiter,
             };
             let is_proposed = machines.call(alone, true).is_some();

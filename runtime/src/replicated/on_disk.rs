@@ -125,7 +125,7 @@ fn storage<M: StateOnDisk>() -> Storage<M> {
 mod tests {
     use std::sync::RwLock;
 
-    use quorate_core::control::Order;
+    use quorate_core::control::MachineOperation;
     use quorate_core::id::{ClientId, MachineName};
     use quorate_core::payload::Payload;
     use quorate_core::replicated::{Entry, push_part};
@@ -196,13 +196,13 @@ mod tests {
     fn restart_keeps_a_state_that_had_no_commands_since_before_the_snapshot() {
         let mut data = Vec::new();
         push_part(&mut data, |_| ());
-        let order = Work::Order {
+        let operation = Work::Operation {
             index: LogIndex(5),
             client: ClientId(1),
-            order: Order::Apply(data.into()),
+            operation: MachineOperation::Apply(data.into()),
         };
         let save = Work::Save { index: LogIndex(9) };
-        let (state, saved) = boot(Counted::default(), vec![order, save]);
+        let (state, saved) = boot(Counted::default(), vec![operation, save]);
         let state_saved = saved.unwrap().1.into();
         let (state, _) = boot(state, vec![Work::Restore { state: state_saved }]);
         assert_eq!((state.applied, state.restored), (LogIndex(9), 0));

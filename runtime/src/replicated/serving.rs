@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use futures_channel::oneshot;
-use quorate_core::control::{self, MachineCommand, Order, Refused, outside_client};
+use quorate_core::control::{self, MachineCommand, MachineOperation, Refused, outside_client};
 use quorate_core::id::{LogIndex, MachineName, RequestId};
 use quorate_core::node::{Command, Refusal};
 use quorate_core::payload::Payload;
@@ -87,7 +87,7 @@ impl Request {
         MachineCommand {
             machine: self.machine.clone(),
             guard: None,
-            order: Order::Apply(self.parts.clone()),
+            operation: MachineOperation::Apply(self.parts.clone()),
         }
     }
 

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use async_channel::{Receiver, Sender};
 use event_listener::{Event, EventListener};
 use futures_channel::oneshot;
-use quorate_core::control::{MachineCommand, Order};
+use quorate_core::control::{MachineCommand, MachineOperation};
 use quorate_core::id::{ClientId, LogIndex, MachineName};
 use quorate_core::node::{Answer, Refusal};
 use quorate_core::payload::Payload;
@@ -54,10 +54,10 @@ pub(crate) struct Fetched {
 
 /// Work for the task of a state machine.
 pub(crate) enum Work {
-    Order {
+    Operation {
         index: LogIndex,
         client: ClientId,
-        order: Order,
+        operation: MachineOperation,
     },
     Save {
         index: LogIndex,
@@ -319,7 +319,7 @@ impl Slots {
 
     /// Whether the host runs this state and can read the command.
     pub(crate) fn can_apply(&self, command: &MachineCommand) -> bool {
-        let Order::Apply(commands) = &command.order else {
+        let MachineOperation::Apply(commands) = &command.operation else {
             return true;
         };
         let slot = self.find(&command.machine);

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use quorate_core::control::Order;
+use quorate_core::control::MachineOperation;
 use quorate_core::id::{ClientId, LogIndex};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::payload::Payload;
@@ -212,7 +212,7 @@ impl<M: StateMachine> Task<M> {
                     drop(shared);
                     replica = lock();
                 }
-                work @ (Work::Order { .. } | Work::Restore { .. } | Work::Fetched(_)) => {
+                work @ (Work::Operation { .. } | Work::Restore { .. } | Work::Fetched(_)) => {
                     self.attempt(&mut results, |it, results| {
                         it.on_log(&mut replica, work, results)
                     });
@@ -299,7 +299,7 @@ impl<M: StateMachine> Task<M> {
             (
                 Work::Sync { .. }
                 | Work::Open { .. }
-                | Work::Order { .. }
+                | Work::Operation { .. }
                 | Work::Restore { .. }
                 | Work::Fetched(_)
                 | Work::Decided { .. }
@@ -317,13 +317,13 @@ impl<M: StateMachine> Task<M> {
         results: &mut Results,
     ) -> Result<(), ReplicaError> {
         match work {
-            Work::Order {
+            Work::Operation {
                 index,
                 client,
-                order: Order::Apply(data),
+                operation: MachineOperation::Apply(data),
             } => return self.on_command(replica, (index, client), &data, results),
-            Work::Order {
-                order: Order::Check { from, sum },
+            Work::Operation {
+                operation: MachineOperation::Check { from, sum },
                 ..
             } => replica.check(Checksum { from, sum })?,
             Work::Restore { state } => {

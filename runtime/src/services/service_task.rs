@@ -104,7 +104,7 @@ pub(crate) async fn hand_over<S: Runtime>(
             return;
         }
         progress(&status);
-        let input = sessions::Input::HandOver;
+        let input = sessions::Input::Switchover;
         context.services.tell(ServiceEvent::Sessions(input));
         context.runtime.sleep(HAND_OVER_AGAIN).await;
     }

@@ -73,7 +73,7 @@ impl Queue {
     /// Creates an empty queue.
     #[must_use]
     pub fn new(seed: &Seed) -> Queue {
-        let mut order = seed.stream(Stream::Order);
+        let mut order = seed.stream(Stream::EventOrder);
         let word = order.word();
         Queue {
             near: BinaryHeap::new(),

@@ -5,7 +5,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use quorate_core::control::{self, Guard, MachineCommand, Order};
+use quorate_core::control::{self, Guard, MachineCommand, MachineOperation};
 use quorate_core::id::{ClientId, LogIndex, MachineName, Ticket};
 use quorate_core::node::{Command, Event, MachineWork};
 use quorate_core::payload::Payload;
@@ -51,7 +51,7 @@ impl Simulation {
                 role: role.clone(),
                 epoch: *epoch,
             }),
-            order: Order::Apply(Payload::from(data)),
+            operation: MachineOperation::Apply(Payload::from(data)),
         };
         Command::Propose {
             request: Some((*client, *request)),
@@ -69,7 +69,7 @@ impl Simulation {
         let (Some(command), Some(process)) = (message.machine_command(), process) else {
             return true;
         };
-        let Order::Apply(data) = &command.order else {
+        let MachineOperation::Apply(data) = &command.operation else {
             return true;
         };
         process
@@ -93,11 +93,13 @@ impl Simulation {
                 index: at,
                 client,
                 ref command,
-            } => match command.order {
+            } => match command.operation {
                 // Only hostile peers name other state machines.
                 _ if command.machine != name() => Ok(()),
-                Order::Apply(ref data) => self.apply_to_host_state(index, at, client, data),
-                Order::Check { from, sum } => {
+                MachineOperation::Apply(ref data) => {
+                    self.apply_to_host_state(index, at, client, data)
+                }
+                MachineOperation::Check { from, sum } => {
                     let process = self.hosts[index].process.as_ref();
                     let compare = |it: &Process| it.host_state.compare(Checksum { from, sum });
                     let compared = process.map_or(Ok(()), compare);

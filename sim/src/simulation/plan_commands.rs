@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use core::time::Duration;
 
-use quorate_core::control::{self, PlacementCommand, RestartOrder};
+use quorate_core::control::{self, PlacementCommand, RestartSchedule};
 use quorate_core::id::{Epoch, NodeId, Peer, RoleName, Ticket};
 use quorate_core::level::Level;
 use quorate_core::membership::State;
@@ -112,11 +112,11 @@ impl Simulation {
     }
 
     /// A rolling restart of all members that the node considers alive.
-    fn restart_order(&self, index: usize) -> RestartOrder {
+    fn restart_order(&self, index: usize) -> RestartSchedule {
         let members = self.hosts[index].view().map(|it| it.membership().members());
         let alive = members.into_iter().flatten();
         let alive = alive.filter(|member| member.state == State::Alive);
-        RestartOrder {
+        RestartSchedule {
             nodes: alive.map(|member| member.peer()).collect(),
             verify: Duration::from_millis(500),
             timeout: Duration::from_millis(RESTART_MS),

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_lite::StreamExt;
-use quorate_runtime::control::{Command, MachineCommand, Order, Refused};
+use quorate_runtime::control::{Command, MachineCommand, MachineOperation, Refused};
 use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, RequestId, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
@@ -396,7 +396,7 @@ async fn client_command_that_the_host_cannot_read_halts_no_state_and_keeps_no_lo
     let unused = Command::Machine(MachineCommand {
         machine: MachineName::new("unused").expect("a name"),
         guard: None,
-        order: Order::Apply(Vec::new().into()),
+        operation: MachineOperation::Apply(Vec::new().into()),
     });
     let refused = client.propose(unused).await;
     assert!(matches!(refused, Err(Error::Forbidden { .. })));

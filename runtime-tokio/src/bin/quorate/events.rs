@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use quorate_tokio::control::{Command, PlacementCommand, RestartEnd, RestartOrder};
+use quorate_tokio::control::{Command, PlacementCommand, RestartEnd, RestartSchedule};
 use quorate_tokio::id::LogIndex;
 use quorate_tokio::{Client, Member, NodeId, State};
 use serde_json::Value;
@@ -131,7 +131,7 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
         return Err(format!("{node} is no live member").into());
     }
     members.retain(|it| is_meant(it.node));
-    let begin = PlacementCommand::BeginRestart(RestartOrder {
+    let begin = PlacementCommand::BeginRestart(RestartSchedule {
         nodes: members.iter().map(Member::peer).collect(),
         verify: options.verify,
         timeout: options.timeout,

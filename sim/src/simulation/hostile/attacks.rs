@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_core::control::sessions::{BUCKETS, Placement};
 use quorate_core::control::{
     self, Answer, Command, Effect, Envelope, Forward, KEY_MAX, MACHINE_COMMAND_MAX, MachineCommand,
-    Order, PlacementCommand, SessionCommand, Strategy, TransactionCommand, VALUE_MAX,
+    MachineOperation, PlacementCommand, SessionCommand, Strategy, TransactionCommand, VALUE_MAX,
     transactions::NUMBERS_MAX,
 };
 use quorate_core::gossip::{self, NodeState};
@@ -523,17 +523,17 @@ fn writes(random: &mut Random, it: &Knowledge) -> Command {
     }
 }
 
-fn to_machine(machine: MachineName, order: Order) -> Command {
+fn to_machine(machine: MachineName, operation: MachineOperation) -> Command {
     Command::Machine(MachineCommand {
         machine,
         guard: None,
-        order,
+        operation,
     })
 }
 
 fn unreadable_commands(random: &mut Random, it: &Knowledge) -> Command {
     let data = bytes(random, MACHINE_COMMAND_MAX);
-    to_machine(it.machine.clone(), Order::Apply(data))
+    to_machine(it.machine.clone(), MachineOperation::Apply(data))
 }
 
 /// A checksum command with a random sum, as if the leader's replies had diverged.
@@ -542,13 +542,16 @@ fn wrong_sums(random: &mut Random, it: &Knowledge) -> Command {
     let from = (it.last.0 / INTERVAL).saturating_sub(random.below(2)) * INTERVAL;
     let sum = u32::try_from(random.below(1 << 32)).unwrap_or(0);
     let from = LogIndex(from);
-    to_machine(it.machine.clone(), Order::Check { from, sum })
+    to_machine(it.machine.clone(), MachineOperation::Check { from, sum })
 }
 
 fn unused_states(random: &mut Random, it: &Knowledge) -> Command {
     let name = MachineName::new(&format!("hostile-{}", random.below(100)));
     let data = bytes(random, MACHINE_COMMAND_MAX);
-    to_machine(name.unwrap_or(it.machine.clone()), Order::Apply(data))
+    to_machine(
+        name.unwrap_or(it.machine.clone()),
+        MachineOperation::Apply(data),
+    )
 }
 
 fn coordinators(random: &mut Random, it: &Knowledge) -> Command {
@@ -587,7 +590,7 @@ fn decisions(random: &mut Random, it: &Knowledge) -> Command {
 fn buckets(random: &mut Random, it: &Knowledge) -> Command {
     let bucket = it.session.id.bucket() % BUCKETS;
     Command::Sessions(match random.chance(500) {
-        true => SessionCommand::HandOver {
+        true => SessionCommand::Switchover {
             from: it.victim(),
             buckets: vec![(bucket, it.session.epoch)],
         },
