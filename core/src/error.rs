@@ -3,14 +3,16 @@
 use core::fmt;
 
 /// Why a text cannot be a name.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// Nothing was given.
+    #[error("{what} is empty")]
     Empty {
         /// The kind of name.
         what: &'static str,
     },
     /// Longer than allowed.
+    #[error("{what} has {len} bytes, at most {max} are allowed")]
     TooLong {
         /// The kind of name.
         what: &'static str,
@@ -20,25 +22,11 @@ pub enum NameError {
         max: usize,
     },
     /// A character outside `a-z 0-9 -`, or a dash at an end.
+    #[error("{what} must consist of a-z, 0-9 and inner dashes, to stand in a certificate")]
     Malformed {
         /// The kind of name.
         what: &'static str,
     },
-}
-
-impl fmt::Display for NameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            NameError::Empty { what } => write!(f, "{what} is empty"),
-            NameError::TooLong { what, len, max } => {
-                write!(f, "{what} has {len} bytes, at most {max} are allowed")
-            }
-            NameError::Malformed { what } => write!(
-                f,
-                "{what} must consist of a-z, 0-9 and inner dashes, to stand in a certificate"
-            ),
-        }
-    }
 }
 
 /// The message, for a `main` that returns it.
@@ -47,5 +35,3 @@ impl fmt::Debug for NameError {
         fmt::Display::fmt(self, f)
     }
 }
-
-impl core::error::Error for NameError {}

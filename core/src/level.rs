@@ -92,7 +92,11 @@ impl fmt::Display for LevelRange {
 }
 
 /// A build cannot work in a cluster, because it does not know the level in force there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[error(
+    "{level} is in force in the cluster, and the node's build knows {knows}: start a build that \
+     knows it"
+)]
 pub struct Incompatible {
     /// The level in force.
     pub level: Level,
@@ -100,48 +104,24 @@ pub struct Incompatible {
     pub knows: LevelRange,
 }
 
-impl fmt::Display for Incompatible {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} is in force in the cluster, and the node's build knows {}: start a build that \
-             knows it",
-            self.level, self.knows
-        )
-    }
-}
-
 /// Why the level is not raised.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum RaiseRefused {
     /// This one or a later one is in force. There is no way back.
+    #[error("{0} is in force, and never lowered")]
     InForce(Level),
     /// The leader's own build does not know it.
+    #[error("the leader's build knows {0}")]
     Unknown(LevelRange),
     /// This leader has not been connected to a voter yet, and does not know what its build knows.
+    #[error("{0} votes and was not connected yet: start it, or take its vote")]
     Unconnected(NodeId),
     /// A voter or a live member does not know it.
+    #[error("the build of {node} knows {knows}: upgrade it, or remove it from the cluster")]
     Unsupported {
         /// The voter or member.
         node: NodeId,
         /// What its build knows.
         knows: LevelRange,
     },
-}
-
-impl fmt::Display for RaiseRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RaiseRefused::InForce(level) => write!(f, "{level} is in force, and never lowered"),
-            RaiseRefused::Unknown(ours) => write!(f, "the leader's build knows {ours}"),
-            RaiseRefused::Unconnected(node) => write!(
-                f,
-                "{node} votes and was not connected yet: start it, or take its vote"
-            ),
-            RaiseRefused::Unsupported { node, knows } => write!(
-                f,
-                "the build of {node} knows {knows}: upgrade it, or remove it from the cluster"
-            ),
-        }
-    }
 }

@@ -8,6 +8,7 @@ use alloc::collections::BTreeSet;
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 use crate::id::NodeId;
 use crate::quorum::{self, Verdict};
@@ -190,58 +191,42 @@ impl VoterChange {
 }
 
 /// Why the voters are not changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Error,
+)]
 pub enum ChangeRefused {
     /// An earlier change is under way.
+    #[error("another change of the voters is under way")]
     Pending,
     /// Leadership is being handed over.
+    #[error("leadership is being handed over")]
     HandingOver,
     /// Nothing would change.
+    #[error("the voters are these already")]
     AlreadySo,
     /// Nobody would vote.
+    #[error("nobody would vote any more")]
     NobodyLeft,
     /// More than [`VOTERS_MAX`] would vote.
+    #[error("more than {VOTERS_MAX} would vote")]
     TooMany,
     /// The leader does not reach this node, which was to vote.
+    #[error("the leader does not reach {0}; join it first")]
     Unreached(NodeId),
     /// This node, which was to vote, does not hold the log yet.
+    #[error("{0} does not hold the log yet; wait until it has caught up")]
     Behind(NodeId),
     /// This node, which was to vote, is to leave the cluster.
+    #[error("{0} is to leave the cluster; let another node vote")]
     Leaving(NodeId),
     /// The leader does not reach a majority of the new voters, so nothing could be committed; the
     /// change can be forced.
+    #[error(
+        "the leader does not reach a majority of those who would vote; start them, keep others, or \
+         force it"
+    )]
     NoMajority,
 }
-
-impl fmt::Display for ChangeRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ChangeRefused::Pending => f.write_str("another change of the voters is under way"),
-            ChangeRefused::HandingOver => f.write_str("leadership is being handed over"),
-            ChangeRefused::AlreadySo => f.write_str("the voters are these already"),
-            ChangeRefused::NobodyLeft => f.write_str("nobody would vote any more"),
-            ChangeRefused::TooMany => write!(f, "more than {VOTERS_MAX} would vote"),
-            ChangeRefused::Unreached(node) => {
-                write!(f, "the leader does not reach {node}; join it first")
-            }
-            ChangeRefused::Behind(node) => {
-                write!(
-                    f,
-                    "{node} does not hold the log yet; wait until it has caught up"
-                )
-            }
-            ChangeRefused::Leaving(node) => {
-                write!(f, "{node} is to leave the cluster; let another node vote")
-            }
-            ChangeRefused::NoMajority => f.write_str(
-                "the leader does not reach a majority of those who would vote; start them, keep \
-                 others, or force it",
-            ),
-        }
-    }
-}
-
-impl core::error::Error for ChangeRefused {}
 
 #[cfg(test)]
 mod tests {

@@ -2,7 +2,6 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use core::time::Duration;
 
 use crate::id::RoleName;
@@ -83,73 +82,50 @@ impl Request {
 }
 
 /// Why no node may do a request.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum NoTarget {
     /// No node is known to be alive that does requests.
+    #[error("no node is known to be alive")]
     NoNode,
     /// Nobody alive holds the role.
+    #[error("nobody alive holds the role `{role}`; ask again when `RoleChanged` tells who does")]
     NoHolder {
         /// The role.
         role: RoleName,
     },
     /// No live node has the table.
+    #[error("no live node has the table `{table}`: name it in `serve_tables` on those that do")]
     UnknownTable {
         /// The table.
         table: String,
     },
     /// Nodes have the table, and no role owns it.
+    #[error("no role owns the table `{table}`: name one in `serve_tables` to have it changed")]
     ReadOnlyTable {
         /// The table.
         table: String,
     },
     /// The tables are not on one node.
+    #[error("no node has `{table}` together with the other tables of the request")]
     NotTogether {
         /// The one that the node with the others lacks.
         table: String,
     },
     /// What is changed, or may be, has more than one owner.
+    #[error(
+        "more than one node owns what the request changes, or may change: send each part to its \
+         own role"
+    )]
     SeveralOwners,
     /// Every node that could do it is being drained.
+    #[error("every node that could do it is being drained")]
     Draining,
     /// Every node that could do it is too busy for its priority.
+    #[error(
+        "every node that could do it is too busy for its priority; ask again in {retry_after:?}"
+    )]
     Overloaded {
         /// When to ask again: by then their reports have expired.
         retry_after: Duration,
     },
 }
-
-impl fmt::Display for NoTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            NoTarget::NoNode => f.write_str("no node is known to be alive"),
-            NoTarget::NoHolder { role } => write!(
-                f,
-                "nobody alive holds the role `{role}`; ask again when `RoleChanged` tells who does"
-            ),
-            NoTarget::UnknownTable { table } => write!(
-                f,
-                "no live node has the table `{table}`: name it in `serve_tables` on those that do"
-            ),
-            NoTarget::ReadOnlyTable { table } => write!(
-                f,
-                "no role owns the table `{table}`: name one in `serve_tables` to have it changed"
-            ),
-            NoTarget::NotTogether { table } => write!(
-                f,
-                "no node has `{table}` together with the other tables of the request"
-            ),
-            NoTarget::SeveralOwners => f.write_str(
-                "more than one node owns what the request changes, or may change: send each part \
-                 to its own role",
-            ),
-            NoTarget::Draining => f.write_str("every node that could do it is being drained"),
-            NoTarget::Overloaded { retry_after } => write!(
-                f,
-                "every node that could do it is too busy for its priority; ask again in \
-                 {retry_after:?}"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for NoTarget {}

@@ -340,10 +340,11 @@ pub enum Effect {
 }
 
 /// Why a command changed nothing.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Refused {
     /// The role's epoch is another one: the proposer acted on an old view, or was fenced. It may
     /// retry under the epoch in force with the same request number.
+    #[error(fmt = fmt_stale_epoch)]
     StaleEpoch {
         /// The epoch in force.
         current: Epoch,
@@ -351,96 +352,79 @@ pub enum Refused {
         holder: Option<NodeId>,
     },
     /// No such role was ever granted.
+    #[error("the role was never granted")]
     UnknownRole,
     /// A key, a value or a change of the voters outside its bounds.
+    #[error(
+        "keys have 1 to {KEY_MAX} bytes, values at most {VALUE_MAX}, commands of a state machine \
+         at most {MACHINE_COMMAND_MAX}; a change of the voters adds and removes at most \
+         {VOTERS_MAX} nodes, none of them both"
+    )]
     OutOfBounds,
     /// The control state holds as many roles, registers or state machines as it may.
+    #[error("the control state is full")]
     Full,
     /// This request is older than the client's last one, whose answer alone is remembered; or
     /// another command came under the same number.
+    #[error("the client has made a newer request since, or another one under the same number")]
     Superseded,
     /// The leader does not change the voters; nothing was appended.
+    #[error("the voters are not changed: {0}")]
     Voters(ChangeRefused),
     /// The node to remove votes, and the voters change only by hand here: change them first.
+    #[error(
+        "the node votes, and `voter_management.target` is 0: first take its vote with ChangeVoters"
+    )]
     RemovesVoter,
     /// A node that is to vote is removed: admit it first.
+    #[error("{node} is removed from the cluster and cannot vote: add it first")]
     AddsRemoved {
         /// The node.
         node: NodeId,
     },
     /// Too much waits to be committed at the leader; nothing was appended. Hosts are answered
     /// `Busy` instead.
+    #[error("too much waits to be committed")]
     Backlog,
     /// The feature level stays what it is.
+    #[error("the feature level is not raised: {0}")]
     Level(RaiseRefused),
     /// Only voters may propose this, and the proposing node does not vote: see [`may_propose`].
     /// Nothing was appended.
     ///
     /// [`may_propose`]: super::may_propose
+    #[error(
+        "this node does not vote, and may propose that only about itself: ask a voter, such as \
+         {leader}"
+    )]
     NeedsVoter {
         /// Who leads, and can be asked.
         leader: NodeId,
     },
     /// Another rolling restart runs: wait for its end, or cancel it.
+    #[error("another rolling restart runs (log entry {plan}): wait for its end, or cancel it")]
     RestartUnderWay {
         /// The entry that began it.
         plan: LogIndex,
     },
     /// No such rolling restart runs, or the node's turn is over.
+    #[error("no such rolling restart runs, or the node's turn is over")]
     NoSuchRestart,
     /// A running cluster is not recovered.
+    #[error("a cluster that runs is not recovered: that is done with the log of a stopped node")]
     Running,
 }
 
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Refused::StaleEpoch { current, holder } => match holder {
-                Some(holder) => write!(f, "stale epoch: {holder} holds the role under {current}"),
-                None => write!(f, "stale epoch: the role is at {current} and has no holder"),
-            },
-            Refused::UnknownRole => f.write_str("the role was never granted"),
-            Refused::OutOfBounds => write!(
-                f,
-                "keys have 1 to {KEY_MAX} bytes, values at most {VALUE_MAX}, commands of a \
-                 state machine at most {MACHINE_COMMAND_MAX}; a change of the voters adds and \
-                 removes at most {VOTERS_MAX} nodes, none of them both"
-            ),
-            Refused::Full => f.write_str("the control state is full"),
-            Refused::Voters(why) => write!(f, "the voters are not changed: {why}"),
-            Refused::RemovesVoter => f.write_str(
-                "the node votes, and `voter_management.target` is 0: first take its vote with \
-                 ChangeVoters",
-            ),
-            Refused::AddsRemoved { node } => write!(
-                f,
-                "{node} is removed from the cluster and cannot vote: add it first"
-            ),
-            Refused::Backlog => f.write_str("too much waits to be committed"),
-            Refused::Level(why) => write!(f, "the feature level is not raised: {why}"),
-            Refused::NeedsVoter { leader } => write!(
-                f,
-                "this node does not vote, and may propose that only about itself: ask a voter, \
-                 such as {leader}"
-            ),
-            Refused::RestartUnderWay { plan } => write!(
-                f,
-                "another rolling restart runs (log entry {plan}): wait for its end, or cancel it"
-            ),
-            Refused::NoSuchRestart => {
-                f.write_str("no such rolling restart runs, or the node's turn is over")
-            }
-            Refused::Running => f.write_str(
-                "a cluster that runs is not recovered: that is done with the log of a stopped node",
-            ),
-            Refused::Superseded => f.write_str(
-                "the client has made a newer request since, or another one under the same number",
-            ),
-        }
+fn fmt_stale_epoch(
+    current: &Epoch,
+    holder: &Option<NodeId>,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    match holder {
+        Some(holder) => write!(f, "stale epoch: {holder} holds the role under {current}"),
+        None => write!(f, "stale epoch: the role is at {current} and has no holder"),
     }
 }
-
-impl core::error::Error for Refused {}
 
 #[cfg(test)]
 mod tests {

@@ -60,16 +60,9 @@ impl fmt::Display for TransactionId {
 }
 
 /// A text that names no transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a transaction is named like `e12-7`")]
 pub struct NoTransactionId;
-
-impl fmt::Display for NoTransactionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a transaction is named like `e12-7`")
-    }
-}
-
-impl core::error::Error for NoTransactionId {}
 
 impl FromStr for TransactionId {
     type Err = NoTransactionId;

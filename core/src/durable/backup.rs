@@ -11,7 +11,6 @@
 //! Later versions read this format, and older ones refuse a later format.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::frame::{self, Frame};
 use super::snapshot_encoding::SnapshotError;
@@ -34,36 +33,21 @@ pub struct Backup {
 }
 
 /// Why bytes cannot be used as a backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// They are something else.
+    #[error("not a backup that `quorate backup` made")]
     NoBackup,
     /// A newer version wrote them, in this format.
+    #[error("the backup has format {0}, this version reads {FORMAT}; a newer version wrote it")]
     Format(u8),
     /// Some are missing or changed.
+    #[error("the backup is damaged, or was copied in part: its checksum does not match")]
     Damaged,
     /// This version cannot work with the state in there.
+    #[error("{0}")]
     Unreadable(SnapshotError),
 }
-
-impl fmt::Display for BackupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BackupError::NoBackup => f.write_str("not a backup that `quorate backup` made"),
-            BackupError::Format(format) => write!(
-                f,
-                "the backup has format {format}, this version reads {FORMAT}; a newer version \
-                 wrote it"
-            ),
-            BackupError::Damaged => f.write_str(
-                "the backup is damaged, or was copied in part: its checksum does not match",
-            ),
-            BackupError::Unreadable(error) => error.fmt(f),
-        }
-    }
-}
-
-impl core::error::Error for BackupError {}
 
 impl Backup {
     /// Encodes the backup as the contents of a file.

@@ -12,7 +12,6 @@
 //! the end of a buffer: [`open`], append the body, [`close`].
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use serde::Serialize;
 
@@ -29,20 +28,12 @@ const MARK: u32 = u32::MAX;
 const SECTOR_BYTES: usize = 512;
 
 /// A body is longer than a frame may be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[error("{len} bytes are more than a frame's {FRAME_BYTES_MAX}")]
 pub struct TooLong {
     /// The length of the body in bytes.
     pub len: usize,
 }
-
-impl fmt::Display for TooLong {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let len = self.len;
-        write!(f, "{len} bytes are more than a frame's {FRAME_BYTES_MAX}")
-    }
-}
-
-impl core::error::Error for TooLong {}
 
 /// A complete frame. Other modules get one only from [`Frame::read`], which verifies its checksum.
 pub(crate) struct Frame<'a> {

@@ -9,7 +9,6 @@
 //! Little-endian. Equal states have equal bytes, on every node.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use crate::control::{SnapshotItem, State};
 use crate::id::LogIndex;
@@ -18,40 +17,20 @@ use crate::wire::codec;
 const FORMAT: u32 = 1;
 
 /// Why bytes cannot be decoded as a state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum SnapshotError {
     /// A newer version of this library wrote them.
+    #[error("the snapshot has format {0}, this version reads {FORMAT}; a newer version wrote it")]
     Format(u32),
     /// The item at this byte is broken, or of a kind that this version does not know.
+    #[error(
+        "the snapshot's byte {0} begins what this version cannot read; a newer version wrote it"
+    )]
     Unreadable(usize),
     /// No log leads to such a state; noticed at this byte.
+    #[error("no log leads to the snapshot's state, as its byte {0} shows")]
     Impossible(usize),
 }
-
-impl fmt::Display for SnapshotError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SnapshotError::Format(format) => write!(
-                f,
-                "the snapshot has format {format}, this version reads {FORMAT}; a newer version \
-                 wrote it"
-            ),
-            SnapshotError::Unreadable(at) => write!(
-                f,
-                "the snapshot's byte {at} begins what this version cannot read; a newer version \
-                 wrote it"
-            ),
-            SnapshotError::Impossible(at) => {
-                write!(
-                    f,
-                    "no log leads to the snapshot's state, as its byte {at} shows"
-                )
-            }
-        }
-    }
-}
-
-impl core::error::Error for SnapshotError {}
 
 /// Encodes a state.
 #[must_use]

@@ -22,7 +22,6 @@
 //! Deliberately absent: repair. One damaged record may be a promise to others, so a person decides.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::Record;
 use super::frame::{self, Frame, TooLong};
@@ -42,7 +41,13 @@ pub struct Scan {
 }
 
 /// The log is damaged where a torn write cannot explain it: records after the damage are intact.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[error(
+    "write-ahead log damaged at byte {offset} of {} (record {expected}): no torn write explains \
+     it. As it is, the node might break promises it no longer knows: have it rebuilt from its \
+     peers (`Builder::rebuild`), or replace it by one with a new id",
+    Segment::name(*segment)
+)]
 pub struct Corrupt {
     /// The first record of the damaged segment.
     pub segment: Lsn,
@@ -51,22 +56,6 @@ pub struct Corrupt {
     /// The number it should have.
     pub expected: Lsn,
 }
-
-impl fmt::Display for Corrupt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "write-ahead log damaged at byte {} of {} (record {}): no torn write explains it. \
-             As it is, the node might break promises it no longer knows: have it rebuilt from its \
-             peers (`Builder::rebuild`), or replace it by one with a new id",
-            self.offset,
-            Segment::name(self.segment),
-            self.expected
-        )
-    }
-}
-
-impl core::error::Error for Corrupt {}
 
 /// Appends the bytes of one record.
 ///

@@ -16,7 +16,6 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -206,54 +205,33 @@ pub(super) fn check_owner(key: &str) -> Result<(), StateRefused> {
 }
 
 /// Why a write of the host is refused.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum StateRefused {
     /// A key has 1 to [`KEY_BYTES_MAX`] bytes, none of them a control character.
+    #[error("a key has 1 to {KEY_BYTES_MAX} bytes, none of them a control character")]
     Key,
     /// The key begins with [`RESERVED_PREFIX`].
+    #[error("keys that begin with {RESERVED_PREFIX} are reserved")]
     Reserved,
     /// The value is longer than [`VALUE_BYTES_MAX`].
+    #[error("the value has {len} bytes, at most {VALUE_BYTES_MAX} are allowed")]
     Value {
         /// Bytes given.
         len: usize,
     },
     /// This node has [`NODE_KEYS_MAX`] keys already.
+    #[error("this node has {NODE_KEYS_MAX} keys already; delete one first")]
     NodeKeys,
     /// The keys and values of this node would have more than [`NODE_BYTES_MAX`] bytes.
+    #[error(
+        "the keys and values of this node would have {len} bytes, at most {NODE_BYTES_MAX} are \
+         allowed"
+    )]
     NodeBytes {
         /// Bytes they would have.
         len: usize,
     },
 }
-
-impl fmt::Display for StateRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StateRefused::Key => write!(
-                f,
-                "a key has 1 to {KEY_BYTES_MAX} bytes, none of them a control character"
-            ),
-            StateRefused::Reserved => {
-                write!(f, "keys that begin with {RESERVED_PREFIX} are reserved")
-            }
-            StateRefused::Value { len } => write!(
-                f,
-                "the value has {len} bytes, at most {VALUE_BYTES_MAX} are allowed"
-            ),
-            StateRefused::NodeKeys => write!(
-                f,
-                "this node has {NODE_KEYS_MAX} keys already; delete one first"
-            ),
-            StateRefused::NodeBytes { len } => write!(
-                f,
-                "the keys and values of this node would have {len} bytes, at most \
-                 {NODE_BYTES_MAX} are allowed"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for StateRefused {}
 
 #[cfg(test)]
 mod tests {

@@ -271,38 +271,29 @@ pub struct SyncReply {
 }
 
 /// Why a member rejects a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Reason {
     /// Another live process uses the same node id, and was first.
+    #[error(
+        "a live process at {by} goes by the same node id; give this one a certificate of another \
+         id, or stop the other"
+    )]
     NameTaken {
         /// Where it listens.
         by: SocketAddr,
     },
     /// The node was removed by the control log.
+    #[error(
+        "the node was removed from the cluster (log entry {at}); add_node on a member lets it in \
+         again"
+    )]
     Removed {
         /// The entry that removed it.
         at: LogIndex,
     },
     /// The node's build does not know the feature level in force.
+    #[error("{0}")]
     Level(Incompatible),
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Reason::NameTaken { by } => write!(
-                f,
-                "a live process at {by} goes by the same node id; give this one a certificate of \
-                 another id, or stop the other"
-            ),
-            Reason::Removed { at } => write!(
-                f,
-                "the node was removed from the cluster (log entry {at}); add_node on a member lets \
-                 it in again"
-            ),
-            Reason::Level(incompatible) => incompatible.fmt(f),
-        }
-    }
 }
 
 /// The answer to a node that may not join.

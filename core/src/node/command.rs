@@ -240,26 +240,36 @@ impl Quorum {
 }
 
 /// Why a command was not done.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// No seed answered in time; the node goes on trying.
+    #[error("no seed answered yet (tried {seeds:?}); still trying in the background")]
     NobodyAnswered {
         /// The seeds.
         seeds: Vec<SocketAddr>,
     },
     /// No answer in time. The command may still take effect: ask again with the same client and
     /// request.
+    #[error(
+        "no answer in time: the command may still take effect. To repeat commands safely, give \
+         each a client and a request (`propose_as`)"
+    )]
     Unknown,
     /// Too many proposals wait here, or too much waits at the leader to be committed. This one has
     /// no effect.
+    #[error("too many proposals are waiting")]
     Busy,
     /// The command breaks a bound and was not proposed.
+    #[error("refused before it was proposed: {0}")]
     Invalid(control::Refused),
     /// Leadership is not handed over.
+    #[error("leadership was not handed over: {0}")]
     Transfer(TransferRefused),
     /// The state was not written.
+    #[error("the state was not written: {0}")]
     State(StateRefused),
     /// The read is not confirmed. It may be asked again, here or elsewhere.
+    #[error(fmt = fmt_not_confirmed)]
     NotConfirmed {
         /// Who leads, if known.
         leader: Option<NodeId>,
@@ -267,12 +277,16 @@ pub enum Refusal {
         why: Unconfirmed,
     },
     /// The node is leaving or stopped.
+    #[error("the node is leaving or stopped")]
     Stopping,
     /// A command of the same kind is still pending.
+    #[error("an earlier command of this kind is still pending")]
     Pending,
     /// A member rejects this node, which keeps trying.
+    #[error("not let into the cluster: {0}")]
     JoinRejected(Reason),
     /// The node to add is removed from the cluster.
+    #[error("{node} was removed from the cluster (log entry {at}): admit it first")]
     Removed {
         /// The node.
         node: NodeId,
@@ -280,6 +294,7 @@ pub enum Refusal {
         at: LogIndex,
     },
     /// The node stays a member: its vote was not handed over in time.
+    #[error(fmt = fmt_still_votes)]
     StillVotes {
         /// Who leads, if known.
         leader: Option<NodeId>,
@@ -289,6 +304,7 @@ pub enum Refusal {
         needed: usize,
     },
     /// Another node than the one to add answers at its address.
+    #[error("{found} answers at {address}, not {expected}")]
     OtherNode {
         /// The address.
         address: SocketAddr,
@@ -299,68 +315,39 @@ pub enum Refusal {
     },
 }
 
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Refusal::NobodyAnswered { seeds } => {
-                write!(
-                    f,
-                    "no seed answered yet (tried {seeds:?}); still trying in the background"
-                )
-            }
-            Refusal::Unknown => f.write_str(
-                "no answer in time: the command may still take effect. To repeat commands safely, \
-                 give each a client and a request (`propose_as`)",
-            ),
-            Refusal::Busy => f.write_str("too many proposals are waiting"),
-            Refusal::Invalid(why) => write!(f, "refused before it was proposed: {why}"),
-            Refusal::Transfer(why) => write!(f, "leadership was not handed over: {why}"),
-            Refusal::State(why) => write!(f, "the state was not written: {why}"),
-            Refusal::NotConfirmed {
-                leader: Some(leader),
-                why,
-            } => {
-                write!(
-                    f,
-                    "the read is not confirmed: {why}; ask again ({leader} leads)"
-                )
-            }
-            Refusal::NotConfirmed { leader: None, why } => {
-                write!(
-                    f,
-                    "the read is not confirmed: {why}; ask again when a leader is known"
-                )
-            }
-            Refusal::JoinRejected(reason) => write!(f, "not let into the cluster: {reason}"),
-            Refusal::Removed { node, at } => write!(
-                f,
-                "{node} was removed from the cluster (log entry {at}): admit it first"
-            ),
-            Refusal::OtherNode {
-                address,
-                expected,
-                found,
-            } => write!(f, "{found} answers at {address}, not {expected}"),
-            Refusal::StillVotes { live, needed, .. } if live < needed => write!(
-                f,
-                "this node stays a member: it votes, {live} of the other voters live, and without \
-                 it {needed} must; start more of them and leave again"
-            ),
-            Refusal::StillVotes { leader: None, .. } => f.write_str(
-                "this node stays a member: it votes, and no leader is known that could hand its \
-                 vote over; leave again when there is one",
-            ),
-            Refusal::StillVotes {
-                leader: Some(it), ..
-            } => write!(
-                f,
-                "this node stays a member: it votes, and {it}, which leads, has not handed its \
-                 vote over yet; make sure that another node can vote, and leave again"
-            ),
-            Refusal::Stopping => f.write_str("the node is leaving or stopped"),
-            Refusal::Pending => f.write_str("an earlier command of this kind is still pending"),
-        }
+fn fmt_not_confirmed(
+    leader: &Option<NodeId>,
+    why: &Unconfirmed,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    write!(f, "the read is not confirmed: {why}; ")?;
+    match leader {
+        Some(leader) => write!(f, "ask again ({leader} leads)"),
+        None => f.write_str("ask again when a leader is known"),
     }
 }
 
-impl core::error::Error for Refusal {}
+/// The derive passes the fields by position, in the order that the variant declares them.
+fn fmt_still_votes(
+    leader: &Option<NodeId>,
+    live: &usize,
+    needed: &usize,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    match leader {
+        _ if live < needed => write!(
+            f,
+            "this node stays a member: it votes, {live} of the other voters live, and without it \
+             {needed} must; start more of them and leave again"
+        ),
+        None => f.write_str(
+            "this node stays a member: it votes, and no leader is known that could hand its vote \
+             over; leave again when there is one",
+        ),
+        Some(it) => write!(
+            f,
+            "this node stays a member: it votes, and {it}, which leads, has not handed its vote \
+             over yet; make sure that another node can vote, and leave again"
+        ),
+    }
+}

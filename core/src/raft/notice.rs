@@ -4,6 +4,7 @@ use core::fmt;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 use super::{Role, Waiting};
 use crate::id::{LogIndex, NodeId, Term};
@@ -142,65 +143,53 @@ pub enum TransferCause {
 }
 
 /// Why leadership is not handed over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Error,
+)]
 pub enum TransferRefused {
     /// This node does not lead.
+    #[error(fmt = fmt_not_leader)]
     NotLeader {
         /// Who does, if known.
         leader: Option<NodeId>,
     },
     /// The node leads already.
+    #[error("that node leads already")]
     AlreadyLeads,
     /// The node replicates, but has no vote.
+    #[error("that node is a learner; make it a voter first")]
     Learner,
     /// No voter has this number: it was removed, or never was one.
+    #[error("no voter has that number")]
     Unknown,
     /// No other voter is reachable.
+    #[error("no other voter answers")]
     NoReachableVoter,
     /// An earlier transfer is under way.
+    #[error("leadership is on its way to {to} already")]
     Pending {
         /// To whom.
         to: NodeId,
     },
     /// The node did not take over in time; this one leads on.
+    #[error("that node did not take over in time; this one leads on")]
     TimedOut,
     /// Another node became leader meanwhile.
+    #[error("another node was elected meanwhile")]
     Deposed,
     /// The node is a witness or is to leave: it votes, and does not lead while another can.
+    #[error(
+        "that node votes and does not lead, since it is a witness or is to leave; name another"
+    )]
     Witness,
 }
 
-impl fmt::Display for TransferRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TransferRefused::NotLeader { leader: Some(it) } => {
-                write!(f, "this node does not lead; ask {it}")
-            }
-            TransferRefused::NotLeader { leader: None } => {
-                f.write_str("this node does not lead, and knows no leader")
-            }
-            TransferRefused::AlreadyLeads => f.write_str("that node leads already"),
-            TransferRefused::Learner => {
-                f.write_str("that node is a learner; make it a voter first")
-            }
-            TransferRefused::Unknown => f.write_str("no voter has that number"),
-            TransferRefused::NoReachableVoter => f.write_str("no other voter answers"),
-            TransferRefused::Pending { to } => {
-                write!(f, "leadership is on its way to {to} already")
-            }
-            TransferRefused::TimedOut => {
-                f.write_str("that node did not take over in time; this one leads on")
-            }
-            TransferRefused::Deposed => f.write_str("another node was elected meanwhile"),
-            TransferRefused::Witness => f.write_str(
-                "that node votes and does not lead, since it is a witness or is to leave; name \
-                     another",
-            ),
-        }
+fn fmt_not_leader(leader: &Option<NodeId>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match leader {
+        Some(it) => write!(f, "this node does not lead; ask {it}"),
+        None => f.write_str("this node does not lead, and knows no leader"),
     }
 }
-
-impl core::error::Error for TransferRefused {}
 
 /// What a peer did wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

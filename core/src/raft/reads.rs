@@ -17,7 +17,6 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::fmt;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -276,38 +275,31 @@ impl Raft {
 // Deliberately absent: a second question for the same read. The host repeats a refused read.
 
 /// Why a read is not confirmed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Unconfirmed {
     /// Nobody is known to lead.
+    #[error("no leader is known")]
     NoLeader,
     /// The leader changed or stepped down.
+    #[error("the leader changed")]
     LeaderChanged,
     /// The connection to the leader broke.
+    #[error("the connection to the leader broke")]
     ConnectionLost,
     /// The leader that was asked leads no more, or too many reads wait there, or it could not
     /// confirm this one in time.
+    #[error("the leader could not confirm it")]
     ByLeader,
     /// It was not confirmed in time, or what it must see was not applied here in time.
+    #[error("it took too long")]
     Late,
     /// Too many reads wait here.
+    #[error("too many reads are waiting")]
     TooManyReads,
     /// Another node leads, and may be asked only once the feature level that brings this is in
     /// force.
+    #[error("the feature level in force lets only the leader answer")]
     Level,
-}
-
-impl fmt::Display for Unconfirmed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Unconfirmed::NoLeader => "no leader is known",
-            Unconfirmed::LeaderChanged => "the leader changed",
-            Unconfirmed::ConnectionLost => "the connection to the leader broke",
-            Unconfirmed::ByLeader => "the leader could not confirm it",
-            Unconfirmed::Late => "it took too long",
-            Unconfirmed::TooManyReads => "too many reads are waiting",
-            Unconfirmed::Level => "the feature level in force lets only the leader answer",
-        })
-    }
 }
 
 /// A read of this node that the leader was asked about.

@@ -2,7 +2,6 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use serde::de::DeserializeOwned;
 
@@ -74,21 +73,31 @@ pub struct Replayed {
 }
 
 /// Why a recording is not replayed, or not further.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// The bytes do not begin like a recording.
+    #[error("not a recording")]
     NotARecording,
     /// It has a format of another version.
+    #[error("a recording of format {format}; this version reads {FORMAT}")]
     OtherFormat {
         /// The format of the recording.
         format: u32,
     },
     /// It is cut or damaged in its start, without which nothing can be replayed.
+    #[error(
+        "cut or damaged at byte {offset}, within the start of the boot: nothing of it can be \
+         replayed"
+    )]
     NoStart {
         /// The position in the recording, in bytes.
         offset: usize,
     },
     /// Its start is intact and not understood.
+    #[error(
+        "the start at byte {offset} was written by version {made_by} and is not understood by \
+         {VERSION}"
+    )]
     UnknownStart {
         /// The position in the recording, in bytes.
         offset: usize,
@@ -96,6 +105,7 @@ pub enum ReplayError {
         made_by: String,
     },
     /// The configuration in it is refused.
+    #[error("version {VERSION} refuses the configuration written by {made_by}: {error}")]
     Config {
         /// What is wrong with it.
         error: ConfigError,
@@ -103,6 +113,7 @@ pub enum ReplayError {
         made_by: String,
     },
     /// It is damaged where a torn write cannot explain it: steps after the damage are intact.
+    #[error("damaged at byte {offset} (step {expected}): no torn write explains it")]
     Damaged {
         /// The position in the recording, in bytes.
         offset: usize,
@@ -110,6 +121,10 @@ pub enum ReplayError {
         expected: u64,
     },
     /// A step is intact and not understood.
+    #[error(
+        "step {number} at byte {offset} was written by version {made_by} and is not understood by \
+         {VERSION}"
+    )]
     UnknownStep {
         /// The position in the recording, in bytes.
         offset: usize,
@@ -119,6 +134,10 @@ pub enum ReplayError {
         made_by: String,
     },
     /// The node did not do what it did when it was recorded.
+    #[error(
+        "diverged at step {at} ({now}, byte {offset}): the node did something else when it was \
+         recorded, by version {made_by}; this is {VERSION}"
+    )]
     Diverged {
         /// The step.
         at: u64,
@@ -130,59 +149,6 @@ pub enum ReplayError {
         made_by: String,
     },
 }
-
-impl fmt::Display for ReplayError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReplayError::NotARecording => f.write_str("not a recording"),
-            ReplayError::OtherFormat { format } => {
-                write!(
-                    f,
-                    "a recording of format {format}; this version reads {FORMAT}"
-                )
-            }
-            ReplayError::NoStart { offset } => write!(
-                f,
-                "cut or damaged at byte {offset}, within the start of the boot: nothing of it can \
-                 be replayed"
-            ),
-            ReplayError::UnknownStart { offset, made_by } => write!(
-                f,
-                "the start at byte {offset} was written by version {made_by} and is not \
-                 understood by {VERSION}"
-            ),
-            ReplayError::Config { error, made_by } => write!(
-                f,
-                "version {VERSION} refuses the configuration written by {made_by}: {error}"
-            ),
-            ReplayError::Damaged { offset, expected } => write!(
-                f,
-                "damaged at byte {offset} (step {expected}): no torn write explains it"
-            ),
-            ReplayError::UnknownStep {
-                offset,
-                number,
-                made_by,
-            } => write!(
-                f,
-                "step {number} at byte {offset} was written by version {made_by} and is not \
-                 understood by {VERSION}"
-            ),
-            ReplayError::Diverged {
-                at,
-                now,
-                offset,
-                made_by,
-            } => write!(
-                f,
-                "diverged at step {at} ({now}, byte {offset}): the node did something else when \
-                 it was recorded, by version {made_by}; this is {VERSION}"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for ReplayError {}
 
 /// Replays a recording to its end; `each` sees every step that agrees with the recording, with the
 /// node after it.

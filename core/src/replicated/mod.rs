@@ -15,7 +15,6 @@ mod replies;
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -101,54 +100,42 @@ pub fn are_commands<C: DeserializeOwned>(mut all: &[u8]) -> bool {
 pub const PART_HEAD: usize = 4;
 
 /// Why a replica cannot go on.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicaError {
     /// It cannot read a command, which another version of the host wrote.
+    #[error(
+        "the command of entry {index} cannot be read: another version of this program wrote it; \
+         start that version"
+    )]
     Command {
         /// The entry that holds the command.
         index: LogIndex,
     },
     /// It cannot read a saved state, which another version of the host wrote.
+    #[error(
+        "the state saved at entry {index} cannot be read: another version of this program wrote \
+         it; start that version"
+    )]
     State {
         /// The last entry that the state holds.
         index: LogIndex,
     },
     /// The type of the state or of a reply has no encoding.
+    #[error("it cannot be encoded: {0}")]
     Encoding(String),
     /// The host could not keep its state on disk, or read it there.
+    #[error("its storage failed: {0}")]
     Storage(String),
     /// Another node came to other replies from the same entries.
+    #[error(
+        "up to entry {index} this node gave other replies than the leader: `apply` must depend on \
+         nothing but the state and the entry"
+    )]
     Diverged {
         /// The last of them.
         index: LogIndex,
     },
 }
-
-impl fmt::Display for ReplicaError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReplicaError::Command { index } => write!(
-                f,
-                "the command of entry {index} cannot be read: another version of this program \
-                 wrote it; start that version"
-            ),
-            ReplicaError::State { index } => write!(
-                f,
-                "the state saved at entry {index} cannot be read: another version of this program \
-                 wrote it; start that version"
-            ),
-            ReplicaError::Encoding(why) => write!(f, "it cannot be encoded: {why}"),
-            ReplicaError::Storage(why) => write!(f, "its storage failed: {why}"),
-            ReplicaError::Diverged { index } => write!(
-                f,
-                "up to entry {index} this node gave other replies than the leader: `apply` must \
-                 depend on nothing but the state and the entry"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for ReplicaError {}
 
 /// Entries of the log whose replies have one checksum.
 const INTERVAL: u64 = 4096;

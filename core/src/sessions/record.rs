@@ -47,16 +47,9 @@ impl fmt::Display for SessionId {
 }
 
 /// A text that names no session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a session is named by 32 hexadecimal digits")]
 pub struct NoSessionId;
-
-impl fmt::Display for NoSessionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a session is named by 32 hexadecimal digits")
-    }
-}
-
-impl core::error::Error for NoSessionId {}
 
 impl FromStr for SessionId {
     type Err = NoSessionId;

@@ -36,7 +36,6 @@ mod tests;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -87,9 +86,10 @@ pub enum Outcome {
 }
 
 /// Why a transaction was aborted.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Abort {
     /// A participant voted no.
+    #[error("{by} refused: {why}")]
     Refused {
         /// The participant.
         by: NodeId,
@@ -97,32 +97,24 @@ pub enum Abort {
         why: String,
     },
     /// A participant is gone.
+    #[error("{node} is no live member")]
     Gone {
         /// The participant.
         node: NodeId,
     },
     /// A participant has not voted in time.
+    #[error("{node} has not voted in time")]
     Late {
         /// The participant.
         node: NodeId,
     },
     /// Participants have lost contact with this node and had it resolved, or this node was taken
     /// for dead.
+    #[error(
+        "its participants had lost contact with the node that coordinated it, or that one was \
+         taken for dead"
+    )]
     Resolved,
-}
-
-impl fmt::Display for Abort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Abort::Refused { by, why } => write!(f, "{by} refused: {why}"),
-            Abort::Gone { node } => write!(f, "{node} is no live member"),
-            Abort::Late { node } => write!(f, "{node} has not voted in time"),
-            Abort::Resolved => f.write_str(
-                "its participants had lost contact with the node that coordinated it, or that one \
-                 was taken for dead",
-            ),
-        }
-    }
 }
 
 /// What coordinators and participants tell each other.

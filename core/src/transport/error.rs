@@ -32,15 +32,19 @@ pub enum SubmitError {
 }
 
 /// Why a connection ended.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum CloseReason {
     /// The peer closed it.
+    #[error("closed by the peer")]
     Goodbye,
     /// The peer sent no hello within the hello timeout.
+    #[error("no hello within the hello timeout")]
     HelloTimeout,
     /// The peer sent nothing within the idle timeout.
+    #[error("nothing received within the idle timeout")]
     Idle,
     /// The peer belongs to another cluster.
+    #[error("cluster id mismatch (ours \"{ours}\", theirs \"{theirs}\"). Reused address?")]
     WrongCluster {
         /// Our cluster.
         ours: ClusterId,
@@ -49,6 +53,7 @@ pub enum CloseReason {
     },
     /// The peer is not the node that was dialled, or not the one in its certificate. Equal ids mean
     /// that it has our own.
+    #[error(fmt = fmt_wrong_node)]
     WrongNode {
         /// The node we expected.
         expected: NodeId,
@@ -56,6 +61,7 @@ pub enum CloseReason {
         found: NodeId,
     },
     /// The two have no protocol version in common.
+    #[error("no common protocol version (ours {ours}, theirs {theirs})")]
     WrongVersion {
         /// Our versions.
         ours: VersionRange,
@@ -63,6 +69,11 @@ pub enum CloseReason {
         theirs: VersionRange,
     },
     /// The cluster was recovered, and one of the two still has a log from before.
+    #[error(
+        "the cluster was recovered, and {} has a log from before that: move the data directory of \
+         that node away and start it, to have it rebuilt",
+        if ours < theirs { "this node" } else { "the peer" }
+    )]
     WrongGeneration {
         /// Ours.
         ours: Generation,
@@ -70,6 +81,7 @@ pub enum CloseReason {
         theirs: Generation,
     },
     /// The peer violated the protocol.
+    #[error("protocol violation: {0:?}")]
     Fault(LinkFault),
 }
 
@@ -100,42 +112,16 @@ pub enum LinkFault {
     UnexpectedReply,
 }
 
-impl fmt::Display for CloseReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CloseReason::Goodbye => f.write_str("closed by the peer"),
-            CloseReason::HelloTimeout => f.write_str("no hello within the hello timeout"),
-            CloseReason::Idle => f.write_str("nothing received within the idle timeout"),
-            CloseReason::WrongCluster { ours, theirs } => write!(
-                f,
-                "cluster id mismatch (ours \"{ours}\", theirs \"{theirs}\"). Reused address?"
-            ),
-            CloseReason::WrongNode { expected, found } if expected == found => write!(
-                f,
-                "the peer has our own id {found}. \
-                 Own address dialled, or one id given to two nodes?"
-            ),
-            CloseReason::WrongNode { expected, found } => write!(
-                f,
-                "expected {expected}, found {found}. Reissue the certificate or fix the id"
-            ),
-            CloseReason::WrongVersion { ours, theirs } => write!(
-                f,
-                "no common protocol version (ours {ours}, theirs {theirs})"
-            ),
-            CloseReason::WrongGeneration { ours, theirs } => write!(
-                f,
-                "the cluster was recovered, and {} has a log from before that: move the data \
-                 directory of that node away and start it, to have it rebuilt",
-                if ours < theirs {
-                    "this node"
-                } else {
-                    "the peer"
-                }
-            ),
-            CloseReason::Fault(fault) => write!(f, "protocol violation: {fault:?}"),
-        }
+/// The derive passes the fields by position, in the order that the variant declares them.
+fn fmt_wrong_node(expected: &NodeId, found: &NodeId, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match expected == found {
+        true => write!(
+            f,
+            "the peer has our own id {found}. Own address dialled, or one id given to two nodes?"
+        ),
+        false => write!(
+            f,
+            "expected {expected}, found {found}. Reissue the certificate or fix the id"
+        ),
     }
 }
-
-impl core::error::Error for CloseReason {}

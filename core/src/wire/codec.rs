@@ -14,7 +14,6 @@
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::fmt;
 
 use bincode::config::{self, Configuration, Fixint, LittleEndian};
 use bincode::enc::write::Writer;
@@ -25,41 +24,30 @@ use serde::{Deserialize, Serialize};
 use crate::sum::Digest;
 
 /// Why bytes are not a value.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum DecodeError {
     /// A type this version does not know.
+    #[error("unknown message type {code}")]
     UnknownType {
         /// The type.
         code: u8,
     },
     /// More bytes than any such value has.
+    #[error("{len} bytes are more than any such value has")]
     TooLong {
         /// Bytes given.
         len: usize,
     },
     /// Bytes were left over.
+    #[error("{len} bytes too many")]
     Trailing {
         /// How many.
         len: usize,
     },
     /// The bytes are not a value of the type.
+    #[error("not a value of its type")]
     Malformed,
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DecodeError::UnknownType { code } => write!(f, "unknown message type {code}"),
-            DecodeError::TooLong { len } => {
-                write!(f, "{len} bytes are more than any such value has")
-            }
-            DecodeError::Trailing { len } => write!(f, "{len} bytes too many"),
-            DecodeError::Malformed => f.write_str("not a value of its type"),
-        }
-    }
-}
-
-impl core::error::Error for DecodeError {}
 
 /// Appends the bytes of `value`. Total: the types of this project encode without fail; if one ever
 /// did not, `bytes` would be left as it was.
