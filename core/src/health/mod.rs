@@ -85,8 +85,8 @@ settings! {
         settle: Duration = secs(2), wan secs(5); ms(10) => secs(600);
         /// How often links are judged, and peers probed that nothing was heard of since.
         latency_interval: Duration = secs(5); ms(100) => secs(600);
-        /// How often the ways for the hosts' messages are compared. They go through another member
-        /// once that was faster by a fifth and 1 ms three times in a row.
+        /// How often the routes for the hosts' messages are compared. They go through another
+        /// member once that was faster by a fifth and 1 ms three times in a row.
         route_interval: Duration = secs(60); ms(100) => secs(3600);
     }
 }

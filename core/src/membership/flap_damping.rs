@@ -103,7 +103,7 @@ impl FlapDamping {
         self.until.stop();
     }
 
-    /// When it may come back.
+    /// When this node may refute its death.
     pub(super) fn deadline(&self) -> Option<Deadline> {
         self.until.deadline(Wake::Membership)
     }

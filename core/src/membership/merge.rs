@@ -182,9 +182,9 @@ impl Membership {
         }
     }
 
-    /// Whether a node can have come to an incarnation since it was last heard of. Otherwise one lie
-    /// would take it to the last incarnation, which nobody can refute. Of itself a node may say
-    /// anything else: it may have had to rise above lies.
+    /// Whether the incarnation of an update is plausible, given the last known one. Without this
+    /// bound one lie could set the highest incarnation, which the victim cannot refute. A node may
+    /// report any incarnation of itself below `BOOT_MAX`, since it may have refuted lies.
     fn is_reachable(
         &mut self,
         now: Time,
@@ -223,7 +223,7 @@ impl Membership {
         answers && (self.links.is_up(known.peer()) || self.lost_links.moment(&known.node).is_some())
     }
 
-    /// Connections have been gone for long enough: the word of others counts again.
+    /// Applies the postponed reports about members whose connection has not come back.
     pub(super) fn on_lost_link_timer(&mut self, now: Time) {
         while let Some(node) = self.lost_links.fire(now) {
             if !self.is_connected(node) {
@@ -298,8 +298,9 @@ impl Membership {
     /// Stores `update`, which supersedes `known`, and reports what it changed.
     fn adopt(&mut self, now: Time, from: NodeId, known: Option<Known>, update: Update) {
         let (node, state, me) = (update.node, update.state, self.me.node);
-        // A node never suspects itself. If another member names this node as the only accuser, that
-        // member answers for it, so that it is not taken back (`is_unconfirmed`).
+        // A node is never its own accuser. If another member names this node as the only accuser,
+        // that member becomes the accuser, so that `is_unconfirmed` does not withdraw the
+        // suspicion.
         let evidence = update.evidence.filter(|it| {
             let is_echo = from != me && it.names().eq([me]);
             it.accuser != node && !is_echo

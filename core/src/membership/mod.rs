@@ -9,9 +9,8 @@
 //! for a full exchange. I4 every collection a peer can grow is bounded. I5 any partition re-merges,
 //! however long it lasted. Each file states its own share of these.
 //!
-//! Deliberately absent: user broadcasts and metadata (they are the business of a gossip plane of
-//! its own), and signed updates (connections are authenticated; one member alone cannot declare
-//! another dead).
+//! Deliberately absent: user broadcasts and metadata, which `gossip` carries, and signed updates
+//! (connections are authenticated; one member alone cannot declare another dead).
 
 mod admission;
 mod broadcast;

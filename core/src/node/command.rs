@@ -191,7 +191,7 @@ pub struct Status {
     pub me: Peer,
     /// The Raft term.
     pub term: Term,
-    /// Its part in it.
+    /// Its Raft role in that term.
     pub role: Role,
     /// The leader, if known.
     pub leader: Option<NodeId>,

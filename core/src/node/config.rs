@@ -19,8 +19,7 @@ use crate::{control, gossip, health, membership, raft, transport};
 
 pub use crate::voters::VOTERS_MAX;
 const ROLES_MAX: usize = 256;
-/// What an append needs in a frame beside its entries' payloads, and an entry may exceed its bound
-/// by.
+/// The room that a frame needs beyond the payloads of an append's entries.
 pub(super) const FRAME_MARGIN: usize = 8 * 1024;
 
 /// The configuration of a node. Start from a preset.
@@ -37,9 +36,9 @@ pub struct Config {
     pub zone: Option<Zone>,
     /// Its data centre, then those that its requests may spill to, in this order. Others come last.
     pub datacenters: Vec<Zone>,
-    /// It keeps the control log and votes, and holds no data of the application: no role and no
-    /// request goes there, and it leads only where nobody else could, until somebody can. For a
-    /// third vote in a third zone; fewer copies of the data stand behind a majority then.
+    /// Whether this node is a witness: it keeps the control log and votes, but holds no data of the
+    /// application. It gets no role and no request, and leads only while no other voter can. Use it
+    /// for a third vote in a third zone; a majority then holds fewer copies of the data.
     pub witness: bool,
     /// The feature levels this node works with: those its build knows. Fewer make it act as an
     /// older build would, in tests and simulations.

@@ -444,8 +444,8 @@ impl Node {
             }
             raft::Output::Send { to, message } => next.push(send(to, Message::Raft(message))),
             raft::Output::Promise { to, message } => {
-                // A peer repeats what it is not answered, so its answer may be lost; a node's
-                // promises to itself may not, and are bounded by what it may have uncommitted.
+                // A peer repeats an unanswered request, so a full gate may drop the reply. It never
+                // drops a promise to this node; the limit on uncommitted entries bounds those.
                 if to == self.me.node || self.gate.len() < HELD_MAX {
                     self.gate.hold(Held::Promise { to, message });
                     next.push(Work::Release);

@@ -98,7 +98,8 @@ impl Node {
         }
     }
 
-    /// Where a live member may be that is not this process.
+    /// The address of the live member with this id, if the connection may come from another
+    /// process. The node dials that address to find out.
     fn contested(&self, arrival: Arrival) -> Option<SocketAddr> {
         let Arrival { peer, dialed, .. } = arrival;
         let member = self.membership.member(peer.node)?;

@@ -34,7 +34,9 @@ impl Faults {
         self.count
     }
 
-    /// Whether to report it now: a fault that must last for a while is no fault before.
+    /// Counts a fault, and returns whether to report it now. A fault is reported once in
+    /// `INTERVAL`, and only if it occurs again at least `lasts` after it began, unless that is
+    /// zero.
     fn is_due(&mut self, now: Time, notice: &Notice, lasts: Duration) -> bool {
         self.count += 1;
         let is_over = |report: &Report| now.since(report.since) >= INTERVAL;

@@ -14,8 +14,8 @@ use crate::payload::Payload;
 use crate::raft::Unconfirmed;
 use crate::wire::codec;
 
-/// What the first leader of a new cluster writes into its first entry, which is empty otherwise:
-/// the cluster begins at the newest level of its founder.
+/// The command in the first entry of a new cluster: it sets the newest feature level that the first
+/// leader knows. Empty if that is the first level.
 pub(super) fn bootstrap_entry(levels: LevelRange) -> Payload {
     if levels.max == Level::FIRST {
         return Payload::default();

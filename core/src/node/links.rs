@@ -423,7 +423,7 @@ impl Links {
         if detour.is_some() || next.map(|spare| spare.peer) != Some(active.peer) {
             out.push(Output::Down { peer: active.peer });
         }
-        // The nodes take the way of the hosts' messages, too.
+        // The direct connection is gone, so the node's own messages use the detour too.
         if let (Some(detour), Some(address)) = (detour, address) {
             self.detours.remove(&detour.link);
             out.push(Output::Up {

@@ -113,7 +113,8 @@ impl Node {
         if let Some(incompatible) = self.config.levels.incompatibility_with(state.level()) {
             return self.halt(incompatible, actions);
         }
-        // Proposals that the state answers find their replies in the machines (I2 there).
+        // Restore the machines first: control then answers pending proposals from the snapshot, and
+        // their replies are in the machines (`machines`, I2).
         Node::restore_machines(index, machines, actions);
         next.push(control::Input::Restored(state.into()).into());
         next.push(Work::Raft(raft::Input::Install {
@@ -317,8 +318,8 @@ impl Node {
         }
     }
 
-    /// Passes a proposal to consensus: writes of the host wait for others of the same moment, the
-    /// rest goes by itself.
+    /// Passes a proposal to Raft. Writes and other data commands join the batch. Any other command
+    /// flushes the batch and is proposed alone.
     fn on_append(&mut self, envelope: Arc<Envelope>, proposer: NodeId, next: &mut Vec<Work>) {
         self.buffers.bytes.clear();
         codec::encode(&*envelope, &mut self.buffers.bytes);

@@ -7,10 +7,9 @@
 //! all three become the snapshot of entry 900. A node whose host does not run one of the machines
 //! keeps its log.
 //!
-//! * I1. A machine gets each command once, in the order of the log, behind the state it begins
-//!   with.
-//! * I2. Work for the machines stands among the actions where it belongs: what is answered behind
-//!   it has seen it.
+//! * I1. A machine gets each command after its restored state exactly once, in log order.
+//! * I2. The actions hold the work for the machines in order: a reply comes after the work that it
+//!   depends on.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

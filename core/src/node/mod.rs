@@ -220,14 +220,14 @@ pub struct Node {
     transferring: Option<Ticket>,
     /// Reads that wait to be confirmed, and what they read.
     reading: BTreeMap<Ticket, Option<String>>,
-    /// Those that are confirmed while what they must see is still being applied.
+    /// Confirmed reads that wait until their read index is applied.
     early_reads: Vec<(Ticket, LogIndex)>,
     /// A snapshot that waits for the state machines of the host.
     saving: Option<Saving>,
     /// Backups that wait for a snapshot with this entry.
     backups: Vec<(Ticket, LogIndex)>,
-    /// The generation of the cluster that the log told at the start. The control state tells it
-    /// only when it has applied as much.
+    /// The cluster's generation according to the log at the start. The control state has it only
+    /// after the entry that began the generation is applied.
     started_in: Generation,
     /// While this node is rebuilding: when it requests its demotion next; `None` while an answer is
     /// pending.
@@ -243,7 +243,8 @@ impl Node {
     /// Total: never fails, never panics on a peer's input. Appends to `actions`.
     pub fn step(&mut self, now: Time, event: Event, actions: &mut Vec<Action>) {
         if let Some(incompatible) = self.halted {
-            // A state that it cannot work with was there at the start.
+            // The node started from a feature level that this build does not know. Report that
+            // once.
             if !core::mem::replace(&mut self.recorded, true) {
                 actions.push(Action::Halt(incompatible));
             }
@@ -387,8 +388,8 @@ impl Node {
         View::new(self)
     }
 
-    /// Tells health how late the first timer is that is due. Writes and reads are due at once: they
-    /// say nothing.
+    /// Reports to health how late the earliest due timer is. Batched writes and reads are due at
+    /// once, so their deadlines do not measure lateness.
     pub(super) fn note_lateness(&mut self) {
         let due = self.deadline().filter(|due| due.at <= self.now);
         let due = due.filter(|due| due.why != Wake::Read && self.batch.deadline().is_none());
@@ -449,7 +450,7 @@ impl Node {
             self.dispatch(now, Work::Links(down), actions);
         }
         if !matches!(message, Message::Membership(_)) && !self.is_admitted(from) {
-            // That it joins may be on its way.
+            // The sender's join may still be in flight, so report this only if it lasts.
             let lasts = self.config.membership.probe_interval;
             return self.report(Notice::NotAdmitted { node: from }, lasts, actions);
         }

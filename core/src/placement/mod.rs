@@ -65,7 +65,7 @@ pub struct Cluster<'a> {
     pub leader: Option<NodeId>,
     /// When this node last heard from the leader that it follows or followed.
     pub last_contact: Option<Time>,
-    /// It also has applied an entry of its own term.
+    /// This node leads, and has applied an entry of its own term.
     pub is_leading: bool,
     /// This node, or the leader that it follows, has a majority behind it.
     pub has_quorum: bool,

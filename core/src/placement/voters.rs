@@ -254,7 +254,7 @@ fn is_well_composed(change: &VoterChange, cluster: &Cluster<'_>) -> bool {
     witnesses.is_empty() || 2 * holders.len() > after.len()
 }
 
-/// This many live learners in the place of as many of the dead, or beside the voters.
+/// A change that promotes up to `count` live learners, and removes up to as many dead voters.
 fn swap(
     spares: &[Member],
     dead: &BTreeSet<NodeId>,

@@ -138,8 +138,9 @@ impl Raft {
         self.had_vote() && !self.rebuilds_itself
     }
 
-    /// Whether this node knows that a cluster does without the log it has, and may ask for its old
-    /// vote to be taken. A host that had it rebuilt has decided that already.
+    /// Whether this node may request its demotion: a cluster runs that does not know its new log,
+    /// or an initial voter stays silent although a leader exists. True also when the host has
+    /// requested the rebuild.
     fn must_be_rebuilt(&self) -> bool {
         self.bootstrap.as_ref().is_none_or(|it| {
             let is_late = it.asked_with_leader >= ASKED_WITH_LEADER;

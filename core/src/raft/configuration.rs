@@ -41,7 +41,8 @@ impl Raft {
         is_forced: bool,
     ) {
         if !self.is_leader() || !self.has_committed_in_term() {
-            // Not yet: what came before this term may hold a change this leader cannot know of.
+            // A new leader first commits an entry of its own term. Until then it cannot know
+            // whether an earlier change is committed.
             let why = Rejection::NotLeading;
             return self.out.push(Output::Rejected { data, why });
         }
@@ -141,9 +142,8 @@ impl Raft {
         self.update_role(now);
     }
 
-    /// Whether this node may campaign. Voters that are not known to be committed may be gone again;
-    /// a node that only they leave out may hold what nobody else holds, and then nobody else can be
-    /// elected (thesis §4.2.2).
+    /// Whether this node may campaign. It may as long as its removal is not known to be committed:
+    /// it may hold entries that no other node has, and then only it can win (thesis §4.2.2).
     pub(super) fn may_campaign(&self) -> bool {
         self.rebuild.is_none() && self.log.may_vote(self.me, self.commit)
     }

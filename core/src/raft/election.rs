@@ -93,8 +93,8 @@ impl Raft {
                 self.expedited_by.unwrap_or(silence)
             }
             RaftState::Candidate(votes) if !votes.is_granted_by(self.me) => {
-                // The disk has not even taken its own vote: a further term would only wait behind
-                // it.
+                // The candidate's own vote is not durable yet. The vote of a new term would only
+                // queue after it.
                 let again = self.stretched(now, self.config.election_timeout_max);
                 return self.election.set(now + again);
             }
@@ -126,9 +126,8 @@ impl Raft {
         self.send(from, Message::PreVoteReply(PreVoteReply { term, granted }));
     }
 
-    /// The vote is split between this candidate and another one. The next attempt comes before
-    /// another election timeout is over, but not before either could have won: that takes the time
-    /// in which a voter's disk takes its vote.
+    /// Campaigns again after a split vote, sooner than a full election timeout. The pause is long
+    /// enough for the voters to make their votes durable, so that the rival can still win.
     fn campaign_again_soon(&mut self, now: Time) {
         let pause = self.config.election_timeout_min / 6;
         let syncs = self.jitter.longest(now).max(now.since(self.quiet_since)) * 2;

@@ -211,7 +211,8 @@ impl Raft {
         self.eligibility.reelected_at = Some(now);
         self.adopt_term(now, term);
         if matches!(self.state, RaftState::Follower) {
-            // The others need not lose their leader first: it is the one that asks.
+            // Campaign as in a transfer: the voters are in contact with this node as their leader,
+            // and would refuse an ordinary request.
             self.become_candidate(now, Cause::HigherTerm(term), true);
         }
     }

@@ -8,7 +8,7 @@ use super::{Entry, SnapshotMeta};
 use crate::id::{LogIndex, NodeId, Term};
 use crate::voters::Voters;
 
-/// The entries behind a base, and the voters they establish.
+/// The entries after the compacted prefix (`base`), and the voter configurations in them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Log {
     /// The last entry that is not kept; 0 if all are.
@@ -20,7 +20,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// The log behind the entry `base`, as of which `voters` vote.
+    /// A log whose entries follow the index `base`. `voters` is the configuration at `base`.
     pub(super) fn new(
         base: LogIndex,
         term: Term,
@@ -72,8 +72,9 @@ impl Log {
         first.map_or(LogIndex(0), |(index, _)| *index)
     }
 
-    /// The last voters that are surely committed, and all since. A change begins only when the one
-    /// before it is committed: this tells more than `commit` after a restart.
+    /// The last configuration that is known to be committed, and all later ones. A change begins
+    /// only after the previous one is committed, so a joint entry proves that even when a restart
+    /// has reset `commit`.
     fn open_voters(&self, commit: LogIndex) -> &[(LogIndex, Voters)] {
         if self.voters.len() == 1 {
             return &self.voters;
@@ -111,7 +112,8 @@ impl Log {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Whether a log that ends so holds at least what this one does (§3.6.1).
+    /// Whether a log with this last term and index is at least as up-to-date as this one: the
+    /// election restriction (§3.6.1).
     pub(super) fn is_covered_by(&self, last_term: Term, last_index: LogIndex) -> bool {
         (last_term, last_index) >= (self.last_term(), self.last_index())
     }

@@ -46,17 +46,18 @@ pub enum Message {
     InstallSnapshot(Box<InstallSnapshot>),
     /// How much of it has arrived; once it is durable, `AppendReply` says so.
     SnapshotReply(SnapshotReply),
-    /// "What must a read of mine see?" Of a node that does not lead, to the leader (thesis §6.4).
+    /// A follower or learner asks the leader for a read index (thesis §6.4).
     ReadIndex(ReadIndex),
     /// The answer.
     ReadIndexReply(ReadIndexReply),
     /// "I have stepped down": a hint to the other voters.
     LeaderStepDown(LeaderStepDown),
-    /// "My log is new. Do you know it?" Of a node that takes no part yet, to everyone it meets.
+    /// A node with a new log asks its peers whether they know the id of that log.
     NewLog(NewLog),
     /// The answer.
     NewLogReply(NewLogReply),
-    /// "Does this node vote?" Of a node whose log does not name one that acts as a voter.
+    /// The sender asks whether a node votes. That node leads or campaigns, but the sender's log
+    /// does not name it as a voter.
     VoterQuery(VoterQuery),
     /// The answer.
     VoterInfo(VoterInfo),
@@ -199,7 +200,7 @@ pub struct InstallSnapshot {
     pub term: Term,
     /// Numbered together with its appends.
     pub round: u64,
-    /// The leader's commit index, which may be far behind the snapshot's.
+    /// The leader's commit index, which may be far ahead of the snapshot's index.
     pub commit: LogIndex,
     /// The part; without bytes it is a heartbeat, and asks how much has arrived.
     pub part: SnapshotPart,
@@ -234,8 +235,8 @@ pub struct ReadIndexReply {
     pub boot: u64,
     /// The read.
     pub number: u64,
-    /// The commit index of a leader that led after the question came; `None` if it did not, or
-    /// could not find out.
+    /// The read index: the commit index of a node that still led after the request arrived. `None`
+    /// if the node does not lead, or could not confirm that it does.
     pub index: Option<LogIndex>,
 }
 

@@ -19,8 +19,8 @@
 //!   never decreases, and each entry is handed out once, in order.
 //! * I6. A voter in contact with a leader refuses to elect another one and keeps its term (§6.2,
 //!   §9.6); a leader that no majority answers steps down (check-quorum).
-//! * I7. A snapshot holds the effect of committed entries only. The log in front of it goes, and
-//!   the records before its own may go, once it is durable.
+//! * I7. A snapshot covers committed entries only. Once it is durable, the node may drop the
+//!   entries up to its index and the records before it (log compaction, §5).
 //!
 //! Layout: `election` (roles, votes, timeouts), `eligibility` (of leaders and candidates),
 //! `replication` (the leader and its followers) over `progress` (what the leader knows of one
@@ -186,7 +186,8 @@ pub enum Input {
         /// The transfer target.
         to: Option<NodeId>,
     },
-    /// Take a snapshot of what is committed, if there is none and nothing speaks against it now.
+    /// Take a snapshot now. Ignored if the last one covers the commit index, another one is under
+    /// way, or the voters as of the commit index are joint.
     TakeSnapshot,
     /// The state as of `index`, which [`Output::SnapshotDue`] asked for.
     Compact {
@@ -221,7 +222,7 @@ pub enum Input {
     /// Whether this node is to leave the cluster: it votes until its vote is handed over, and
     /// should not lead.
     Leaving(bool),
-    /// This node is to be stopped and keeps its vote, or goes on after all.
+    /// Whether this node is draining before it is stopped: it keeps its vote, and should not lead.
     Draining(bool),
     /// This entry of the log has demoted the node, as [`Output::DemotionNeeded`] asked.
     Demoted {
@@ -380,7 +381,7 @@ pub struct Raft {
     term: Term,
     vote: Option<NodeId>,
     log: Log,
-    /// The last snapshot, taken or installed. The log begins behind it or behind the one before.
+    /// The last snapshot, taken or installed. The log starts after it, or after the previous one.
     snapshot: Option<Snapshot>,
     /// A leader's snapshot, as far as it has arrived.
     assembly: Option<Assembly>,
@@ -393,7 +394,7 @@ pub struct Raft {
     commit: LogIndex,
     /// The commit index of the leader, as it said last.
     leader_commit: LogIndex,
-    /// As leader: bytes of the entries behind the commit index.
+    /// As leader: the bytes of the entries above the commit index.
     uncommitted_bytes: usize,
     state: RaftState,
     leader: Option<NodeId>,
@@ -422,14 +423,16 @@ pub struct Raft {
     announced: SoftState,
     /// Failed elections of this node in a row.
     attempts: u32,
-    /// While the promises of earlier boots are forgotten, or may be.
+    /// Set while this node may have lost its votes and entries with its disk. It does not vote
+    /// then.
     rebuild: Option<Rebuild>,
-    /// While it may be that there was nothing to forget.
+    /// Set while the log is new, and the node does not know yet whether this is its first start or
+    /// it has lost its disk.
     bootstrap: Option<Bootstrap>,
     /// Those that bootstrapped the cluster, if this node was one of them: see
     /// [`Record::Bootstrapped`].
     initial_voters: BTreeMap<NodeId, Option<u64>>,
-    /// A lost disk is reason enough to have the old vote taken.
+    /// Whether a voter that has lost its disk requests its demotion without an operator.
     rebuilds_itself: bool,
     /// The command of the first entry of the log, if this node writes it.
     bootstrap_entry: Payload,
@@ -647,7 +650,7 @@ impl Raft {
         node == self.me || progress.is_some_and(|it| !it.is_catching_up())
     }
 
-    /// Whether this node alone votes, which is committed.
+    /// Whether this node is the only voter, and that configuration is committed.
     #[must_use]
     pub fn is_only_voter(&self) -> bool {
         let (index, voters) = self.log.voters_at_end();
@@ -726,9 +729,9 @@ impl Raft {
         self.stats
     }
 
-    /// Forgets what decides no message: the counters, how long the silence has lasted, delays, and
-    /// the draws so far. For an exploration of all states: with an election timeout without spread,
-    /// two machines that are equal after this behave alike for ever.
+    /// Resets the counters, the measured delays and the random stream, so that the state explorer
+    /// can compare machines. With a fixed election timeout, two machines that are equal after this
+    /// call behave alike.
     pub fn forget_past(&mut self, random: Random) {
         self.stats = Stats::default();
         self.quiet_since = Time::ZERO;

@@ -43,7 +43,7 @@ pub enum Notice {
     },
     /// The transfer of leadership succeeded or failed.
     TransferEnded {
-        /// To whom it was to go.
+        /// The transfer target.
         to: NodeId,
         /// Why it did not.
         outcome: Result<(), TransferRefused>,
@@ -53,7 +53,7 @@ pub enum Notice {
         /// The term it led.
         term: Term,
     },
-    /// The state stands for the log up to here from now on.
+    /// This node took a snapshot, which replaces the log up to `index`.
     SnapshotTaken {
         /// The last entry it holds the effect of.
         index: LogIndex,
@@ -168,7 +168,7 @@ pub enum TransferRefused {
     /// An earlier transfer is under way.
     #[error("leadership is on its way to {to} already")]
     Pending {
-        /// To whom.
+        /// The target of that transfer.
         to: NodeId,
     },
     /// The node did not take over in time; this one leads on.

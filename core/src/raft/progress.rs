@@ -8,8 +8,8 @@
 //!
 //! * `matched` counts for commitment, so only the follower's durable answers raise it, whatever
 //!   round they answer.
-//! * Everything else is believed only from rounds since the last step back: a burst behind one lost
-//!   message is answered with a burst of conflicts, of which the first says it all.
+//! * The leader ignores conflicts from rounds before it last moved `next` back. One lost message
+//!   causes a conflict for each message after it, and the first of them is enough.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;
@@ -77,7 +77,7 @@ impl Progress {
         !self.is_catching_up() && self.in_flight.len() < in_flight_max.max(1)
     }
 
-    /// Whether it is not known yet to hold a part of the log that the entries to come follow.
+    /// Whether the leader still probes the follower, or sends it a snapshot.
     pub(super) fn is_catching_up(&self) -> bool {
         !matches!(self.state, ProgressState::Replicate)
     }
@@ -93,7 +93,8 @@ impl Progress {
         self.answered = self.answered.max(round);
     }
 
-    /// Whether nothing is on its way that would tell it what is committed of all that it holds.
+    /// Whether the follower holds committed entries without knowing it, and no append is in flight
+    /// that carries the commit index.
     pub(super) fn misses_commit(&self, commit: LogIndex) -> bool {
         self.is_idle() && self.commit_sent < commit.min(self.matched)
     }

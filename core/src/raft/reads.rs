@@ -214,7 +214,8 @@ impl Lease {
         self.is_over = true;
     }
 
-    /// A moment before everything was sent that a majority has answered, if it answered `round`.
+    /// The start of the lease when a majority has answered `round`: the time of the last heartbeat
+    /// that began at or before that round.
     pub(super) fn begun(&self, round: u64) -> Option<Time> {
         let heartbeat = self.heartbeats.iter().rfind(|(last, _)| *last < round);
         heartbeat.map(|(_, at)| *at).filter(|_| !self.is_over)
@@ -234,7 +235,7 @@ fn span(config: &Config) -> Option<Duration> {
 }
 
 impl Raft {
-    /// Whether this leader knows, without asking, that nobody else leads.
+    /// Whether the leader lease is valid, so that a read needs no round trip.
     fn has_lease(&self, now: Time) -> bool {
         let (RaftState::Leader(state), Some(span)) = (&self.state, span(&self.config)) else {
             return false;

@@ -453,8 +453,8 @@ impl Raft {
         self.log.term_at(self.commit) == Some(self.term)
     }
 
-    /// A leader without a majority steps down, in the same term (§6.2). Where delays are long it
-    /// waits less than its followers may: the last answers it had may have been late ones.
+    /// Check-quorum (§6.2): a leader steps down, in the same term, when no majority has answered in
+    /// time. Measured delays extend this timeout only up to `QUORUM_TIMEOUT_MAX`.
     fn check_quorum(&mut self, now: Time) {
         let configured = self.config.election_timeout_max;
         let stretched = self.stretched(now, configured).min(QUORUM_TIMEOUT_MAX);

@@ -29,9 +29,8 @@ pub enum Record {
     },
     /// A part of a snapshot; with the last one it takes the place of the log up to its index.
     Snapshot(SnapshotPart),
-    /// Entries behind the snapshot just written, which stand in earlier records already. From the
-    /// snapshot's first part up to the last of these, the records say all that the earlier ones
-    /// said of the log.
+    /// The entries after the snapshot that was just written, repeated from earlier records. The
+    /// snapshot and these records together replace all earlier records of the log.
     LogTail {
         /// Contiguous entries, perhaps none.
         entries: Vec<Entry>,
@@ -92,7 +91,7 @@ impl Recovered {
             Record::HardState { term, vote } => (self.term, self.vote) = (term, vote),
             Record::Append { entries } => self.overwrite(entries),
             Record::LogTail { mut entries, .. } => {
-                // What stands behind them stays, since further records that repeat it may be lost.
+                // Keep later entries: a crash may have lost the records that repeat them.
                 let known = entries.iter().take_while(|it| self.holds(it)).count();
                 self.overwrite(entries.split_off(known));
             }
