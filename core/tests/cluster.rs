@@ -180,18 +180,15 @@ fn learners_report_a_stable_quorum_and_its_loss_after_a_partition() {
     }
     cluster.run_until(10_000, "all know the learners", |c| everyone_alive(c, 8));
     cluster.run_for(2_000);
-    let has_quorum = |cluster: &mut Cluster, node| {
-        let ticket = cluster.command(node, Command::Quorum);
-        let Some(Ok(Answer::Quorum(quorum))) = cluster.answers.get(&ticket) else {
-            panic!("{:?}", cluster.answers.get(&ticket));
-        };
+    let has_quorum = |cluster: &Cluster, node| {
+        let quorum = cluster.node(node).view().quorum();
         assert_eq!(quorum.has_quorum, quorum.has_leader, "{quorum:?}");
         quorum.has_quorum
     };
     for poll in 0..120 {
         cluster.run_for(97);
         for node in 1..=8 {
-            assert!(has_quorum(&mut cluster, node), "look {poll}: n{node}");
+            assert!(has_quorum(&cluster, node), "look {poll}: n{node}");
         }
     }
 

@@ -124,8 +124,6 @@ fn asked(command: &Command) -> String {
             format!("keep the state of {machine} as of {index}")
         }
         Command::Read { key } => format!("read {key}"),
-        Command::Partition => "tell how the cluster hangs together".to_string(),
-        Command::Quorum => "tell whether there is a quorum".to_string(),
         Command::SetState { key, .. } => format!("write {key} of its state"),
         Command::Offer(change) => format!("offer {change:?}"),
         Command::DeleteState { key } => format!("delete {key} of its state"),

@@ -128,8 +128,6 @@ impl Right {
             | Command::Read { .. }
             | Command::ReadLatest { .. }
             | Command::ConfirmRead
-            | Command::Partition
-            | Command::Quorum
             | Command::ReadState { .. } => Right::Read,
         }
     }

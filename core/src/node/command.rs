@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::balance;
 use crate::control::{self, Outcome, RoleState};
 use crate::gossip::{StateEntry, StateRefused};
-use crate::health::{Measurement, PartitionStatus};
+use crate::health::Measurement;
 use crate::id::{ClientId, LogIndex, MachineName, NodeId, Peer, RequestId, RoleName, Term};
 use crate::level::{Level, LevelRange};
 use crate::membership::{Member, Reason};
@@ -20,6 +20,13 @@ use crate::raft::{Role, SnapshotPart, TransferRefused, Unconfirmed, Waiting};
 use crate::voters::Voters;
 
 /// A request of the host. Each is answered exactly once, under its ticket.
+///
+/// What only reads a node belongs in [`View`](super::View), not here. The exceptions have callers
+/// without a view: remote clients ask for `Members` and `Status`, and scenarios also for `Role`.
+/// `Read` and `ReadState` return data that is too large to publish after every step. `ReadLatest`,
+/// `ConfirmRead` and `Backup` wait for other nodes or for the host.
+///
+/// Recordings and remote clients encode a variant by its position, so a new one goes last.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Command {
     /// Join a cluster through these addresses. Answered when a member has accepted this node.
@@ -63,7 +70,7 @@ pub enum Command {
     /// must see, and answers when it has applied as much.
     ReadLatest {
         /// The register.
-        key: alloc::string::String,
+        key: String,
     },
     /// Nothing but the confirmation that [`ReadLatest`](Self::ReadLatest) waits for: what the host
     /// reads from then on holds everything that was acknowledged before this was asked.
@@ -94,10 +101,6 @@ pub enum Command {
     },
     /// Change what this node offers to those that distribute requests.
     Offer(balance::Change),
-    /// How the cluster hangs together, as this node sees it.
-    Partition,
-    /// Whether there is a quorum, and what is missing for it.
-    Quorum,
     /// What nodes wrote about themselves, as far as it is known here.
     ReadState {
         /// Of one node, or of all.
@@ -170,10 +173,6 @@ pub enum Answer {
         /// Whether it had one.
         existed: bool,
     },
-    /// How the cluster hangs together.
-    Partition(PartitionStatus),
-    /// Whether there is a quorum.
-    Quorum(Quorum),
     /// The keys found, by owner and key.
     State(Vec<StateEntry>),
     /// What the command brought is taken.

@@ -537,8 +537,6 @@ impl Node {
                 .change_offer(now, change, actions)
                 .map(|version| Answer::StateSet { version }),
             Command::ReadState { of, prefix } => Ok(Answer::State(self.read_state(of, &prefix))),
-            Command::Partition => Ok(Answer::Partition(self.health.status().clone())),
-            Command::Quorum => Ok(Answer::Quorum(self.judge_quorum())),
             Command::ReadLatest { key } => {
                 return self.on_read_latest(now, ticket, Some(key), actions);
             }

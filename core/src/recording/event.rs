@@ -295,8 +295,6 @@ mod tests {
             },
             Command::DeleteState { key: "load".into() },
             Command::Offer(balance::Change::Capacity(50)),
-            Command::Partition,
-            Command::Quorum,
             Command::Discovered {
                 source: 3,
                 addresses: seeds.clone(),
