@@ -81,7 +81,6 @@ macro_rules! settings {
         pub struct $Config:ident in $section:literal {
             $(
                 $(#[doc = $about:literal])+
-                $(#[serde($serde:meta)])?
                 $key:ident: $Type:ty = $lan:expr $(, wan $wan:expr)? $(, local $local:expr)?;
                     $min:expr => $max:expr;
             )+
@@ -96,7 +95,6 @@ macro_rules! settings {
         pub struct $Config {
             $(
                 $(#[doc = $about])+
-                $(#[serde($serde)])?
                 pub $key: $Type,
             )+
             $(

@@ -57,7 +57,6 @@ pub struct Config {
     #[serde(default)]
     pub split_brain: Strategy,
     /// Which nodes vote, as members come and go.
-    #[serde(alias = "electorate")]
     pub voter_management: placement::Config,
     /// Failure detection and dissemination.
     pub membership: membership::Config,

@@ -87,7 +87,6 @@ settings! {
         /// A learner with an up-to-date log gets one heartbeat in this many, in turn with the
         /// others; or fewer, since each heartbeat goes to about ten learners at most. A larger
         /// number costs the leader less, and a learner detects a lost message later.
-        #[serde(alias = "learner_beats")]
         learner_heartbeat_divisor: u32 = 20; 1 => 1_000;
         /// A follower waits at least this long without a leader; at least 3 heartbeats. While the
         /// node measures delays it waits longer, up to 1.5 s.
@@ -96,7 +95,6 @@ settings! {
         election_timeout_max: Duration = ms(300), wan ms(2000); ms(4) => secs(600);
         /// This node waits this much longer than the others before it campaigns, so that they are
         /// preferred as leaders. A node with a newer log or without rivals still wins.
-        #[serde(alias = "election_handicap")]
         election_priority_delay: Duration = ms(0); ms(0) => secs(600);
         /// How many millionths of its pace any node's clock may run fast or slow; equal on all
         /// nodes. 0: no clock is trusted, and a confirmed read costs a round trip to a majority.
