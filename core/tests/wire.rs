@@ -64,6 +64,15 @@ fn messages_round_trip_and_wrong_lengths_are_rejected() {
 }
 
 #[test]
+fn every_message_has_a_sample() {
+    let samples = messages();
+    for (code, name) in MESSAGES {
+        let has_sample = samples.iter().any(|(_, sampled, _)| sampled == code);
+        assert!(has_sample, "add a sample of {name} to wire/samples.rs");
+    }
+}
+
+#[test]
 fn protocol_page_lists_every_message() {
     let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/protocol.md");
     let page = std::fs::read_to_string(page).unwrap();

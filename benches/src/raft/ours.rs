@@ -1,7 +1,6 @@
 //! Our Raft machine. Writes are durable immediately, so promises are sent without waiting.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use quorate_core::id::{LogIndex, NodeId};
 use quorate_core::payload::Payload;
@@ -38,14 +37,13 @@ fn config(setup: &Setup) -> Config {
         learner_heartbeat_divisor: 5,
         election_timeout_min,
         election_timeout_max,
-        election_priority_delay: Duration::ZERO,
-        lease_drift_ppm: 0,
         entries_per_append_max: 4096,
         bytes_per_append_max: MESSAGE_BYTES,
         appends_in_flight_max: IN_FLIGHT,
         uncommitted_max: 1 << 20,
         uncommitted_bytes_max: 1 << 30,
         snapshot_bytes: 1 << 30,
+        ..Config::LAN
     }
 }
 

@@ -17,8 +17,8 @@ fn config() -> Config {
     Config {
         digest_interval: Duration::from_secs(5),
         announce_interval: Duration::from_millis(200),
-        announce_fanout: 3,
         departed_retention: Duration::from_secs(60),
+        ..Config::LAN
     }
 }
 

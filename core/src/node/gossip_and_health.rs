@@ -13,11 +13,9 @@ use crate::gossip::{self, Gossip, RESERVED_PREFIX, StateEntry, StateEvent, State
 use crate::health::{self, LINKS_KEY, UNREACHABLE_KEY};
 use crate::id::{NodeId, Peer};
 use crate::membership::{self, State};
-use crate::metrics::Metrics;
 use crate::notice::Notice;
 use crate::payload::Payload;
 use crate::quorum;
-use crate::raft::Role;
 use crate::time::Time;
 use crate::wire::Message;
 
@@ -167,28 +165,5 @@ impl Node {
         let voters: BTreeSet<NodeId> = self.raft.voters().iter().collect();
         let shortfalls = quorum::shortfalls(&self.config.quorum, &voters, live);
         Quorum::new(self.raft.has_quorum(self.now), shortfalls)
-    }
-
-    /// All counters.
-    pub(super) fn metrics(&self) -> Metrics {
-        Metrics {
-            membership: self.membership.stats(),
-            gossip: self.gossip.stats(),
-            health: self.health.stats(),
-            raft: self.raft.stats(),
-            control: self.control.stats(),
-            placement: self.placement.stats(),
-            members_live: self.membership.live_others() as u64,
-            members_unreachable: self.health.unreachable().len() as u64,
-            peer_faults: self.faults.count(),
-            voters: self.raft.voters().iter().count() as u64,
-            term: self.raft.soft_state().term.0,
-            is_leader: u64::from(self.raft.soft_state().role == Role::Leader),
-            has_quorum: u64::from(self.raft.has_quorum(self.now)),
-            commit_index: self.raft.known_commit().0,
-            applied_index: self.control.state().applied().0,
-            feature_level: u64::from(self.control.state().level().0),
-            state_bytes: self.gossip.bytes() as u64,
-        }
     }
 }

@@ -7,7 +7,7 @@ use crate::health::Health;
 use crate::id::{Generation, LinkId, Lsn, NodeId, Peer};
 use crate::membership::Membership;
 use crate::metrics::Metrics;
-use crate::raft::Raft;
+use crate::raft::{Raft, Role};
 use crate::time::Time;
 
 /// A look at a node between two steps.
@@ -60,7 +60,26 @@ impl<'a> View<'a> {
     /// All counters.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        self.node.metrics()
+        let node = self.node;
+        Metrics {
+            membership: node.membership.stats(),
+            gossip: node.gossip.stats(),
+            health: node.health.stats(),
+            raft: node.raft.stats(),
+            control: node.control.stats(),
+            placement: node.placement.stats(),
+            members_live: node.membership.live_others() as u64,
+            members_unreachable: node.health.unreachable().len() as u64,
+            peer_faults: node.faults.count(),
+            voters: node.raft.voters().iter().count() as u64,
+            term: node.raft.soft_state().term.0,
+            is_leader: u64::from(node.raft.soft_state().role == Role::Leader),
+            has_quorum: u64::from(node.raft.has_quorum(node.now)),
+            commit_index: node.raft.known_commit().0,
+            applied_index: node.control.state().applied().0,
+            feature_level: u64::from(node.control.state().level().0),
+            state_bytes: node.gossip.bytes() as u64,
+        }
     }
 
     /// Until when this node may act on the roles that it holds. Their epochs are in the control

@@ -81,14 +81,13 @@ impl Machine {
             learner_heartbeat_divisor: 5,
             election_timeout_min: Duration::from_nanos(1),
             election_timeout_max: Duration::from_nanos(1),
-            election_priority_delay: Duration::ZERO,
-            lease_drift_ppm: 0,
             entries_per_append_max: bounds.entries_per_append_max,
             bytes_per_append_max: 1024,
             appends_in_flight_max: 4,
             uncommitted_max: 64,
             uncommitted_bytes_max: 1 << 20,
             snapshot_bytes: 1 << 20,
+            ..Config::LAN
         };
         let voters: BTreeSet<NodeId> = (1..).map(NodeId).take(bounds.voters).collect();
         let mut raft = Raft::recover(config, me, voters, recovered.clone(), random(), NOW);

@@ -30,13 +30,13 @@ fn lan() -> Config {
         gossip_interval: Duration::from_millis(200),
         suspicion_permille: 550,
         suspicion_stretch: 6,
-        lifeguard: Lifeguard::LAN,
         retransmit_factor: 4,
         rejoin_interval: Duration::from_secs(1),
         rejoin_interval_max: Duration::from_secs(8),
         join_timeout: Duration::from_secs(10),
         leave_timeout: Duration::from_secs(5),
         tombstones_max: 4096,
+        ..Config::LAN
     }
 }
 

@@ -15,14 +15,13 @@ pub(super) fn config() -> Config {
         learner_heartbeat_divisor: 5,
         election_timeout_min: 150 * MS,
         election_timeout_max: 300 * MS,
-        election_priority_delay: Duration::ZERO,
-        lease_drift_ppm: 0,
         entries_per_append_max: 8,
         bytes_per_append_max: 1024,
         appends_in_flight_max: 4,
         uncommitted_max: 64,
         uncommitted_bytes_max: 64 * 1024,
         snapshot_bytes: 1 << 20,
+        ..Config::LAN
     }
 }
 
