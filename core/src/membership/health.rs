@@ -14,7 +14,7 @@ pub(super) const WRONGLY_ACCUSED: u32 = 2;
 
 /// The score of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Health {
+pub(super) struct LocalHealth {
     score: u32,
     score_max: u32,
 }
@@ -22,10 +22,10 @@ pub(super) struct Health {
 /// How much the score rises when a target answers only the relays.
 pub(super) const REACHED_BY_RELAYS_ONLY: u32 = 2;
 
-impl Health {
+impl LocalHealth {
     /// A healthy score. With `score_max` 0 it stays healthy.
-    pub(super) fn new(score_max: u32) -> Health {
-        Health {
+    pub(super) fn new(score_max: u32) -> LocalHealth {
+        LocalHealth {
             score: 0,
             score_max,
         }
@@ -37,8 +37,8 @@ impl Health {
     }
 
     /// This score, or another's if that is higher.
-    pub(super) fn or_worse(self, score: u32) -> Health {
-        Health {
+    pub(super) fn or_worse(self, score: u32) -> LocalHealth {
+        LocalHealth {
             score: self.score.max(score).min(self.score_max),
             ..self
         }
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn health_score_is_bounded_and_extends_timeouts() {
-        let mut health = Health::new(7);
+        let mut health = LocalHealth::new(7);
         let second = Duration::from_secs(1);
         health.improve();
         assert_eq!((health.score(), health.stretch(second)), (0, second));
@@ -76,7 +76,7 @@ mod tests {
         assert_eq!((health.score(), health.stretch(second)), (7, second * 8));
         health.improve();
         assert_eq!(health.score(), 6);
-        let mut off = Health::new(0);
+        let mut off = LocalHealth::new(0);
         off.worsen(9);
         assert_eq!(off.stretch(second), second);
     }

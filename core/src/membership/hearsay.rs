@@ -127,8 +127,8 @@ impl Membership {
         let known = self.table.state(node);
         let is_revived = is_live && known.is_some_and(|state| !state.is_live());
         let adds_hearsay = known.is_none() || is_revived && self.table.is_hearsay(node);
-        let exists = from == node || self.links.contains(node);
-        let is_large = self.links.len() > CONNECTIONS_MAX;
+        let exists = from == node || self.connected.contains(node);
+        let is_large = self.connected.len() > CONNECTIONS_MAX;
         if !adds_hearsay || exists || is_large || mutant!(TakesAllHearsay) {
             return true;
         }
@@ -160,7 +160,7 @@ impl Membership {
 
     /// Counts one more member in this state, unless that exceeds a bound.
     fn take_room(&mut self, now: Time, state: State, is_revived: bool) -> bool {
-        let (hearsay, connections) = (&mut self.hearsay, self.links.len());
+        let (hearsay, connections) = (&mut self.hearsay, self.connected.len());
         hearsay.expire_contacts(now, self.config.probe_interval);
         let more = connections + hearsay.growth();
         let live_max = LIVE_MAX + more + hearsay.room_for_seed_list();

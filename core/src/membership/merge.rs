@@ -109,7 +109,7 @@ impl Membership {
             return true;
         }
         let (node, known) = (update.node, self.table.known(update.node));
-        if from != self.me.node && !self.is_reachable(now, from, &update, known) {
+        if from != self.me.node && !self.is_plausible_incarnation(now, from, &update, known) {
             self.report(from, PeerFault::IncarnationLeap);
             return true;
         }
@@ -133,7 +133,7 @@ impl Membership {
             let room = self.table.has_room();
             if room {
                 self.adopt(now, from, None, update);
-                if self.links.contains(node) {
+                if self.connected.contains(node) {
                     self.on_contact(now, node);
                 }
             }
@@ -185,7 +185,7 @@ impl Membership {
     /// Whether the incarnation of an update is plausible, given the last known one. Without this
     /// bound one lie could set the highest incarnation, which the victim cannot refute. A node may
     /// report any incarnation of itself below `BOOT_MAX`, since it may have refuted lies.
-    fn is_reachable(
+    fn is_plausible_incarnation(
         &mut self,
         now: Time,
         from: NodeId,
@@ -220,7 +220,8 @@ impl Membership {
             return false;
         }
         let answers = known.state == State::Alive || !self.suspicions.is_silent(now, known.node);
-        answers && (self.links.is_up(known.peer()) || self.lost_links.moment(&known.node).is_some())
+        answers
+            && (self.connected.is_up(known.peer()) || self.lost_links.moment(&known.node).is_some())
     }
 
     /// Applies the postponed reports about members whose connection has not come back.
@@ -392,7 +393,7 @@ impl Membership {
 
     /// An update about this node. True when its sender needs a correction.
     fn on_update_about_me(&mut self, now: Time, from: NodeId, update: &Update) -> bool {
-        if !self.is_reachable(now, from, update, self.table.known(update.node)) {
+        if !self.is_plausible_incarnation(now, from, update, self.table.known(update.node)) {
             self.report(from, PeerFault::IncarnationLeap);
             return update.incarnation > self.incarnation;
         }

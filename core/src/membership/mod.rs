@@ -53,13 +53,13 @@ pub use message::{
 use serde::{Deserialize, Serialize};
 
 use flap_damping::FlapDamping;
-use health::Health;
+use health::LocalHealth;
 use hearsay::Hearsay;
 use indirect_probe::Relays;
 use lifecycle::Lifecycle;
 use probe::Prober;
 pub use rejoin::DISCOVERED_MAX;
-use rejoin::{Links, Rejoin};
+use rejoin::{ConnectedPeers, Rejoin};
 use suspicion::Suspicions;
 use sync::Comparison;
 use table::Table;
@@ -311,10 +311,10 @@ pub struct Membership {
     prober: Prober,
     relays: Relays,
     suspicions: Suspicions,
-    health: Health,
+    health: LocalHealth,
     flap_damping: FlapDamping,
     comparison: Comparison,
-    links: Links,
+    connected: ConnectedPeers,
     rejoin: Rejoin,
     join_timer: Timer,
     leave_timer: Timer,
@@ -353,7 +353,7 @@ impl Membership {
     #[must_use]
     pub fn new(config: Config, me: Me, incarnation: Incarnation, random: Random) -> Membership {
         let table = Table::new(me.member(incarnation, State::Alive), config.tombstones_max);
-        let health = Health::new(config.lifeguard.health_max);
+        let health = LocalHealth::new(config.lifeguard.health_max);
         Membership {
             config,
             me,
@@ -371,7 +371,7 @@ impl Membership {
             health,
             flap_damping: FlapDamping::default(),
             comparison: Comparison::default(),
-            links: Links::default(),
+            connected: ConnectedPeers::default(),
             rejoin: Rejoin::default(),
             join_timer: Timer::stopped(),
             leave_timer: Timer::stopped(),

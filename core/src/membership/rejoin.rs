@@ -33,13 +33,13 @@ const LOOKED_AT_MAX: usize = 8;
 
 /// The connected peers and their addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Links {
+pub(super) struct ConnectedPeers {
     /// The boot at the other end, and where it is.
     ends: IdMap<NodeId, (u64, SocketAddr)>,
     nodes: BTreeMap<SocketAddr, NodeId>,
 }
 
-impl Links {
+impl ConnectedPeers {
     /// A connection to `peer` is up.
     fn up(&mut self, peer: Peer, address: SocketAddr) {
         self.down(peer.node);
@@ -180,7 +180,7 @@ impl Membership {
     #[must_use]
     pub fn is_connected(&self, node: NodeId) -> bool {
         let known = self.table.known(node);
-        known.is_some_and(|it| self.links.is_up(it.peer()))
+        known.is_some_and(|it| self.connected.is_up(it.peer()))
     }
 
     /// A connection is up.
@@ -189,7 +189,7 @@ impl Membership {
             self.rejoin.learn_alias(address, peer.node);
             return;
         }
-        self.links.up(peer, address);
+        self.connected.up(peer, address);
         self.prober.on_link_up(peer);
         self.on_contact(now, peer.node);
         if dialed {
@@ -207,7 +207,7 @@ impl Membership {
 
     /// The last connection to a node is gone.
     pub(super) fn on_link_down(&mut self, now: Time, node: NodeId) {
-        self.links.down(node);
+        self.connected.down(node);
         self.early_peers.remove(&node);
         self.joining_through.take_if(|it| *it == node);
         if self.is_running() {
@@ -290,7 +290,7 @@ impl Membership {
     /// Dials an address; when its node is connected already, no new connection would come up, so it
     /// is asked directly.
     pub(super) fn reach(&mut self, address: SocketAddr) {
-        match self.links.nodes.get(&address).copied() {
+        match self.connected.nodes.get(&address).copied() {
             Some(node) => self.ask_connected(node),
             None => self.out.push(Output::Dial { address }),
         }
@@ -347,7 +347,7 @@ impl Membership {
             let taken = self.table.is_live_at(address) || address == self.me.address;
             if !taken && !chosen.contains(&address) {
                 // A connected node is found by its address even when it was dialled under another.
-                let end = self.links.ends.get(&node);
+                let end = self.connected.ends.get(&node);
                 return Some(end.map_or(address, |(_, linked)| *linked));
             }
         }

@@ -114,7 +114,7 @@ impl Raft {
         let granted = ask.term > self.term
             && (!self.has_leader_contact(now) || mutant!(PreVoteIgnoresLeader))
             && !self.withholds_votes(now)
-            && (self.log.is_covered_by(ask.last_term, ask.last_index)
+            && (self.log.is_no_newer_than(ask.last_term, ask.last_index)
                 || mutant!(PreVoteIgnoresLog))
             && self.obeys(now, from, ask.term);
         if granted && let RaftState::PreCandidate(votes) = &mut self.state {
@@ -169,7 +169,8 @@ impl Raft {
         let granted = counts
             && !withholds
             && (is_free || self.vote == Some(from))
-            && (self.log.is_covered_by(ask.last_term, ask.last_index) || mutant!(VoteIgnoresLog));
+            && (self.log.is_no_newer_than(ask.last_term, ask.last_index)
+                || mutant!(VoteIgnoresLog));
         if granted {
             return self.grant_vote(now, from);
         }

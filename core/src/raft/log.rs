@@ -62,20 +62,21 @@ impl Log {
     /// committed, and all since.
     pub(super) fn may_vote(&self, node: NodeId, commit: LogIndex) -> bool {
         let votes = |(_, voters): &(LogIndex, Voters)| voters.contains(node);
-        // The last voters are always open, and checking them needs no search.
-        self.voters.last().is_some_and(votes) || self.open_voters(commit).iter().any(votes)
+        // The last configuration is always possible, and checking it needs no search.
+        self.voters.last().is_some_and(votes)
+            || self.possible_configurations(commit).iter().any(votes)
     }
 
     /// The entry that established the last voters that are surely committed.
     pub(super) fn settled_voters_at(&self, commit: LogIndex) -> LogIndex {
-        let first = self.open_voters(commit).first();
+        let first = self.possible_configurations(commit).first();
         first.map_or(LogIndex(0), |(index, _)| *index)
     }
 
     /// The last configuration that is known to be committed, and all later ones. A change begins
     /// only after the previous one is committed, so a joint entry proves that even when a restart
     /// has reset `commit`.
-    fn open_voters(&self, commit: LogIndex) -> &[(LogIndex, Voters)] {
+    fn possible_configurations(&self, commit: LogIndex) -> &[(LogIndex, Voters)] {
         if self.voters.len() == 1 {
             return &self.voters;
         }
@@ -112,9 +113,9 @@ impl Log {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Whether a log with this last term and index is at least as up-to-date as this one: the
-    /// election restriction (§3.6.1).
-    pub(super) fn is_covered_by(&self, last_term: Term, last_index: LogIndex) -> bool {
+    /// Whether this log is no newer than one with this last term and index: the election
+    /// restriction (§3.6.1).
+    pub(super) fn is_no_newer_than(&self, last_term: Term, last_index: LogIndex) -> bool {
         (last_term, last_index) >= (self.last_term(), self.last_index())
     }
 
