@@ -18,8 +18,9 @@
 //! the value itself travels to each node about once.
 //!
 //! **Anti-entropy finds what was missed** (Demers et al. 1987). Node 3 was cut off. Every 5 s it
-//! sends a hash over all versions it holds to one random member. Equal hashes end the exchange, so
-//! an idle node costs 8 bytes per period, whatever the size of the cluster. Here they differ:
+//! sends the root of a Merkle tree over all versions it holds to one random member. Equal hashes
+//! end the exchange, so an idle node costs 8 bytes per period, whatever the size of the cluster.
+//! Here they differ:
 //!
 //! ```text
 //! n3 ── Digest { root } ─────────────────▶ n2
@@ -87,7 +88,7 @@ const VERSION_LEAP_MAX: u64 = 1 << 32;
 const DIGEST_SOON: Duration = Duration::from_secs(1);
 
 settings! {
-    /// The configuration of gossip. Presets live in `node::config`.
+    /// The configuration of gossip.
     pub struct Config in "gossip" {
         /// Time between two digests this node sends. Shorter finds missed writes sooner, at one
         /// small message per period.

@@ -76,7 +76,7 @@ const MEASUREMENTS_MAX: usize = 1024;
 const LOST_FOR: Duration = Duration::from_secs(3600);
 
 settings! {
-    /// The configuration of health. Presets live in `node::config`.
+    /// The configuration of health.
     pub struct Config in "health" {
         /// A live member is unreachable when its connection has been missing for this time. If it
         /// is shorter than the failure detector needs, every crash looks like a broken link first.

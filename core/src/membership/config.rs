@@ -5,7 +5,7 @@ use core::time::Duration;
 use crate::settings::{ms, secs, settings};
 
 settings! {
-    /// Settings of the failure detector. Presets are in `node::config`.
+    /// Settings of the failure detector.
     pub struct Config in "membership" {
         /// Time between two probes of this node. Shorter detects sooner and costs two messages per
         /// period.

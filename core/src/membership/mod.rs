@@ -2,6 +2,15 @@
 //! dissemination by piggyback, join and leave, all of Lifeguard (local health, nacks, dogpile
 //! suspicion, buddy), repair of what dissemination missed, and guaranteed healing of partitions.
 //!
+//! Example: n1 to n5 are members, with the preset `lan`. The process of n3 hangs.
+//!
+//! 1. n1 sends `Ping` to n3. After 500 ms without an `Ack` it sends `PingReq` to n2, n4 and n5.
+//! 2. These relays ping n3 too. They get no answer, and each sends `Nack` to n1.
+//! 3. n1 suspects n3, and names the relays as confirmations. The update travels on the next probes
+//!    and `Gossip` messages, and each member that receives it starts a suspicion timeout.
+//! 4. If n3 wakes up in time, it raises its incarnation and announces that it is alive, which
+//!    overrides the suspicion. Otherwise the timeout ends, and the members declare n3 dead.
+//!
 //! Its output is a hint: nothing destructive may follow from it alone.
 //!
 //! Invariants: I1 nothing is sent before [`Input::Started`]. I2 events about one node alternate

@@ -1,4 +1,4 @@
-//! Syncs: two nodes exchange their tables, in whole or in part.
+//! Syncs: two nodes exchange their tables, in whole or in part (push-pull anti-entropy).
 //!
 //! A node that connects to a new one starts a full sync (`Join`): it sends its whole table and gets
 //! the other's in return. So a join is complete at once. Nodes that know each other exchange only
@@ -9,6 +9,13 @@
 //! member, in 64 parts. Two differing answers in a row mean more than updates in flight: then the
 //! nodes compare the parts, and exchange those that differ, both ways. An unhealthy node probes
 //! seldom and may have missed much: it starts a sync at once.
+//!
+//! Example: n1 has missed that n7 joined. Say that n7 belongs to part 9.
+//!
+//! 1. n1 probes n2, then n3. Both `Ack`s carry a fingerprint that differs from n1's.
+//! 2. n1 sends `Sync` with its 64 hashes to n3, which finds that only part 9 differs.
+//! 3. n3 sends `SyncReply` with the members that it knows in part 9. Now n1 knows n7.
+//! 4. n1 answers with the members that it knew in part 9 before, in case n3 has missed one too.
 //!
 //! Invariants: I1 one comparison per probe period is opened at most. I2 an idle, converged cluster
 //! compares nothing. I3 a death in it is only a suspicion, as in any sync. I4 a page holds at most

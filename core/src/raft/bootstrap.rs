@@ -1,9 +1,9 @@
 //! How a cluster comes to be, and how a node finds out that it has lost its disk.
 //!
 //! A node whose log is new cannot know whether it ever had another one. If it had, it has promised
-//! votes and entries that others still count on. So it takes no part in consensus, as in `rebuild`,
-//! and asks every node it connects to: "my log is new, its id is 7, do you know it?" The id is
-//! random, and durable before it is sent.
+//! votes and entries that others still count on. So it takes no part in consensus, as during a
+//! [`Rebuild`], and asks every node it connects to: "my log is new, its id is 7, do you know it?"
+//! The id is random, and durable before it is sent.
 //!
 //! An example with the initial voters n1, n2 and n3, whose logs have the ids 7, 8 and 9:
 //!
@@ -283,27 +283,27 @@ impl Raft {
     }
 }
 
-// A voter without its past: its disk is lost or damaged, and with it the votes it gave and the
-// entries it acknowledged. It is rebuilt from its peers under the number it had.
-//
-// A node that forgets a promise may break it. So a rebuilding node first sends nothing: to the
-// others it looks like a crashed node, which Raft allows. It waits for a leader and asks it to
-// demote this node with an entry of the log. The entry carries a random token
-// ([`Record::Rebuild`]), so it is younger than the loss. A majority of the old voters without this
-// node must commit it; then nobody relies on the lost promises. The node is a new learner, which
-// can be promoted like any other.
-//
-// * R1. Nothing is answered before a leader, of the term it is in or a later one, has shown that
-//   the entry is committed: what is acknowledged then cannot help a leader that was deposed before
-//   that.
-// * R2. No vote is given, and no election tried, before the own log holds the entry: an older log
-//   may name voters that have been replaced, and this node may have been one that agreed to that.
-// * R3. The node knows that it is being rebuilt until that is durably over. A snapshot that
-//   replaces the earlier records repeats it.
-//
-// `docs/decisions/010-a-lost-voter-is-rebuilt.md` says why that is enough.
-
 /// How far the rebuild of this node has come.
+///
+/// A voter that loses its disk forgets the votes it gave and the entries it acknowledged. Its peers
+/// rebuild it under the id it had.
+///
+/// A node that forgets a promise may break it. So a rebuilding node first sends nothing: to the
+/// others it looks like a crashed node, which Raft allows. It waits for a leader and asks it to
+/// demote this node with an entry of the log. The entry carries a random token
+/// ([`Record::Rebuild`]), so it is younger than the loss. A majority of the old voters without this
+/// node must commit it; then nobody relies on the lost promises. The node is a new learner, which
+/// can be promoted like any other.
+///
+/// * R1. Nothing is answered before a leader, of the term it is in or a later one, has shown that
+///   the entry is committed: what is acknowledged then cannot help a leader that was deposed before
+///   that.
+/// * R2. No vote is given, and no election tried, before the own log holds the entry: an older log
+///   may name voters that have been replaced, and this node may have been one that agreed to that.
+/// * R3. The node knows that it is being rebuilt until that is durably over. A snapshot that
+///   replaces the earlier records repeats it.
+///
+/// `docs/decisions/010-a-lost-voter-is-rebuilt.md` says why that is enough.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Rebuild {
     pub(super) token: u64,

@@ -4,6 +4,16 @@
 //! If the leader fails in between, the next one does it, so a change that has begun always ends.
 //! Both entries carry the command that asked for the change; it takes effect with the second.
 //!
+//! Example: n1 leads the voters {1, 2, 3}, and the learner n4 is to replace n3.
+//!
+//! 1. n1 appends entry 20 with the joint configuration of {1, 2, 3} and {1, 2, 4}. From now on it
+//!    needs a majority of each set: n1 and n2 are enough, n1 and n3 are not.
+//! 2. n2 acknowledges entry 20, which commits it. n1 appends entry 21 with {1, 2, 4} alone.
+//! 3. n4 acknowledges entry 21, which commits it and ends the change. n3 becomes a learner when it
+//!    learns that commit index.
+//!
+//! Invariants:
+//!
 //! * I1. One change at a time: the next one is refused until the last one's final entry is
 //!   committed.
 //! * I2. A leader that a change removes leads until that is committed, without counting itself;

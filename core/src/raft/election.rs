@@ -9,6 +9,15 @@
 //! Several voters may miss the leader at the same moment. While they ask whether they could win,
 //! the one with the older log gives way, or else the one with the higher id. If they split the vote
 //! all the same, they try again after a short random pause, not after another election timeout.
+//!
+//! Example: n1 led term 4 and has crashed. The logs of n2 and n3 end with entry 9 of term 4.
+//!
+//! 1. After 180 ms of silence n2 times out and sends `PreVote` for term 5. It stays in term 4.
+//! 2. n3 grants it: its leader has been silent for more than 150 ms too, and its log is no newer
+//!    than n2's. n2 now knows that a majority would vote for it.
+//! 3. n2 takes term 5 and votes for itself. When that is durable, it sends `Vote`.
+//! 4. n3 takes term 5, makes its vote for n2 durable, and replies. With two of three votes n2
+//!    leads. It appends the empty entry 10, and the `Append` tells n3 who leads.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -440,20 +449,18 @@ impl Raft {
     }
 }
 
-// A leader that steps down in its own term, without a successor, notifies the other voters.
-//
-// The thesis (§6.2) lets it fall silent, and the followers wait for a full election timeout. With
-// the notice they campaign early. To avoid a split vote each gets a rank, the most up-to-date
-// voter 0, and waits accordingly.
-//
-// * S1. The notice is a hint, like a broken connection: it shortens the election timeout and lets
-//   pre-votes pass. Losing or repeating it does no harm. The receiver ignores it for another term,
-//   or from a node that it does not follow.
-// * S2. A promise for a lease holds as long as it would without it.
-
 impl Raft {
-    /// Makes the leader step down, and notifies the other voters. Learners elect nobody, and there
-    /// may be a thousand of them.
+    /// Makes the leader step down in its own term, without a successor, and notifies the other
+    /// voters. Learners elect nobody, and there may be a thousand of them.
+    ///
+    /// The thesis (§6.2) lets it fall silent, and the followers wait for a full election timeout.
+    /// With the notice they campaign early. To avoid a split vote each gets a rank, the most
+    /// up-to-date voter 0, and waits accordingly.
+    ///
+    /// * S1. The notice is a hint, like a broken connection: it shortens the election timeout and
+    ///   lets pre-votes pass. Losing or repeating it does no harm. The receiver ignores it for
+    ///   another term, or from a node that it does not follow.
+    /// * S2. A promise for a lease holds as long as it would without it.
     pub(super) fn step_down(&mut self, now: Time, cause: Cause) {
         let mut voters: Vec<NodeId> = self.voters.except(self.me).collect();
         if let RaftState::Leader(state) = &self.state {
@@ -484,34 +491,6 @@ impl Raft {
     }
 }
 
-// Election timeouts that follow the delays which the node measures.
-//
-// 150-300 ms suit a machine that runs its processes when they are due. Where five debug builds
-// share two cores with a compiler, heartbeats of a healthy leader come hundreds of milliseconds
-// late, and a fixed timeout elects another leader each time.
-//
-// A *delay* is how much later than due something happened: a tick, after its deadline (then this
-// machine starves); a heartbeat, after the last one and its interval (then the leader's machine
-// does, or the network); for a leader, the answers of a majority in the same way. The node keeps
-// the longest delay of the last 5-10 s, and no timeout is shorter than [`MARGIN`] times that.
-//
-// An example with timeouts of 150-300 ms and a heartbeat every 50 ms:
-//
-// 1. Heartbeats arrive every 52 ms. The delay is 2 ms, which changes nothing.
-// 2. A compiler starts. A heartbeat arrives 130 ms after the last one: 80 ms late. From now on
-//    timeouts are at least 4 · 80 = 320 ms, drawn from 320-640 ms.
-// 3. The process does not run for half a second. Its timeout of 400 ms fires 150 ms late, which
-//    raises the least timeout to 600 ms. 550 ms of silence are less, so the node waits on instead
-//    of campaigning, and finds the leader's heartbeats in its inbox.
-// 4. The compiler ends. 5-10 s later timeouts are drawn from 150-300 ms again.
-//
-// * J1. A timeout is never shorter than configured, nor longer than [`TIMEOUT_MAX`] unless it is
-//   configured so.
-// * J2. Only a silence that has ended counts. One that lasts may be a failure, and a leader or a
-//   follower that waited for it to grow would wait up to the longest timeout each time.
-// * J3. A voter's promise to elect nobody else gets longer with this, never shorter; the lease of
-//   a leader, which counts on the promise, stays as it is (`reads`).
-
 /// The least timeout in delays. Delays have a long tail: the next one may be several times as long
 /// as all before.
 const MARGIN: u32 = 4;
@@ -521,7 +500,33 @@ const TIMEOUT_MAX: Duration = Duration::from_millis(1500);
 /// A delay is remembered for one to two windows.
 const WINDOW: Duration = Duration::from_secs(5);
 
-/// The longest recent delay.
+/// The longest recent delay that the node has measured. Election timeouts grow with it.
+///
+/// 150-300 ms suit a machine that runs its processes when they are due. Where five debug builds
+/// share two cores with a compiler, heartbeats of a healthy leader come hundreds of milliseconds
+/// late, and a fixed timeout elects another leader each time.
+///
+/// A *delay* is how much later than due something happened: a tick, after its deadline (then this
+/// machine starves); a heartbeat, after the last one and its interval (then the leader's machine
+/// does, or the network); for a leader, the answers of a majority in the same way. The node keeps
+/// the longest delay of the last 5-10 s, and no timeout is shorter than [`MARGIN`] times that.
+///
+/// An example with timeouts of 150-300 ms and a heartbeat every 50 ms:
+///
+/// 1. Heartbeats arrive every 52 ms. The delay is 2 ms, which changes nothing.
+/// 2. A compiler starts. A heartbeat arrives 130 ms after the last one: 80 ms late. From now on
+///    timeouts are at least 4 · 80 = 320 ms, drawn from 320-640 ms.
+/// 3. The process does not run for half a second. Its timeout of 400 ms fires 150 ms late, which
+///    raises the least timeout to 600 ms. 550 ms of silence are less, so the node waits on instead
+///    of campaigning, and finds the leader's heartbeats in its inbox.
+/// 4. The compiler ends. 5-10 s later timeouts are drawn from 150-300 ms again.
+///
+/// * J1. A timeout is never shorter than configured, nor longer than [`TIMEOUT_MAX`] unless it is
+///   configured so.
+/// * J2. Only a silence that has ended counts. One that lasts may be a failure, and a leader or a
+///   follower that waited for it to grow would wait up to the longest timeout each time.
+/// * J3. A voter's promise to elect nobody else gets longer with this, never shorter; the lease of
+///   a leader, which counts on the promise, stays as it is (`reads`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Jitter {
     /// In the present window.

@@ -6,6 +6,17 @@
 //! before it is durable. A promise to itself comes back as a message: so its own vote and its own
 //! acknowledgement count exactly when they are durable.
 //!
+//! Example: n1 leads n2 and n3. All three logs end with entry 7, which is committed.
+//!
+//! 1. n1 gets [`Input::Propose`] and appends entry 8. It persists the entry, promises itself an
+//!    acknowledgement, and sends `Append` to n2 and n3 at once.
+//! 2. n2 persists entry 8 and promises n1 an `AppendReply`, which leaves after n2's fsync.
+//! 3. n1 receives that reply and, after its own fsync, its own. Two of three voters hold entry 8
+//!    durably, so n1 reports [`Output::Committed`] up to 8.
+//! 4. n1's next `Append` carries the commit index 8. Now n2 reports the entry as committed too.
+//!
+//! Invariants:
+//!
 //! * I1. At most one vote per term, durable before it is known to anyone, so at most one leader per
 //!   term (§3.4).
 //! * I2. A node asks for votes, and leads, only after its own vote is durable. Otherwise it could
@@ -80,7 +91,7 @@ use crate::time::{Deadline, Time, Timer, Wake};
 use crate::voters::{ChangeRefused, VoterChange, Voters};
 
 settings! {
-    /// Settings of consensus. Presets live in `node::config`.
+    /// Settings of consensus.
     pub struct Config in "raft" {
         /// Time between two heartbeats of the leader.
         heartbeat_interval: Duration = ms(50), wan ms(250); ms(1) => secs(60);

@@ -29,7 +29,9 @@ enum ProgressState {
 /// The leader's knowledge of one follower.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Progress {
+    /// The match index: the last entry that the follower is known to hold durably.
     pub(super) matched: LogIndex,
+    /// The next index: the next entry to send.
     pub(super) next: LogIndex,
     state: ProgressState,
     /// The last index of each unanswered message with entries; in order, bounded by the

@@ -3,7 +3,17 @@
 //! A leader that has committed an entry of its own term knows the latest commit index, but not that
 //! it still leads. So it notes that index as the read index, asks the others, and answers when a
 //! majority has answered a message that was sent after the read came. Any other node asks the
-//! leader for the read index (the last part of this file).
+//! leader for the read index ([`PendingReads`]).
+//!
+//! Example: n1 leads n2 and n3. Its commit index is 40, and its last message had the round 17.
+//!
+//! 1. The host of n3 reads. n3 sends `ReadIndex` to n1.
+//! 2. n1 notes the read index 40, and sends an empty `Append` to n2 (round 18) and to n3 (19).
+//! 3. A late answer to round 17 confirms nothing. n2's answer to round 18 does: a majority still
+//!    followed n1 after the read came. n1 sends `ReadIndexReply` with the index 40.
+//! 4. n3 reports the read as readable as soon as its own commit index is at least 40.
+//!
+//! Invariants:
 //!
 //! * I1. Every message that is answered has a number of its own, so an answer that was on its way
 //!   when the read came confirms nothing.
@@ -168,31 +178,30 @@ impl LeaderState {
     }
 }
 
-// Reads without a round trip (Raft thesis §6.4.1), for those who trust their clocks.
-//
-// A voter in contact with a leader elects nobody else for `election_timeout_min`. So a leader
-// whose heartbeat a majority has answered knows that nobody else leads until so long after it was
-// *sent*, and answers reads from what is committed. `lease_drift_ppm` is how much any clock may
-// run fast or slow; the lease is shorter by as much: two clocks that drift apart by twice the
-// bound measure the same time.
-//
-// With leases on, a voter always keeps its promise:
-//
-// * L1. No vote, not even for itself, for this long after contact with any leader, also if a
-//   higher term or the failure detector made it forget which; and for this long after its start,
-//   since it may have had contact before.
-// * L2. Only a leader may release its voters, by a leadership transfer. From `TimeoutNow` on it
-//   has no lease, since the message may arrive at any time.
-// * L3. The lease of a leader begins with what was sent before its voters were asked, by the
-//   voters in force, so both sets of a joint state.
-//
-// What breaks it: a clock beyond the bound, a clock that jumps, a voter that has leases off.
-
 /// Heartbeats a leader remembers; an older answer extends nothing.
 pub(super) const HEARTBEATS_MAX: usize = 32;
 const MILLION: u64 = 1_000_000;
 
-/// What a leader knows of its lease.
+/// The leader lease: reads without a round trip (Raft thesis §6.4.1), for hosts that trust their
+/// clocks.
+///
+/// A voter in contact with a leader elects nobody else for `election_timeout_min`. So a leader
+/// whose heartbeat a majority has answered knows that nobody else leads until so long after it was
+/// *sent*, and answers reads from what is committed. `lease_drift_ppm` is how much any clock may
+/// run fast or slow; the lease is shorter by as much: two clocks that drift apart by twice the
+/// bound measure the same time.
+///
+/// With leases on, a voter always keeps its promise:
+///
+/// * L1. No vote, not even for itself, for this long after contact with any leader, also if a
+///   higher term or the failure detector made it forget which; and for this long after its start,
+///   since it may have had contact before.
+/// * L2. Only a leader may release its voters, by a leadership transfer. From `TimeoutNow` on it
+///   has no lease, since the message may arrive at any time.
+/// * L3. The lease of a leader begins with what was sent before its voters were asked, by the
+///   voters in force, so both sets of a joint state.
+///
+/// What breaks it: a clock beyond the bound, a clock that jumps, a voter that has leases off.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Lease {
     /// The last message before a heartbeat, and when the heartbeat went out.
@@ -263,18 +272,6 @@ impl Raft {
     }
 }
 
-// Reads of a node that does not lead (Raft thesis §6.4): it asks the leader for an index, and
-// answers from its own state when it has committed as much.
-//
-// * F1. A question has a number, and each boot of a node its own numbers, so an answer confirms
-//   the very read it was asked for: whatever leader gave it, it led after that read came.
-// * F2. Each read is answered once: with its index; or with a refusal when the leader refuses,
-//   when another one or nobody leads or the connection to it breaks before it has answered, or
-//   after `READ_TIMEOUT_FACTOR` election timeouts. What the leader has confirmed stays valid when
-//   it steps down.
-//
-// Deliberately absent: a second question for the same read. The host repeats a refused read.
-
 /// Why a read is not confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Unconfirmed {
@@ -313,7 +310,17 @@ struct PendingRead {
     index: Option<LogIndex>,
 }
 
-/// The reads of this node that the leader was asked about.
+/// The pending reads of a node that does not lead (Raft thesis §6.4): it asks the leader for an
+/// index, and answers from its own state when it has committed as much.
+///
+/// * F1. A question has a number, and each boot of a node its own numbers, so an answer confirms
+///   the very read it was asked for: whatever leader gave it, it led after that read came.
+/// * F2. Each read is answered once: with its index; or with a refusal when the leader refuses,
+///   when another one or nobody leads or the connection to it breaks before it has answered, or
+///   after `READ_TIMEOUT_FACTOR` election timeouts. What the leader has confirmed stays valid when
+///   it steps down.
+///
+/// Deliberately absent: a second question for the same read. The host repeats a refused read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PendingReads {
     /// A random number of this boot, drawn with the first read.

@@ -11,6 +11,15 @@
 //! [`LEARNERS_PER_HEARTBEAT`] would have their turn at once: otherwise the leader of a thousand
 //! nodes would send nothing but heartbeats. A learner that is to become a voter gets them all
 //! (`configuration`), and so does one whose log is not known to match yet.
+//!
+//! Example: n1 leads n2 and n3, and n3 is down. For n2 it holds the match index 10 (the last entry
+//! known to be durable there) and the next index 11 (the next one to send).
+//!
+//! 1. n1 sends entry 11, which is lost, and then entry 12 with `prev_index` 11.
+//! 2. n2 has no entry 11, so the log matching check fails. It answers `Conflict` at index 10.
+//! 3. n1 moves the next index back from 13 to 11, and sends entries 11 and 12 in one message.
+//! 4. n2 makes both durable and answers `Matched` 12. The match index is 12. With n1's own disk a
+//!    majority holds entry 12, so n1 commits it.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -572,18 +581,17 @@ impl Raft {
     }
 }
 
-// What is proposed: how much of it may wait to be committed.
-//
-// A leader without a majority goes on leading until its quorum check, and a slow majority commits
-// late. What its clients propose meanwhile stands in memory and on disk, so entries and bytes have
-// a bound, and a proposal beyond it is refused at once instead of being kept waiting.
-//
-// * B1. What Raft itself appends is never refused: the first entry of a term, the two entries of a
-//   change of the voters. They are few, and without them nothing would be committed.
-// * B2. Internal proposals, such as moving a role, have the same room once more: writes cannot
-//   crowd them out, and they are bounded, too.
-// * B3. While nothing waits any entry is taken, however large.
-
+/// Proposals, and how many of them may wait to be committed.
+///
+/// A leader without a majority goes on leading until its quorum check, and a slow majority commits
+/// late. What its clients propose meanwhile stands in memory and on disk, so entries and bytes have
+/// a bound, and a proposal beyond it is refused at once instead of being kept waiting.
+///
+/// * B1. What Raft itself appends is never refused: the first entry of a term, the two entries of a
+///   change of the voters. They are few, and without them nothing would be committed.
+/// * B2. Internal proposals, such as moving a role, have the same room once more: writes cannot
+///   crowd them out, and they are bounded, too.
+/// * B3. While nothing waits any entry is taken, however large.
 impl Raft {
     /// Appends each command, unless too much waits by then. Internal proposals may use the bounds
     /// once more (B2).
@@ -628,11 +636,10 @@ impl Raft {
     }
 }
 
-// The follower's side of replication (Raft thesis §3.5, §3.6).
-//
-// A message is judged before anything is changed: one that breaks a rule leaves no trace but a
-// notice.
-
+/// The follower's side of replication (Raft thesis §3.5, §3.6).
+///
+/// A message is judged before anything is changed: one that breaks a rule leaves no trace but a
+/// notice.
 impl Raft {
     pub(super) fn on_append(&mut self, now: Time, from: NodeId, append: Append) {
         if let Err(broken) = self.check_append(from, &append) {
@@ -706,6 +713,9 @@ impl Raft {
         term == self.term && self.leader.is_some_and(|leader| leader != from)
     }
 
+    /// Takes the entries only if this log holds the leader's entry at `prev_index`. This
+    /// consistency check keeps the log matching property (§3.5): two logs that share an entry share
+    /// all earlier ones.
     fn take_entries(&mut self, now: Time, from: NodeId, append: Append) {
         let (prev, prev_term) = (append.prev_index, append.prev_term);
         let is_compacted = prev < self.log.base();

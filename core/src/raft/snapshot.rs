@@ -3,6 +3,16 @@
 //! What the state is made of is not known here; it is bytes. They stand in records, and travel, in
 //! parts, which name the snapshot they belong to.
 //!
+//! Example: the leader n1 has a snapshot of 100 KiB as of entry 900, and keeps its log from entry
+//! 501 on. n3 comes back and needs entry 301.
+//!
+//! 1. n1 sends `InstallSnapshot` without bytes. n3 answers that it holds 0 bytes of that snapshot.
+//! 2. n1 sends parts of 48, 48 and 4 KiB. n3 answers each with the number of bytes that it holds.
+//! 3. n3 verifies the checksum and replaces its log with the snapshot. When that is durable, it
+//!    acknowledges entry 900, and n1 continues with entry 901.
+//!
+//! Invariants:
+//!
 //! * I1. Parts are put together only in order and without a gap, and what they make counts only if
 //!   it has the length and the checksum that each of them names.
 //! * I2. What is being put together never has more bytes than have arrived.
@@ -176,20 +186,19 @@ impl Assembly {
 /// Bytes of entries after which a snapshot is tried again that was too large.
 const REFUSED_BYTES: usize = 16 << 20;
 
-// The log is cut short: the state takes the place of its beginning (Raft thesis §5.1).
-//
-// A snapshot is due after `snapshot_bytes` of entries, counted from the last one, and never within
-// a change of the voters. All nodes commit the same bytes, and while a disk writes a snapshot no
-// vote and no acknowledgement passes. So each node waits for another share more: n1 for none, n2
-// for an eighth, n3 for two eighths. What has no more bytes than the entries it replaces at most
-// doubles what is written. Its records end with the entries behind it, which stand on disk already:
-// so they say everything by themselves, and a log on disk may begin with them.
-//
-// A state that is too large is tried again after [`REFUSED_BYTES`] more.
-//
-// In memory the log is kept from the snapshot before on, so that a follower that lags a little
-// catches up by entries.
-
+/// The log is cut short: the state takes the place of its beginning (Raft thesis §5.1).
+///
+/// A snapshot is due after `snapshot_bytes` of entries, counted from the last one, and never within
+/// a change of the voters. All nodes commit the same bytes, and while a disk writes a snapshot no
+/// vote and no acknowledgement passes. So each node waits for another share more: n1 for none, n2
+/// for an eighth, n3 for two eighths. What has no more bytes than the entries it replaces at most
+/// doubles what is written. Its records end with the entries behind it, which stand on disk
+/// already: so they say everything by themselves, and a log on disk may begin with them.
+///
+/// A state that is too large is tried again after [`REFUSED_BYTES`] more.
+///
+/// In memory the log is kept from the snapshot before on, so that a follower that lags a little
+/// catches up by entries.
 impl Raft {
     /// Whether a snapshot is due as of the commit index; true once for each.
     pub(super) fn needs_snapshot(&mut self) -> bool {
@@ -268,16 +277,15 @@ impl Raft {
     }
 }
 
-// A snapshot reaches a follower whose next entry the leader has compacted (Raft thesis §5): the
-// follower's side, and what the leader makes of its answers.
-//
-// * N1. A snapshot takes the place of the whole log, and only of one that lacks its last entry or
-//   has another one there: where the entry is, what it stands for is here already.
-// * N2. It is installed only when it is whole and its state can be read, and acknowledged only
-//   when it is durable.
-// * N3. What has arrived outlives the connection, and a leader whose successor sends the same
-//   snapshot: each asks how much there is.
-
+/// A snapshot reaches a follower whose next entry the leader has compacted (Raft thesis §5): the
+/// follower's side, and what the leader makes of its answers.
+///
+/// * N1. A snapshot takes the place of the whole log, and only of one that lacks its last entry or
+///   has another one there: where the entry is, what it stands for is here already.
+/// * N2. It is installed only when it is whole and its state can be read, and acknowledged only
+///   when it is durable.
+/// * N3. What has arrived outlives the connection, and a leader whose successor sends the same
+///   snapshot: each asks how much there is.
 impl Raft {
     pub(super) fn on_install_snapshot(
         &mut self,

@@ -6,6 +6,15 @@
 //! `TimeoutNow`. The target campaigns at once, without a pre-vote, and gets votes even from voters
 //! in contact with the leader.
 //!
+//! Example: n1 leads term 4, and its log ends with entry 30. The target n2 has acknowledged 28.
+//!
+//! 1. n1 appends nothing more. When n2 has acknowledged entry 30, n1 sends it `TimeoutNow`.
+//! 2. n2 takes term 5 and sends `Vote` with `by_transfer`. n3 grants it, although n1's last
+//!    heartbeat is only 20 ms old. n2 leads.
+//! 3. n1 sees term 5 in the same request, steps down, and reports the transfer as done.
+//!
+//! Invariants:
+//!
 //! * I1. The leader sends `TimeoutNow` only to a voter that holds every entry durably.
 //! * I2. Within one election timeout the transfer has happened or is over: then the leader accepts
 //!   proposals again, or, with a stalled disk, steps down.
@@ -181,30 +190,29 @@ impl Raft {
     }
 }
 
-// A witness: a voter that keeps the log and holds nothing of the application.
-//
-// It is a vote in a place that has no room for data. It may not simply never lead: where a leader
-// brought an entry to the witness alone and died, nobody else's log is new enough to be elected,
-// and an entry that was acknowledged is in that log. So a witness leads as a last resort.
-//
-// * W1. It campaigns only after [`LAST_RESORT`] election timeouts more than others.
-// * W2. While it leads, it hands over to the most up-to-date voter that is no witness and holds
-//   what is committed, and tries again as long as that comes to nothing.
-// * W3. It is never a transfer target.
-//
-// Who else is a witness is known from gossip, so a hint: W1 and W3 hang on what a node knows of
-// itself.
-//
-// A voter that leaves the cluster avoids leadership in the same way until it is demoted, and says
-// so in each answer to its leader. Example: n1 leads n2 and n3, and its host calls `leave`. With
-// its next heartbeat n1 transfers leadership to n2. If n2 is to leave as well, n1 transfers to n3.
-// If n3 is down, n1 leads on, and puts learners in the place of both.
-
 /// A witness lets this many of the longest election timeouts pass beyond its own before it
 /// campaigns. Fewer would let it win where another only needs a second attempt; each more lengthens
 /// the outage in which nobody else can.
 pub(super) const LAST_RESORT: u32 = 4;
 
+/// A witness: a voter that keeps the log and holds nothing of the application.
+///
+/// It is a vote in a place that has no room for data. It may not simply never lead: where a leader
+/// brought an entry to the witness alone and died, nobody else's log is new enough to be elected,
+/// and an entry that was acknowledged is in that log. So a witness leads as a last resort.
+///
+/// * W1. It campaigns only after [`LAST_RESORT`] election timeouts more than others.
+/// * W2. While it leads, it hands over to the most up-to-date voter that is no witness and holds
+///   what is committed, and tries again as long as that comes to nothing.
+/// * W3. It is never a transfer target.
+///
+/// Who else is a witness is known from gossip, so a hint: W1 and W3 hang on what a node knows of
+/// itself.
+///
+/// A voter that leaves the cluster avoids leadership in the same way until it is demoted, and says
+/// so in each answer to its leader. Example: n1 leads n2 and n3, and its host calls `leave`. With
+/// its next heartbeat n1 transfers leadership to n2. If n2 is to leave as well, n1 transfers to n3.
+/// If n3 is down, n1 leads on, and puts learners in the place of both.
 impl Raft {
     /// Records whether a node, perhaps this one, is a witness.
     pub(super) fn on_witness(&mut self, now: Time, node: NodeId, is_witness: bool) {
