@@ -136,7 +136,7 @@ impl fmt::Display for Incarnation {
 /// One boot of one node: the identity of a member. A restarted process is another peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Peer {
-    /// The node.
+    /// The id in its certificate, the same for all its boots.
     pub node: NodeId,
     /// Which start of its process.
     pub boot: u64,
@@ -149,7 +149,7 @@ impl fmt::Display for Peer {
 }
 
 /// ASCII of at most `N` bytes in place, so that a copy allocates nothing. The order of bytes with
-/// zeros behind them is the order of the texts.
+/// zeros after them is the order of the texts.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Inline<const N: usize> {
     text: [u8; N],
@@ -257,7 +257,7 @@ name!(
 );
 name!(
     /// A role that one node at a time may hold, such as `primary`. Only in the names of roles a
-    /// slash may stand between two parts, as in `orders/primary`.
+    /// slash may come between two parts, as in `orders/primary`.
     RoleName(Inline<63>), "role", 63
 );
 

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 
-/// A feature level. What each one brings stands at its constant.
+/// A feature level. The constants say what each one adds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Level(pub u8);
 

@@ -93,7 +93,7 @@ impl Metric {
     }
 }
 
-/// A row of a table: a metric, and where its value stands in `M`.
+/// A row of a table: a metric, and where its value is in `M`.
 #[derive(Clone, Copy, Debug)]
 pub struct Definition<M> {
     metric: Metric,
@@ -182,7 +182,7 @@ pub struct Metrics {
 }
 
 /// The metrics of the state machines.
-#[rustfmt::skip] // A row: where a number stands, and what it means.
+#[rustfmt::skip] // A row: where a number is, and what it means.
 const TABLE: &[Definition<Metrics>] = &[
     counter(Topology, "ping_count", |m| m.membership.pings,
         "Probes sent to other members."),

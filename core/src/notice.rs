@@ -47,7 +47,7 @@ pub enum Notice {
     },
     /// A role changed hands in the control log.
     RoleChanged {
-        /// The role.
+        /// The role that was granted or released.
         role: RoleName,
         /// Its new holder.
         holder: Option<Peer>,
@@ -58,7 +58,7 @@ pub enum Notice {
     Placement(placement::Notice),
     /// A node that has not joined sends what only members may send. That is dropped.
     NotAdmitted {
-        /// The sender.
+        /// The sender, whose message was dropped.
         node: NodeId,
     },
     /// The control log has removed a node.
@@ -89,7 +89,7 @@ pub enum Notice {
     Link(LinkHealth),
     /// The messages of the hosts take another route to a node.
     Route {
-        /// The node.
+        /// The node that the route leads to.
         node: NodeId,
         /// The member that forwards them; `None` when they go directly.
         relay: Option<NodeId>,
@@ -115,7 +115,7 @@ pub enum Notice {
     },
     /// A leader sent a state that this version cannot read. Without it this node falls behind.
     UnreadableSnapshot {
-        /// The leader.
+        /// The leader that sent it.
         from: NodeId,
         /// The last entry that the snapshot covers.
         index: LogIndex,
@@ -127,7 +127,7 @@ pub enum Notice {
     /// Messages to a node were dropped because no connection came up in time, or too many were
     /// waiting.
     OutboxDropped {
-        /// The receiver.
+        /// The node that the messages were for.
         to: NodeId,
         /// How many messages were dropped.
         messages: usize,

@@ -12,8 +12,8 @@
 //!                                                        replies, failures ──▶ Load ──┘
 //! ```
 //!
-//! Beside it stand two small machines of the router: [`Affinity`] keeps what belongs together on
-//! one node, [`HotSpots`] finds tables and keys that too many ask for.
+//! The router has two more small state machines: [`Affinity`] keeps what belongs together on one
+//! node, [`HotSpots`] finds tables and keys that too many ask for.
 
 mod affinity;
 mod choice;

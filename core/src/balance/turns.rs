@@ -65,7 +65,7 @@ impl Turns {
         let turn = self.fraction(number);
         let random = number.wrapping_mul(GOLDEN);
         let random = (random ^ random >> 32).wrapping_mul(GOLDEN);
-        // From one turn behind this one to one before it, around the order.
+        // From one turn after this one to one before it, around the order.
         let behind = self.reciprocal + high(random, self.reciprocal.wrapping_neg());
         let (first, other) = (self.place(turn), self.place(turn.wrapping_add(behind)));
         if first == other {

@@ -5,19 +5,19 @@
 //! proposal at a time and is reused afterwards. The table then holds as many clients per node as it
 //! has had proposals at a time, not one per proposal.
 //!
-//! The first 16 bits of an id say who takes it: a node by itself, a caller outside of the nodes,
-//! or, if they are 0, a host that chose a small number. So nobody uses the ids of another node, and
-//! a crowd of ids has the state forget those of the same holder first.
+//! The first 16 bits of an id name its holder: a node, a client outside the cluster, or, if they
+//! are 0, a host that chose a small number. So no node uses the ids of another. When one holder
+//! uses very many ids, the dedup table evicts that holder's ids first.
 
 use alloc::vec::Vec;
 
 use crate::id::{ClientId, NodeId, RequestId};
 use crate::sum::xxh3_of;
 
-/// Set in the ids of clients that are no members, and in no id that a node takes by itself: so a
-/// request from outside never stands for one of a node.
+/// Set in the ids of clients outside the cluster, and never in those of a node's pool. So an
+/// outside request cannot pass for a request of a node.
 const OUTSIDE: u64 = 1 << 63;
-/// The bits of an id that say who takes it.
+/// The bits of an id that name its holder.
 const HOLDER: u64 = 0xffff << 48;
 /// The bits of an id that number it within a pool.
 const SLOT: u64 = 0xffff;
@@ -27,7 +27,7 @@ pub(super) fn slot_of(client: ClientId) -> u16 {
     (client.0 & SLOT) as u16
 }
 
-/// Who takes an id, as one of 65 536.
+/// The holder of an id, as one of 65 536.
 pub(super) fn holder_of(client: ClientId) -> u64 {
     client.0 & HOLDER
 }
@@ -36,8 +36,8 @@ fn holder(number: u64) -> u64 {
     (number << 48) & HOLDER & !OUTSIDE
 }
 
-/// Whether a node may make a request under an id: not if another node takes it by itself. A first
-/// request is harmless, since those of a node count on from one id to the next; a node that is
+/// Whether a node may make a request under an id: not if the id belongs to another node's pool. A
+/// first request is harmless, since a node numbers its requests across all its ids; a node that is
 /// being rebuilt makes one under a random id.
 #[must_use]
 pub fn may_use(node: NodeId, client: ClientId, request: RequestId) -> bool {

@@ -23,22 +23,21 @@ pub const KEY_MAX: usize = 128;
 /// Longest register value, in bytes.
 pub const VALUE_MAX: usize = 16 * 1024;
 
-/// A command as it stands in the log: with the client and request that make a retry take effect
-/// once.
+/// A command as the log stores it: with the client and request that make a retry take effect once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Envelope {
     /// The client that asks.
     pub client: ClientId,
     /// Which of its requests. A retry repeats the number, also when it names a newer epoch.
     pub request: RequestId,
-    /// The command.
+    /// The change that the client asks for.
     pub command: Command,
 }
 
 /// One try of a request: the client, its request, and the epoch that the command names.
 pub(super) type Key = (ClientId, RequestId, Epoch);
 
-// The positions of `Command::Write`, `Command::Machine` and `Order::Apply`.
+// The positions of `Command::Write`, `Command::Machine` and `MachineOperation::Apply`.
 const WRITE: u32 = 2;
 const MACHINE: u32 = 10;
 const APPLY: u32 = 0;
@@ -120,13 +119,14 @@ impl Envelope {
     }
 }
 
-/// A change of the control state.
+/// A change of the control state. The log encodes a variant by its position, so a new one goes
+/// last. A build that cannot decode an entry skips it, so a new one also needs a feature [`Level`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Command {
     /// Grant a role to a boot of a node, if the role's epoch is still `expected` (0: never
     /// granted).
     GrantRole {
-        /// The role.
+        /// The role to grant.
         role: RoleName,
         /// The new holder.
         holder: Peer,
@@ -135,7 +135,7 @@ pub enum Command {
     },
     /// Take a role from its holder, if its epoch is still `expected`.
     ReleaseRole {
-        /// The role.
+        /// The role to take from its holder.
         role: RoleName,
         /// Compare-and-set guard.
         expected: Epoch,
@@ -159,26 +159,26 @@ pub enum Command {
     /// Remove a node from the cluster until it is admitted again. A voter is demoted first; where
     /// the voters change only by hand, the leader refuses the removal.
     RemoveNode {
-        /// The node.
+        /// The node to remove.
         node: NodeId,
     },
     /// Admit a removed node again.
     AdmitNode {
-        /// The node.
+        /// A node that an earlier `RemoveNode` removed.
         node: NodeId,
     },
-    /// Change the voters also if the leader does not reach a majority of the new ones: then nothing
-    /// is decided until they are back.
+    /// Change the voters even if the leader reaches no majority of the new ones. The cluster then
+    /// commits nothing until they are back.
     ForceVoters(VoterChange),
     /// Demote a voter, because its log is lost. Done when the node has no vote.
     DemoteVoter {
-        /// The node.
+        /// The voter that is being rebuilt.
         node: NodeId,
     },
     /// Raise the feature level, for good. The leader checks it before it is appended: every voter
     /// and every live member must know the level.
     RaiseLevel {
-        /// To exactly this one.
+        /// The new level.
         to: Level,
     },
     /// Pass a command to a state machine of the host, on every node.
@@ -189,12 +189,12 @@ pub enum Command {
     Transactions(TransactionCommand),
     /// Place the buckets of sessions.
     Sessions(SessionCommand),
-    /// Change what decides where roles and leadership belong.
+    /// Change placement: add a role, pause, drain a node, or run a rolling restart.
     Placement(PlacementCommand),
     /// Begin another generation of the cluster, with other voters. Nobody proposes this: it is
     /// written into the log of a stopped node, as `durable::recovery` says.
     Recover {
-        /// Its number.
+        /// The new generation, higher than all before it.
         generation: Generation,
     },
 }
@@ -317,7 +317,7 @@ pub enum Effect {
     VotersChanged,
     /// The node is removed, by this entry or by an earlier one.
     Removed {
-        /// The entry.
+        /// The entry that removed it first.
         at: LogIndex,
     },
     /// The node may be a member.
@@ -331,11 +331,11 @@ pub enum Effect {
     Ordered,
     /// Requests are distributed in this way from this entry on.
     StrategySet,
-    /// What a command about transactions did.
+    /// The result of a [`Command::Transactions`].
     Transactions(TransactionEffect),
-    /// What a command about sessions did.
+    /// The result of a [`Command::Sessions`].
     Sessions(SessionEffect),
-    /// What decides about placement is changed.
+    /// The placement state has changed.
     PlacementChanged,
 }
 
@@ -379,7 +379,7 @@ pub enum Refused {
     /// A node that is to vote is removed: admit it first.
     #[error("{node} is removed from the cluster and cannot vote: add it first")]
     AddsRemoved {
-        /// The node.
+        /// The removed node that the change would add.
         node: NodeId,
     },
     /// Too much waits to be committed at the leader; nothing was appended. Hosts are answered
@@ -410,7 +410,7 @@ pub enum Refused {
     /// No such rolling restart runs, or the node's turn is over.
     #[error("no such rolling restart runs, or the node's turn is over")]
     NoSuchRestart,
-    /// A running cluster is not recovered.
+    /// `Recover` was proposed to a running cluster. Only a stopped node can be recovered.
     #[error("a cluster that runs is not recovered: that is done with the log of a stopped node")]
     Running,
 }

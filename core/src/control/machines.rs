@@ -1,6 +1,6 @@
 //! Commands for the state machines of the host: the log gives them their place, and makes each take
-//! effect once. What they do only the host knows, so the control state keeps nothing of them but
-//! the names of the machines.
+//! effect once. Only the host knows what they do, so the control state keeps only the names of the
+//! machines.
 //!
 //! An example: n2 proposes "create table t" for the machine `catalog`. The leader appends it as
 //! entry 41. Each node finds at entry 41 that no such request of that client has taken effect, and
@@ -22,7 +22,7 @@ pub const MACHINE_COMMAND_MAX: usize = 1 << 20;
 pub struct MachineCommand {
     /// The state machine.
     pub machine: MachineName,
-    /// It takes effect only while this holds.
+    /// The command takes effect only while the role has this epoch.
     pub guard: Option<Guard>,
     /// What it is to do.
     pub operation: MachineOperation,
@@ -32,7 +32,7 @@ pub struct MachineCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MachineOperation {
     /// Apply these commands of the host, one after the other; together at most
-    /// [`MACHINE_COMMAND_MAX`] bytes. See `replicated` for what stands in them.
+    /// [`MACHINE_COMMAND_MAX`] bytes. See `replicated` for their encoding.
     Apply(Payload),
     /// Compare its replies with those of the node that asks for it.
     Check {
@@ -46,8 +46,8 @@ pub enum MachineOperation {
 /// A role is held under this epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Guard {
-    /// The role.
+    /// The role that the proposer acts for.
     pub role: RoleName,
-    /// Its epoch.
+    /// The epoch that the role must have when the command is applied.
     pub epoch: Epoch,
 }

@@ -19,9 +19,9 @@ pub enum Message {
 }
 
 impl Message {
-    /// A command for a state of the hosts that another node wants to have appended. A command that
-    /// the hosts cannot read would halt that state at all of them. So a driver passes on one of a
-    /// node without a vote only if its own host can read it; the proposer repeats it.
+    /// The command for a replicated state that this message forwards, if any. A command that the
+    /// hosts cannot decode would halt that state on every node. So when a non-voter forwards one,
+    /// the driver passes it on only if its own host can decode it; the proposer repeats it.
     #[must_use]
     pub fn machine_command(&self) -> Option<&MachineCommand> {
         let Message::Forward(forward) = self else {
@@ -37,20 +37,20 @@ impl Message {
 /// A proposal on its way to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Forward {
-    /// The proposal.
+    /// The command, with the client and request that identify it.
     pub envelope: Arc<Envelope>,
 }
 
 /// The leader's answer, after it applied the entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Answer {
-    /// Who asked.
+    /// The client of the forwarded proposal.
     pub client: ClientId,
-    /// Which request.
+    /// Its request number.
     pub request: RequestId,
     /// Which try of it: the epoch that its command named, or 0.
     pub epoch: Epoch,
-    /// Where it stands in the log; 0 when the leader refused to append it.
+    /// The index of its entry; 0 when the leader refused to append it.
     pub index: LogIndex,
     /// What it did.
     pub outcome: Outcome,

@@ -133,7 +133,7 @@ pub enum Input {
 /// What the control plane wants done, and the facts it has established.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
-    /// Append to the log; this node believes to lead. May come to nothing.
+    /// Append to the log; this node believes that it leads. The entry may never commit.
     Append {
         /// The proposal.
         envelope: Arc<Envelope>,
@@ -187,7 +187,7 @@ pub enum Output {
 /// How a proposal ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ProposalResult {
-    /// It stands in the log.
+    /// Its entry is committed and applied.
     Applied {
         /// Its entry.
         index: LogIndex,
@@ -241,7 +241,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// A machine with the state of a snapshot, or with an empty one: the log behind it fills it.
+    /// A machine with the state of a snapshot, or with an empty one: the entries after it fill it.
     /// `random` separates this boot's proposals from all others'.
     #[must_use]
     pub fn new(config: Config, me: NodeId, state: State, mut random: Random) -> Control {

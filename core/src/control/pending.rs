@@ -29,7 +29,7 @@ pub(super) struct Proposal {
     pub(super) is_appended: bool,
 }
 
-/// Proposals by their keys. A key stands in its slot or in the map, never in both.
+/// Proposals by their keys. A key is in its slot or in the map, never in both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Pending {
     slots: Vec<Option<Proposal>>,
@@ -44,7 +44,8 @@ impl Pending {
 
     pub(super) fn insert(&mut self, key: Key, proposal: Proposal) {
         let slot = usize::from(slot_of(key.0));
-        // The pool opens an id only when all others are in use. Ids of the host grow nothing more.
+        // The pool opens an id only when all others are in use. So an id that the host chose cannot
+        // make the vector grow further than that.
         if (self.slots.len()..=self.len + 1).contains(&slot) {
             self.slots.resize(slot + 1, None);
         }

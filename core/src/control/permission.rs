@@ -49,7 +49,7 @@ pub fn may_propose(member: NodeId, command: &Command, state: &State) -> bool {
             };
             match command {
                 TransactionCommand::Open { coordinator } => coordinator.node == member,
-                // That of an epoch that was forgotten changes nothing, and must be answered.
+                // A commit under a forgotten epoch changes nothing, and needs an answer.
                 TransactionCommand::Commit {
                     transaction: TransactionId { epoch, .. },
                 } => is_own(epoch) || state.transactions().has_forgotten(*epoch),

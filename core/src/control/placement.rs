@@ -36,8 +36,8 @@ pub struct RoleSpec {
     pub name: RoleName,
     /// Where it should live.
     pub placement: Placement,
-    /// What it protects cannot check epochs, such as a device. Then a lost holder is replaced only
-    /// when it has confirmed that it stopped, or when its lease is over.
+    /// Set this if the resource behind the role, such as a device, cannot check epochs. Then a lost
+    /// holder is replaced only when it has confirmed that it stopped, or when its lease is over.
     #[serde(default)]
     pub exclusive: bool,
     /// Where it goes if it can.
@@ -71,11 +71,11 @@ pub enum Placement {
 /// A change of [`PlacementState`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PlacementCommand {
-    /// Keep a role placed from now on, or keep it placed otherwise.
+    /// Keep a role placed from now on, or change how it is placed.
     CreateRole(RoleSpec),
     /// Take an exclusive role from a holder that did not confirm that it stopped.
     ExpireRole {
-        /// The role.
+        /// The exclusive role whose lease is over.
         role: RoleName,
         /// Compare-and-set guard.
         expected: Epoch,
@@ -92,12 +92,12 @@ pub enum PlacementCommand {
     },
     /// Take leadership and roles from a boot of a node, and give it none.
     Drain {
-        /// The boot.
+        /// The boot to drain; the next boot of the node is not drained.
         peer: Peer,
     },
     /// It may lead and hold roles again.
     EndDrain {
-        /// The boot.
+        /// The boot that was draining.
         peer: Peer,
     },
     /// Restart these boots one after the other.
@@ -106,7 +106,7 @@ pub enum PlacementCommand {
     RestartNode {
         /// The entry that began the plan.
         plan: LogIndex,
-        /// The boot.
+        /// The boot that must restart now.
         peer: Peer,
     },
     /// The plan is over.
@@ -121,9 +121,9 @@ pub enum PlacementCommand {
 /// What a rolling restart is to do.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RestartSchedule {
-    /// The boots to restart; the leader is the last, wherever it stands.
+    /// The boots to restart; the leader is the last, wherever it is in the list.
     pub nodes: Vec<Peer>,
-    /// How long a restarted node must be well before the next one's turn.
+    /// How long a restarted node must be healthy before the next one's turn.
     pub verify: Duration,
     /// How long a node may take to drain and to be back, and the cluster to spare it.
     pub timeout: Duration,
@@ -138,7 +138,7 @@ pub struct RestartPlan {
     pub schedule: RestartSchedule,
     /// The boot that restarts now.
     pub current: Option<Peer>,
-    /// How many are restarted, and back and well.
+    /// How many have restarted and are healthy again.
     pub done: u32,
     /// How it ended, if it did.
     pub end: Option<RestartEnd>,
@@ -147,23 +147,23 @@ pub struct RestartPlan {
 /// How a rolling restart ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum RestartEnd {
-    /// All nodes are restarted, and well.
+    /// All nodes have restarted and are healthy.
     Finished,
     /// The cluster could not spare the next node.
     TooFewVoters {
         /// The next node.
         node: NodeId,
-        /// Voters that are well, without it.
+        /// The healthy voters, not counting that node.
         well: u32,
-        /// How many must be.
+        /// How many healthy voters are needed.
         needed: u32,
     },
-    /// A node did not come back, or was not well.
+    /// A node did not come back, or was not healthy.
     NotBack {
-        /// The node.
+        /// The node that was restarted last.
         node: NodeId,
     },
-    /// Somebody asked for it.
+    /// An operator or a host cancelled it.
     Cancelled,
 }
 
@@ -221,7 +221,7 @@ impl PlacementState {
         self.draining.get(&peer.node) == Some(&peer.boot) || self.restart_of(peer).is_some()
     }
 
-    /// Whether it is within its bounds, and about nothing after `applied`.
+    /// Whether it is within its bounds, and names no entry after `applied`.
     pub(super) fn is_possible(&self, applied: LogIndex) -> bool {
         let plan = self.restart.as_ref();
         self.roles.len() <= CREATED_ROLES_MAX

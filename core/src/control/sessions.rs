@@ -10,7 +10,8 @@
 //!
 //! * I1: a bucket changes only under its epoch in force; its next epoch is that of the entry.
 //! * I2: owner and backup are two nodes.
-//! * I3: a node that was neither for a while begins anew: `since` tells it.
+//! * I3: a node that was neither owner nor backup for a while starts with an empty bucket; `since`
+//!   shows that.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -28,7 +29,7 @@ pub const PLACED_MAX: usize = 256;
 /// A process that holds the sessions of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Replica {
-    /// The process.
+    /// The boot that holds them in memory.
     pub peer: Peer,
     /// The entry since which it holds them without a gap.
     pub since: Epoch,
@@ -39,9 +40,9 @@ pub struct Replica {
 pub struct Bucket {
     /// The epoch in force.
     pub epoch: Epoch,
-    /// Who answers for its sessions.
+    /// The owner, which serves its sessions.
     pub owner: Replica,
-    /// Who keeps a copy of each and goes on when the owner is gone.
+    /// The backup, which copies each session and takes over when the owner is gone.
     pub backup: Option<Replica>,
 }
 
@@ -61,17 +62,17 @@ impl Bucket {
 /// Where a bucket is to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Placement {
-    /// Which bucket.
+    /// The number of the bucket, below [`BUCKETS`].
     pub bucket: u16,
     /// Compare-and-set guard: its epoch, 0 if it was never placed.
     pub expected: Epoch,
-    /// Its owner.
+    /// The new owner.
     pub owner: Peer,
-    /// Its backup.
+    /// The new backup, if there is a node for it.
     pub backup: Option<Peer>,
 }
 
-/// What is asked about the buckets of sessions.
+/// A command of the log that places buckets.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SessionCommand {
     /// The cluster holds sessions from now on.
@@ -84,7 +85,7 @@ pub enum SessionCommand {
     /// The owner of these buckets, at most [`PLACED_MAX`], hands them over: it changes places with
     /// the backup, which holds every session.
     Switchover {
-        /// The owner.
+        /// The present owner, which becomes the backup.
         from: Peer,
         /// The buckets and their epochs.
         buckets: Vec<(u16, Epoch)>,

@@ -32,8 +32,8 @@ pub enum SnapshotItem {
     Client(ClientId, Remembered),
     /// A removed node, and the entry that removed it.
     Removed(NodeId, LogIndex),
-    /// The feature level in force, unless it is the first. It stands before all else, so that a
-    /// build that does not know it stops before it reads unknown items.
+    /// The feature level in force, unless it is the first. It comes first, so that a build that
+    /// does not know it stops before it reads unknown items.
     Level(Level),
     /// A state machine of the host.
     Machine(MachineName),
@@ -48,10 +48,10 @@ pub enum SnapshotItem {
     /// What the log says about placement, unless that is nothing.
     Placement(Box<PlacementState>),
     /// The generation of the cluster, unless it is the first. All epochs depend on it, so only the
-    /// level stands before it.
+    /// level comes before it.
     Generation(Generation),
-    /// The last epoch of a coordinator that was forgotten, if any was. It stands before those that
-    /// are held.
+    /// The last epoch of a coordinator that was forgotten, if any was. It comes before the
+    /// coordinators that the state still holds.
     ForgottenCoordinator(Epoch),
 }
 

@@ -3,7 +3,7 @@
 //! Apply reads no clock and draws nothing, so every node that folds the same log holds the same
 //! state and finds the same outcome for each entry.
 //!
-//! * I1: a role's epoch stands for the entry of its last grant or release; it only grows.
+//! * I1: a role's epoch identifies the entry of its last grant or release; it only grows.
 //! * I2: a write is accepted only under the epoch in force of its role, which must have a holder.
 //! * I3: a request takes effect once: repeating the client's last request returns its remembered
 //!   outcome, and another command under the same number is refused. A refusal for its epoch is not
@@ -234,7 +234,7 @@ impl State {
         self.generation
     }
 
-    /// The epoch that stands for an entry.
+    /// The epoch of a grant or release at this index.
     pub(super) fn epoch_of(&self, index: LogIndex) -> Epoch {
         Epoch(self.generation.0.saturating_add(index.0))
     }
@@ -400,8 +400,8 @@ impl State {
         Ok(Effect::LevelRaised)
     }
 
-    /// A holder that takes thousands of ids makes the state forget its own, so that no command of
-    /// another one takes effect again when it is repeated late.
+    /// Evicts clients from the dedup table. A holder with thousands of ids loses its own first, so
+    /// that a late retry of another holder does not take effect twice.
     fn forget_clients(&mut self) {
         let clients = self.clients.iter();
         let mut newest: Vec<_> = clients.map(|(id, it)| (Reverse(it.index), id)).collect();
@@ -420,9 +420,9 @@ impl State {
     }
 }
 
-/// Whether the epoch alone explains a refusal. An epoch stands for the entry that made it, so one
-/// that lies before this entry and is not in force never will be: a duplicate of the command is
-/// refused again without being remembered.
+/// Whether the epoch alone explains a refusal. An epoch identifies the entry that made it. So an
+/// earlier epoch that is not in force never will be: a duplicate of the command is refused again
+/// without being remembered.
 fn is_final_for_epoch(now: Epoch, command: &Command, outcome: &Outcome) -> bool {
     let is_stale = |why: &Refused| matches!(why, Refused::StaleEpoch { .. } | Refused::UnknownRole);
     outcome.as_ref().is_err_and(is_stale) && command.epoch() < now

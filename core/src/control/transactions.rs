@@ -49,7 +49,7 @@ pub const NUMBERS_MAX: usize = 1024;
 pub struct TransactionId {
     /// The epoch of its coordinator.
     pub epoch: Epoch,
-    /// Its number in there.
+    /// Its number within that epoch.
     pub number: u64,
 }
 
@@ -76,24 +76,24 @@ impl FromStr for TransactionId {
     }
 }
 
-/// What is asked about transactions.
+/// A command of the log that decides transactions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TransactionCommand {
     /// A process begins to coordinate transactions. That aborts all undecided ones of its node.
     Open {
-        /// The process.
+        /// The boot that gets the new epoch.
         coordinator: Peer,
     },
     /// Commit a transaction, unless it is decided otherwise.
     Commit {
-        /// The transaction.
+        /// A transaction that all participants have prepared.
         transaction: TransactionId,
     },
     /// Abort those of these transactions that are undecided, and say what became of each.
     Resolve {
         /// The epoch of their coordinator.
         epoch: Epoch,
-        /// Their numbers in there, at most [`NUMBERS_MAX`].
+        /// Their numbers within that epoch, at most [`NUMBERS_MAX`].
         numbers: Vec<u64>,
         /// The coordinator is dead: abort everything that it has not committed.
         closes: bool,
@@ -130,7 +130,7 @@ pub enum TransactionEffect {
         /// The log index of the entry.
         epoch: Epoch,
     },
-    /// This became of the transactions, in the order asked.
+    /// The decisions about the transactions, in the order of the command.
     Decided {
         /// The decisions in force.
         decisions: Vec<Decision>,
@@ -148,7 +148,7 @@ pub enum Decision {
     Committed,
     /// It takes effect nowhere.
     Aborted,
-    /// Either, but the log no longer holds it.
+    /// It was committed or aborted, but the state no longer holds the decision.
     Forgotten,
     /// The log has never opened its epoch, so that it has never committed it.
     Unopened,
@@ -238,7 +238,7 @@ impl Transactions {
         }
     }
 
-    /// Whose epoch it is, if it is held.
+    /// The coordinator of an epoch, if the state still holds it.
     #[must_use]
     pub fn coordinator(&self, epoch: Epoch) -> Option<Peer> {
         self.coordinators.get(&epoch).map(|it| it.process)
@@ -367,7 +367,7 @@ impl Transactions {
         while coordinator.aborted.len() > ABORTED_MAX {
             coordinator.aborted.pop_first();
         }
-        // Those that are not acknowledged and not committed were aborted without an entry.
+        // A transaction that is neither acknowledged nor committed was aborted without an entry.
         let recent = except.range(coordinator.settled..);
         let mut decisions: BTreeMap<u64, bool> = recent.map(|number| (*number, false)).collect();
         let held = coordinator.decisions.iter();
@@ -405,7 +405,7 @@ impl Transactions {
                 let unsettled = it.decisions.range(it.settled..);
                 unsettled.filter(|(_, commits)| !**commits).count()
             };
-            // An epoch that has ended implies what it has aborted.
+            // An ended epoch need not list its aborts: all that it has not committed is aborted.
             let all = self.coordinators.values_mut().filter(|it| is_meant(it));
             let most = all.max_by_key(|it| aborted(it));
             if let Some(most) = most.filter(|it| aborted(it) > 0) {

@@ -28,23 +28,23 @@ const FORMAT: u8 = 1;
 pub struct Backup {
     /// The cluster that it was taken from.
     pub cluster: ClusterId,
-    /// The state.
+    /// The state, with the index and term of its last entry.
     pub snapshot: Snapshot,
 }
 
 /// Why bytes cannot be used as a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// They are something else.
+    /// The bytes do not begin like a backup.
     #[error("not a backup that `quorate backup` made")]
     NoBackup,
     /// A newer version wrote them, in this format.
     #[error("the backup has format {0}, this version reads {FORMAT}; a newer version wrote it")]
     Format(u8),
-    /// Some are missing or changed.
+    /// The backup is truncated or damaged.
     #[error("the backup is damaged, or was copied in part: its checksum does not match")]
     Damaged,
-    /// This version cannot work with the state in there.
+    /// This version cannot read the state in the backup.
     #[error("{0}")]
     Unreadable(SnapshotError),
 }

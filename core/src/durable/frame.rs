@@ -22,9 +22,9 @@ use crate::wire::codec;
 pub const FRAME_BYTES_MAX: usize = codec::BYTES_MAX;
 
 const HEADER_LEN: usize = 16;
-/// What the sum of a marked frame is combined with.
+/// The mask that inverts the checksum of a marked frame.
 const MARK: u32 = u32::MAX;
-/// No disk writes less at once.
+/// The smallest unit that a disk writes.
 const SECTOR_BYTES: usize = 512;
 
 /// A body is longer than a frame may be.
@@ -135,7 +135,7 @@ pub(crate) fn has_intact_after(bytes: &[u8], expected: u64, sum: Sum) -> bool {
 
 /// Whether the last write explains the damage at `offset` of a file whose numbers grow by one.
 /// Power may fail when later sectors of a write are on disk and earlier ones are still zeros. So
-/// damage is a torn write only if it has such a hole, and no frame behind it is marked.
+/// damage is a torn write only if it has such a hole, and no frame after it is marked.
 pub(crate) fn is_torn(file: &[u8], offset: usize, expected: u64, sum: Sum) -> bool {
     let bytes = &file[offset..];
     let mut end = None;
@@ -150,8 +150,8 @@ pub(crate) fn is_torn(file: &[u8], offset: usize, expected: u64, sum: Sum) -> bo
     end.is_none_or(|end| has_hole(&bytes[..end], sector_rest))
 }
 
-/// Whether a sector was never written, or the beginning of the first frame was not, of which
-/// `sector_rest` bytes lie in their sector.
+/// Whether the bytes have a hole that was never written: a whole sector, or the start of the first
+/// frame, which has `sector_rest` bytes in its sector.
 fn has_hole(bytes: &[u8], sector_rest: usize) -> bool {
     let mut parts = bytes.split(|byte| *byte != 0);
     bytes.starts_with(&[0; 8][..sector_rest.min(8)])

@@ -25,7 +25,7 @@ pub enum Record {
         /// Counted from 1.
         boot: u64,
     },
-    /// Consensus.
+    /// A change of Raft's term, vote, log or snapshot.
     Raft(raft::Record),
 }
 
@@ -34,7 +34,7 @@ pub enum Record {
 pub struct Durable {
     /// The last start, 0 before the first.
     pub boot: u64,
-    /// Consensus.
+    /// Raft's term, vote, log and snapshot.
     pub raft: raft::Recovered,
 }
 
@@ -59,10 +59,10 @@ impl Durable {
     }
 }
 
-/// What a snapshot holds.
+/// Decodes the contents of a snapshot.
 ///
 /// # Errors
-/// It cannot be read, or is not that of the snapshot's index.
+/// The state cannot be decoded, or belongs to another index than the snapshot.
 pub fn read(snapshot: &Snapshot) -> Result<Contents, SnapshotError> {
     let contents = contents::split(snapshot.state())?;
     match contents.state.applied() == snapshot.meta().index {

@@ -1,5 +1,5 @@
-//! A cluster that has lost a majority of its voters for good goes on with the log of one node, or
-//! with a backup, in another generation.
+//! Disaster recovery: a cluster that has lost a majority of its voters for good starts a new
+//! generation from the log of one node, or from a backup.
 //!
 //! The log of the stopped node gets one more entry, which makes it the only voter. So when it
 //! starts, it leads at once and commits everything that its log holds. All other nodes join it with
@@ -10,10 +10,11 @@
 //! generation g0: the two refuse each other. Started with an empty disk n5 belongs to none, and is
 //! let in.
 //!
-//! * I1. What was acknowledged is in the most advanced log of the survivors, unless a majority of
-//!   the voters is missing, which can have decided alone.
-//! * I2. The epochs of a generation are above those of all earlier ones, also above those that
-//!   nobody remembers: its number is added to them, and time passes faster than a log grows.
+//! * I1. The most advanced log of the survivors holds every acknowledged entry, unless the lost
+//!   voters are a majority: those may have committed entries among themselves.
+//! * I2. The epochs of a generation are above those of all earlier ones, even those that were lost:
+//!   an epoch is a log index plus the generation, which is the time in microseconds and so grows
+//!   faster than a log.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -77,10 +78,10 @@ pub fn restore(snapshot: &Snapshot, boot: u64, node: NodeId, generation: Generat
     writer.take()
 }
 
-/// The entry that begins a generation, behind the last one of the log.
+/// The entry that begins a generation, after the last one of the log.
 fn first_entry(term: Term, last: LogIndex, node: NodeId, generation: Generation) -> Entry {
     let envelope = Envelope {
-        // A client that has asked nothing before.
+        // A fresh client id, so that the dedup table does not refuse the entry.
         client: ClientId(generation.0),
         request: RequestId(1),
         command: Command::Recover { generation },

@@ -1,5 +1,5 @@
-//! The log on disk in segments: each begins with what it needs from those before it, so that a
-//! snapshot lets them go.
+//! The log on disk in segments: each repeats what it needs from earlier ones, so that those can be
+//! deleted after a snapshot.
 //!
 //! ```text
 //! magic   8 bytes   "QUORWAL" and the format, 1
@@ -9,9 +9,8 @@
 //! ```
 //!
 //! * I1: a segment begins with the first record of the log, or with the first part of a snapshot.
-//!   The log of a node that is rebuilt begins with that record, and never with number 1.
-//!   When the last record of that snapshot is durable, the segments before it say nothing that
-//!   those from it on do not say, and are removed.
+//!   The log of a node that is rebuilt begins with that record, and never with number 1. When the
+//!   last record of that snapshot is durable, the earlier segments are redundant, and are removed.
 //! * I2: [`load`] is total, and takes a log only whole: a segment or a record that is missing or
 //!   damaged in its middle is [`Corrupt`]. Only the last segment may be torn; zeros that were
 //!   allocated ahead are no damage.
@@ -62,7 +61,7 @@ impl Segment {
 /// A write to disk; complete when it is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Write {
-    /// Begin a segment with these bytes. Whatever has its name is no part of the log.
+    /// Begin a segment with these bytes. An existing file of that name is no part of the log.
     Begin {
         /// The number of its first record.
         first: Lsn,
@@ -177,7 +176,7 @@ pub fn head_len(segment: &Segment) -> Option<usize> {
     Head::decode(segment).map(|(_, len)| len)
 }
 
-/// What a log holds, and where it goes on.
+/// A loaded log: its state, and where the next record goes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Loaded {
     /// The fold of its records.
@@ -187,7 +186,7 @@ pub struct Loaded {
     /// The length of the valid part of the last segment; the rest must be cut off before anything
     /// is appended. `None` when the next record begins a segment.
     pub open: Option<usize>,
-    /// Bytes of a torn write behind it.
+    /// Bytes of a torn write after the valid part.
     pub torn: usize,
 }
 
@@ -271,8 +270,8 @@ pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
 #[must_use]
 pub fn rebuild(segments: &[Segment], boot: u64, token: u64) -> [Write; 2] {
     let room = |last: &Segment| last.first.0.saturating_add(last.bytes.len() as u64);
-    // No record takes less than a byte: so there is a gap behind what was there, and no log with a
-    // gap is loaded.
+    // A record takes at least a byte, so this number leaves a gap after the old records. `load`
+    // rejects a log with a gap, so the old and the new segments never pass for one log.
     let first = Lsn(segments.last().map_or(0, room).saturating_add(2));
     let (term, vote) = (Term(0), None);
     let mut bytes = Head { boot, term, vote }.encode(first);

@@ -16,8 +16,8 @@
 //!   leaders in one term.
 //!
 //! A batch of records is written at once, and its later sectors may survive a power loss without
-//! its earlier ones. So the first record of each write is marked. If none is behind the damage, and
-//! what is missing there was never written, the damage is torn too.
+//! its earlier ones. So the first record of each write is marked. If no marked record follows the
+//! damage, and the missing sectors were never written, the damage counts as a torn tail too.
 //!
 //! Deliberately absent: repair. One damaged record may be a promise to others, so a person decides.
 
@@ -225,7 +225,7 @@ mod tests {
             assert!(found.records.len() >= 3, "sector {sector}");
             let lost = found.valid_len..found.valid_len + len + 100;
             assert!(lost.contains(&damage), "{lost:?}, damage at {damage}");
-            // Once something was written behind it, it was durable.
+            // Once something was written after it, it was durable.
             holed.extend_from_slice(&next);
             assert!(scan(&holed).is_err(), "sector {sector}");
         }

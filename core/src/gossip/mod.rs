@@ -117,7 +117,7 @@ pub enum Input {
     Connected(NodeId),
     /// A message over an authenticated connection.
     Received {
-        /// The sender.
+        /// The authenticated sender.
         from: NodeId,
         /// The message.
         message: Message,
@@ -140,7 +140,7 @@ pub enum Output {
     PeerFault {
         /// The sender; not always the one that made it up.
         from: NodeId,
-        /// The rule.
+        /// The rule that it broke.
         fault: PeerFault,
     },
 }
@@ -152,7 +152,7 @@ pub enum StateEvent {
     Changed {
         /// The boot that wrote it.
         owner: Peer,
-        /// The key.
+        /// The key that was written or deleted.
         key: String,
         /// The owner's version of the change.
         version: u64,

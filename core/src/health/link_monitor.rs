@@ -128,7 +128,7 @@ pub struct Bandwidth {
 /// How this node is linked with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LinkHealth {
-    /// The peer.
+    /// The other end of the link.
     pub node: NodeId,
     /// In one word.
     pub state: LinkState,

@@ -94,7 +94,7 @@ settings! {
 /// A member that forwards the bytes of a connection between two others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Relay {
-    /// The member.
+    /// The member that forwards.
     pub node: NodeId,
     /// The connection is for the messages of the hosts alone, because it is faster than the direct
     /// one. Without this, there is no direct one.
@@ -112,7 +112,7 @@ pub enum Input {
     Up(NodeId),
     /// The messages of the hosts reach a node through a relay from now on, or directly again.
     Detour {
-        /// The node.
+        /// The other end of the detour.
         node: NodeId,
         /// The member that forwards them.
         relay: Option<NodeId>,
@@ -130,21 +130,21 @@ pub enum Input {
     DialFailed(SocketAddr),
     /// A member published the nodes that it cannot reach; `None` when it reaches all.
     Published {
-        /// The member.
+        /// The member that wrote the list.
         owner: Peer,
         /// Its list, as encoded.
         list: Option<Payload>,
     },
     /// A member published how well it is linked.
     LinksPublished {
-        /// The member.
+        /// The member that measured the links.
         owner: Peer,
         /// Its links, as encoded.
         links: Option<Payload>,
     },
     /// A member answered a probe.
     RoundTrip {
-        /// The member.
+        /// The member that answered.
         node: NodeId,
         /// The time from the probe to its answer.
         took: Duration,
@@ -179,7 +179,7 @@ pub enum Output {
     Link(LinkHealth),
     /// The messages of the hosts take another route to a member.
     Route {
-        /// The member.
+        /// The member that the route leads to.
         node: NodeId,
         /// The member that forwards them; `None` when they go directly.
         relay: Option<NodeId>,

@@ -88,7 +88,7 @@ pub const MEMBERS_MAX: usize = 16_384;
 /// What this node announces about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Me {
-    /// Its id.
+    /// The id in its certificate.
     pub node: NodeId,
     /// Where the others reach it.
     pub address: SocketAddr,
@@ -117,7 +117,7 @@ impl Me {
 /// A member as this node believes it to be.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
-    /// The node.
+    /// The id in its certificate.
     pub node: NodeId,
     /// Its boot and refutation.
     pub incarnation: Incarnation,
@@ -230,7 +230,7 @@ pub enum Output {
     },
     /// Connect to an address where no member is known yet.
     Dial {
-        /// The address.
+        /// Where a seed or a member listens.
         address: SocketAddr,
     },
     /// The member list changed.
@@ -246,7 +246,7 @@ pub enum Output {
     },
     /// A member rejects this node, and closes the connection.
     Rejected {
-        /// Which member.
+        /// The member that rejects this node.
         by: NodeId,
     },
     /// The pending `Join` ended.
@@ -500,7 +500,7 @@ impl Membership {
         self.table.member(node)
     }
 
-    /// Whether a node stands in the member list, in whatever state.
+    /// Whether a node is in the member list, in whatever state.
     #[must_use]
     pub fn knows(&self, node: NodeId) -> bool {
         self.table.known(node).is_some()

@@ -3,7 +3,7 @@
 //!
 //! The table only stores what this node believes; `merge` decides which update supersedes which. It
 //! is compact, because every node holds every member: about 140 bytes each, and what few members
-//! have (a zone, an accusation) stands apart.
+//! have (a zone, an accusation) is stored apart.
 //!
 //! Invariants: I1 this node is always in the table, and in no index. I2 the probe order holds
 //! exactly the other live (alive or suspect) members. I3 at most `tombstones_max` others are dead

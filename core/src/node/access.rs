@@ -103,7 +103,7 @@ impl Right {
     pub fn of(command: &Command) -> Right {
         match command {
             // Only a node's own host decides these. A request number that another end chose could
-            // stand for a request of this node, which would then have no effect.
+            // pass for a request of this node, which would then have no effect.
             Command::Join { .. }
             | Command::Discovered { .. }
             | Command::Measured(_)

@@ -48,8 +48,8 @@ impl Admission {
 }
 
 impl Node {
-    /// Whether a node may take part in more than membership: it stands in the member list, or the
-    /// log names it as voter. All connections with removed nodes are closed.
+    /// Whether a node may take part in more than membership: it is in the member list, or the log
+    /// names it as voter. All connections with removed nodes are closed.
     pub(super) fn is_admitted(&self, node: NodeId) -> bool {
         self.membership.knows(node) || self.raft.names_voter(node)
     }
@@ -170,7 +170,7 @@ impl Node {
         reason: Reason,
         actions: &mut Vec<Action>,
     ) {
-        // Behind the connection in use there may be a spare one.
+        // Beside the connection in use there may be a spare one.
         while let Some(link) = self.links.active(node) {
             let rejected = membership::Message::JoinRejected(JoinRejected { reason });
             actions.push(send_over(link, node, Message::Membership(rejected)));

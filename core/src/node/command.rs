@@ -57,19 +57,19 @@ pub enum Command {
     Status,
     /// Who holds a role, as far as this node has applied the log.
     Role {
-        /// The role.
+        /// The name of the role, such as `orders/primary`.
         role: RoleName,
     },
     /// What a register holds, as far as this node has applied the log.
     Read {
-        /// The register.
+        /// The name of the register.
         key: String,
     },
     /// What a register holds, with everything that was acknowledged anywhere before this was asked.
     /// The leader asks a majority whether it still leads; any other node asks the leader what it
     /// must see, and answers when it has applied as much.
     ReadLatest {
-        /// The register.
+        /// The name of the register.
         key: String,
     },
     /// Nothing but the confirmation that [`ReadLatest`](Self::ReadLatest) waits for: what the host
@@ -78,25 +78,25 @@ pub enum Command {
     /// The next part of what a state machine of the host saved, as
     /// [`MachineWork::Save`](super::MachineWork::Save) asked.
     MachineSaved {
-        /// Which one.
+        /// The state machine that saved it.
         machine: MachineName,
         /// As of which entry.
         index: LogIndex,
-        /// The part.
+        /// The bytes that follow those of the previous part.
         part: Payload,
-        /// Nothing follows.
+        /// Whether this part completes the state.
         is_last: bool,
     },
     /// Write a key of this node's own state.
     SetState {
-        /// The key.
+        /// Any key that does not begin with `quorate/`.
         key: String,
-        /// The value.
+        /// The bytes that gossip spreads under it.
         value: Payload,
     },
     /// Delete a key of this node's own state.
     DeleteState {
-        /// The key.
+        /// A key that `SetState` wrote.
         key: String,
     },
     /// Change what this node offers to those that distribute requests.
@@ -120,7 +120,7 @@ pub enum Command {
     Measured(Vec<Measurement>),
     /// Dial a node until it is a member. Answered when it is one.
     AddNode {
-        /// The node.
+        /// The node that must answer at the address.
         node: NodeId,
         /// Where it listens.
         address: SocketAddr,
@@ -141,7 +141,7 @@ pub enum Answer {
     Joined,
     /// The vote is handed over, and the leave is disseminated or timed out.
     Left,
-    /// The command stands at `index`; every node finds the same outcome.
+    /// The command is applied at `index`; every node finds the same outcome.
     Applied {
         /// Its place in the log.
         index: LogIndex,
@@ -244,7 +244,7 @@ pub enum Refusal {
     /// No seed answered in time; the node goes on trying.
     #[error("no seed answered yet (tried {seeds:?}); still trying in the background")]
     NobodyAnswered {
-        /// The seeds.
+        /// The addresses that were tried.
         seeds: Vec<SocketAddr>,
     },
     /// No answer in time. The command may still take effect: ask again with the same client and
@@ -287,7 +287,7 @@ pub enum Refusal {
     /// The node to add is removed from the cluster.
     #[error("{node} was removed from the cluster (log entry {at}): admit it first")]
     Removed {
-        /// The node.
+        /// The node that was to be added.
         node: NodeId,
         /// The entry of the control log that removed it.
         at: LogIndex,
@@ -305,7 +305,7 @@ pub enum Refusal {
     /// Another node than the one to add answers at its address.
     #[error("{found} answers at {address}, not {expected}")]
     OtherNode {
-        /// The address.
+        /// The address that was dialled.
         address: SocketAddr,
         /// Who was expected there.
         expected: NodeId,

@@ -1,5 +1,5 @@
 //! The node's part in the state machines of the host: it hands them their commands in the order of
-//! the log, and cuts the log only behind what all of them have saved.
+//! the log, and compacts the log only up to what all of them have saved.
 //!
 //! An example: entry 900 makes a snapshot due, and the log names the machines `accounts` and
 //! `catalog`. The node writes its control state down, and tells the host to save both machines as

@@ -61,7 +61,7 @@ pub enum Event {
     Tick,
     /// A connection is authenticated and its hellos are exchanged.
     LinkUp {
-        /// The connection.
+        /// The driver's name for the connection, used in all later events and actions.
         link: LinkId,
         /// The other end, as its certificate and hello say.
         peer: Peer,
@@ -76,12 +76,12 @@ pub enum Event {
     },
     /// A connection is gone, for whatever reason; also after a `Hangup`.
     LinkDown {
-        /// The connection.
+        /// The connection, as `LinkUp` named it.
         link: LinkId,
     },
     /// A `Dial` came to nothing.
     DialFailed {
-        /// The address.
+        /// The address that the `Dial` named.
         address: SocketAddr,
         /// The machine answered that nobody listens there.
         is_refused: bool,
@@ -90,7 +90,7 @@ pub enum Event {
     Received {
         /// Over which connection.
         link: LinkId,
-        /// The message.
+        /// Decoded, but not checked yet.
         message: Message,
     },
     /// All records up to this one are durable.
@@ -121,13 +121,13 @@ impl Event {
 pub enum Action {
     /// Send over a connection that is up. May be lost.
     Send {
-        /// The connection.
+        /// A connection that `LinkUp` has reported.
         link: LinkId,
         /// The other end, for the trace.
         to: NodeId,
-        /// The class.
+        /// The class in which the connection queues it.
         priority: Priority,
-        /// The message.
+        /// The driver encodes it with [`Message::encode`].
         message: Message,
     },
     /// Connect; ends in `LinkUp` or `DialFailed`.
@@ -156,29 +156,29 @@ pub enum Action {
     /// Let the host talk with the node at the other end, by
     /// [`Link::admit`](crate::transport::Link::admit). May be repeated.
     Admit {
-        /// The connection.
+        /// The connection whose other end is admitted.
         link: LinkId,
     },
     /// Append a record to the log and make it durable; ends in `Persisted`. Records come in order,
     /// and several may be made durable together. After a failure the node must be stopped for good.
     Persist {
-        /// Its number.
+        /// Its number in the log, which `Persisted` reports back.
         lsn: Lsn,
-        /// The record.
+        /// What [`Node::recover`] needs back after a restart.
         record: Record,
     },
     /// Answer the host.
     Reply {
         /// The command's ticket.
         ticket: Ticket,
-        /// The answer.
+        /// The result of the command, or why it was refused.
         answer: Result<Answer, Refusal>,
     },
     /// Work for the state machines of the host.
     Machines(MachineWork),
     /// Replace the routing table.
     PublishRoutes(Arc<Snapshot>),
-    /// Log.
+    /// Report an event to the host and its log. The node expects nothing back.
     Notify(Notice),
     /// Stop for good, as after a failure of the disk: this build does not know the feature level in
     /// force, and would misread what follows. The node ignores all further events.

@@ -30,7 +30,7 @@ impl Node {
     /// and [`Durable::state`] have judged the log. `last` is its last record, 0 when it is empty.
     ///
     /// # Panics
-    /// When [`Durable::state`] is an error: what the node promised stands in there.
+    /// When [`Durable::state`] is an error: it holds what the node promised.
     #[must_use]
     pub fn recover(
         config: ValidConfig,

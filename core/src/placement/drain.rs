@@ -25,9 +25,9 @@ const AGAIN: Duration = Duration::from_millis(100);
 pub(super) struct OwnRoles {
     is_draining: bool,
     is_drained: bool,
-    /// When the question under way was asked.
+    /// When the pending read began.
     asked: Option<Time>,
-    /// When the last confirmed question was asked: the lease counts from then (I1).
+    /// When the last confirmed read began: the lease counts from then (I1).
     pub(super) confirmed: Option<Time>,
     renew: Timer,
 }
@@ -53,7 +53,7 @@ impl OwnRoles {
         let holds_any = roles.any(|role| role.holder == Some(cluster.me));
         self.drain(holds_any, cluster, out);
         if !holds_any {
-            // A question under way is still answered.
+            // A pending read is still answered.
             self.confirmed = None;
             self.renew.stop();
         } else if self.asked.is_none() && (!self.renew.is_set() || self.renew.fire(now)) {

@@ -1,6 +1,6 @@
 //! Rolling restart: the leader gives each node its turn, when the cluster can spare it.
 //!
-//! The plan stands in the log, so any leader goes on with it. A node whose turn has come hands over
+//! The plan is in the log, so any leader goes on with it. A node whose turn has come hands over
 //! leadership and roles, answers the requests it has, and restarts. Its next one comes when it is
 //! back as a new boot and has been well for `verify`. The leader is the last.
 //!

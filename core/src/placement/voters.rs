@@ -13,7 +13,7 @@
 //! * I2. A change never lowers the number of voters that may fail, and never ends at an even number
 //!   where it began at an odd one: the even voter adds a vote to win and nothing else. Except that
 //!   a node that is removed or is to leave loses its vote whatever that leaves, as long as another
-//!   one votes: without it the others stand no fewer failures.
+//!   one votes: without it the others survive no fewer failures.
 //! * I3. A witness becomes a voter only as the last of a change, when no other live learner is left
 //!   for that place; the number of voters is odd then, and most of them are live members that are
 //!   no witnesses. Nor are voters let go where that would leave less than such a majority.

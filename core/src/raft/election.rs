@@ -41,7 +41,7 @@ pub(super) struct Votes {
 }
 
 impl Votes {
-    /// A yes is never taken back: a late refusal answers an earlier question.
+    /// A yes is never taken back: a late refusal answers an earlier request.
     fn record(&mut self, voter: NodeId, granted: bool) {
         let answer = self.answers.entry(voter).or_insert(granted);
         *answer |= granted;

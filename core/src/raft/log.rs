@@ -37,7 +37,7 @@ impl Log {
         }
     }
 
-    /// The log behind a snapshot.
+    /// The log after a snapshot.
     pub(super) fn after(snapshot: &SnapshotMeta, entries: Vec<Entry>) -> Log {
         let voters = snapshot.voters.clone();
         Log::new(snapshot.index, snapshot.term, voters, entries)
@@ -148,8 +148,8 @@ impl Log {
         self.entries.push(entry);
     }
 
-    /// Puts contiguous entries at their place, and removes what stood there and after. True if
-    /// that adds or removes a change of the voters.
+    /// Puts contiguous entries at their place, and removes the entries that were there and after.
+    /// True if that adds or removes a change of the voters.
     pub(super) fn put(&mut self, entries: &[Entry]) -> bool {
         let Some(at) = entries.first().and_then(|first| self.position(first.index)) else {
             return false;
@@ -193,8 +193,8 @@ impl Log {
     }
 
     fn position(&self, index: LogIndex) -> Option<usize> {
-        let behind = index.0.checked_sub(self.base.0)?.checked_sub(1)?;
-        Some(usize::try_from(behind).unwrap_or(usize::MAX))
+        let offset = index.0.checked_sub(self.base.0)?.checked_sub(1)?;
+        Some(usize::try_from(offset).unwrap_or(usize::MAX))
     }
 }
 

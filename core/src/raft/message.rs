@@ -30,7 +30,7 @@ pub struct Entry {
 pub enum Message {
     /// "Would you vote for me in `term`?" Changes nothing at the receiver (thesis §9.6).
     PreVote(PreVote),
-    /// The answer.
+    /// Whether the sender would vote for the pre-candidate.
     PreVoteReply(PreVoteReply),
     /// A request for a vote; leaves once the candidate's own vote is durable.
     Vote(Vote),
@@ -48,18 +48,18 @@ pub enum Message {
     SnapshotReply(SnapshotReply),
     /// A follower or learner asks the leader for a read index (thesis §6.4).
     ReadIndex(ReadIndex),
-    /// The answer.
+    /// The read index, or the leader's refusal.
     ReadIndexReply(ReadIndexReply),
     /// "I have stepped down": a hint to the other voters.
     LeaderStepDown(LeaderStepDown),
     /// A node with a new log asks its peers whether they know the id of that log.
     NewLog(NewLog),
-    /// The answer.
+    /// What the sender knows of that log.
     NewLogReply(NewLogReply),
     /// The sender asks whether a node votes. That node leads or campaigns, but the sender's log
     /// does not name it as a voter.
     VoterQuery(VoterQuery),
-    /// The answer.
+    /// What the sender knows of that node's vote.
     VoterInfo(VoterInfo),
 }
 
@@ -87,7 +87,7 @@ impl Message {
     }
 }
 
-/// A question before an election.
+/// A pre-vote request: would the receiver vote for the sender?
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PreVote {
     /// The term the sender would campaign in.
@@ -140,7 +140,7 @@ pub struct Append {
     pub round: u64,
     /// The entry before the first one sent.
     pub prev_index: LogIndex,
-    /// Its term.
+    /// The term of that entry. The follower takes the entries only if its own has the same.
     pub prev_term: Term,
     /// The leader's commit index.
     pub commit: LogIndex,
@@ -219,7 +219,7 @@ pub struct SnapshotReply {
     pub held: u64,
 }
 
-/// A question about one read. It has no term: what it asks holds in any.
+/// A request for the read index of one read. It has no term: what it asks holds in any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReadIndex {
     /// A random number of the sender's boot.
@@ -233,7 +233,7 @@ pub struct ReadIndex {
 pub struct ReadIndexReply {
     /// The boot that asked.
     pub boot: u64,
-    /// The read.
+    /// The number of the `ReadIndex` request that this answers.
     pub number: u64,
     /// The read index: the commit index of a node that still led after the request arrived. `None`
     /// if the node does not lead, or could not confirm that it does.
@@ -272,7 +272,7 @@ pub struct NewLogReply {
 /// A question about a node that leads or campaigns, and that the sender's log does not name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct VoterQuery {
-    /// The node.
+    /// The leader or candidate in question.
     pub node: NodeId,
 }
 

@@ -144,7 +144,7 @@ pub enum Role {
     PreCandidate,
     /// Asks for votes.
     Candidate,
-    /// Leads.
+    /// Takes proposals, and replicates its log to all others.
     Leader,
 }
 
@@ -155,7 +155,7 @@ pub enum Input {
     Tick,
     /// A message; also this node's own promises, coming back once they are durable.
     Received {
-        /// The sender.
+        /// The authenticated sender, or this node.
         from: NodeId,
         /// What it says.
         message: Message,
@@ -163,19 +163,19 @@ pub enum Input {
     /// Append commands, in this order; only a leader can. Together they cost one record and one
     /// message per follower, as far as these may be that long.
     Propose {
-        /// The commands.
+        /// The encoded commands, one for each entry.
         data: Vec<Payload>,
     },
     /// Append an internal command of the cluster: it has room that writes may not use.
     ProposeInternal {
-        /// The command.
+        /// The encoded command.
         data: Payload,
     },
     /// Change the voters; only a leader can.
     Change {
         /// The voters to add and to remove.
         change: VoterChange,
-        /// The command that asks for it; it stands in the entries of the change.
+        /// The command that asks for it; both entries of the change carry it.
         data: Payload,
     },
     /// The same, also if no majority of the new voters is reached.
@@ -202,7 +202,7 @@ pub enum Input {
     Compact {
         /// The last entry it holds the effect of.
         index: LogIndex,
-        /// Its bytes.
+        /// The encoded state, which becomes the snapshot.
         state: Payload,
     },
     /// That state is too large for a snapshot. The next one is due after as many bytes of entries
@@ -210,11 +210,11 @@ pub enum Input {
     SnapshotRefused,
     /// A snapshot that [`Output::Assembled`] offered holds a state that can be read.
     Install {
-        /// The sender.
+        /// The leader that sent it, and gets the acknowledgement.
         from: NodeId,
         /// In which message its last part came.
         round: u64,
-        /// The snapshot.
+        /// The snapshot that replaces the log.
         snapshot: Snapshot,
     },
     /// The own disk has confirmed nothing for too long: a leader transfers leadership, or steps
@@ -223,7 +223,7 @@ pub enum Input {
     /// A node, perhaps this one, is a witness or is none: it votes without holding data of the
     /// application, so it should not lead.
     Witness {
-        /// The node.
+        /// The member that this is known of.
         node: NodeId,
         /// Whether it is one.
         is_witness: bool,
@@ -235,34 +235,34 @@ pub enum Input {
     Draining(bool),
     /// This entry of the log has demoted the node, as [`Output::DemotionNeeded`] asked.
     Demoted {
-        /// Its index.
+        /// The index of that entry.
         at: LogIndex,
     },
     /// The host joins the cluster through this node: an empty log takes its word for who votes.
     Introduced {
-        /// The node.
+        /// The member that the host chose to join through.
         by: NodeId,
     },
     /// A member has rejected this node, for example because it was removed from the cluster.
     RejectedBy {
-        /// The member.
+        /// The member that rejects this node.
         node: NodeId,
     },
     /// A node became reachable: the leader replicates to it, as a learner if it has no vote.
     PeerUp {
-        /// The node.
+        /// The node that is connected now.
         node: NodeId,
     },
     /// A node is known, perhaps without a connection yet: a leader will connect to it.
     PeerKnown {
-        /// The node.
+        /// The member to connect to.
         node: NodeId,
     },
     /// A node is declared dead or its connection broke. A hint: it may shorten the wait before a
     /// pre-vote, and lets this node answer others' pre-votes as if the leader were silent; it never
     /// lengthens anything.
     PeerDown {
-        /// The node.
+        /// The node that is dead or disconnected.
         node: NodeId,
         /// True when the failure detector has a verdict: a learner is no longer replicated to.
         dead: bool,
@@ -282,14 +282,14 @@ pub enum Output {
     /// Send once everything persisted so far is durable. Also to itself: its own vote, its own
     /// acknowledgement.
     Promise {
-        /// The receiver.
+        /// Another node, or this one.
         to: NodeId,
-        /// The message.
+        /// A vote request, a vote or an acknowledgement.
         message: Message,
     },
     /// Make durable, in this order.
     Persist(Record),
-    /// All entries up to this one are committed, and stand in the log (`Raft::entry`). After a
+    /// All entries up to this one are committed, and are in the log (`Raft::entry`). After a
     /// restart they are reported again, from the snapshot on.
     Committed {
         /// The last one.
@@ -297,44 +297,44 @@ pub enum Output {
     },
     /// A snapshot is due of the state as of this entry, the last one reported as committed.
     SnapshotDue {
-        /// Which entry.
+        /// The last entry whose effect the snapshot must hold.
         index: LogIndex,
     },
     /// A leader's snapshot has arrived whole. If its state can be read, it is to be installed.
     Assembled {
-        /// The sender.
+        /// The leader that sent it.
         from: NodeId,
         /// In which message its last part came.
         round: u64,
-        /// The snapshot.
+        /// Its length and checksum are verified; its contents are not.
         snapshot: Snapshot,
     },
     /// A proposal could not be appended.
     Rejected {
-        /// The proposal.
+        /// The encoded command, returned to its proposer.
         data: Payload,
-        /// Why not.
+        /// Tells the proposer whether to repeat it or to give up.
         why: Rejection,
     },
     /// A read may be answered from what is committed up to `index`, or later.
     Readable {
-        /// The read.
+        /// The ticket of the [`Input::Read`].
         ticket: Ticket,
         /// What it must see.
         index: LogIndex,
     },
     /// A read is not confirmed.
     ReadRefused {
-        /// The read.
+        /// The ticket of the [`Input::Read`].
         ticket: Ticket,
-        /// Why not.
+        /// What prevented the confirmation. The host may repeat the read.
         why: Unconfirmed,
     },
     /// The voters are not changed.
     ChangeRefused {
         /// The command that asked for it.
         data: Payload,
-        /// Why not.
+        /// The condition that the change does not meet.
         why: ChangeRefused,
     },
     /// As leader: a follower is to leave the cluster, or stays after all.

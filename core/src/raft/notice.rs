@@ -14,9 +14,9 @@ use crate::id::{LogIndex, NodeId, Term};
 pub enum Notice {
     /// The role changed.
     RoleChanged {
-        /// Before.
+        /// The role that it had.
         from: Role,
-        /// After.
+        /// The role that it has now.
         to: Role,
         /// In which term.
         term: Term,

@@ -160,9 +160,8 @@ impl Progress {
             if round <= self.proven {
                 return false;
             }
-            // The question was asked after the acknowledgement came, so the follower lost what it
-            // had acknowledged: its disk was replaced. It must be brought up again from where it
-            // stands.
+            // This round was sent after the acknowledgement came, so the follower lost what it had
+            // acknowledged: its disk was replaced. Replication starts again at the end of its log.
             self.matched = hint;
         }
         let (was_probed, was_next) = (self.state == ProgressState::Probe, self.next);

@@ -210,7 +210,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// A heartbeat goes out behind the message `round`.
+    /// A heartbeat goes out after the message `round`.
     pub(super) fn on_heartbeat(&mut self, round: u64, now: Time) {
         if self.heartbeats.len() >= HEARTBEATS_MAX {
             self.heartbeats.pop_front();
@@ -313,14 +313,14 @@ struct PendingRead {
 /// The pending reads of a node that does not lead (Raft thesis §6.4): it asks the leader for an
 /// index, and answers from its own state when it has committed as much.
 ///
-/// * F1. A question has a number, and each boot of a node its own numbers, so an answer confirms
-///   the very read it was asked for: whatever leader gave it, it led after that read came.
+/// * F1. A `ReadIndex` request has a number, and each boot of a node its own numbers, so an answer
+///   confirms the very read it was asked for: whatever leader gave it, it led after that read came.
 /// * F2. Each read is answered once: with its index; or with a refusal when the leader refuses,
 ///   when another one or nobody leads or the connection to it breaks before it has answered, or
 ///   after `READ_TIMEOUT_FACTOR` election timeouts. What the leader has confirmed stays valid when
 ///   it steps down.
 ///
-/// Deliberately absent: a second question for the same read. The host repeats a refused read.
+/// Deliberately absent: a second request for the same read. The host repeats a refused read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PendingReads {
     /// A random number of this boot, drawn with the first read.
@@ -352,7 +352,7 @@ impl Raft {
     }
 
     pub(super) fn on_read_index_reply(&mut self, from: NodeId, reply: &ReadIndexReply) {
-        // A question is forgotten with the leader it went to.
+        // Only the leader that was asked can answer a pending read.
         if Some(reply.boot) != self.pending_reads.boot || self.leader != Some(from) {
             return;
         }

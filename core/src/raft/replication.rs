@@ -584,8 +584,8 @@ impl Raft {
 /// Proposals, and how many of them may wait to be committed.
 ///
 /// A leader without a majority goes on leading until its quorum check, and a slow majority commits
-/// late. What its clients propose meanwhile stands in memory and on disk, so entries and bytes have
-/// a bound, and a proposal beyond it is refused at once instead of being kept waiting.
+/// late. What its clients propose meanwhile takes memory and disk, so entries and bytes have a
+/// bound, and a proposal beyond it is refused at once instead of being kept waiting.
 ///
 /// * B1. What Raft itself appends is never refused: the first entry of a term, the two entries of a
 ///   change of the voters. They are few, and without them nothing would be committed.

@@ -1,7 +1,7 @@
 //! Snapshots: the replicated state at one index, in place of the log up to there (Raft thesis §5).
 //!
-//! What the state is made of is not known here; it is bytes. They stand in records, and travel, in
-//! parts, which name the snapshot they belong to.
+//! To Raft the state is opaque bytes. It stores and sends them in parts, each of which names its
+//! snapshot.
 //!
 //! Example: the leader n1 has a snapshot of 100 KiB as of entry 900, and keeps its log from entry
 //! 501 on. n3 comes back and needs entry 301.
@@ -74,9 +74,9 @@ pub struct Snapshot {
 pub struct SnapshotPart {
     /// The snapshot that it belongs to.
     pub of: SnapshotMeta,
-    /// How many bytes stand before these.
+    /// The position of these bytes in the snapshot.
     pub offset: u64,
-    /// The bytes; none in a question how many have arrived.
+    /// The bytes; empty when the leader only asks how many have arrived.
     pub bytes: Payload,
 }
 
@@ -186,14 +186,14 @@ impl Assembly {
 /// Bytes of entries after which a snapshot is tried again that was too large.
 const REFUSED_BYTES: usize = 16 << 20;
 
-/// The log is cut short: the state takes the place of its beginning (Raft thesis §5.1).
+/// Log compaction: the state takes the place of its beginning (Raft thesis §5.1).
 ///
 /// A snapshot is due after `snapshot_bytes` of entries, counted from the last one, and never within
 /// a change of the voters. All nodes commit the same bytes, and while a disk writes a snapshot no
 /// vote and no acknowledgement passes. So each node waits for another share more: n1 for none, n2
-/// for an eighth, n3 for two eighths. What has no more bytes than the entries it replaces at most
-/// doubles what is written. Its records end with the entries behind it, which stand on disk
-/// already: so they say everything by themselves, and a log on disk may begin with them.
+/// for an eighth, n3 for two eighths. A snapshot that is no larger than the entries it replaces at
+/// most doubles the bytes written. Its records end with a copy of the entries after it, so they
+/// need no earlier record, and a log on disk may begin with them.
 ///
 /// A state that is too large is tried again after [`REFUSED_BYTES`] more.
 ///
@@ -251,7 +251,7 @@ impl Raft {
         self.note(Notice::SnapshotTaken { index, bytes });
         self.persist_snapshot(&snapshot);
         self.snapshot = Some(snapshot);
-        // Only what the snapshot before this one stands for.
+        // Drop only the entries that the previous snapshot covers.
         self.log.drop_up_to(last);
     }
 
@@ -281,7 +281,7 @@ impl Raft {
 /// follower's side, and what the leader makes of its answers.
 ///
 /// * N1. A snapshot takes the place of the whole log, and only of one that lacks its last entry or
-///   has another one there: where the entry is, what it stands for is here already.
+///   has another one there: a log with that entry already holds all that the snapshot covers.
 /// * N2. It is installed only when it is whole and its state can be read, and acknowledged only
 ///   when it is durable.
 /// * N3. What has arrived outlives the connection, and a leader whose successor sends the same

@@ -17,12 +17,12 @@ pub(crate) const RECORD_BYTES: usize = 1 << 20;
 pub enum Record {
     /// The term and the vote in it.
     HardState {
-        /// The term.
+        /// The highest term that the node has adopted.
         term: Term,
-        /// The vote.
+        /// The candidate that it voted for in that term, if any.
         vote: Option<NodeId>,
     },
-    /// Entries; the first one's index truncates whatever stood there and after.
+    /// Entries; the first one's index truncates the log from there on.
     Append {
         /// Contiguous entries.
         entries: Vec<Entry>,
@@ -65,7 +65,7 @@ pub struct Recovered {
     pub term: Term,
     /// The vote given in it.
     pub vote: Option<NodeId>,
-    /// What stands for the beginning of the log, if that is gone.
+    /// The snapshot that replaces the beginning of the log, if there is one.
     pub snapshot: Option<Snapshot>,
     /// All entries after the snapshot, or from index 1; contiguous.
     pub log: Vec<Entry>,
@@ -84,8 +84,8 @@ pub struct Recovered {
 impl Recovered {
     /// Adds one record: the only recovery code there is.
     ///
-    /// Total: entries that would leave a gap in the log are not taken, since nothing may stand
-    /// behind a hole; nor is a snapshot of which something is missing.
+    /// Total: entries that would leave a gap in the log are not taken, since no entry may follow a
+    /// hole; nor is a snapshot of which something is missing.
     pub fn apply(&mut self, record: Record) {
         match record {
             Record::HardState { term, vote } => (self.term, self.vote) = (term, vote),
@@ -131,7 +131,7 @@ impl Recovered {
         changed.cloned().unwrap_or_else(|| Voters::of(before()))
     }
 
-    /// The last entry that the snapshot stands for.
+    /// The last entry that the snapshot covers.
     #[must_use]
     pub fn base(&self) -> LogIndex {
         let snapshot = self.snapshot.as_ref();
@@ -183,7 +183,7 @@ impl Recovered {
         }
     }
 
-    /// Entries behind a snapshot stay if the log leads up to it.
+    /// Entries after a snapshot stay if the log leads up to it.
     fn take(&mut self, snapshot: Snapshot) {
         let (index, term) = (snapshot.meta().index, snapshot.meta().term);
         let Some(passed) = index.0.checked_sub(self.base().0).filter(|it| *it > 0) else {

@@ -43,7 +43,7 @@ impl Fingerprint {
         self.0 = XxHash3_64::oneshot_with_seed(self.0, scratch);
     }
 
-    /// Its lowest sixteen bits, which stand beside each step of a recording.
+    /// Its lowest sixteen bits, which a recording stores with each step.
     #[must_use]
     pub(super) const fn check(self) -> u16 {
         (self.0 & 0xffff) as u16

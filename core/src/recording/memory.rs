@@ -77,7 +77,7 @@ impl Recorder {
         self.fingerprint.fold(&actions[before..], &mut self.scratch);
     }
 
-    /// The node.
+    /// The node after the steps so far.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node

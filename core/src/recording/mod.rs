@@ -15,7 +15,7 @@
 //!   all of it that came before. A full recording ends, and never drops its beginning.
 //! * I2: every event is written before the node is stepped with it, its check after: an event that
 //!   the node did not survive is in the recording.
-//! * I3: reading is total. A torn end is cut; damage with intact steps behind it is an error.
+//! * I3: reading is total. A torn end is cut; damage with intact steps after it is an error.
 //! * I4: recorder and replayer fold the same bytes, made by frozen codecs: what differs is what the
 //!   node did, and neither the platform nor the toolchain.
 //!
@@ -48,7 +48,7 @@ pub struct Start {
     pub durable: Durable,
     /// The number of the last durable record.
     pub last: Lsn,
-    /// Its randomness.
+    /// The seed of all its random streams.
     pub seed: Seed,
     /// The time of the start.
     pub now: Time,

@@ -72,7 +72,7 @@ pub struct Replayed {
     pub tail: Tail,
 }
 
-/// Why a recording is not replayed, or not further.
+/// Why a replay fails or stops early.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// The bytes do not begin like a recording.
@@ -93,7 +93,7 @@ pub enum ReplayError {
         /// The position in the recording, in bytes.
         offset: usize,
     },
-    /// Its start is intact and not understood.
+    /// Its start has a valid checksum, but this version cannot decode it.
     #[error(
         "the start at byte {offset} was written by version {made_by} and is not understood by \
          {VERSION}"
@@ -117,10 +117,10 @@ pub enum ReplayError {
     Damaged {
         /// The position in the recording, in bytes.
         offset: usize,
-        /// The step that should stand there.
+        /// The number of the step that was expected there.
         expected: u64,
     },
-    /// A step is intact and not understood.
+    /// A step has a valid checksum, but this version cannot decode it.
     #[error(
         "step {number} at byte {offset} was written by version {made_by} and is not understood by \
          {VERSION}"
@@ -139,11 +139,11 @@ pub enum ReplayError {
          recorded, by version {made_by}; this is {VERSION}"
     )]
     Diverged {
-        /// The step.
+        /// The number of the step, from 1.
         at: u64,
         /// The time of the step.
         now: Time,
-        /// Where it stands, in bytes.
+        /// The position in the recording, in bytes.
         offset: usize,
         /// The version that made the recording.
         made_by: String,
@@ -172,7 +172,7 @@ pub fn replay_recording(
 }
 
 impl<'a> Replay<'a> {
-    /// Reads the start of a recording; the node stands before its first step.
+    /// Reads the start of a recording; the node has taken no step yet.
     ///
     /// # Errors
     /// [`ReplayError`].
@@ -208,7 +208,7 @@ impl<'a> Replay<'a> {
     ///
     /// # Errors
     /// [`ReplayError`]; the same again when called again. After `Diverged`, [`last`](Self::last) is
-    /// the step that did.
+    /// the step that diverged.
     pub fn step(&mut self) -> Result<Option<Step<'_>>, ReplayError> {
         if self.failed.is_none() && self.tail.is_none() {
             self.failed = self.advance().err();
@@ -250,7 +250,7 @@ impl<'a> Replay<'a> {
         &self.reader.made_by
     }
 
-    /// The node as it stands.
+    /// The node after the steps replayed so far.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node
@@ -372,7 +372,7 @@ impl<'a> Reader<'a> {
         if let Some((&END, why)) = frame.body().split_first()
             && let Ok(end) = codec::decode(why)
         {
-            // Nothing is ever written behind an end.
+            // Nothing is ever written after an end.
             let is_last = rest.len() == frame.len();
             return is_last
                 .then_some(Next::Tail(Tail::Ended(end)))

@@ -49,11 +49,11 @@ pub(super) const END: u8 = 5;
 const DURABLE_BYTES: usize = 1 << 20;
 /// A frame of steps that has this many bytes takes no more of them.
 const STEPS_BYTES: usize = 1 << 16;
-/// What stands before the steps of a frame: the kind and the fingerprint.
+/// The bytes before the steps of a frame: the kind and the fingerprint.
 const STEPS_HEAD: usize = 1 + 8;
-/// What stands before an event: moment u64, check u16, length u32.
+/// The bytes before an event: moment u64, check u16, length u32.
 const STEP_HEAD: usize = 8 + 2 + 4;
-/// Where in that the check stands.
+/// The offset of the check in these bytes.
 const CHECK_AT: usize = 8;
 
 /// Why a recording ends where it ends.
@@ -126,7 +126,7 @@ pub fn encode_start(
     durable.iter().try_for_each(|it| put(0, DURABLE, it, bytes))
 }
 
-/// Appends the end of a recording; `number` is that of the step that does not follow.
+/// Appends the end of a recording; `number` is the one that the next step would have had.
 pub fn encode_end(number: u64, end: End, bytes: &mut Vec<u8>) {
     // An end is a few bytes.
     let _fits = put(number, END, &end, bytes);

@@ -61,7 +61,7 @@ pub trait StateMachine: Send + Sync + 'static {
 pub struct Entry<C> {
     /// The entry of the log. Commands of one moment share it.
     pub index: LogIndex,
-    /// How many commands stand before this one in the same entry.
+    /// How many commands come before this one in the same entry.
     pub number: u32,
     /// The command.
     pub command: C,
@@ -96,7 +96,7 @@ pub fn are_commands<C: DeserializeOwned>(mut all: &[u8]) -> bool {
     all.is_empty()
 }
 
-/// The length of a part stands before it.
+/// The length of a part comes before it.
 pub const PART_HEAD: usize = 4;
 
 /// Why a replica cannot go on.
@@ -312,7 +312,7 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-/// What stands before the replies of a saved state: its index, and how long the replies are.
+/// The header before the replies of a saved state: its index, and how long the replies are.
 const HEAD_LEN: usize = 16;
 
 fn split(bytes: &[u8]) -> Option<(LogIndex, Vec<SavedReply>, &[u8])> {
@@ -336,7 +336,7 @@ pub struct KeptApart<'a> {
     pub head: &'a [u8],
 }
 
-/// Stands where a saved state has its index. No entry has this one.
+/// A marker in the place where a saved state has its index. No entry has this one.
 const KEPT_APART: [u8; 8] = [0xff; 8];
 
 /// Says in a snapshot that a state of `len` bytes is kept apart; `head` is what [`Replica::save`]
@@ -358,7 +358,7 @@ pub fn kept_apart(saved: &[u8]) -> Option<KeptApart<'_>> {
     })
 }
 
-/// Continues the checksum of a state that travels in parts; 0 stands before the first.
+/// Continues the checksum of a state that travels in parts; start with 0.
 #[must_use]
 pub fn checksum_with(before: u32, part: &[u8]) -> u32 {
     before.rotate_left(1) ^ crc32c(part)

@@ -16,12 +16,13 @@
 //!    holder. The client repeats request 7, n4 finds that it is done, and repeats "12".
 //! 3. n2 dies. The leader makes n3 the owner, which holds a copy of everything that was ever saved.
 //!
-//! * I1: what was answered as saved is held by owner and backup, unless no other node lives.
+//! * I1: owner and backup both hold every change that was confirmed as saved, unless no other node
+//!   lives.
 //! * I2: a backup takes copies under the epoch in force only. An owner that was replaced and does
 //!   not know it can therefore save nothing, nor say that a session is lost.
 //! * I3: a session has one holder, the last to open or resume it; others can save nothing.
-//! * I4: a request takes effect once: a save with a number that is done changes nothing. If it says
-//!   something else than the one before, its holder had not heard of that one, and must not reply.
+//! * I4: a request takes effect once: a save with a number that is done changes nothing. If it
+//!   differs from the first save, its holder has missed that one, and must not reply to the client.
 //!
 //! Deliberately absent: sessions on disk. They live as long as one of their two nodes does.
 
@@ -53,9 +54,9 @@ pub const SESSIONS_MAX: usize = 4096;
 pub const BUCKET_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A session ends when it is unused for this long.
 pub const IDLE: Duration = Duration::from_secs(3600);
-/// Questions of this node that may wait for their answers.
+/// Requests of this node that may wait for their answers.
 pub const ASKS_MAX: usize = 32 * 1024;
-/// A question without an answer is asked again after this long.
+/// A request without an answer is sent again after this long.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// A copy that the backup does not confirm is sent again after this long.
 const COPY_AGAIN: Duration = Duration::from_millis(100);
@@ -63,8 +64,9 @@ const COPY_AGAIN: Duration = Duration::from_millis(100);
 const COPIES_MAX: usize = 256;
 /// Changes of one bucket that may be answered before the backup has them.
 const LAG_MAX: usize = 64;
-/// Changes and answers of one bucket that may wait for the backup. Further questions are dropped,
-/// and asked again: a backup that confirms nothing could otherwise fill the owner's memory.
+/// Changes and answers of one bucket that may wait for the backup. Further requests are dropped,
+/// and their senders repeat them: a backup that confirms nothing could otherwise fill the owner's
+/// memory.
 const UNCONFIRMED_MAX: usize = 256;
 /// How long buckets that are handed over answer nothing.
 const FREEZE: Duration = Duration::from_millis(500);
@@ -73,12 +75,12 @@ const AFTER_SWITCHOVER: Duration = Duration::from_secs(30);
 /// How often idle sessions are looked for.
 const SWEEP: Duration = Duration::from_secs(60);
 
-/// What is asked about a session.
+/// What a host asks the owner to do with a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Request {
     /// Begin it. If its bucket moves before the answer, it counts as lost: begin another one.
     Open,
-    /// Go on with it, in place of its last holder.
+    /// Resume it, and replace its last holder.
     Resume,
     /// A request of the client is done.
     Save {
@@ -106,9 +108,9 @@ pub enum Answer {
     Ended,
     /// There is no such session: it has ended, or its owner and its backup are gone.
     Lost,
-    /// Another one has resumed it since.
+    /// Another holder has resumed it since.
     Moved,
-    /// The bucket holds as many sessions or bytes as it may, or too many questions wait here.
+    /// The bucket holds as many sessions or bytes as it may, or too many requests wait here.
     Full,
     /// The asked node does not answer for this bucket, or not now: ask its owner.
     NotOwner,
@@ -117,12 +119,12 @@ pub enum Answer {
 /// What nodes tell each other about sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Message {
-    /// A question to the owner of a bucket.
+    /// A request to the owner of a bucket.
     Ask {
         /// Repeated in the answer.
         number: Ticket,
-        /// Since when the owner holds the bucket, as the asker knows. One that has begun anew lacks
-        /// what was opened before, and must not open it again.
+        /// Since which entry the owner holds the bucket, as far as the sender knows. An owner that
+        /// started empty later lacks the sessions opened before, and must not open them again.
         since: Epoch,
         /// The session it concerns.
         session: SessionId,
@@ -236,7 +238,7 @@ pub struct Status {
     pub migrated: u64,
 }
 
-/// A question of this node.
+/// A pending request of this node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Ask {
     session: SessionId,

@@ -22,7 +22,7 @@ pub const REPLIES_BYTES_MAX: usize = 64 * 1024;
 const BUCKET_SHIFT: u32 = 118;
 
 /// The name of a session: 128 random bits, shown as 32 hexadecimal digits. The first ten bits name
-/// its bucket, so that the sessions of a bucket stand together.
+/// its bucket, so that the sessions of a bucket sort together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub u128);
 
@@ -64,7 +64,7 @@ impl FromStr for SessionId {
 /// Who holds a session: one `open` or `resume` of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Holder {
-    /// The process.
+    /// The boot whose host opened or resumed the session.
     pub peer: Peer,
     /// Different for each session that it opens or resumes.
     pub number: u64,
@@ -97,7 +97,7 @@ pub struct Record {
 /// What a host does with a request that a client makes, or makes again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// Do it.
+    /// It is the next request: execute it.
     New,
     /// It is done: repeat the reply.
     Done(Payload),

@@ -285,7 +285,7 @@ fn holder_that_missed_a_request_is_instructed_not_to_reply() {
     cluster.held(3, holder(3, 1), Request::Resume);
     let done = cluster.answer_to(3, holder(3, 1), save(1, "theirs"));
     assert_eq!(done, Answer::Saved);
-    // A late question does not give it back to n4 ...
+    // A late request does not give it back to n4 ...
     let late = cluster.answer_to(4, holder(4, 1), Request::Resume);
     assert_eq!(late, Answer::Moved);
     // ... unless another node owns it by now. n4 goes by an earlier answer then.
@@ -566,7 +566,7 @@ fn backup_that_asks_and_confirms_nothing_fills_no_memory() {
             cluster.step(1, Input::Received { from, message });
         }
         assert!(cluster.nodes[&1].changes_at_risk(0) <= 256);
-        // An honest question waits, and is answered when the backup is replaced.
+        // An honest request waits, and is answered when the backup is replaced.
         let ticket = cluster.ask(3, holder(3, 1), Request::Open);
         cluster.place(1, Some(4));
         cluster.tick(0);

@@ -51,7 +51,7 @@ struct ParticipantState {
 enum Phase {
     /// Votes are missing. With one participant from the beginning, that one decides.
     Preparing { is_alone: bool },
-    /// The log is to commit it. It may have done so if it was asked before.
+    /// The commit is proposed to the log. An earlier proposal may already have committed it.
     Committing { is_repeated: bool },
     /// Participants are to confirm that they have finished.
     Finishing { commits: bool },

@@ -24,7 +24,8 @@
 //!   prepare, or from the log.
 //!
 //! Two short cuts: a participant that only reads leaves after its vote, and a lone participant
-//! decides by itself, without the log. What it decided is unknown if it dies before it says so.
+//! decides by itself, without the log. If it dies before it reports its decision, the outcome is
+//! unknown.
 //!
 //! Deliberately absent: locks, and the data itself. Both belong to the host.
 
@@ -52,17 +53,17 @@ use crate::time::{Deadline, Time};
 pub const COORDINATED_MAX: usize = 1024;
 /// Transactions that this node takes part in at a time.
 pub const PREPARED_MAX: usize = 16 * 1024;
-/// What is not answered is sent again after this long.
+/// An unanswered message is retransmitted after this long.
 const AGAIN: Duration = Duration::from_millis(500);
 
 /// What a participant says when it is asked to prepare.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Vote {
-    /// It can carry the transaction out whatever happens to it.
+    /// It has prepared, and can commit even after a crash.
     Yes,
     /// It has only read, and needs to hear no more.
     ReadOnly,
-    /// It cannot.
+    /// It cannot prepare, so the transaction aborts.
     No {
         /// Why, for the caller of the transaction.
         why: String,
@@ -76,7 +77,7 @@ pub enum Outcome {
     Committed,
     /// It takes effect nowhere.
     Aborted {
-        /// The reason.
+        /// What made it abort.
         why: Abort,
     },
     /// Its only participant died, or was taken for dead, before it said how the transaction ended.
@@ -91,21 +92,21 @@ pub enum Abort {
     /// A participant voted no.
     #[error("{by} refused: {why}")]
     Refused {
-        /// The participant.
+        /// The participant that voted no.
         by: NodeId,
-        /// The reason.
+        /// The reason that its host gave.
         why: String,
     },
     /// A participant is gone.
     #[error("{node} is no live member")]
     Gone {
-        /// The participant.
+        /// The participant that died or left.
         node: NodeId,
     },
     /// A participant has not voted in time.
     #[error("{node} has not voted in time")]
     Late {
-        /// The participant.
+        /// The first participant whose vote is missing.
         node: NodeId,
     },
     /// Participants have lost contact with this node and had it resolved, or this node was taken
@@ -122,39 +123,40 @@ pub enum Abort {
 pub enum Message {
     /// Coordinator to participant: can you do this?
     Prepare {
-        /// The transaction.
+        /// The transaction to prepare.
         transaction: TransactionId,
         /// Who coordinates it.
         coordinator: Peer,
         /// Which boot of the participant is asked. A later one knows nothing of it.
         boot: u64,
-        /// What its host is to do. Nothing once it has voted: it learns that the coordinator lives.
+        /// The work for its host. Left out once it has voted: the message then only shows that the
+        /// coordinator is alive.
         operations: Vec<Payload>,
         /// There is no other participant: carry it out at once.
         is_alone: bool,
     },
     /// Participant to coordinator.
     Vote {
-        /// The transaction.
+        /// The transaction that the vote is about.
         transaction: TransactionId,
         /// The vote. A lone participant that says yes has carried it out.
         vote: Vote,
     },
     /// Coordinator to participant: how it ended.
     Finish {
-        /// The transaction.
+        /// The transaction to commit or undo.
         transaction: TransactionId,
         /// Whether it is committed.
         commits: bool,
     },
     /// Participant to coordinator: done.
     Finished {
-        /// The transaction.
+        /// The transaction that is committed or undone.
         transaction: TransactionId,
     },
     /// Participant to coordinator: the log has ended this epoch, so I do not prepare.
     EpochOver {
-        /// The transaction.
+        /// The transaction that is not prepared.
         transaction: TransactionId,
     },
 }
@@ -180,7 +182,7 @@ pub enum Input {
     },
     /// A command that this machine had proposed is decided, or was given up (`None`).
     Decided {
-        /// The command.
+        /// The command of the [`Output::Propose`].
         command: TransactionCommand,
         /// Its outcome.
         outcome: Option<Logged>,
@@ -189,14 +191,14 @@ pub enum Input {
     Gone(Peer),
     /// The host has prepared a transaction, or says that it cannot.
     Prepared {
-        /// The transaction.
+        /// The transaction of the [`Output::Prepare`].
         transaction: TransactionId,
         /// The host's vote.
         vote: Vote,
     },
     /// The host has carried a transaction out, or undone it.
     Finished {
-        /// The transaction.
+        /// The transaction that is committed or undone.
         transaction: TransactionId,
     },
     /// These processes commit under no earlier epochs than these, says the control log.
@@ -219,21 +221,21 @@ pub enum Output {
     Propose(TransactionCommand),
     /// A transaction of the host has ended.
     Reply {
-        /// Its ticket.
+        /// The ticket under which the host began it.
         ticket: Ticket,
         /// How it ended.
         outcome: Outcome,
     },
     /// The host is to prepare a transaction; answered by [`Input::Prepared`].
     Prepare {
-        /// The transaction.
+        /// The transaction to prepare.
         transaction: TransactionId,
         /// What it is to do.
         operations: Vec<Payload>,
     },
     /// The host is to finish a transaction that it has prepared; answered by [`Input::Finished`].
     Finish {
-        /// The transaction.
+        /// The transaction to commit or undo.
         transaction: TransactionId,
         /// Carry it out, or undo it.
         commits: bool,

@@ -25,8 +25,8 @@ struct Known {
     /// `None` after a restart: the host does not keep it.
     coordinator: Option<Peer>,
     is_alone: bool,
-    /// Why the host has refused it. It may be asked again before its coordinator knows, and must
-    /// not carry out then what is reported as aborted.
+    /// Why the host has refused it. A retransmitted `Prepare` gets the same refusal, or the host
+    /// could commit what the coordinator reports as aborted.
     refused: Option<String>,
     /// The log has said how it ended, not its coordinator.
     is_resolved: bool,
@@ -46,8 +46,8 @@ enum Phase {
     },
     /// The host is carrying it out, or undoing it.
     Finishing { since: Time, commits: bool },
-    /// The host has finished it, and its coordinator does not know. It may have asked again before
-    /// that, and such a question must not have the host do everything once more.
+    /// The host has finished it, and its coordinator does not know. A retransmitted `Prepare` may
+    /// still arrive, and must not make the host do the work again.
     Ended { since: Time },
 }
 
@@ -182,8 +182,8 @@ impl Participant {
         cx.send(coordinator.node, Message::Vote { transaction, vote });
     }
 
-    /// A coordinator may hold as many places as it leaves free. One that never finishes its
-    /// transactions would otherwise keep all others out for [`STRAY_MAX`].
+    /// A coordinator may use as many slots of this participant as it leaves free. One that never
+    /// finishes its transactions would otherwise keep all others out for [`STRAY_MAX`].
     fn is_full_for(&self, coordinator: NodeId) -> bool {
         let free = PREPARED_MAX.saturating_sub(self.known.len());
         let is_its = |known: &&Known| known.coordinator.is_some_and(|it| it.node == coordinator);

@@ -346,7 +346,7 @@ fn first_answer_of_a_participant_that_is_asked_twice_counts() {
     cluster.begin(1, &[(1, YES), (2, NO)]);
     cluster.run();
     let transaction = cluster.first();
-    // The question was repeated before the answer was there, and the host says yes this time.
+    // The `Prepare` was repeated before the answer was there, and the host says yes this time.
     let message = Message::Prepare {
         transaction,
         coordinator: peer(1, 1),
@@ -368,7 +368,7 @@ fn late_repetition_of_a_question_does_not_do_a_resolved_transaction_again() {
         cluster.run_once();
     }
     let transaction = cluster.first();
-    // n1 repeats its question to n2, and that takes so long that n2 has asked the log meanwhile.
+    // n1 repeats its `Prepare` to n2, and that takes so long that n2 has asked the log meanwhile.
     let late = question_of_first_node(transaction);
     cluster.crash(1);
     cluster.announce(1);
@@ -390,7 +390,7 @@ fn refusal_that_was_asked_for_twice_leaves_nobody_in_doubt() {
     cluster.begin(1, &[(2, NO), (3, YES)]);
     cluster.run();
     let transaction = cluster.first();
-    // n1 had repeated its question, n2 says yes this time, and dies.
+    // n1 had repeated its `Prepare`, n2 says yes this time, and dies.
     let late = question_of_first_node(transaction);
     cluster.messages.push_back((peer(1, 1), NodeId(2), late));
     while cluster.hosts[1].prepared.is_empty() {

@@ -683,9 +683,9 @@ impl Link {
         deadlines.fold(None, Deadline::earliest)
     }
 
-    /// Queues a goodbye behind everything that was submitted, including the session's frames if
-    /// this connection sends them. The owner may close the socket when it is transmitted. Before
-    /// the peer's hello everything waits for that.
+    /// Queues a goodbye after everything that was submitted, including the session's frames if this
+    /// connection sends them. The owner may close the socket when it is transmitted. Before the
+    /// peer's hello everything waits for that.
     pub fn close(&mut self) {
         if self.close_state == CloseState::Open {
             self.close_state = CloseState::Closing;

@@ -10,7 +10,7 @@
 //! * I3: a value is decoded only from exactly its own bytes; left-over bytes are an error.
 //!
 //! Deliberately absent: recursive types and collections of zero-size elements, which no limit
-//! bounds. Nothing of either kind stands on the wire.
+//! bounds. No message contains either.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -29,7 +29,7 @@ pub enum DecodeError {
     /// A type this version does not know.
     #[error("unknown message type {code}")]
     UnknownType {
-        /// The type.
+        /// The type code that was read.
         code: u8,
     },
     /// More bytes than any such value has.
@@ -41,7 +41,7 @@ pub enum DecodeError {
     /// Bytes were left over.
     #[error("{len} bytes too many")]
     Trailing {
-        /// How many.
+        /// The number of bytes left over.
         len: usize,
     },
     /// The bytes are not a value of the type.

@@ -19,7 +19,7 @@ fn following(commit: u64) -> Raft {
     raft
 }
 
-/// The question that a read leads to.
+/// The `ReadIndex` request that a read leads to.
 fn ask(raft: &mut Raft, at: u64, ticket: u64) -> ReadIndex {
     let ticket = Ticket(ticket);
     let out = do_step(raft, at, Input::Read { ticket });

@@ -216,7 +216,7 @@ fn invalid_snapshot_is_a_peer_fault_and_changes_nothing() {
     assert_eq!(asked, [send(1, held(2, 9, 0))], "it begins again");
 }
 
-/// Node 1 as leader with 40 entries, of which a snapshot stands for 39, and a question to node 3.
+/// Node 1 as leader with 40 entries, of which a snapshot covers 39, and a probe to node 3.
 fn asking_about_a_snapshot() -> (Raft, InstallSnapshot) {
     let mut raft = leading();
     receive(&mut raft, 1000, 2, append_reply(1, 1, matched(1)));
@@ -286,7 +286,7 @@ fn nodes_take_snapshots_at_different_entries() {
     assert_eq!(taken.len(), 3, "{taken:?}");
 }
 
-/// A disk may lose the later records that repeat the entries behind a snapshot.
+/// A disk may lose the later records that repeat the entries after a snapshot.
 #[test]
 fn crash_between_the_last_records_of_a_snapshot_loses_no_entry() {
     let log = entries(1, &[1; 6]);
