@@ -2,9 +2,8 @@
 //! feature levels its build knows.
 //!
 //! One byte, then the name of the zone if there is one, then the oldest and the newest level unless
-//! both are the first. Of a node that is no witness and knows no other level these are the bytes of
-//! an optional zone, as they were before there were either; a build from then rejects other updates
-//! as malformed.
+//! both are the first. The byte holds three flags. That makes an update a byte shorter than a
+//! derived encoding, or three for a node that knows only the first level.
 
 use core::fmt;
 use core::net::SocketAddr;
