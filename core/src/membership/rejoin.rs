@@ -78,8 +78,9 @@ struct Seed {
     address: SocketAddr,
     /// The node that answered there, which may announce another address.
     node: Option<NodeId>,
-    /// The source that found it and may take it back; `None` for one that stays.
-    source: Option<u32>,
+    /// The sources that name it; it is dropped when the last one takes it back. `None` stands for
+    /// the host, which never does.
+    sources: BTreeSet<Option<u32>>,
 }
 
 impl Seed {
@@ -87,7 +88,7 @@ impl Seed {
         Seed {
             address,
             node: None,
-            source,
+            sources: BTreeSet::from([source]),
         }
     }
 }
@@ -112,7 +113,9 @@ impl Rejoin {
     /// Remembers seeds for ever.
     pub(super) fn add_seeds(&mut self, addresses: &[SocketAddr]) {
         for address in addresses.iter().copied() {
-            if !self.seeds.iter().any(|seed| seed.address == address) {
+            if let Some(seed) = self.seeds.iter_mut().find(|seed| seed.address == address) {
+                seed.sources.insert(None);
+            } else {
                 self.seeds.push(Seed::new(address, None));
             }
         }
@@ -121,10 +124,16 @@ impl Rejoin {
 
     /// Replaces the addresses of a source, and returns the new ones.
     fn replace_seeds(&mut self, source: u32, addresses: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
-        let is_kept = |it: &Seed| it.source != Some(source) || addresses.contains(&it.address);
-        self.seeds.retain(is_kept);
+        for seed in &mut self.seeds {
+            if addresses.contains(&seed.address) {
+                seed.sources.insert(Some(source));
+            } else {
+                seed.sources.remove(&Some(source));
+            }
+        }
+        self.seeds.retain(|seed| !seed.sources.is_empty());
         let held: BTreeSet<SocketAddr> = self.seeds.iter().map(|seed| seed.address).collect();
-        let found = self.seeds.iter().filter(|seed| seed.source.is_some());
+        let found = self.seeds.iter().filter(|it| !it.sources.contains(&None));
         let room = DISCOVERED_MAX.saturating_sub(found.count());
         let new: Vec<SocketAddr> = addresses.difference(&held).copied().take(room).collect();
         let seeds = new.iter().map(|address| Seed::new(*address, Some(source)));

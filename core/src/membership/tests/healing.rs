@@ -321,6 +321,38 @@ fn discovered_addresses_are_tried_until_their_source_takes_them_back() {
     assert_eq!(net.dials, [], "nobody is missing");
 }
 
+#[test]
+fn seed_is_dialled_until_every_source_has_taken_it_back() {
+    let found = |source, addresses: &[u64]| Input::Discovered {
+        source,
+        addresses: addresses.iter().map(|node| address(*node)).collect(),
+    };
+    let seek = || Input::Seek {
+        address: address(9),
+    };
+    let (first, second) = (|| found(1, &[9]), || found(2, &[9]));
+    let cases = [
+        ([first(), seek(), found(1, &[])].to_vec(), true),
+        ([seek(), first(), found(1, &[])].to_vec(), true),
+        ([first(), second(), found(1, &[])].to_vec(), true),
+        ([first(), second(), found(2, &[])].to_vec(), true),
+        (
+            [first(), second(), found(1, &[]), found(2, &[])].to_vec(),
+            false,
+        ),
+    ];
+    for (inputs, is_dialled) in cases {
+        let mut net = Net::default();
+        net.start(1, 1, &[]);
+        for input in inputs.clone() {
+            net.step(NodeId(1), input);
+        }
+        net.dials.clear();
+        net.run(SECOND * 60);
+        assert_eq!(!net.dials.is_empty(), is_dialled, "{inputs:?}");
+    }
+}
+
 /// Node 3 tells the nodes `to` these states of node 2, one after the other.
 fn lie(net: &mut Net, to: &[u64], lies: &[(Incarnation, State)]) {
     for &(incarnation, state) in lies {
