@@ -4,10 +4,11 @@ mod harness;
 
 use harness::{Cluster, address};
 use quorate_core::control::{self, Effect, Refused};
-use quorate_core::id::{Epoch, NodeId, RoleName, Ticket};
+use quorate_core::id::{Epoch, LinkId, NodeId, Peer, RoleName, Ticket};
 use quorate_core::membership::{self, Reason, State};
-use quorate_core::node::{Answer, Command, Refusal};
+use quorate_core::node::{Answer, Command, Event, Refusal};
 use quorate_core::notice::Notice;
+use quorate_core::time::Time;
 use quorate_core::voters::VoterChange;
 
 type Answered = Result<Answer, Refusal>;
@@ -261,4 +262,35 @@ fn node_restarted_at_another_address_joins_at_once() {
     let began = cluster.now;
     assert_eq!(join(&mut cluster, 14, 1), Ok(Answer::Joined));
     assert!(cluster.now - began < 100, "nobody listens where it was");
+}
+
+/// The events are scripted: in the harness a later probe dials again and hides a stuck connection.
+#[test]
+fn nodes_that_swap_addresses_are_both_accepted() {
+    let cluster = formed_cluster(1, 2);
+    let (mut node, now) = (cluster.node(1).clone(), Time::from_millis(cluster.now));
+    let links = node.view().links();
+    let mut events: Vec<Event> = links.map(|(_, link)| Event::LinkDown { link }).collect();
+    let seeds = vec![address(2), address(3)];
+    let (ticket, command) = (Ticket(0), Command::Join { seeds });
+    events.push(Event::Command { ticket, command });
+    let link_to = |id: u64| LinkId(1_000_000 + id);
+    for (id, at) in [(3, 2), (2, 3)] {
+        let old = cluster.node(id).view().me();
+        let boot = old.boot + 1;
+        events.push(Event::LinkUp {
+            link: link_to(id),
+            peer: Peer { boot, ..old },
+            process: 1_000_000 + id,
+            address: address(at),
+            dialed: true,
+            relay: None,
+        });
+    }
+    for event in events {
+        node.step(now, event, &mut Vec::new());
+    }
+    for id in [2, 3] {
+        assert_eq!(node.view().link(NodeId(id)), Some(link_to(id)), "n{id}");
+    }
 }

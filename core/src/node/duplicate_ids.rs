@@ -1,16 +1,18 @@
 //! Two processes, one node id: the one that answers at the node's known address keeps it.
 //!
-//! A copy of a certificate can claim any boot and any address. So a connection with another process
-//! than the one in use, or from elsewhere than the member list says, is a *claim*: its messages
+//! A copy of a certificate can state any boot and any address. So a connection with another process
+//! than the one in use, or from elsewhere than the member list says, is *held*: its messages
 //! wait, and the address in the member list is dialled.
 //!
 //! An example: n3 runs at A and is connected with n1. A second process with the certificate of n3
 //! connects to n1. n1 dials A and reaches the first process, so it rejects the second. Had n3
 //! restarted, the dial would have reached the new process or nobody, and n1 would have admitted it.
 //!
-//! * I1: each claim waits for one dial, which ends in `LinkUp` or `DialFailed`.
-//! * I2: at most [`DUPLICATE_IDS_MAX`] claims, one per id, each of at most [`OUTBOX_MAX`] messages.
-//! * I3: a process with a claim reaches no subsystem and no host.
+//! * I1: each held connection waits for one dial, which ends in `LinkUp` or `DialFailed`. If that
+//!   dial has ended in a connection that is held too, its result counts at once.
+//! * I2: at most [`DUPLICATE_IDS_MAX`] connections are held, one per id, each with at most
+//!   [`OUTBOX_MAX`] messages.
+//! * I3: a held connection reaches no subsystem and no host.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -25,7 +27,7 @@ use crate::raft;
 use crate::time::Time;
 use crate::wire::Message;
 
-/// Claims at a time; further connections are closed, and their nodes try again.
+/// Connections held at a time; further ones are closed, and their nodes try again.
 const DUPLICATE_IDS_MAX: usize = 64;
 
 /// A connection that is authenticated.
@@ -48,7 +50,7 @@ struct DuplicateId {
     messages: Vec<Message>,
 }
 
-/// All claims, by the id they are for.
+/// All held connections, by node id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct DuplicateIds {
     waiting: BTreeMap<NodeId, DuplicateId>,
@@ -67,7 +69,13 @@ impl DuplicateIds {
         duplicate_ids.any(|duplicate| duplicate.arrival.link == link)
     }
 
-    /// Of two connections with claims for one id, the one not to keep: both ends keep a direct one,
+    /// The held connection in which a direct dial of `address` has ended.
+    fn dialed_at(&self, address: SocketAddr) -> Option<Arrival> {
+        let mut arrivals = self.waiting.values().map(|duplicate| duplicate.arrival);
+        arrivals.find(|it| it.dialed && it.relay.is_none() && it.address == address)
+    }
+
+    /// Of two connections to hold for one id, the one not to keep: both ends keep a direct one,
     /// and then the one that the lower id dialled, as everywhere ([`links`]).
     fn settle(&mut self, me: NodeId, new: Arrival) -> Option<Arrival> {
         let duplicate = self.waiting.get_mut(&new.peer.node)?;
@@ -83,7 +91,7 @@ impl DuplicateIds {
 }
 
 impl Node {
-    /// A connection came up: it is taken into use, or waits as a claim.
+    /// A connection came up: it is taken into use, or held.
     pub(super) fn on_arrival(&mut self, now: Time, arrival: Arrival, actions: &mut Vec<Action>) {
         let node = arrival.peer.node;
         if let Some(at) = self.removed_at(node) {
@@ -134,11 +142,16 @@ impl Node {
         self.duplicate_ids
             .waiting
             .insert(arrival.peer.node, duplicate);
+        // Two nodes may have swapped addresses. `links` counts a dial as under way while its
+        // connection is held, and would not dial again.
+        if let Some(found) = self.duplicate_ids.dialed_at(held_by) {
+            return self.on_dial_ended(now, held_by, Some(found), actions);
+        }
         let dial = links::Input::Dial { address: held_by };
         self.dispatch(now, Work::Links(dial), actions);
     }
 
-    /// True when the message belongs to a claim, and waits with it.
+    /// True when the message came over a held connection, and waits with it.
     pub(super) fn is_kept(&mut self, link: LinkId, message: &Message) -> bool {
         let Some(duplicate) = self.duplicate_ids.over(link) else {
             return false;
@@ -149,7 +162,7 @@ impl Node {
         true
     }
 
-    /// A dial has reached a process, or nobody: that decides the claims which waited for it.
+    /// A dial has reached a process, or nobody: that decides the connections held for it.
     pub(super) fn on_dial_ended(
         &mut self,
         now: Time,
@@ -158,13 +171,13 @@ impl Node {
         actions: &mut Vec<Action>,
     ) {
         let waiting = self.duplicate_ids.waiting.iter();
-        let decided = waiting.filter(|(_, claim)| claim.held_by == address);
+        let decided = waiting.filter(|(_, held)| held.held_by == address);
         let decided: Vec<NodeId> = decided.map(|(node, _)| *node).collect();
         for node in decided {
-            let Some(claim) = self.duplicate_ids.waiting.remove(&node) else {
+            let Some(held) = self.duplicate_ids.waiting.remove(&node) else {
                 continue;
             };
-            let arrival = claim.arrival;
+            let arrival = held.arrival;
             let is_other = |it: Arrival| it.peer.node == node && it.process != arrival.process;
             if let Some(at) = self.removed_at(node) {
                 self.reject_arrival(now, arrival, Reason::Removed { at }, actions);
@@ -174,14 +187,14 @@ impl Node {
             } else {
                 self.accept(now, arrival, actions);
                 let link = arrival.link;
-                for message in claim.messages {
+                for message in held.messages {
                     self.step(now, Event::Received { link, message }, actions);
                 }
             }
         }
     }
 
-    /// A connection with a claim has ended.
+    /// A held connection has ended.
     pub(super) fn on_held_connection_closed(
         &mut self,
         now: Time,
