@@ -4,6 +4,7 @@ mod harness;
 
 use harness::{Cluster, address};
 use quorate_core::control::{self, Effect, Refused};
+use quorate_core::health::PartitionStatus;
 use quorate_core::id::{Epoch, LinkId, NodeId, Peer, RoleName, Ticket};
 use quorate_core::membership::{self, Reason, State};
 use quorate_core::node::{Answer, Command, Event, Refusal};
@@ -293,4 +294,26 @@ fn nodes_that_swap_addresses_are_both_accepted() {
     for id in [2, 3] {
         assert_eq!(node.view().link(NodeId(id)), Some(link_to(id)), "n{id}");
     }
+}
+
+/// Has n1 propose a command, which must take effect.
+fn apply(cluster: &mut Cluster, command: control::Command) {
+    let answer = decide(cluster, 1, command);
+    let has_effect = matches!(answer, Ok(Answer::Applied { outcome: Ok(_), .. }));
+    assert!(has_effect, "{answer:?}");
+}
+
+#[test]
+fn removing_dead_members_ends_the_split() {
+    let mut cluster = formed_cluster(3, 2);
+    cluster.run_until(10_000, "all know each other", all_alive);
+    let is_whole =
+        |c: &Cluster, node| *c.node(node).view().health().status() == PartitionStatus::Whole;
+    cluster.kill(4);
+    cluster.kill(5);
+    cluster.run_until(60_000, "a split", |c| (1..=3).all(|it| !is_whole(c, it)));
+    for node in [4, 5].map(NodeId) {
+        apply(&mut cluster, control::Command::RemoveNode { node });
+    }
+    cluster.run_until(10_000, "it ends", |c| (1..=3).all(|it| is_whole(c, it)));
 }

@@ -108,6 +108,8 @@ pub enum Input {
     Tick,
     /// The member list has changed.
     Member(MemberEvent),
+    /// The control log has removed a node. If it was dead, no member event reports that.
+    Removed(NodeId),
     /// A connection to a node is up, and nobody forwards its bytes.
     Up(NodeId),
     /// The messages of the hosts reach a node through a relay from now on, or directly again.
@@ -325,6 +327,7 @@ impl Health {
                 | MemberEvent::Refuted { .. }
                 | MemberEvent::Moved { .. } => {}
             },
+            Input::Removed(node) => self.on_removed(node),
             Input::Up(node) => self.on_up(cx, node),
             Input::Detour { node, relay } => self.set_relay(cx, node, relay),
             Input::Down(node) => self.on_down(cx, node),
@@ -442,6 +445,14 @@ impl Health {
         } else if cx.members.live_address(node).is_none() {
             self.lost.set(node, cx.now + LOST_FOR);
             self.on_unreachable(cx, node);
+        }
+    }
+
+    /// A dead member that is removed is no longer the other side of a split.
+    fn on_removed(&mut self, node: NodeId) {
+        if self.lost.moment(&node).is_some() {
+            self.lost.stop(&node);
+            self.forget(node);
         }
     }
 

@@ -18,6 +18,7 @@ use core::net::SocketAddr;
 
 use super::dispatch::{Work, send_over};
 use super::{Action, Answer, Node, Refusal, links};
+use crate::health;
 use crate::id::{LogIndex, NodeId, Ticket};
 use crate::membership::{self, JoinRejected, Member, Reason};
 use crate::notice::Notice;
@@ -158,6 +159,7 @@ impl Node {
             if !old.contains_key(&node) {
                 actions.push(Action::Notify(Notice::Removed { node, at }));
                 self.reject_member(now, node, Reason::Removed { at }, actions);
+                self.dispatch(now, Work::Health(health::Input::Removed(node)), actions);
             }
         }
     }
