@@ -317,3 +317,48 @@ fn removing_dead_members_ends_the_split() {
     }
     cluster.run_until(10_000, "it ends", |c| (1..=3).all(|it| is_whole(c, it)));
 }
+
+fn add_again(cluster: &mut Cluster, id: u64) {
+    let (node, address) = (NodeId(id), address(id));
+    apply(cluster, control::Command::AdmitNode { node });
+    let added = ask(cluster, 1, Command::AddNode { node, address });
+    assert!(matches!(added, Ok(Answer::Added(_))), "{added:?}");
+}
+
+fn has_caught_up(cluster: &Cluster, node: u64) -> bool {
+    let applied = |node| cluster.node(node).view().status().applied;
+    applied(node) >= applied(1)
+}
+
+#[test]
+fn replaying_the_log_removes_only_nodes_that_were_not_added_again() {
+    let mut cluster = formed_cluster(3, 2);
+    cluster.run_until(10_000, "all know each other", all_alive);
+    cluster.kill(5);
+    for node in [5, 4].map(NodeId) {
+        apply(&mut cluster, control::Command::RemoveNode { node });
+    }
+    cluster.run_until(10_000, "n4 is removed", |c| is_removed(c, 4));
+    // A new node gets the removal and the admission in different messages.
+    for _ in 0..=cluster.node(1).view().config().raft.entries_per_append_max {
+        apply(&mut cluster, control::Command::Barrier);
+    }
+    add_again(&mut cluster, 4);
+    cluster.run_until(10_000, "n4 is back", all_alive);
+    // A voter and the node itself restart, and a new node joins.
+    for node in [2, 4, 6] {
+        cluster.kill(node);
+        cluster.notices.clear();
+        cluster.start(node);
+        assert_eq!(join(&mut cluster, node, 1), Ok(Answer::Joined));
+        cluster.run_until(10_000, "it has caught up", |c| has_caught_up(c, node));
+        let removal = |(_, process, notice): &(u64, u64, Notice)| {
+            let Notice::Removed { node: removed, .. } = notice else {
+                return None;
+            };
+            (*process == node).then_some(removed.0)
+        };
+        let removed: Vec<u64> = cluster.notices.iter().filter_map(removal).collect();
+        assert_eq!(removed, [5], "n{node}");
+    }
+}

@@ -10,6 +10,8 @@
 //! dial introduces it.
 //!
 //! * I1: the rejected nodes are the removed ones without the voters, after every change of either.
+//!   But a node that catches up rejects no further node until it has applied what was committed
+//!   when it met the removal: one of those entries may admit the node again.
 //! * I2: every `AddNode` is answered exactly once.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -34,12 +36,19 @@ pub(super) struct Admission {
     adding: BTreeMap<NodeId, (Ticket, SocketAddr)>,
     timeouts: Timers<NodeId>,
     removed: BTreeMap<NodeId, LogIndex>,
+    /// Further nodes are removed, and are rejected once this entry is applied (I1).
+    postponed_until: Option<LogIndex>,
 }
 
 impl Admission {
     /// When an addition times out.
     pub(super) fn deadline(&self) -> Option<Deadline> {
         self.timeouts.deadline(Wake::Membership)
+    }
+
+    /// Whether a removal waits for this node to catch up.
+    pub(super) fn has_postponed(&self) -> bool {
+        self.postponed_until.is_some()
     }
 
     fn take(&mut self, node: NodeId) -> Option<(Ticket, SocketAddr)> {
@@ -144,10 +153,18 @@ impl Node {
     pub(super) fn update_removed(&mut self, now: Time, actions: &mut Vec<Action>) {
         let removed = self.control.state().removed().iter();
         let voters = self.raft.voters();
-        let removed: BTreeMap<NodeId, LogIndex> = removed
+        let mut removed: BTreeMap<NodeId, LogIndex> = removed
             .filter(|(node, _)| !voters.contains(**node))
             .map(|(node, at)| (*node, *at))
             .collect();
+        // The index stays fixed, so a node that always lags behind the leader still reaches it.
+        let until = self.admission.postponed_until.take();
+        let until = until.unwrap_or(self.raft.known_commit());
+        if self.control.state().applied() < until {
+            let all = removed.len();
+            removed.retain(|node, _| self.admission.removed.contains_key(node));
+            self.admission.postponed_until = (removed.len() < all).then_some(until);
+        }
         if removed == self.admission.removed {
             return;
         }

@@ -55,7 +55,7 @@ pub(super) enum Work {
     },
     /// Send what the gate lets pass.
     Release,
-    /// The removed nodes or the voters have changed.
+    /// The removed nodes or the voters have changed, or a postponed removal may be due.
     UpdateRemoved,
     /// Reject a node on all connections with it.
     RejectMember {

@@ -122,6 +122,8 @@ impl Node {
             round,
             snapshot,
         }));
+        // The snapshot may cover the entry that a removal waits for.
+        next.push(Work::UpdateRemoved);
     }
 
     /// Applies committed entries in order, until one causes other work, which comes before the
@@ -140,6 +142,9 @@ impl Node {
             let last = self.control.state().applied();
             let index = last.next();
             if index > up_to {
+                if self.admission.has_postponed() {
+                    next.push(Work::UpdateRemoved);
+                }
                 let reads = self.early_reads.drain(..);
                 return next.extend(reads.map(|(ticket, index)| Work::Read { ticket, index }));
             }
