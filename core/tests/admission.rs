@@ -362,3 +362,35 @@ fn replaying_the_log_removes_only_nodes_that_were_not_added_again() {
         assert_eq!(removed, [5], "n{node}");
     }
 }
+
+/// A known limit, and the way out that docs/operations.md gives.
+#[test]
+fn node_that_missed_the_admission_of_the_leader_catches_up_after_a_transfer() {
+    let mut cluster = formed_cluster(3, 2);
+    let transfer = |cluster: &mut Cluster, from, to| {
+        let to = Some(NodeId(to));
+        let answer = ask(cluster, from, Command::TransferLeadership { to });
+        assert!(answer.is_ok(), "{answer:?}");
+    };
+    let node = NodeId(5);
+    apply(&mut cluster, control::Command::RemoveNode { node });
+    cluster.run_until(10_000, "n5 is removed", |c| is_removed(c, 5));
+    cluster.cut_off([4]);
+    add_again(&mut cluster, 5);
+    cluster.run_until(10_000, "n5 has caught up", |c| has_caught_up(c, 5));
+    let leader = cluster.node(1).view().status().leader.expect("elected").0;
+    let change = VoterChange {
+        add: [node].into(),
+        remove: [NodeId(if leader == 2 { 3 } else { 2 })].into(),
+    };
+    let answer = decide(&mut cluster, leader, control::Command::ChangeVoters(change));
+    assert!(matches!(answer, Ok(Answer::Applied { .. })), "{answer:?}");
+    transfer(&mut cluster, leader, 5);
+    cluster.cut_off([]);
+    cluster.run_for(10_000);
+    assert!(!has_caught_up(&cluster, 4), "n4 rejects the leader");
+    transfer(&mut cluster, 5, 1);
+    cluster.run_until(30_000, "n4 has caught up and accepts n5", |c| {
+        has_caught_up(c, 4) && all_alive(c)
+    });
+}
