@@ -16,8 +16,10 @@
 //!
 //! * I1. Two sides that each see the other as lost, with the same members, are never both advised
 //!   to go on.
-//! * I2. Nothing is advised while things change; if they do for too long, everybody stops. For
-//!   [`Strategy::LogBacked`] only what happens to voters counts as a change.
+//! * I2. Nothing is advised while things change; if they do for too long, everybody stops. That
+//!   time begins anew when all are back, so restarts of one node after the other do not add up. For
+//!   [`Strategy::LogBacked`] only what happens to voters counts as a change, and a node with a
+//!   quorum is never advised to stop: no other side can have one.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -32,7 +34,7 @@ use crate::time::{Deadline, Time, Timer, Wake};
 
 /// Nothing is advised before the members have been the same for this long.
 pub const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// If they have changed again and again for this long, everybody is advised to stop.
+/// If they have changed again and again for this long, nodes are advised to stop (I2).
 pub const UNSTABLE_MAX: Duration = Duration::from_millis(17_500);
 /// How often the members and the quorum are looked at while any member is lost.
 const POLL: Duration = Duration::from_secs(1);
@@ -62,7 +64,7 @@ pub struct View {
     pub has_quorum: bool,
     /// When the members, or who of them can be reached, last changed.
     pub changed: Time,
-    /// Since when they have changed without a break of [`STABLE_AFTER`].
+    /// Since when some are lost and they have changed without a break of [`STABLE_AFTER`].
     pub unstable: Time,
 }
 
@@ -85,7 +87,8 @@ pub fn decide(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy, now
         return Verdict::GoOn;
     }
     if now.since(view.changed) < STABLE_AFTER {
-        return match now.since(view.unstable) >= UNSTABLE_MAX {
+        let is_backed = strategy == Strategy::LogBacked && view.has_quorum;
+        return match now.since(view.unstable) >= UNSTABLE_MAX && !is_backed {
             true => Verdict::Stop,
             false => Verdict::Wait,
         };
@@ -136,11 +139,11 @@ impl Advisor {
         // so no other member can stop everybody by coming and going, or by inventing ones that do.
         let counts_nodes = self.strategy != Strategy::LogBacked;
         let matters = |node: &NodeId| counts_nodes || cluster.voters.contains(*node);
+        let was_any_lost = || self.view.members.difference(&self.reachable).any(matters);
         if !has_lost && !self.is_stopped {
-            let was_any_lost = || self.view.members.difference(&self.reachable).any(matters);
             if !self.reachable.is_empty() && (counts_nodes || was_any_lost()) {
-                // All are back, which is a change as well.
-                self.view.changed = now;
+                // All are back. The next loss counts as the first, even of the same member.
+                self.view.members.clear();
                 self.reachable.clear();
             }
             // The quorum may be lost later than the suspicion came.
@@ -166,8 +169,7 @@ impl Advisor {
         let has_changed = all.symmetric_difference(&self.view.members).any(matters)
             || reachable.symmetric_difference(&self.reachable).any(matters);
         if has_changed {
-            let is_first = self.view.members.is_empty();
-            if is_first || now.since(self.view.changed) >= STABLE_AFTER {
+            if !was_any_lost() || now.since(self.view.changed) >= STABLE_AFTER {
                 self.view.unstable = now;
             }
             self.view.changed = now;

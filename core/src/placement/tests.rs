@@ -1001,6 +1001,66 @@ fn learner_that_comes_and_goes_stops_everybody_only_if_nodes_are_counted() {
     }
 }
 
+/// The seconds at which n1 gets new advice, as one of five voters. An outage is a node and the
+/// seconds in which it is dead. n6 is a learner.
+fn seconds_of_advice(
+    strategy: Strategy,
+    outages: &[(u64, core::ops::Range<u64>)],
+    has_dead_learner: bool,
+    has_quorum: impl Fn(u64) -> bool,
+) -> Vec<u64> {
+    let mut fixture = Fixture::new(&[1, 2, 3, 4, 5], 5, Vec::new());
+    let mut advisor = Advisor::new(strategy);
+    let is_advised = |secs: &u64| {
+        for node in 2..=6 {
+            let is_out = outages.iter().any(|it| it.0 == node && it.1.contains(secs));
+            let state = match is_out || node == 6 && has_dead_learner {
+                true => MemberState::Dead,
+                false => MemberState::Alive,
+            };
+            fixture.set_member(peer(node, 1), state, |_| {});
+        }
+        let (mut cluster, mut out) = (fixture.cluster(), Vec::new());
+        cluster.has_quorum = has_quorum(*secs);
+        advisor.review(Time::from_millis(secs * 1000), &cluster, &mut out);
+        !out.is_empty()
+    };
+    (0..100).filter(is_advised).collect()
+}
+
+#[test]
+fn outage_that_is_over_does_not_count_towards_the_advice_to_stop() {
+    let after_a_long_one = [(5, 5..65), (4, 71..100)];
+    let one_by_one = [(5, 5..12), (4, 14..21), (3, 23..30), (2, 32..39)];
+    for outages in [&after_a_long_one[..], &one_by_one] {
+        for strategy in [Strategy::KeepMajority, Strategy::LogBacked] {
+            let advice = seconds_of_advice(strategy, outages, false, |_| true);
+            assert_eq!(advice, [0; 0], "{strategy:?}, {outages:?}");
+        }
+    }
+    // The last one to restart is the leader, and the election takes long.
+    for has_dead_learner in [false, true] {
+        let has_quorum = |secs| !(32..35).contains(&secs);
+        let advice = seconds_of_advice(
+            Strategy::LogBacked,
+            &one_by_one,
+            has_dead_learner,
+            has_quorum,
+        );
+        assert_eq!(advice, [0; 0], "{has_dead_learner}");
+    }
+}
+
+#[test]
+fn changes_without_end_stop_every_node_but_those_backed_by_the_log() {
+    let outages = [(5, 5..100), (4, 12..19), (3, 26..33)];
+    let advice =
+        |strategy, has_quorum| seconds_of_advice(strategy, &outages, false, |_| has_quorum);
+    assert_eq!(advice(Strategy::KeepMajority, true), [23, 43]);
+    assert_eq!(advice(Strategy::LogBacked, false), [23]);
+    assert_eq!(advice(Strategy::LogBacked, true), [0; 0]);
+}
+
 #[test]
 fn quorum_must_be_missing_at_two_looks_before_a_node_is_advised_to_stop() {
     let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
