@@ -321,9 +321,12 @@ impl Load {
             0 => 0,
             _ => latency - self.ordinary.load(Relaxed),
         };
-        let slower = slower >> (self.age(now).as_secs() / 8).min(15);
+        let slower = slower >> halvings(self.age(now));
+        // Only a reply brings a new report. If the old one kept all requests away, none would come.
+        let reported = Time(self.reported.load(Relaxed));
+        let busy = self.busy.load(Relaxed) >> halvings(now.since(reported));
         // Where half as much is free, a request waits twice as long.
-        let free = 1000_u32.saturating_sub(self.busy.load(Relaxed)) / 4;
+        let free = 1000_u32.saturating_sub(busy) / 4;
         let cost = self.fixed.load(Relaxed) + self.by_latency.load(Relaxed) * slower
             - self.by_load.load(Relaxed) * log2(u128::from(free) + 1);
         self.cost.store(cost, Relaxed);
@@ -346,6 +349,11 @@ impl Load {
         // The first failure after it ejects the node again.
         self.failures_in_a_row.store(FAILURES_MAX - 1, Relaxed);
     }
+}
+
+/// How often a latency or a report of this age is halved in the cost: once in 8 s.
+fn halvings(age: Duration) -> u64 {
+    (age.as_secs() / 8).min(15)
 }
 
 /// The logarithm of a minute: no latency counts as more.

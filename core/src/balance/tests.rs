@@ -611,6 +611,26 @@ fn busy_report_is_not_renewed_by_requests_without_one() {
 }
 
 #[test]
+fn busy_node_is_asked_again_when_its_report_is_old() {
+    for permille in [500, 900, 1000] {
+        let mut table = Table::of(2);
+        let (pending, busy) = (0, Permille::new(permille));
+        let shares_after = |table: &mut Table, secs| {
+            table.now = table.now + Duration::from_secs(secs);
+            table.learn([]);
+            table.shares(&ANY(), 10, 2)
+        };
+        // The second report shows that one reply is enough to protect a node that is still busy.
+        for _ in 0..2 {
+            table.done(1, Duration::ZERO, Some(Report { pending, busy }));
+            assert_eq!(table.shares(&ANY(), 10, 2), [0, 10], "{busy}");
+            assert_eq!(shares_after(&mut table, 7), [0, 10], "{busy}");
+            assert_eq!(shares_after(&mut table, 17), [5, 5], "{busy}");
+        }
+    }
+}
+
+#[test]
 fn requests_leave_their_data_centre_only_when_nobody_in_it_fits() {
     let datacenters = ["fra", "ams", "iad"].map(|name| Zone::new(name).unwrap());
     let viewpoint = Viewpoint {
