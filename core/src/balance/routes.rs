@@ -91,8 +91,6 @@ pub(super) struct Node<H> {
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub(super) tiers: Vec<Turns>,
-    /// Some are left out because they are being drained.
-    lacks_draining: bool,
 }
 
 /// The nodes that have a table.
@@ -322,12 +320,10 @@ impl<H> Routes<H> {
     fn group(&self, places: impl Iterator<Item = usize>) -> Group {
         let targets = self.snapshot.targets();
         let mut by_datacenter: BTreeMap<(usize, Option<&Zone>), Vec<usize>> = BTreeMap::new();
-        let mut lacks_draining = false;
         let order = &self.viewpoint.datacenters;
         for place in places {
             let target = &targets[place];
             if target.is_draining() {
-                lacks_draining = true;
                 continue;
             }
             let datacenter = target.offer.datacenter.as_ref();
@@ -348,7 +344,6 @@ impl<H> Routes<H> {
         };
         Group {
             tiers: by_datacenter.into_iter().map(turns).collect(),
-            lacks_draining,
         }
     }
 
@@ -593,27 +588,40 @@ impl<H> Routes<H> {
         if let Some(owner) = self.owner(request)? {
             return self.pick_owner(owner, &request.reads, asked);
         }
-        let mut group = &self.any;
-        if self.tables.is_empty() {
-            return Ok(self.picked(self.choose(group, &[], &asked)?, None, asked));
-        }
-        // Backwards, so that the group of the first table remains.
-        for name in request.reads.iter().rev() {
+        let reads = match self.tables.is_empty() {
+            true => &[],
+            false => request.reads.as_slice(),
+        };
+        let (mut preferred, mut all) = (None, &self.any);
+        // Backwards, so that the groups of the first table remain.
+        for name in reads.iter().rev() {
             let Some(table) = self.table(name) else {
                 // The owner of all named tables also has the others, such as those of the system.
                 let owner = self.common_owner(&[], true).ok().flatten();
                 let owner = owner.ok_or_else(|| NoTarget::UnknownTable { table: name.into() })?;
                 return self.pick_owner(owner, &[], asked);
             };
-            let has_owner = is_hot || table.replicas.tiers.is_empty();
-            group = if has_owner {
-                &table.all
-            } else {
-                &table.replicas
-            };
+            (preferred, all) = ((!is_hot).then_some(&table.replicas), &table.all);
         }
-        let others = request.reads.get(1..).unwrap_or_default();
-        Ok(self.picked(self.choose(group, others, &asked)?, None, asked))
+        let others = reads.get(1..).unwrap_or_default();
+        // The owner reads if no replica has all tables, but not because the replicas are busy.
+        for group in preferred.into_iter().chain([all]) {
+            if let Some(drawn) = self.choose(group, others, &asked)? {
+                return Ok(self.picked(drawn, None, asked));
+            }
+        }
+        Err(self.why_none(reads))
+    }
+
+    /// Why no node may read these tables. Any node that has all of them is being drained.
+    fn why_none(&self, reads: &[String]) -> NoTarget {
+        if (0..self.nodes.len()).any(|place| self.has_all(place, reads)) {
+            return NoTarget::Draining;
+        }
+        match reads.get(1) {
+            Some(name) => NoTarget::NotTogether { table: name.into() },
+            None => NoTarget::NoNode,
+        }
     }
 
     /// Chooses the node that has done the earlier requests of the same affinity, if it still may,
@@ -661,8 +669,14 @@ impl<H> Routes<H> {
         Ok(self.picked([place; 2], Some(epoch), asked))
     }
 
-    /// Draws from a group until it finds a fit node that also has the `others` tables.
-    fn choose(&self, group: &Group, others: &[String], asked: &Asked) -> Result<Drawn, NoTarget> {
+    /// Draws from a group until it finds a fit node that also has the `others` tables. `None` if no
+    /// node of the group has them.
+    fn choose(
+        &self,
+        group: &Group,
+        others: &[String],
+        asked: &Asked,
+    ) -> Result<Option<Drawn>, NoTarget> {
         let mut fallback = None;
         for turns in &group.tiers {
             for nth in 0..DRAWS {
@@ -676,7 +690,7 @@ impl<H> Routes<H> {
                 }
                 let verdict = self.judge(drawn[0], asked);
                 if verdict == Verdict::Fit {
-                    return Ok(drawn);
+                    return Ok(Some(drawn));
                 }
                 if fallback.is_none_or(|(known, _)| verdict < known) {
                     fallback = Some((verdict, drawn));
@@ -685,27 +699,30 @@ impl<H> Routes<H> {
         }
         match fallback {
             // All soft filters are dropped, except the one for busy nodes.
-            Some((verdict, drawn)) if verdict != Verdict::Busy => Ok(drawn),
+            Some((verdict, drawn)) if verdict != Verdict::Busy => Ok(Some(drawn)),
             _ => self.scan(group, others, asked),
         }
     }
 
     /// The draws found only busy nodes, or none with all tables. A scan rules out bad luck.
-    fn scan(&self, group: &Group, others: &[String], asked: &Asked) -> Result<Drawn, NoTarget> {
+    fn scan(
+        &self,
+        group: &Group,
+        others: &[String],
+        asked: &Asked,
+    ) -> Result<Option<Drawn>, NoTarget> {
         let places = group.tiers.iter().flat_map(|it| it.rotation(asked.word));
         let mut is_any_busy = false;
         for place in places.filter(|place| self.has_all(*place, others)) {
             if self.judge(place, asked) != Verdict::Busy {
-                return Ok([place; 2]);
+                return Ok(Some([place; 2]));
             }
             is_any_busy = true;
         }
-        Err(match others.first() {
-            _ if is_any_busy => OVERLOADED,
-            _ if group.lacks_draining => NoTarget::Draining,
-            Some(name) => NoTarget::NotTogether { table: name.into() },
-            None => NoTarget::NoNode,
-        })
+        match is_any_busy {
+            true => Err(OVERLOADED),
+            false => Ok(None),
+        }
     }
 
     fn compares_all(&self, turns: &Turns) -> bool {

@@ -507,6 +507,52 @@ fn request_for_several_tables_needs_one_node_with_all_of_them() {
 }
 
 #[test]
+fn owner_reads_several_tables_if_no_replica_has_all_of_them() {
+    let mut table = Table::of(3);
+    let both = || has(Some("primary"), &["orders", "users"]);
+    let only_orders = || has(Some("primary"), &["orders"]);
+    let expect = |table: &Table, expected: Result<u64, NoTarget>| {
+        for reads in [["orders", "users"], ["users", "orders"]] {
+            let reads = reads.map(String::from).into();
+            let request = Request { reads, ..ANY() };
+            for word in 0..10 {
+                assert_eq!(table.picked(&request, word), expected, "{request:?}");
+            }
+        }
+    };
+    table.learn([
+        offered(1, [both()]),
+        offered(2, [only_orders()]),
+        granted("primary", 1, 5),
+    ]);
+    expect(&table, Ok(1));
+    table.learn([offered(3, [both(), Change::Draining(true)])]);
+    expect(&table, Ok(1));
+    table.learn([offered(1, [both(), Change::Draining(true)])]);
+    expect(&table, Err(NoTarget::Draining));
+    table.learn([offered(1, [both()]), offered(3, [both()])]);
+    expect(&table, Ok(3));
+    let (pending, busy) = (0, Permille::new(1000));
+    table.done(3, Duration::ZERO, Some(Report { pending, busy }));
+    let retry_after = Duration::from_secs(1);
+    expect(&table, Err(NoTarget::Overloaded { retry_after }));
+}
+
+#[test]
+fn draining_node_that_lacks_a_table_is_not_the_reason_of_a_failed_read() {
+    let mut table = Table::of(3);
+    table.learn([
+        offered(1, [has(None, &["orders"]), Change::Draining(true)]),
+        offered(2, [has(None, &["orders"])]),
+        offered(3, [has(None, &["users"])]),
+    ]);
+    let reads = ["orders", "users"].map(String::from).into();
+    let apart = table.picked(&Request { reads, ..ANY() }, 0);
+    let table = "users".into();
+    assert_eq!(apart, Err(NoTarget::NotTogether { table }));
+}
+
+#[test]
 fn without_named_tables_the_only_role_owns_everything() {
     let mut table = Table::of(3);
     let write = Request::write("orders");
