@@ -87,7 +87,8 @@ pub(super) struct Node<H> {
     is_suspected: bool,
 }
 
-/// Nodes that may do the same requests, by data centre: the own one first.
+/// Nodes that may do the same requests, by data centre: the own one first. Under
+/// [`Strategy::LocalityAware`] its other zones follow as a tier of their own.
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub(super) tiers: Vec<Turns>,
@@ -334,17 +335,26 @@ impl<H> Routes<H> {
             let key = (rank.unwrap_or(usize::MAX), datacenter);
             by_datacenter.entry(key).or_default().push(place);
         }
-        let turns = |((rank, _), places): ((usize, _), Vec<usize>)| match self.strategy {
-            Strategy::RoundRobin => Turns::weighted(&places, |_| 1),
-            Strategy::LocalityAware if rank == 0 => self.by_zone(&places),
-            Strategy::Adaptive(_) => self.by_speed(&places),
-            Strategy::LocalityAware | Strategy::WeightedRoundRobin | Strategy::LeastConnections => {
-                Turns::weighted(&places, |place| self.capacity(place))
+        let mut tiers = Vec::new();
+        for ((rank, _), mut places) in by_datacenter {
+            let by_capacity = |places: &[usize]| Turns::weighted(places, |it| self.capacity(it));
+            match self.strategy {
+                Strategy::RoundRobin => tiers.push(Turns::weighted(&places, |_| 1)),
+                Strategy::LocalityAware if rank == 0 => {
+                    tiers.push(self.by_zone(&places));
+                    // Other zones have few turns there or none, but come before other data centres.
+                    places.retain(|place| targets[*place].zone != self.viewpoint.zone);
+                    tiers.extend((!places.is_empty()).then(|| by_capacity(&places)));
+                }
+                Strategy::Adaptive(_) => tiers.push(self.by_speed(&places)),
+                Strategy::LocalityAware
+                | Strategy::WeightedRoundRobin
+                | Strategy::LeastConnections => {
+                    tiers.push(by_capacity(&places));
+                }
             }
-        };
-        Group {
-            tiers: by_datacenter.into_iter().map(turns).collect(),
         }
+        Group { tiers }
     }
 
     fn capacity(&self, place: usize) -> u64 {

@@ -722,6 +722,48 @@ fn zone_keeps_what_its_capacity_allows_and_spills_the_rest() {
 }
 
 #[test]
+fn other_zone_comes_before_another_data_centre_when_the_own_zone_is_avoided() {
+    let reasons: [fn(&mut Table) -> Option<NodeId>; 4] = [
+        |_| Some(NodeId(1)),
+        |table| {
+            table.learn([suspicion(peer(1), true)]);
+            None
+        },
+        |table| {
+            (0..5).for_each(|_| table.begin_at(1).failed(table.now));
+            None
+        },
+        |table| {
+            let (pending, busy) = (0, Permille::new(1000));
+            table.done(1, Duration::ZERO, Some(Report { pending, busy }));
+            None
+        },
+    ];
+    let nodes = [(1, "fra", "a"), (2, "fra", "b"), (3, "ams", "c")];
+    for (reason, avoid) in reasons.iter().enumerate() {
+        for count in [2, 3] {
+            let viewpoint = Viewpoint {
+                zone: zone("a"),
+                datacenters: zone("fra").into_iter().collect(),
+            };
+            let mut table = Table::seen_from(viewpoint, 0);
+            for &(node, datacenter, name) in &nodes[..count] {
+                let offer = offered_from(node, zone(datacenter), []);
+                table.learn([alive(peer(node), zone(name)), offer]);
+            }
+            table.use_strategy(Strategy::LocalityAware);
+            assert_eq!(table.shares(&ANY(), 20, 3), [20, 0, 0]);
+            let tried = avoid(&mut table);
+            for word in 0..20 {
+                let pick = table.routes.pick_another(&ANY(), NOW, word, tried, false);
+                let picked = pick.map(|it| it.target().peer);
+                assert_eq!(picked, Ok(peer(2)), "reason {reason}, {count} nodes");
+            }
+        }
+    }
+}
+
+#[test]
 fn adaptive_weights_decide_what_counts() {
     let mut table = Table::of(2);
     let only = |connections, latency| {
