@@ -188,8 +188,14 @@ const TABLE: &[Definition<Metrics>] = &[
         "Probes sent to other members."),
     counter(Topology, "ack_count", |m| m.membership.acks,
         "Probes answered in time, directly or through a relay."),
+    counter(Topology, "indirect_ack_count", |m| m.membership.indirect_acks,
+        "Probes answered through a relay only."),
+    counter(Topology, "nack_count", |m| m.membership.nacks,
+        "Answers of relays that the target of a probe did not answer them either."),
     counter(Topology, "suspect_count", |m| m.membership.suspicions,
         "Suspicions started, by any member."),
+    counter(Topology, "refutation_count", |m| m.membership.refutations,
+        "Times this node refuted a report that it is suspected or dead."),
     counter(Topology, "failed_ping_count", |m| m.membership.failed_pings,
         "Probes that failed directly and through every relay."),
     counter(Topology, "gossip_messages_sent",
@@ -198,6 +204,8 @@ const TABLE: &[Definition<Metrics>] = &[
     counter(Topology, "gossip_messages_received",
         |m| m.membership.gossip_received + m.gossip.received,
         "Messages received that spread what nodes know of each other."),
+    counter(Topology, "sync_count", |m| m.membership.syncs,
+        "Comparisons of the member list with another node that this node began."),
     counter(Topology, "topology_changes", |m| m.membership.changes,
         "Changes of the member list."),
     counter(Topology, "hearsay_ignored", |m| m.membership.hearsay_ignored,
@@ -231,7 +239,7 @@ const TABLE: &[Definition<Metrics>] = &[
     counter(Raft, "leader_step_downs", |m| m.raft.step_downs,
         "Times this node stopped leading."),
     counter(Raft, "leadership_transfers", |m| m.raft.transfers,
-        "Leaderships handed to another voter on purpose."),
+        "Transfers of leadership that this node began, whether or not they succeeded."),
     counter(Raft, "elections_started", |m| m.raft.elections,
         "Elections in which this node was a candidate."),
     counter(Raft, "elections_by_transfer", |m| m.raft.elections_by_transfer,
@@ -245,7 +253,7 @@ const TABLE: &[Definition<Metrics>] = &[
     counter(Raft, "entries_committed", |m| m.raft.committed,
         "Entries known to be committed."),
     counter(Raft, "entries_conflicting", |m| m.raft.conflicts,
-        "Entries replaced by those of another leader."),
+        "Appends of this leader that a follower refused because its log did not match."),
     counter(Raft, "entries_rejected", |m| m.raft.proposals_rejected,
         "Proposals that found no room in the log."),
     counter(Raft, "reads_by_lease", |m| m.raft.leased_reads,
@@ -340,6 +348,37 @@ mod tests {
             "quorate_topology_changes_total"
         );
         assert_eq!(exported("state_bytes"), "quorate_state_bytes");
+    }
+
+    /// The patterns have no `..`: a new field does not compile until it is listed here, and then
+    /// fails until it has a row. Adapters export the histograms, which stand after the semicolon.
+    #[test]
+    fn every_counter_of_a_subsystem_has_a_row() {
+        let mut missing: Vec<&str> = Vec::new();
+        macro_rules! check {
+            ($part:ident: $($counter:ident),+ $(; $histogram:ident)?) => {
+                let $part::Stats { $($counter: _,)+ $($histogram: _)? } = $part::Stats::default();
+                $(
+                    let mut metrics = Metrics::default();
+                    metrics.$part.$counter = 1;
+                    if metrics.all().iter().all(|metric| metric.value == 0) {
+                        missing.push(stringify!($part.$counter));
+                    }
+                )+
+            };
+        }
+        check!(membership: pings, acks, indirect_acks, nacks, suspicions, refutations, failed_pings,
+            gossip_sent, gossip_received, syncs, changes, hearsay_ignored);
+        check!(gossip: sent, received, digests_sent, digests_equal, updates_applied, writes,
+            faults);
+        check!(health: partition_detections, partition_heals, lists_published, lists_malformed,
+            links_disputed, links_degraded, routes; round_trips);
+        check!(raft: pre_elections, elections, elections_won, proposed, proposals_rejected,
+            committed, conflicts, step_downs, transfers, changes, leased_reads, reads_asked,
+            snapshots_taken, snapshots_installed, elections_by_transfer);
+        check!(control: proposed, forwarded_count, unknown, applied, refused);
+        check!(placement: failovers, rolling_restarts; failover_gaps);
+        assert!(missing.is_empty(), "no row for {missing:?}");
     }
 
     #[test]
