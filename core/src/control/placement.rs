@@ -80,7 +80,7 @@ pub enum PlacementCommand {
         /// Compare-and-set guard.
         expected: Epoch,
     },
-    /// Move no role and no vote for a while.
+    /// For a while the leader moves no role, vote or session, and a rolling restart waits.
     Pause {
         /// The length of the pause.
         lasts: Duration,

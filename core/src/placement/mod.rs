@@ -322,7 +322,8 @@ impl Placer {
         self.leading = cluster.is_leading.then(|| self.leading.unwrap_or(now));
         let is_paused = self.review_pause(now, cluster, out);
         let Some(leading) = self.leading.filter(|_| !is_paused) else {
-            // A follower proposes nothing, and neither does a leader in a pause.
+            // A follower proposes nothing, and neither does a leader in a pause. That includes
+            // sessions: their owners may only look dead. A restart would take one more node away.
             self.roles.step_down();
             self.voters.step_down();
             (self.sessions, self.restarts) = Default::default();

@@ -927,6 +927,43 @@ mod leases_and_drains {
 }
 
 #[test]
+fn sessions_of_a_dead_node_and_a_rolling_restart_wait_for_the_end_of_a_pause() {
+    use crate::control::{RestartSchedule, SessionCommand, sessions};
+
+    let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+    let bucket = sessions::Placement {
+        bucket: 0,
+        expected: Epoch(0),
+        owner: peer(2, 1),
+        backup: Some(peer(1, 1)),
+    };
+    let buckets = [bucket].into();
+    fixture.apply(1, Command::Sessions(SessionCommand::Start));
+    fixture.apply(2, Command::Sessions(SessionCommand::Place { buckets }));
+    let lasts = Duration::from_secs(60);
+    fixture.apply(3, Command::Placement(PlacementCommand::Pause { lasts }));
+    let begin = PlacementCommand::BeginRestart(RestartSchedule {
+        nodes: Vec::new(),
+        verify: Duration::ZERO,
+        timeout: Duration::ZERO,
+    });
+    fixture.apply(4, Command::Placement(begin));
+    assert_eq!(step(&mut fixture, 0, leading), []);
+    assert_eq!(step(&mut fixture, 30_000, gone(peer(2, 1))), []);
+    let pause = LogIndex(3);
+    fixture.apply(5, Command::Placement(PlacementCommand::Resume { pause }));
+    let proposed = step(&mut fixture, 30_001, tick);
+    let [
+        Command::Sessions(SessionCommand::Place { buckets }),
+        Command::Placement(PlacementCommand::EndRestart { .. }),
+    ] = &proposed[..]
+    else {
+        panic!("{proposed:?}");
+    };
+    assert_eq!((buckets[0].bucket, buckets[0].owner), (0, peer(1, 1)));
+}
+
+#[test]
 fn rolling_restart_that_ended_before_this_boot_is_not_reported() {
     let mut fixture = Fixture::new(&[1], 1, Vec::new());
     for (index, restarts) in [(5, 0), (12, 1)] {

@@ -76,9 +76,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
     }
 
-    /// Pauses the automatic placement of roles and voters for `lasts`, even if nodes fail. Use it
-    /// for maintenance during which healthy nodes look dead. The leader ends the pause when the
-    /// time is up. Returns the log index of the pause, which
+    /// Pauses the automatic placement of roles, voters and sessions for `lasts`, even if nodes
+    /// fail. Use it for maintenance during which healthy nodes look dead. The roles and sessions of
+    /// a node that really dies are unavailable until the pause ends, and a rolling restart waits.
+    ///
+    /// The leader ends the pause when the time is up. Returns the log index of the pause, which
     /// [`resume_placement`](Self::resume_placement) takes to end it early. If the future is
     /// dropped, the pause may still begin.
     ///

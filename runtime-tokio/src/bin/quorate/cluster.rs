@@ -309,12 +309,14 @@ pub(crate) async fn pause(options: &Pause) -> Result<Report> {
             pause: LogIndex(pause),
         };
         decide(&client, control::Command::Placement(resume)).await?;
-        return Ok(Report::of_text("roles and votes move again\n".to_owned()));
+        return Ok(Report::of_text(
+            "roles, votes and sessions move again\n".to_owned(),
+        ));
     }
     let lasts = options.lasts;
     let pause = control::Command::Placement(PlacementCommand::Pause { lasts });
     let LogIndex(pause) = decide(&client, pause).await?;
-    let text = format!("no role and no vote moves for {lasts:?}; `--end {pause}` ends that\n");
+    let text = format!("no role, vote or session moves for {lasts:?}; `--end {pause}` ends that\n");
     let value = json!({ "pause": pause });
     Ok(Report { text, value })
 }

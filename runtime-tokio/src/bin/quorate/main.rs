@@ -50,7 +50,7 @@ enum Command {
     Drain(cluster::Drain),
     /// Restart the nodes one after the other, while the others serve.
     Restart(events::Restart),
-    /// Keep roles and votes where they are, during maintenance.
+    /// Keep roles, votes and sessions where they are, even on dead nodes; a rolling restart waits.
     Pause(cluster::Pause),
     /// Show the feature level, or raise it: the last step of an upgrade.
     Level(cluster::LevelOptions),
