@@ -131,6 +131,9 @@ fn summary(report: &Report) -> String {
         let met = if result.met { "met" } else { "UNMET" };
         text.push_str(&format!("\n{met} {result}"));
     }
+    for warning in &report.warnings {
+        text.push_str(&format!("\nwarning: {warning}"));
+    }
     match &report.violation {
         Some(violation) => {
             text.push_str(&format!(

@@ -19,6 +19,7 @@ pub mod expect;
 pub mod formatting;
 pub mod host_state;
 pub mod input_resolution;
+mod margins;
 pub mod marks;
 pub mod meter;
 pub mod mutants;

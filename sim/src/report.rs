@@ -5,6 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::checkers::Violation;
+use crate::margins;
 use crate::marks::Marks;
 use crate::plan::Plan;
 use crate::span::Span;
@@ -115,6 +116,8 @@ pub struct Report {
     pub violation: Option<Violation>,
     /// What the plan expected, and what was found.
     pub expectations: Vec<ExpectationResult>,
+    /// Why the plan tests less than it seems to. A warning does not fail the run.
+    pub warnings: Vec<String>,
     /// Statistics of the run.
     pub totals: Totals,
     /// The named situations that occurred.
@@ -139,6 +142,7 @@ impl Report {
             trace: format!("{:016x}", fingerprint.trace),
             fingerprint: format!("{:016x}-{:08x}", fingerprint.trace, fingerprint.draws >> 32),
             expectations,
+            warnings: margins::warnings(plan),
             violation: None,
             totals,
             marks: Marks::default(),

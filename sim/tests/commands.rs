@@ -319,3 +319,61 @@ fn a_mark_that_is_never_reached_fails_only_when_asked() {
     assert_eq!(code(&few), Some(0));
     assert_eq!(code(&["soak", "--seeds", "1", "--marks", "all"]), Some(1));
 }
+
+/// Runs a scenario that passes, and returns what is printed.
+fn printed(scenario: &str, options: &[&str]) -> String {
+    let mut child = Command::new(env!("CARGO_BIN_EXE_sim"))
+        .args([&["run", "-"], options].concat())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the program starts");
+    let mut input = child.stdin.take().expect("a pipe");
+    input.write_all(scenario.as_bytes()).expect("written");
+    drop(input);
+    let output = child.wait_with_output().expect("it ends");
+    let out = text(&output);
+    assert_eq!(output.status.code(), Some(0), "{scenario}\n{out}");
+    out
+}
+
+#[test]
+fn run_warns_of_a_fault_that_no_write_meets() {
+    let late = "nodes 3\nat 3s crash n1 n2 n3\nexpect gap <= 500ms\nend at 5s\n";
+    let warning = "`crash n1` at 3s meets no write: clients stop at 2s, 3s before the end";
+    let out = printed(late, &["--quiet"]);
+    assert!(out.contains(&format!("\nwarning: {warning}\n")), "{out}");
+    let value: serde_json::Value = serde_json::from_str(&printed(late, &["--json"])).expect("JSON");
+    assert_eq!(value["warnings"], serde_json::json!([warning]));
+    let out = printed(&format!("{late}seeds 1..2"), &["--quiet"]);
+    assert_eq!(out.matches(warning).count(), 1, "{out}");
+    for harmless in [
+        "nodes 3\nat 3s crash n3\nexpect leader\nend at 5s",
+        "nodes 3\nexpect gap <= 1s by 2s\nat 3s crash n3\nend at 5s",
+        "nodes 3\nat 1s crash n3\nat 3s restart n3\nexpect gap <= 1s\nend at 5s",
+    ] {
+        let out = printed(harmless, &["--quiet"]);
+        assert!(!out.contains("warning"), "{harmless}\n{out}");
+    }
+}
+
+#[test]
+fn run_warns_of_each_workload_that_has_no_time() {
+    let scenario = "nodes 1\nsessions 1\ntransactions every 50ms\nend at 3s";
+    let out = printed(scenario, &["--quiet"]);
+    for workload in ["clients", "readers", "sessions", "transactions"] {
+        let warning = format!("warning: {workload} have no time to run");
+        assert!(out.contains(&warning), "{out}");
+    }
+}
+
+#[test]
+fn default_end_leaves_time_for_transactions() {
+    let end = |more: &str| {
+        let text = format!("transactions every 50ms\nat 3s crash leader, restart after 1s\n{more}");
+        Plan::from_text("t", &text).expect("valid").end.ms()
+    };
+    assert_eq!(end(""), 28_000);
+    assert_eq!(end("heal at 5s\nexpect leader by 20s"), 35_000);
+    assert_eq!(end("end at 9s"), 9_000);
+}

@@ -90,6 +90,8 @@ impl Args {
     /// Runs a range of seeds and prints one line for each, without events.
     fn run_all(&self, input: &ResolvedInput, seeds: Seeds, json: bool) -> VerbResult {
         let (mut rows, mut code) = (Vec::new(), OK);
+        // Most warnings are alike under all seeds, so only one seed shows them.
+        let mut warnings = Vec::new();
         for seed in seeds.first..=seeds.last {
             let plan = runnable(input.plan(seed)?)?;
             let report = des::run(&plan, Options::default());
@@ -103,11 +105,16 @@ impl Args {
             } else if !self.quiet || !report.is_ok() {
                 say(&row(&report));
             }
+            if warnings.is_empty() {
+                let line = |it| format!("warning: under seed {seed}, {it}");
+                warnings.extend(report.warnings.iter().map(line));
+            }
         }
         if json {
             let object = json!({ "ok": code == OK, "runs": rows });
             say(&object.to_string());
         } else {
+            warnings.iter().for_each(|line| say(line));
             let verdict = if code == OK {
                 "all passed"
             } else {

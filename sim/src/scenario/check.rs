@@ -6,6 +6,7 @@ use super::draft::Draft;
 use super::problem::Place;
 use super::values::Drawn;
 use crate::expect::When;
+use crate::margins::TRANSACTIONS_MARGIN;
 use crate::plan::{Fault, Hostile, NodeCommand, Who};
 use crate::span::Span;
 
@@ -62,6 +63,11 @@ impl Draft {
                 .heal
                 .map_or(Span::ZERO, |heal| heal.plus(AFTER_HEAL));
             self.plan.end = healed.max(self.latest.plus(AFTER_LAST_EVENT));
+            // Transactions stop early. The time after a heal is long enough for that.
+            if self.plan.workload.transactions.is_some() && self.plan.heal.is_none() {
+                let later = self.plan.end.plus(TRANSACTIONS_MARGIN).min(END_MAX);
+                self.plan.end = self.plan.end.max(later);
+            }
         }
         let (end, at) = (self.plan.end, self.place_of("end"));
         if end == Span::ZERO || end > END_MAX {

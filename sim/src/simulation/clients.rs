@@ -7,17 +7,15 @@ use quorate_core::node::{Answer, Command, Event, Refusal};
 use super::Simulation;
 use crate::checkers::no_stale_epoch_write::Checker as Fencing;
 use crate::engine::des::Due;
+use crate::margins::CLIENTS_MARGIN;
 use crate::marks::Mark;
 use crate::workload::{Asked, AttemptOutcome, TIMEOUT_NS};
-
-/// Clients send and retry nothing during this final part of a run.
-pub(super) const CLOSING_NS: u64 = 3_000_000_000;
 
 impl Simulation {
     /// The length and start of the longest gap between acknowledgements while clients were writing,
     /// including a gap that is still open.
     pub(super) fn longest_gap(&self) -> (u64, u64) {
-        let until = self.now.min(self.plan.end.ns().saturating_sub(CLOSING_NS));
+        let until = self.now.min(self.plan.end.minus(CLIENTS_MARGIN).ns());
         let asked_for = self.workload.asks_for(until).unwrap_or(0);
         let lasts = self.totals.unacknowledged_for(until).min(asked_for);
         let ended = (self.totals.longest_gap_ns, self.totals.longest_gap_from_ns);
@@ -26,7 +24,7 @@ impl Simulation {
 
     pub(super) fn on_client(&mut self, client: usize, turn: u64) {
         // The last writes must have time to reach every node before the last check.
-        let is_closing = self.now + CLOSING_NS > self.plan.end.ns();
+        let is_closing = self.now + CLIENTS_MARGIN.ns() > self.plan.end.ns();
         if is_closing || !self.workload.is_turn(client, turn) {
             return;
         }

@@ -75,6 +75,7 @@ use crate::engine::Queue;
 use crate::engine::des::{Due, ProcessDue};
 use crate::engine::memory;
 use crate::host_state::StateFactory;
+use crate::margins::READERS_BEGIN;
 use crate::marks::Marks;
 use crate::network::{Conn, NetworkLinks};
 use crate::plan::{CrashPoint, Plan};
@@ -202,7 +203,7 @@ impl Simulation {
         let readers = seed.part(READERS).stream(Stream::Workload);
         let readers = Readers::new(plan.readers, readers);
         for reader in 0..readers.len() {
-            let at = 1_000_000_000 + reader as u64 * 11_000_000;
+            let at = READERS_BEGIN.ns() + reader as u64 * 11_000_000;
             queue.push(at, Due::Reader { reader, turn: 0 });
         }
         let mut simulation = Simulation {

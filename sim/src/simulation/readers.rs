@@ -6,15 +6,15 @@ use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::raft::Unconfirmed;
 
 use super::Simulation;
-use super::clients::CLOSING_NS;
 use crate::engine::des::Due;
+use crate::margins::CLIENTS_MARGIN;
 use crate::marks::Mark;
 use crate::readers::Asked;
 use crate::workload::register_of;
 
 impl Simulation {
     pub(super) fn on_reader(&mut self, reader: usize, turn: u64) {
-        let is_closing = self.now + CLOSING_NS > self.plan.end.ns();
+        let is_closing = self.now + CLIENTS_MARGIN.ns() > self.plan.end.ns();
         if is_closing || !self.readers.is_turn(reader, turn) {
             return;
         }

@@ -24,12 +24,12 @@ use quorate_core::transport::{Outgoing, Priority};
 use quorate_core::wire::codec;
 use serde::{Deserialize, Serialize};
 
-use super::clients::CLOSING_NS;
 use super::host::Host;
 use super::{NEVER, Simulation};
 use crate::checkers::transfers_agree::Checker as Transfers;
 use crate::engine::Queue;
 use crate::engine::des::{Due, ProcessDue};
+use crate::margins::{CLIENTS_MARGIN, SESSIONS_BEGIN, TRANSACTIONS_MARGIN};
 use crate::marks::Mark;
 use crate::plan::Plan;
 use crate::workload::pause;
@@ -157,7 +157,7 @@ impl Services {
     pub(super) fn start(queue: &mut Queue, plan: &Plan, seed: &Seed) -> Services {
         let clients = plan.workload.sessions.map_or(0, |it| it.clients);
         for client in 0..clients as usize {
-            let at = 1_500_000_000 + client as u64 * 13_000_000;
+            let at = SESSIONS_BEGIN.ns() + client as u64 * 13_000_000;
             queue.push(at, Due::Session { client, turn: 0 });
         }
         Services {
@@ -368,7 +368,7 @@ impl Simulation {
         let Some(every) = self.plan.workload.transactions else {
             return;
         };
-        if self.now + CLOSING_NS * 5 > self.plan.end.ns() {
+        if self.now + TRANSACTIONS_MARGIN.ns() > self.plan.end.ns() {
             return;
         }
         let pause = pause(&mut self.services.random, every.ns());
@@ -673,7 +673,7 @@ impl Simulation {
 
     /// Sends or retries a client's request, on the host of its session or after reconnecting.
     pub(super) fn on_session_client(&mut self, client: usize, turn: u64) {
-        let is_closing = self.now + CLOSING_NS > self.plan.end.ns();
+        let is_closing = self.now + CLIENTS_MARGIN.ns() > self.plan.end.ns();
         if is_closing || self.services.clients[client].turn != turn {
             return;
         }

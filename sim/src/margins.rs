@@ -1,0 +1,85 @@
+//! When the workloads run, and warnings of a plan that tests less than it seems to.
+//!
+//! Workloads stop before the end of a run, because the last check needs all that they began to be
+//! settled on every node. With `end at 10s`, clients stop at 7 s: a crash at 8 s meets no write,
+//! and `expect gap <= 500ms` is met whatever the crash does.
+
+use crate::expect::{Claim, Count, Expectation};
+use crate::plan::{Fault, NodeCommand, Plan};
+use crate::span::Span;
+
+/// When the first reader begins.
+pub(crate) const READERS_BEGIN: Span = Span::from_ms(1_000);
+/// When the first client with a session begins.
+pub(crate) const SESSIONS_BEGIN: Span = Span::from_ms(1_500);
+/// Clients, readers and sessions send and retry nothing during this final part of a run.
+pub(crate) const CLIENTS_MARGIN: Span = Span::from_ms(3_000);
+/// No transaction begins during this final part of a run.
+pub(crate) const TRANSACTIONS_MARGIN: Span = Span::from_ms(15_000);
+
+/// One sentence for each workload that has no time to run, and one for the first fault that the
+/// expectations about writes cannot notice.
+pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
+    let (workload, end) = (&plan.workload, plan.end);
+    let has_clients = workload.clients + workload.zombies > 0;
+    let mut warnings = Vec::new();
+    let mut check = |name: &str, begin: Span, margin: Span| {
+        if begin.plus(margin) >= end {
+            warnings.push(format!(
+                "{name} have no time to run: they begin at {begin}, and stop {margin} before the \
+                 end at {end}"
+            ));
+        }
+    };
+    if has_clients {
+        check("clients", workload.begin, CLIENTS_MARGIN);
+    }
+    if plan.readers.readers > 0 {
+        check("readers", READERS_BEGIN, CLIENTS_MARGIN);
+    }
+    if workload.sessions.is_some() {
+        check("sessions", SESSIONS_BEGIN, CLIENTS_MARGIN);
+    }
+    if workload.transactions.is_some() {
+        check("transactions", Span::ZERO, TRANSACTIONS_MARGIN);
+    }
+    if has_clients {
+        warnings.extend(fault_without_writes(plan));
+    }
+    warnings
+}
+
+fn fault_without_writes(plan: &Plan) -> Option<String> {
+    let of_writes = plan.expect.iter().filter(|it| is_about_writes(&it.claim));
+    let deadline = of_writes.map(Expectation::deadline).max()?;
+    let stop = plan.end.minus(CLIENTS_MARGIN);
+    let late = plan
+        .faults
+        .iter()
+        .filter(|it| (stop..deadline).contains(&it.at));
+    let first = late
+        .filter(|it| may_delay_writes(&it.fault))
+        .min_by_key(|it| it.at)?;
+    Some(format!(
+        "`{first}` at {} meets no write: clients stop at {stop}, {CLIENTS_MARGIN} before the end",
+        first.at
+    ))
+}
+
+fn is_about_writes(claim: &Claim) -> bool {
+    matches!(
+        claim,
+        Claim::Gap(..) | Claim::Count(Count::Acknowledged | Count::Lost | Count::Stale, ..)
+    )
+}
+
+fn may_delay_writes(fault: &Fault) -> bool {
+    let may_change_leader = matches!(
+        fault,
+        Fault::Ask(
+            _,
+            NodeCommand::Leave | NodeCommand::Transfer(_) | NodeCommand::RollingRestart
+        )
+    );
+    may_change_leader || !fault.mends()
+}
