@@ -48,8 +48,17 @@ pub fn trace_event(this: &TraceEvent) -> String {
             event: told, due, ..
         } => event(told, *due, this.peer),
         What::FaultInjected {
-            scheduled, hits, ..
-        } => format!("fault: {}", fault(scheduled, hits)),
+            scheduled,
+            hits,
+            is_before_start,
+            ..
+        } => {
+            let words = format!("fault: {}", fault(scheduled, hits));
+            match hits.first().filter(|_| *is_before_start) {
+                Some(node) => format!("{words} ({node} has not started)"),
+                None => words,
+            }
+        }
         What::Started { boot, .. } => format!("process starts, boot {boot}"),
         What::Crashed { moment } => format!("process crashes ({})", reached(*moment)),
         What::Stopped(why) => format!("process ends ({why})"),

@@ -10,6 +10,8 @@
 
 mod fault;
 
+use std::collections::BTreeSet;
+
 pub use self::fault::{Crash, Fault, Hostile, Lasting, NodeCommand, RestartOptions};
 use crate::expect::Expectation;
 use crate::span::Span;
@@ -33,6 +35,8 @@ pub struct Plan {
     pub nodes: u64,
     /// The first this many of them vote.
     pub voters: u64,
+    /// Nodes that do not run before their first join, even if another fault names them earlier.
+    pub absent: BTreeSet<u64>,
     /// The failure domain of each node; empty if none has one.
     pub zones: Vec<String>,
     /// The base configuration of the nodes.
@@ -333,6 +337,7 @@ impl Plan {
             seed,
             nodes,
             voters: nodes.min(5),
+            absent: BTreeSet::new(),
             zones: Vec::new(),
             preset: Preset::Lan,
             settings: Vec::new(),
@@ -398,9 +403,13 @@ impl Plan {
 
     /// Whether a node runs from the beginning, that is, unless the first fault that names it is a
     /// join. Network faults do not count: they need no process, and their random times may fall
-    /// before or after the join.
+    /// before or after the join. For a node in `absent`, only joins count.
     #[must_use]
     pub fn is_there(&self, node: u64) -> bool {
+        if self.absent.contains(&node) {
+            let join = Fault::Join(Who::Node(node));
+            return self.faults.iter().all(|it| it.fault != join);
+        }
         let mut faults: Vec<&ScheduledFault> = self.faults.iter().collect();
         faults.sort_by_key(|scheduled| scheduled.at);
         let first = faults

@@ -377,3 +377,43 @@ fn default_end_leaves_time_for_transactions() {
     assert_eq!(end("heal at 5s\nexpect leader by 20s"), 35_000);
     assert_eq!(end("end at 9s"), 9_000);
 }
+
+#[test]
+fn join_is_valid_whether_a_drawn_fault_of_its_node_comes_before_or_after_it() {
+    for events in [
+        "between 2s and 8s pause n4 for 100ms\nat 3s join n4",
+        "between 2s and 8s crash n4, restart after 1s\nat 5s join n4\nat 9s leave n4",
+        "between 2s and 8s join n4\nat 5s ask n4 status\nat 9s join n4",
+        "between 2s and 8s join n4\nafter 1s crash n4",
+        "at 2s crash random\nat 3s join n4",
+    ] {
+        for seed in 1..=20 {
+            let text = format!("nodes 4\nvoters 3\nseed {seed}\n{events}");
+            let plan = Plan::from_text("t", &text).expect(&text);
+            assert!(!plan.is_there(4), "{text}");
+            assert_eq!(Plan::from_text("t", &plan.to_text()).expect(&text), plan);
+        }
+    }
+    for seed in 1..=20 {
+        let text = format!("seed {seed}\nbetween 2s and 4s crash n4\nbetween 4s and 8s join n4");
+        assert!(Plan::from_text("t", &text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn story_says_that_a_fault_comes_before_its_node_has_started() {
+    let scenario = "nodes 4\nvoters 3\nabsent n4\n\
+                    at 1s pause n4; crash n4 torn; flip bit on n4; clock n4 jump 1s; leave n4\n\
+                    at 1s disk n4 stall for 1s; cpu n4 slow 1ms for 1s; hostile n4 for 100ms\n\
+                    at 2s restart n4\nexpect down n4 by 2.9s\n\
+                    at 3s join n4\nexpect alive n4 within 1s\n\
+                    at 4s pause n4 for 100ms\nend at 5s";
+    let out = printed(scenario, &[]);
+    for line in [
+        "pause n4 (n4 has not started)\n",
+        "join n4\n",
+        "pause n4 for 100ms\n",
+    ] {
+        assert!(out.contains(line), "{line}{out}");
+    }
+}

@@ -107,7 +107,8 @@ impl Draft {
 
     /// A restart, a resume and a rejoin need an earlier crash, pause and leave of that node.
     fn check_restarts(&mut self) {
-        let problems = &mut self.problems;
+        let mut problems = Vec::new();
+        let mut absent = Vec::new();
         let scheduled_faults = || self.scheduled_faults.iter().zip(&self.plan.faults);
         let was_injected = |is: fn(&Fault) -> bool, who: &Who, before: &Drawn| {
             let mut earlier = scheduled_faults().filter(|((_, at), _)| at.low <= before.high);
@@ -135,10 +136,33 @@ impl Draft {
                     at,
                 )
             {
-                let what = format!("n{n} is in the cluster already and never left");
-                problems.push(place.problem(what));
+                if self.is_there_under_all_seeds(*n) {
+                    let what = format!("n{n} is in the cluster already and never left");
+                    problems.push(place.problem(what));
+                } else {
+                    // Only this seed puts another fault first. The plan has no windows left to
+                    // show that, so it names the node.
+                    absent.push(*n);
+                }
             }
         }
+        self.problems.extend(problems);
+        self.plan.absent.extend(absent);
+    }
+
+    /// Whether a fault names the node before its first join, whatever the seed draws.
+    fn is_there_under_all_seeds(&self, node: u64) -> bool {
+        let who = Who::Node(node);
+        // Of two faults at one time, the earlier one in the text counts as the first.
+        let all = || self.scheduled_faults.iter().zip(&self.plan.faults);
+        let joins = all().filter(|(_, it)| it.fault == Fault::Join(who));
+        let first_join = joins.map(|((place, at), _)| (at.low, place)).min();
+        all().any(|((place, at), it)| {
+            Some((at.high, place)) < first_join
+                && !self.with_drawn_nodes.contains(place)
+                && !it.fault.is_of_network()
+                && it.fault.names().contains(&who)
+        })
     }
 
     /// Raft does not tolerate a Byzantine voter, so a hostile node must be and stay a learner.

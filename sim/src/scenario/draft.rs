@@ -1,6 +1,6 @@
 //! The parser's state: the plan so far, and what validating it needs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::seed::{Random, Seed, Stream};
 
@@ -26,6 +26,8 @@ pub(super) struct Draft {
     pub(super) last_event: Drawn,
     /// The place and the time window of each fault in `plan.faults`.
     pub(super) scheduled_faults: Vec<(Place, Drawn)>,
+    /// The places of the faults whose nodes the seed draws.
+    pub(super) with_drawn_nodes: BTreeSet<Place>,
     /// The place of each expectation in `plan.expect`.
     pub(super) expects: Vec<Place>,
     /// The place of each setting in `plan.settings`.
@@ -47,6 +49,7 @@ impl Draft {
             seeds,
             last_event: Drawn::default(),
             scheduled_faults: Vec::new(),
+            with_drawn_nodes: BTreeSet::new(),
             expects: Vec::new(),
             settings: Vec::new(),
             latest: Span::ZERO,

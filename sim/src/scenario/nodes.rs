@@ -16,6 +16,11 @@ pub(super) fn is_name(word: &str) -> bool {
     numbered(word).is_some() || known(word, NODES).is_some()
 }
 
+/// Whether a word begins a selector whose nodes the seed draws.
+pub(super) fn is_drawn(word: &str) -> bool {
+    matches!(word, "random" | "minority" | "majority")
+}
+
 fn numbered(word: &str) -> Option<u64> {
     let digits = word.strip_prefix('n')?;
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());

@@ -19,7 +19,7 @@ use crate::span::Span;
 const HEADER: &str = "\
     scenario about nodes voters zones preset config seed seeds network disk clients zombies \
     readers messages senders sessions transactions queries workload mutant attack fingerprint \
-    heal end";
+    absent heal end";
 /// The words that begin an event.
 const EVENTS: &str = "at between after every expect";
 /// Hosts send messages during the periodic check, so their interval is a multiple of this.
@@ -131,6 +131,13 @@ impl Draft {
                 self.plan.nodes = values::number(&mut clause, what, 1, NODES_MAX)?;
             }
             "voters" => self.voters(&mut clause)?,
+            "absent" => loop {
+                let node = self.numbered(&mut clause)?;
+                self.plan.absent.insert(node);
+                if clause.peek().is_none() {
+                    break;
+                }
+            },
             "zones" => self.zones(&mut clause, place)?,
             "preset" => {
                 let preset = clause.one_of("a preset", "lan wan local")?;
@@ -396,6 +403,9 @@ impl Draft {
             let Some(first) = tokens.first() else {
                 continue;
             };
+            if tokens.iter().any(|it| super::nodes::is_drawn(it.text)) {
+                self.with_drawn_nodes.insert(first.place);
+            }
             let mut clause = Clause::new(tokens);
             let read = (|| {
                 let known = known(first.text, actions::VERBS);

@@ -29,6 +29,10 @@ impl Plan {
             writeln!(text, "about \"{}\"", self.about)?;
         }
         writeln!(text, "nodes {}\nvoters {}", self.nodes, self.voters)?;
+        if !self.absent.is_empty() {
+            let names: Vec<String> = self.absent.iter().map(|node| format!("n{node}")).collect();
+            writeln!(text, "absent {}", names.join(" "))?;
+        }
         if !self.zones.is_empty() {
             writeln!(text, "zones {}", self.zones.join(" "))?;
         }

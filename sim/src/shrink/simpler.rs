@@ -72,6 +72,8 @@ fn without_node(plan: &Plan, gone: u64) -> Plan {
         .retain_mut(|(links, _)| links.retain(|who| who_stays(who, gone)));
     plan.settings
         .retain_mut(|it| it.node.as_mut().is_none_or(|node| stays(node, gone)));
+    let renumbered = |mut node| stays(&mut node, gone).then_some(node);
+    plan.absent = plan.absent.iter().copied().filter_map(renumbered).collect();
     let place = usize::try_from(gone).unwrap_or(0).wrapping_sub(1);
     if place < plan.zones.len() {
         plan.zones.remove(place);

@@ -3,6 +3,8 @@
 use quorate_core::id::NodeId;
 
 use super::Simulation;
+use super::host::Condition;
+use crate::plan::Fault;
 use crate::record::{MachineCondition, NetworkLink, Record, What};
 
 impl Simulation {
@@ -71,12 +73,16 @@ impl Simulation {
         };
         let scheduled = scheduled.clone();
         let found = scheduled.fault.names().into_iter();
-        let found = found.filter_map(|who| self.resolve(who));
-        let hits = found.map(|index| self.hosts[index].id).collect();
+        let found: Vec<usize> = found.filter_map(|who| self.resolve(who)).collect();
+        let hits = found.iter().map(|index| self.hosts[*index].id).collect();
+        let is_before_start = !scheduled.fault.is_of_network()
+            && !matches!(scheduled.fault, Fault::Join(_))
+            && matches!(found[..], [host] if self.hosts[host].condition == Condition::Absent);
         let struck = What::FaultInjected {
             index,
             scheduled,
             hits,
+            is_before_start,
         };
         self.note(None, struck);
     }
