@@ -76,11 +76,7 @@ pub fn rows(record: &Record) -> Vec<Row> {
 fn row(this: &TraceEvent) -> Row {
     let mut words = formatting::trace_event(this);
     let event = this.event().map_or_else(|| digest(&words), digest);
-    let told: Vec<String> = this
-        .actions()
-        .iter()
-        .filter_map(formatting::action)
-        .collect();
+    let told: Vec<String> = formatting::actions(this.actions()).collect();
     if !told.is_empty() {
         words = format!("{words}; {}", told.join("; "));
     }

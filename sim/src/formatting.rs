@@ -17,7 +17,7 @@ use crate::record::{TraceEvent, What};
 
 pub use messages::message;
 pub(crate) use messages::name_and_text;
-pub use notices::{Change, notice};
+pub use notices::{Change, notice, notice_among};
 
 /// Formats a simulated time as a fixed-width column.
 #[must_use]
@@ -216,9 +216,15 @@ fn machine_work(work: &MachineWork) -> String {
     }
 }
 
-/// An action in one phrase; `None` for admissions and route updates, which only the host sees.
+/// The actions of a step, each in one phrase.
+pub fn actions(all: &[Action]) -> impl Iterator<Item = String> {
+    all.iter().filter_map(|it| action(all, it))
+}
+
+/// One of all actions of a step in one phrase; `None` for admissions and route updates, which only
+/// the host sees.
 #[must_use]
-pub fn action(action: &Action) -> Option<String> {
+pub fn action(all: &[Action], action: &Action) -> Option<String> {
     Some(match action {
         Action::Send {
             to, message: told, ..
@@ -236,7 +242,7 @@ pub fn action(action: &Action) -> Option<String> {
         Action::Machines(work) => machine_work(work),
         Action::Admit { .. } | Action::PublishRoutes(_) => return None,
         Action::Halt(incompatible) => format!("halts: {incompatible}"),
-        Action::Notify(told) => format!("notes: {}", notice(told, None)),
+        Action::Notify(told) => format!("notes: {}", notice_among(all, told, None)),
     })
 }
 

@@ -131,7 +131,7 @@ fn print_event(record: &Record, number: usize, out: &mut impl Write) -> io::Resu
         let headline = headline(cause, &record.all[cause]);
         writeln!(out, "    caused by {headline}")?;
     }
-    for action in this.actions().iter().filter_map(formatting::action) {
+    for action in formatting::actions(this.actions()) {
         writeln!(out, "    {action}")?;
     }
     Ok(())

@@ -44,7 +44,7 @@ pub fn lines(this: &TraceEvent) -> Vec<String> {
             return None;
         };
         let is_write = matches!(notice, Notice::State(StateEvent::Changed { .. }));
-        (!is_write).then(|| formatting::notice(notice, sender))
+        (!is_write).then(|| formatting::notice_among(this.actions(), notice, sender))
     };
     let changes = this.actions().iter().filter_map(change);
     changes.map(|it| line(this.at_ns, this.node, &it)).collect()

@@ -417,3 +417,17 @@ fn story_says_that_a_fault_comes_before_its_node_has_started() {
         assert!(out.contains(line), "{line}{out}");
     }
 }
+
+#[test]
+fn story_tells_a_restart_from_a_leave() {
+    let out = printed(
+        "nodes 3\nat 1s crash n1 n2\nat 2s restart all\nend at 5s",
+        &[],
+    );
+    assert!(out.contains("n3  saw n1#2 replace n1#1"), "{out}");
+    assert!(
+        out.contains("(0 joined, 2 restarted, 0 left, 0 died)"),
+        "{out}"
+    );
+    assert!(!out.contains("leave"), "{out}");
+}

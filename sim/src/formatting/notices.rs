@@ -6,6 +6,7 @@ use quorate_core::gossip;
 use quorate_core::health::LinkHealth;
 use quorate_core::id::{Epoch, NodeId, Peer};
 use quorate_core::membership::{self, MemberEvent};
+use quorate_core::node::Action;
 use quorate_core::notice::Notice;
 use quorate_core::placement;
 use quorate_core::raft::{self, Cause};
@@ -110,6 +111,24 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
     }
 }
 
+/// Formats a notice of the step that has these actions. Membership reports a boot that a later one
+/// replaces as left, also if it crashed; only the join in the same step shows the difference.
+#[must_use]
+pub fn notice_among(actions: &[Action], told: &Notice, from: Option<NodeId>) -> Change {
+    let mut change = notice(told, from);
+    if let Notice::Member(MemberEvent::Left { peer }) = told {
+        for action in actions {
+            if let Action::Notify(Notice::Member(MemberEvent::Joined(member))) = action
+                && member.node == peer.node
+                && member.peer().boot > peer.boot
+            {
+                change.what = format!("saw {} replace {peer}", member.peer());
+            }
+        }
+    }
+    change
+}
+
 fn of_link(link: &LinkHealth) -> Change {
     let state = format!("{:?}", link.state).to_lowercase();
     let link = format!("the link with {} is {state}", link.node);
@@ -154,10 +173,21 @@ fn of_placement(notice: &placement::Notice) -> Change {
 }
 
 fn of_view(view: &membership::View) -> Change {
-    let (joined, left, died) = (view.joined.len(), view.left.len(), view.died.len());
+    // A boot that a later one has replaced is in `left`, and the later one in `joined`.
+    let is_back = |old: &&Peer| view.joined.iter().any(|new| new.node == old.node);
+    let back = view.left.iter().filter(is_back).count();
+    let (joined, left, died) = (
+        view.joined.len() - back,
+        view.left.len() - back,
+        view.died.len(),
+    );
+    let restarted = match back {
+        0 => String::new(),
+        back => format!("{back} restarted, "),
+    };
     change(
         format!("view {} of {} members", view.number, view.size),
-        format!("{joined} joined, {left} left, {died} died"),
+        format!("{joined} joined, {restarted}{left} left, {died} died"),
     )
 }
 

@@ -115,7 +115,7 @@ fn describe_divergence(replay: &Replay<'_>, error: &ReplayError) -> Option<Strin
     };
     let step = replay.last()?;
     let mut text = format!("\n    told: {}", formatting::event(step.event, None, None));
-    for action in step.actions.iter().filter_map(formatting::action) {
+    for action in formatting::actions(step.actions) {
         text.push_str("\n    did now: ");
         text.push_str(&action);
     }

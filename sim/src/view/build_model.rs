@@ -140,7 +140,7 @@ impl ModelBuilder {
         if let Action::Send { to, message, .. } = action {
             self.on_send(at, this, lane, *to, message);
         } else if let Action::Notify(notice) = action {
-            let text = formatting::notice(notice, None).to_string();
+            let text = formatting::notice_among(this.actions(), notice, None).to_string();
             self.mark(this, lane_id(lane), notice.name(), text);
         } else if let Action::Reply { ticket, answer } = action {
             self.on_reply(this, node, *ticket, answer);

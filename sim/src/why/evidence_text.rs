@@ -24,14 +24,14 @@ pub(super) fn to_evidence(
     let is_about_leadership = matches!(fact, Fact::Leader | Fact::NoLeader) || part == "hand-over";
     let concerns = |notice: &&Notice| concerns(notice, node) || is_about_leadership;
     for notice in this.notices().filter(concerns) {
-        let change = formatting::notice(notice, from.flatten());
+        let change = formatting::notice_among(this.actions(), notice, from.flatten());
         words = format!("{words}; {change}");
     }
     let sent = this
         .actions()
         .iter()
         .filter(|action| is_about(action, node, part));
-    for action in sent.filter_map(formatting::action) {
+    for action in sent.filter_map(|it| formatting::action(this.actions(), it)) {
         words = format!("{words}; {action}");
     }
     Evidence {
