@@ -14,6 +14,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::mutants;
+use crate::plan::Plan;
 use crate::report::Report;
 
 const OK: u8 = 0;
@@ -107,13 +108,12 @@ fn names() -> Vec<&'static str> {
     mutants::all().into_iter().map(|(name, _)| name).collect()
 }
 
-fn summary(report: &Report) -> String {
+fn summary(plan: &Plan, report: &Report) -> String {
     let totals = &report.totals;
     let millis = |ns: Option<u64>| ns.map_or("never".into(), |ns| format!("{} ms", ns / 1_000_000));
     let mut text = format!(
         "{} seed {}: {} s simulated, {} steps, {} messages\n\
-         {} writes acknowledged, {} refused as stale, {} terms led, longest gap {} ms\n\
-         after the heal: first write {}, every node serves {}, member lists agree {}",
+         {} writes acknowledged, {} refused as stale, {} terms led, longest gap {} ms",
         report.name,
         report.seed,
         totals.simulated_ns / 1_000_000_000,
@@ -123,10 +123,18 @@ fn summary(report: &Report) -> String {
         totals.stale_refused,
         totals.leaders,
         totals.longest_gap_ns / 1_000_000,
-        millis(totals.progress_after_ns),
-        millis(totals.all_serve_after_ns),
-        millis(totals.converged_after_ns),
     );
+    if plan
+        .heal
+        .is_some_and(|heal| heal.ns() <= totals.simulated_ns)
+    {
+        text.push_str(&format!(
+            "\nafter the heal: first write {}, every node serves {}, member lists agree {}",
+            millis(totals.progress_after_ns),
+            millis(totals.all_serve_after_ns),
+            millis(totals.converged_after_ns),
+        ));
+    }
     for result in &report.expectations {
         let met = if result.met { "met" } else { "UNMET" };
         text.push_str(&format!("\n{met} {result}"));

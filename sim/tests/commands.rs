@@ -431,3 +431,12 @@ fn story_tells_a_restart_from_a_leave() {
     );
     assert!(!out.contains("leave"), "{out}");
 }
+
+#[test]
+fn summary_reports_recovery_only_after_a_heal_and_of_running_nodes() {
+    let out = printed("nodes 1\nend at 2s", &["--quiet"]);
+    assert!(!out.contains("after the heal"), "{out}");
+    let halted = "nodes 1\nat 1s disk n1 error\nheal at 3s\nexpect halted n1\nend at 6s";
+    let out = printed(halted, &["--quiet"]);
+    assert!(out.contains("every node serves never"), "{out}");
+}

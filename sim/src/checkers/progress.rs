@@ -46,13 +46,12 @@ impl Checker {
         self.acknowledged_after.values().min().copied()
     }
 
-    /// How long the slowest of `nodes` took to acknowledge a write, if all have.
+    /// How long the slowest of `nodes` took to acknowledge a write, if there are any and all have.
     #[must_use]
     pub fn all_serve_after(&self, mut nodes: impl Iterator<Item = NodeId>) -> Option<u64> {
-        nodes.try_fold(0, |last, node| {
-            let first = self.acknowledged_after.get(&node)?;
-            Some(last.max(*first))
-        })
+        let after = |node| self.acknowledged_after.get(&node).copied();
+        let first = after(nodes.next()?)?;
+        nodes.try_fold(first, |last, node| Some(last.max(after(node)?)))
     }
 }
 

@@ -275,7 +275,7 @@ impl Replay {
             say(&object.to_string());
         } else {
             events.iter().for_each(|line| say(line));
-            say(&summary(&report));
+            say(&summary(plan, &report));
             say(&format!("trace {}", report.trace));
             say(&format!("fingerprint {}", report.fingerprint));
         }

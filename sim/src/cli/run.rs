@@ -164,7 +164,7 @@ fn run(plan: &Plan, check: bool, quiet: bool, json: bool) -> VerbResult {
         say(&object.to_string());
     } else {
         report.timeline.iter().for_each(|line| say(line));
-        say(&summary(&report));
+        say(&summary(plan, &report));
         say(&format!("trace {}", report.trace));
         say(&format!("fingerprint {}", report.fingerprint));
     }
