@@ -12,7 +12,7 @@ use quorate_core::recording::Tail;
 use quorate_core::time::Wake;
 
 use crate::expect::belief;
-use crate::plan::{CrashPoint, ScheduledFault, Who};
+use crate::plan::{CrashPoint, Fault, ScheduledFault, Who};
 use crate::record::{TraceEvent, What};
 
 pub use messages::message;
@@ -53,7 +53,7 @@ pub fn trace_event(this: &TraceEvent) -> String {
             is_before_start,
             ..
         } => {
-            let words = format!("fault: {}", fault(scheduled, hits));
+            let words = format!("{}: {}", kind(&scheduled.fault), fault(scheduled, hits));
             match hits.first().filter(|_| *is_before_start) {
                 Some(node) => format!("{words} ({node} has not started)"),
                 None => words,
@@ -68,6 +68,17 @@ pub fn trace_event(this: &TraceEvent) -> String {
         What::Violated(violation) => {
             format!("VIOLATION {}: {}", violation.checker, violation.what)
         }
+    }
+}
+
+/// What an event of the plan is to a reader: a plan keeps commands and repairs among its faults.
+fn kind(fault: &Fault) -> &'static str {
+    if matches!(fault, Fault::Ask(..) | Fault::Join(_)) {
+        "command"
+    } else if fault.mends() {
+        "repair"
+    } else {
+        "fault"
     }
 }
 
@@ -302,7 +313,7 @@ pub fn fault(scheduled: &ScheduledFault, hits: &[NodeId]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Fault, RaftRole};
+    use crate::plan::RaftRole;
     use crate::span::Span;
     use quorate_core::id::{Peer, Term};
     use quorate_core::membership::{self, MemberEvent};

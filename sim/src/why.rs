@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn leave_is_explained_by_its_command_and_its_orderly_end() {
         let text = explained("at 3s leave n2", 2, Fact::Left, None);
-        for words in ["is asked to leave", "fault: leave n2", "saw n2#1 leave"] {
+        for words in ["is asked to leave", "command: leave n2", "saw n2#1 leave"] {
             assert!(text.contains(words), "{words}: {text}");
         }
         assert!(!text.contains("crash"), "{text}");

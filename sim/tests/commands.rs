@@ -440,3 +440,17 @@ fn summary_reports_recovery_only_after_a_heal_and_of_running_nodes() {
     let out = printed(halted, &["--quiet"]);
     assert!(out.contains("every node serves never"), "{out}");
 }
+
+#[test]
+fn story_names_commands_and_repairs_and_the_times_of_a_failover() {
+    let scenario = "nodes 3\nat 1s ask n2 status\nat 2s crash n1\nat 3s restart n1\nend at 4s";
+    let out = printed(scenario, &[]);
+    for words in [
+        "command: ask n2 status",
+        "fault: crash n1",
+        "repair: restart n1",
+        " ms, elected after ",
+    ] {
+        assert!(out.contains(words), "{words}\n{out}");
+    }
+}

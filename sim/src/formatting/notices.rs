@@ -156,8 +156,10 @@ fn of_placement(notice: &placement::Notice) -> Change {
         placement::Notice::FailedOver(it) => change(
             format!("leadership went from {} to {}", it.from, it.to),
             format!(
-                "noticed, elected, granted after {:?}",
-                [it.noticed, it.elected, it.granted]
+                "noticed after {} ms, elected after {} ms, granted after {} ms",
+                it.noticed.as_millis(),
+                it.elected.as_millis(),
+                it.granted.as_millis()
             ),
         ),
         placement::Notice::Advice {

@@ -78,7 +78,7 @@ impl Explanation<'_> {
         let asks =
             |h: &TraceEvent| matches!(&h.what, What::FaultInjected { hits, .. } if hits == &[node]);
         if let Some(asked) = self.last(begun, asks) {
-            self.add(asked, "fault");
+            self.add(asked, if is_asked { "command" } else { "fault" });
         }
         let hands_over = |h: &TraceEvent| {
             let mut notices = h.notices();
