@@ -28,7 +28,7 @@ const RESERVED_KEYS: [(&str, &str); 6] = [
     ("voters", "say `voters`"),
     (
         "roles",
-        "every scenario has the roles `primary` and `archive`",
+        "every scenario has the roles `primary`, `archive` and `device`",
     ),
 ];
 
