@@ -454,3 +454,21 @@ fn story_names_commands_and_repairs_and_the_times_of_a_failover() {
         assert!(out.contains(words), "{words}\n{out}");
     }
 }
+
+#[test]
+fn failover_in_the_readme_is_what_its_command_prints() {
+    let out = text(&sim(&["run", "leader-crash", "--seed", "7"]));
+    let readme = include_str!("../../README.md").lines();
+    let quoted: Vec<&str> = readme.filter(|line| line.starts_with("t=")).collect();
+    assert!(!quoted.is_empty());
+    for line in quoted {
+        // Two spaces after the columns of time and node begin the README's own comment.
+        let (columns, rest) = line.split_at("t=12.345s n1  ".len());
+        let words = rest.split("  ").next().unwrap_or(rest);
+        let is_printed = out.contains(&format!("{columns}{words}"));
+        assert!(
+            is_printed,
+            "{out}\nREADME.md has a line that is not above:\n{line}"
+        );
+    }
+}
