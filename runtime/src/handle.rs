@@ -190,7 +190,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Proposes a command to the control log and returns its outcome. The command takes effect at
-    /// most once. If the future is dropped, the command may still take effect.
+    /// most once. A follower may return before it has applied the entry itself. If the future is
+    /// dropped, the command may still take effect.
     ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::Unknown` when no answer came in time: the command may or

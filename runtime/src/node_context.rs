@@ -14,7 +14,7 @@ use async_channel::{Receiver, Sender};
 use event_listener::Event;
 use futures_lite::future::or;
 use quorate_core::balance::{Snapshot, Viewpoint};
-use quorate_core::id::{LinkId, NodeId, Peer as Process};
+use quorate_core::id::{LinkId, LogIndex, NodeId, Peer as Process};
 use quorate_core::metrics::Metrics;
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::transport::{Config, Hello, VersionRange};
@@ -67,6 +67,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     view: RwLock<Option<Arc<PublishedView>>>,
     /// Notified when the view says something new about roles, and when the node stops.
     pub(crate) roles_changed: Event,
+    /// Notified when the view has a later applied entry.
+    applied_changed: Event,
     pub(crate) checks: Checks,
     pub(crate) history: Mutex<History>,
     /// Where the node records its boots, if it does.
@@ -139,6 +141,7 @@ impl<S: Runtime> NodeContext<S> {
             transfers: Transfers::default(),
             view: RwLock::default(),
             roles_changed: Event::new(),
+            applied_changed: Event::new(),
             checks: Checks::default(),
             history: Mutex::default(),
             recordings: parts.recordings,
@@ -391,11 +394,31 @@ impl<S: Runtime> NodeContext<S> {
         let mut published = self.view.write().unwrap_or_else(PoisonError::into_inner);
         let before = published.as_ref();
         let is_news = before.is_none_or(|before| before.has_other_roles(&view));
+        let has_applied = before.is_none_or(|it| it.status.applied != view.status.applied);
         *published = Some(Arc::new(view));
         drop(published);
         if is_news {
             self.roles_changed.notify(usize::MAX);
         }
+        if has_applied {
+            self.applied_changed.notify(usize::MAX);
+        }
+    }
+
+    /// Waits until the view shows the effect of the entry `index`, or the node stops. A node that
+    /// is cut off does not get the entry, so this waits for at most `control.proposal_timeout`.
+    pub(crate) async fn until_applied(&self, index: LogIndex) {
+        let applied = async {
+            loop {
+                let changed = self.applied_changed.listen();
+                if self.view().is_some_and(|view| view.status.applied >= index) {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        let applied = self.until_stopped(applied);
+        let _late = self.runtime.within(self.proposal_timeout, applied).await;
     }
 
     /// The node's metrics as of its last round of steps.

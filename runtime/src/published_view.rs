@@ -2,8 +2,9 @@
 //! woken.
 //!
 //! The driver publishes a view before it performs what a round of steps asks for. So a caller
-//! with an answer or an event finds its effect in the view: after `remove_node` has returned, the
-//! node is no member here. What rarely changes is shared with the view before.
+//! with an event, or an answer of this node, finds its effect in the view. The leader's answer to a
+//! proposal may come earlier: calls such as `remove_node` then wait for the view. What rarely
+//! changes is shared with the view before.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

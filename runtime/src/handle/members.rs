@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use futures_lite::future::or;
 use quorate_core::control::{self, Effect};
 use quorate_core::id::{LogIndex, NodeId};
-use quorate_core::membership::{Member, State};
+use quorate_core::membership::{Member, Reason, State};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::raft::Waiting;
 
@@ -71,8 +72,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Removes a node from the cluster, alive or dead, through an entry in the control log. Returns
-    /// when the entry is applied. A voter is demoted first (see `voter_management`); then every
-    /// node marks it as left, closes its connections and rejects it until `add_node`.
+    /// when this node has applied the entry, or, if it removes itself, when it is rejected. A voter
+    /// is demoted first (see `voter_management`); then every node marks it as left, closes its
+    /// connections and rejects it until `add_node`.
     ///
     /// The removed node keeps running on its own, and learns the reason from
     /// [`ClusterEvent::JoinRejected`](crate::ClusterEvent::JoinRejected). If the future is dropped,
@@ -83,11 +85,29 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// non-voter tries to remove another node: call it on a voter instead. [`Error::NoDecision`]
     /// when there is no quorum to decide it.
     pub async fn remove_node(&self, node: NodeId) -> Result<LogIndex, Error> {
-        let remove = control::Command::RemoveNode { node };
-        let Effect::Removed { at } = self.decide(remove).await? else {
-            return Err(Error::WrongAnswer);
+        let mut events = self.subscribe_to_events();
+        let decided = async {
+            let remove = control::Command::RemoveNode { node };
+            let Effect::Removed { at } = self.decide(remove).await? else {
+                return Err(Error::WrongAnswer);
+            };
+            Ok(at)
         };
-        Ok(at)
+        if node != self.inner.name.node {
+            return decided.await;
+        }
+        // The leader may close the connection before it sends the answer or the commit index.
+        let rejected = async {
+            while let Some(event) = events.next().await {
+                if let Ok(ClusterEvent::JoinRejected { reason, .. }) = event.map(|it| it.event)
+                    && let Reason::Removed { at } = reason
+                {
+                    return Ok(at);
+                }
+            }
+            Err(self.stop_reason())
+        };
+        or(decided, rejected).await
     }
 
     /// Returns every member that this node knows of, including itself and dead members. Dropping
@@ -167,10 +187,15 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Proposes an idempotent command and returns its effect. A command that the log refuses is an
-    /// error.
+    /// error. The leader's answer may reach a follower before the entry does, so this also waits
+    /// until this node has applied it.
     pub(super) async fn decide(&self, command: control::Command) -> Result<Effect, Error> {
         match self.propose(command).await {
-            Ok(applied) => applied.outcome.map_err(Error::NotDecided),
+            Ok(applied) => {
+                let effect = applied.outcome.map_err(Error::NotDecided)?;
+                self.context()?.until_applied(applied.index).await;
+                Ok(effect)
+            }
             Err(Error::Refused(Refusal::Unknown)) => {
                 let problems = self.health_check().await.problems;
                 Err(Error::NoDecision { problems })

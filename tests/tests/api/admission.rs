@@ -2,6 +2,7 @@
 //! runtimes.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_runtime::control::Refused;
@@ -12,12 +13,12 @@ use quorate_runtime::core::wire::Message;
 use quorate_runtime::id::{ClientId, ClusterId, LogIndex, RequestId, Term};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    ClusterEvent, ClusterNetworkManager, Config, Error, Events, MessagePriority, NodeId, Peer,
-    PeerRefusal, Reason, Refusal, State, control,
+    ClusterEvent, ClusterNetworkManager, Config, Disk, Error, Events, MessagePriority, NodeId,
+    Peer, PeerRefusal, Pending, Reason, Refusal, Segment, State, Write, control,
 };
 use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{
-    CLUSTER, TestCluster, event, leader, members, wait_for_status, with_timeout,
+    CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
 use quorate_tests::untrusted_client::UntrustedClient;
 use quorate_tokio::runtime::TokioRuntime;
@@ -38,7 +39,9 @@ async fn joined<S: Runtime>(
 }
 
 /// Three members, and the events of the first. It is the only voter: voter management is off.
-async fn three<S: Runtime>(test_cluster: &TestCluster) -> (Events, [ClusterNetworkManager<S>; 3]) {
+pub(super) async fn three<S: Runtime>(
+    test_cluster: &TestCluster,
+) -> (Events, [ClusterNetworkManager<S>; 3]) {
     let builder = test_cluster
         .node::<S>(1, 1)
         .configure(|config| config.voter_management.target = 0);
@@ -406,4 +409,81 @@ async fn duplicate_node_id_is_rejected_on_tokio() {
 #[tokio::test]
 async fn duplicate_node_id_is_rejected_on_smol() {
     duplicate_node_id_is_rejected::<SmolRuntime>().await;
+}
+
+/// A disk in memory whose writes wait while somebody holds the lock.
+#[derive(Clone, Default)]
+struct SlowDisk(Arc<tokio::sync::Mutex<()>>);
+
+impl Disk for SlowDisk {
+    fn name(&self) -> PathBuf {
+        "slow disk".into()
+    }
+
+    fn load(&mut self) -> Pending<'_, Vec<Segment>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    fn resume(&mut self, _len: u64) -> Pending<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn write(&mut self, _write: Write) -> Pending<'_, ()> {
+        Box::pin(async {
+            drop(self.0.lock().await);
+            Ok(())
+        })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_that_lags_has_applied_a_removal_and_a_readmission_when_its_call_returns() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let mut all: Vec<(ClusterNetworkManager<TokioRuntime>, SlowDisk)> = Vec::new();
+    for node in 1..=4 {
+        let disk = SlowDisk::default();
+        let builder = test_cluster.node(node, 3).disk(Box::new(disk.clone()));
+        let builder = builder.configure(|config| config.voter_management.target = 0);
+        let manager = builder.build().await.expect("a node");
+        manager.start().await.expect("it starts");
+        let seeds = all.iter().filter_map(|(it, _)| it.local_addr()).collect();
+        let joined = with_timeout(&runtime, "join", manager.join_cluster(seeds)).await;
+        joined.expect("a member answered");
+        all.push((manager, disk));
+    }
+    for (manager, _) in &all {
+        members(manager, 4).await;
+        leader(manager).await;
+    }
+    let leads = leader(&all[0].0).await;
+    let follower = all.iter().find(|(it, _)| it.me().node != leads);
+    let (follower, disk) = follower.expect("two voters follow");
+    let (node, address) = (NodeId(4), all[3].0.local_addr().expect("it listens"));
+
+    let stalled = disk.0.lock().await;
+    let removed = with_timeout(&runtime, "the removal", follower.remove_node(node)).await;
+    let applied = follower.status().await.expect("it runs").applied;
+    assert!(applied >= removed.expect("a quorum decides"));
+    let added = with_timeout(&runtime, "the addition", follower.add_node(node, address)).await;
+    let is_removed = matches!(added, Err(Error::Refused(Refusal::Removed { .. })));
+    assert!(!is_removed, "{added:?}");
+    drop(stalled);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_removes_itself_does_not_wait_for_the_entry() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (_, [first, _second, _third]) = three::<TokioRuntime>(&test_cluster).await;
+    let builder = test_cluster.node::<TokioRuntime>(4, 1);
+    let builder = builder.configure(|config| config.control.proposal_timeout = 2 * TIMEOUT);
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let seeds = vec![first.local_addr().expect("it listens")];
+    node.join_cluster(seeds).await.expect("a member answered");
+    leader(&node).await;
+    let removal = node.remove_node(NodeId(4));
+    let removed = with_timeout(&TokioRuntime::default(), "the removal", removal).await;
+    removed.expect("a quorum decides");
 }
