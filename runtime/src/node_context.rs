@@ -14,7 +14,7 @@ use async_channel::{Receiver, Sender};
 use event_listener::Event;
 use futures_lite::future::or;
 use quorate_core::balance::{Snapshot, Viewpoint};
-use quorate_core::id::{LinkId, LogIndex, NodeId, Peer as Process};
+use quorate_core::id::{Epoch, LinkId, LogIndex, NodeId, Peer as Process, RoleName};
 use quorate_core::metrics::Metrics;
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::transport::{Config, Hello, VersionRange};
@@ -67,6 +67,9 @@ pub(crate) struct NodeContext<S: Runtime> {
     view: RwLock<Option<Arc<PublishedView>>>,
     /// Notified when the view says something new about roles, and when the node stops.
     pub(crate) roles_changed: Event,
+    /// For each role, the last epoch that the host has given up. The view shows this node as the
+    /// holder until it applies the entry, but by then another node may act on the role.
+    given_up: RwLock<BTreeMap<RoleName, Epoch>>,
     /// Notified when the view has a later applied entry.
     applied_changed: Event,
     pub(crate) checks: Checks,
@@ -141,6 +144,7 @@ impl<S: Runtime> NodeContext<S> {
             transfers: Transfers::default(),
             view: RwLock::default(),
             roles_changed: Event::new(),
+            given_up: RwLock::default(),
             applied_changed: Event::new(),
             checks: Checks::default(),
             history: Mutex::default(),
@@ -419,6 +423,28 @@ impl<S: Runtime> NodeContext<S> {
         };
         let applied = self.until_stopped(applied);
         let _late = self.runtime.within(self.proposal_timeout, applied).await;
+    }
+
+    /// Ends this node's right to act on a role under `epoch`, for good. Returns whether it had not
+    /// ended before.
+    pub(crate) fn give_up_role(&self, role: &RoleName, epoch: Epoch) -> bool {
+        let mut given_up = self
+            .given_up
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        let is_new = given_up.get(role).is_none_or(|last| *last < epoch);
+        if is_new {
+            given_up.insert(role.clone(), epoch);
+        }
+        drop(given_up);
+        self.roles_changed.notify(usize::MAX);
+        is_new
+    }
+
+    /// Whether the host has given up a role under `epoch` or a later one.
+    pub(crate) fn has_given_up(&self, role: &RoleName, epoch: Epoch) -> bool {
+        let given_up = self.given_up.read().unwrap_or_else(PoisonError::into_inner);
+        given_up.get(role).is_some_and(|last| epoch <= *last)
     }
 
     /// The node's metrics as of its last round of steps.

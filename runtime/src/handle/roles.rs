@@ -1,5 +1,6 @@
 //! The host's API for roles: [`RoleHandle`] and [`HeldRole`].
 
+use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
@@ -8,14 +9,18 @@ use quorate_core::control::{self, Effect, Placement, PlacementCommand, RoleSpec,
 use quorate_core::error::NameError;
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName};
 use quorate_core::membership::{Member, State};
-use quorate_core::node::Refusal;
+use quorate_core::node::{Command, Refusal};
 use quorate_core::placement::{CANDIDATE_PREFIX, Candidate};
 use quorate_core::time::Time;
 
 use super::ClusterNetworkManager;
 use crate::error::Error;
+use crate::node_context::NodeContext;
 use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
+
+/// The pause before a release that has failed is proposed again.
+const RELEASE_AGAIN: Duration = Duration::from_millis(500);
 
 /// A handle to a role, which one node of the cluster holds at a time. See
 /// [`ClusterNetworkManager::role`].
@@ -222,7 +227,11 @@ impl<S: Runtime> RoleHandle<S> {
             holder: member.peer(),
             expected: ended.unwrap_or(state.epoch),
         };
-        let Effect::Granted { epoch } = self.manager.decide(grant).await? else {
+        let effect = match ended {
+            Some(ended) => self.give_up(ended, grant).await?,
+            None => self.manager.decide(grant).await?,
+        };
+        let Effect::Granted { epoch } = effect else {
             return Err(Error::WrongAnswer);
         };
         Ok(epoch)
@@ -231,7 +240,7 @@ impl<S: Runtime> RoleHandle<S> {
     /// Declares that the holder of `epoch` has certainly stopped, for example because its machine
     /// is switched off or refuses connections. The next node then gets an exclusive role at once
     /// instead of after the lease. A non-voter may declare this only about itself. If the future is
-    /// dropped, this may still be recorded.
+    /// dropped, this may still be recorded. On the holder, this is [`HeldRole::release`].
     ///
     /// # Errors
     /// [`Error::NotDecided`] when the role has moved already; [`Error::NoDecision`] without a
@@ -239,8 +248,29 @@ impl<S: Runtime> RoleHandle<S> {
     pub async fn confirm_stopped(&self, epoch: Epoch) -> Result<(), Error> {
         let (role, expected) = (self.name()?.clone(), epoch);
         let release = control::Command::ReleaseRole { role, expected };
-        self.manager.decide(release).await?;
+        self.give_up(epoch, release).await?;
         Ok(())
+    }
+
+    /// Proposes a command that ends `epoch`. If this node is the holder, it loses the role first,
+    /// because the next holder may begin before this node learns the outcome. A command that fails
+    /// may still take effect, so the loss is final, and a task then releases the role: otherwise
+    /// this node would keep a role that it never uses.
+    async fn give_up(&self, epoch: Epoch, command: control::Command) -> Result<Effect, Error> {
+        let (context, role) = (self.manager.context()?, self.name()?);
+        // Closes when this call returns or is dropped.
+        let (_call, call_ended) = async_channel::bounded::<Infallible>(1);
+        if is_holder(context, role, epoch) && context.give_up_role(role, epoch) {
+            let (shared, role) = (context.clone(), role.clone());
+            context.spawn(async move {
+                let released = async {
+                    let _closed = call_ended.recv().await;
+                    release_while_held(&shared, &role, epoch).await;
+                };
+                shared.until_stopped(released).await
+            });
+        }
+        self.manager.decide(command).await
     }
 
     /// Reports how suitable this node is for the role, so that the best candidate takes over when
@@ -298,14 +328,14 @@ impl<S: Runtime> HeldRole<S> {
         let is_exclusive = view
             .role_spec(&self.name)
             .is_some_and(|spec| spec.exclusive);
-        let must_stop = view.is_draining && is_exclusive;
+        let must_stop = view.is_draining && is_exclusive || context.has_given_up(&self.name, epoch);
         let is_held = epoch == self.epoch && !must_stop && self.role.manager.now() < lease_end;
         is_held.then_some(lease_end)
     }
 
     /// Waits until this node must stop acting on the role: another node was granted it, the
-    /// deadline has passed, the node has stopped, or the role is exclusive and the node is
-    /// draining. Dropping the future changes nothing.
+    /// deadline has passed, the node has stopped or given the role up, or the role is exclusive and
+    /// the node is draining. Dropping the future changes nothing.
     pub async fn lost(&self) {
         let manager = &self.role.manager;
         let Ok(running) = manager.running() else {
@@ -321,9 +351,11 @@ impl<S: Runtime> HeldRole<S> {
     }
 
     /// Releases the role. Call it after all work for the role has ended. Another node then gets the
-    /// role at once, even an exclusive one. Dropping a `HeldRole` does not release the role. If the
-    /// future is dropped, this node may or may not still hold the role: see
-    /// [`acquired`](RoleHandle::acquired).
+    /// role at once, even an exclusive one. Dropping a `HeldRole` does not release the role.
+    ///
+    /// This node loses the role as soon as the call begins: [`acquired`](RoleHandle::acquired)
+    /// waits for a new epoch. After an error, or if the future is dropped, the node repeats the
+    /// release in the background.
     ///
     /// # Errors
     /// As [`confirm_stopped`](RoleHandle::confirm_stopped).
@@ -332,12 +364,38 @@ impl<S: Runtime> HeldRole<S> {
     }
 
     /// Hands the role to a live voter and returns the new epoch. Call it after all work for the
-    /// role has ended. After an error this node may still hold the role: see
-    /// [`acquired`](RoleHandle::acquired). If the future is dropped, the role may still move.
+    /// role has ended.
+    ///
+    /// This node loses the role as soon as it proposes the move. If that fails, or the future is
+    /// dropped, the node [releases](Self::release) the role in the background, so it may go to
+    /// another node than `to`. The node keeps the role after [`Error::Unreachable`], and if the
+    /// role is placed on the leader and leadership does not move: see
+    /// [`acquired`](RoleHandle::acquired).
     ///
     /// # Errors
     /// As [`switch_over`](RoleHandle::switch_over).
     pub async fn hand_over(self, to: NodeId) -> Result<Epoch, Error> {
         self.role.move_to(to, Some(self.epoch)).await
+    }
+}
+
+/// Whether the log, as far as this node has applied it, gives it the role under `epoch`.
+fn is_holder<S: Runtime>(context: &NodeContext<S>, role: &RoleName, epoch: Epoch) -> bool {
+    context.view().is_some_and(|view| {
+        let holder = Some(view.status.me);
+        view.roles.get(role) == Some(&RoleState { epoch, holder })
+    })
+}
+
+/// Proposes to release a role until this node has applied the end of `epoch`.
+async fn release_while_held<S: Runtime>(context: &NodeContext<S>, role: &RoleName, epoch: Epoch) {
+    while is_holder(context, role, epoch) {
+        let (role, expected) = (role.clone(), epoch);
+        let release = Command::Propose {
+            request: None,
+            command: control::Command::ReleaseRole { role, expected },
+        };
+        let _seen_in_the_view = context.command(release).await;
+        context.runtime.sleep(RELEASE_AGAIN).await;
     }
 }

@@ -3,11 +3,16 @@
 
 use std::time::Duration;
 
-use quorate_runtime::control::{Command, Refused};
+use futures_lite::future::poll_once;
+use quorate_runtime::control::{Command, Refused, RoleState};
 use quorate_runtime::id::RoleName;
 use quorate_runtime::runtime::Runtime;
-use quorate_runtime::{Candidate, ClusterEvent, ClusterNetworkManager, Error, HeldRole, Placement};
-use quorate_tests::cluster::{TIMEOUT, TestCluster, event, leader, members, with_timeout};
+use quorate_runtime::{
+    Candidate, ClusterEvent, ClusterNetworkManager, Error, HeldRole, NodeId, Placement,
+};
+use quorate_tests::cluster::{
+    TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
+};
 
 const ROLE: &str = "orders/primary";
 
@@ -15,6 +20,8 @@ on_both_runtimes!(
     role_is_held_by_one_node_and_moves_with_a_higher_epoch,
     exclusive_role_moves_at_once_when_its_holder_has_stopped,
     exclusive_role_is_moved_only_by_the_guard_of_its_holder,
+    role_is_lost_from_the_moment_that_its_holder_gives_it_up,
+    role_is_released_when_its_hand_over_is_refused,
     role_stays_with_its_dead_holder_until_a_pause_ends,
     node_takes_roles_again_after_the_end_of_its_drain,
     new_role_goes_to_the_most_advanced_node,
@@ -140,6 +147,53 @@ async fn exclusive_role_is_moved_only_by_the_guard_of_its_holder<S: Runtime>() {
     }
     let epoch = held.hand_over(new.me().node).await;
     assert_eq!(Ok(acquired(new).await.epoch()), epoch);
+}
+
+async fn role_is_lost_from_the_moment_that_its_holder_gives_it_up<S: Runtime>() {
+    for call in ["release", "hand_over", "confirm_stopped"] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (all, old, held) =
+            three_with_exclusive_role::<S>(&TestCluster::new(directory.path())).await;
+        let (role, epoch, next) = (all[old].role(ROLE), held.epoch(), &all[(old + 1) % 3]);
+        let other_guard = acquired(&all[old]).await;
+        // The command is on its way, and the leader may grant the role at any time.
+        match call {
+            "release" => drop(poll_once(held.release()).await),
+            "hand_over" => drop(poll_once(held.hand_over(next.me().node)).await),
+            _ => drop(poll_once(role.confirm_stopped(epoch)).await),
+        }
+        assert_eq!(other_guard.deadline(), None, "{call}");
+        let again = poll_once(role.acquired()).await;
+        let again = again.map(|held| held.expect("it runs").epoch());
+        assert_ne!(again, Some(epoch), "{call}");
+        let is_granted = |it: RoleState| it.holder.is_some() && it.epoch > epoch;
+        wait_for_status(&all[old], |_| role.state().filter(|it| is_granted(*it))).await;
+    }
+}
+
+async fn role_is_released_when_its_hand_over_is_refused<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (_, [voter, member, other]) = super::admission::three::<S>(&test_cluster).await;
+    let created = voter.role(ROLE).create(Placement::Voter).await;
+    created.expect("a quorum decides");
+    acquired(&voter).await;
+    let epoch = voter.role(ROLE).switch_over(member.me().node).await;
+    let epoch = epoch.expect("it lives");
+
+    // Nothing is proposed for a node that is no member, so the holder keeps the role.
+    let (target, address) = (NodeId(9), None);
+    let handed = acquired(&member).await.hand_over(target).await;
+    assert_eq!(handed, Err(Error::Unreachable { target, address }));
+    let held = acquired(&member).await;
+    assert_eq!(held.epoch(), epoch);
+
+    // Only a voter may grant a role.
+    let refused = held.hand_over(other.me().node).await;
+    let leader = voter.me().node;
+    let needs_voter = Refused::NeedsVoter { leader };
+    assert_eq!(refused, Err(Error::NotDecided(needs_voter)));
+    assert!(acquired(&voter).await.epoch() > epoch);
 }
 
 async fn role_stays_with_its_dead_holder_until_a_pause_ends<S: Runtime>() {
