@@ -51,7 +51,8 @@ const ROUND: usize = 256;
 pub(crate) const VIEW_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// How long connections may take to say goodbye, and the recorder to write what it has.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long queued records may take to become durable when the node stops.
+/// How long queued records may take to become durable when the node stops, and the host's states on
+/// disk to end the work in progress.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Who waits for the answer to a command.
@@ -567,6 +568,11 @@ impl<S: Runtime> Driver<S> {
         let _late = context
             .runtime
             .within(STOP_TIMEOUT, parts.tasks.recv())
+            .await;
+        // Before the log is released: the next boot must find what the states have committed.
+        let _late = context
+            .runtime
+            .within(FLUSH_TIMEOUT, context.machines.until_idle())
             .await;
         parts.wal_writer.close();
         let _late = context

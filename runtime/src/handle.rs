@@ -271,6 +271,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Repeated and concurrent calls wait for the same shutdown. On a node that was never started
     /// it does nothing. If the future is dropped, the node may still run, or stop later: call it
     /// again to be certain.
+    ///
+    /// A [state on disk](crate::StateOnDisk) finishes and commits the log entry in progress; the
+    /// next start applies the rest. This waits 10 s for that. If a method of the state takes
+    /// longer, do not open its files again before the state is dropped.
     pub async fn shutdown(&self) {
         let Some(running) = self.running_or_stopped() else {
             return;

@@ -276,9 +276,14 @@ impl Slot {
         self.changed.listen()
     }
 
+    /// Whether the node has stopped.
+    pub(super) fn is_closed(&self) -> bool {
+        self.queue.is_closed()
+    }
+
     /// Whether the node has stopped or the machine has halted.
     pub(super) fn has_ended(&self) -> bool {
-        self.queue.is_closed() || self.halted.get().is_some()
+        self.is_closed() || self.halted.get().is_some()
     }
 
     /// Halts the machine permanently.
@@ -338,5 +343,13 @@ impl Slots {
 
     pub(crate) fn close(&self) {
         self.all().iter().for_each(|slot| slot.close());
+    }
+
+    /// Waits until no task works on a state on disk. After [`close`](Self::close), none begins
+    /// again.
+    pub(crate) async fn until_idle(&self) {
+        for slot in self.all() {
+            drop(slot.turn_to_read().await);
+        }
     }
 }

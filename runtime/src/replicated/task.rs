@@ -113,6 +113,12 @@ impl<M: StateMachine> Task<M> {
                     .any(|work| matches!(work, Work::Save { .. } | Work::Restore { .. }));
             if is_on_disk {
                 self.slot.turns.take().await;
+                // The host may open the state again once the node has stopped. The work is dropped
+                // batch by batch, so that its callers learn that.
+                if self.slot.is_closed() {
+                    self.slot.turns.give_back();
+                    continue;
+                }
             }
             let results = if is_long {
                 let work = move || {
@@ -220,6 +226,10 @@ impl<M: StateMachine> Task<M> {
             }
             if let Some((_, behind)) = &mut results.missing {
                 behind.extend(batch);
+                break;
+            }
+            // The next boot applies the rest from the log.
+            if self.storage.on_disk.is_some() && self.slot.is_closed() {
                 break;
             }
         }

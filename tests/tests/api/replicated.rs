@@ -6,11 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::marker::PhantomData;
 use std::net::SocketAddr;
-use std::sync::Mutex;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_lite::StreamExt;
+use futures_lite::future::poll_once;
 use quorate_runtime::control::{Command, MachineCommand, MachineOperation, Refused};
 use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, RequestId, RoleName};
 use quorate_runtime::runtime::Runtime;
@@ -766,4 +768,89 @@ async fn new_node_gets_a_large_state_although_its_sender_dies() {
     assert_eq!(with_timeout(&runtime, "read", read).await, 200);
     let applied = with_timeout(&runtime, "apply", state.apply(())).await;
     assert_eq!(applied, Ok(201), "{new:?}");
+}
+
+/// A counter on disk whose `apply` reports that it has begun, and waits until `gate` is closed.
+struct Gated {
+    begun: async_channel::Sender<()>,
+    gate: async_channel::Receiver<()>,
+    count: u64,
+    committed: Arc<AtomicU64>,
+}
+
+impl StateMachine for Gated {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, _: Entry<()>) {
+        self.begun.try_send(()).expect("it is unbounded");
+        let _closed = futures_lite::future::block_on(self.gate.recv());
+        self.count += 1;
+    }
+}
+
+impl StateOnDisk for Gated {
+    fn applied(&self) -> io::Result<LogIndex> {
+        Ok(LogIndex(0))
+    }
+
+    fn commit(&mut self, _: LogIndex) -> io::Result<()> {
+        self.committed.store(self.count, Relaxed);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        Ok(0)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(io::empty()))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shutdown_waits_for_the_command_in_progress_and_leaves_the_backlog_to_the_log() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    leader(&node).await;
+    let ((begun, has_begun), (open, gate)) =
+        (async_channel::unbounded(), async_channel::bounded(1));
+    let committed = Arc::new(AtomicU64::new(0));
+    let state = Gated {
+        begun,
+        gate,
+        count: 0,
+        committed: committed.clone(),
+    };
+    let state = node.replicated_on_disk("gated", state).await;
+    let state = state.expect("it runs");
+    let (mut first, mut second) = (pin!(state.apply(())), pin!(state.apply(())));
+    assert_eq!(poll_once(&mut first).await, None);
+    let begun = with_timeout(&runtime, "the first command", has_begun.recv()).await;
+    begun.expect("the state lives");
+    assert_eq!(poll_once(&mut second).await, None);
+    // The first barrier may overtake the command.
+    for _ in 0..2 {
+        let barrier = node.propose(Command::Barrier).await.expect("it leads");
+        barrier.outcome.expect("it is done");
+    }
+
+    // That is longer than the node waits for its other tasks.
+    let early = runtime
+        .within(Duration::from_secs(3), node.shutdown())
+        .await;
+    drop(open);
+    with_timeout(&runtime, "shutdown", node.shutdown()).await;
+    let second = with_timeout(&runtime, "the second command", second).await;
+    let found = (early, second, committed.load(Relaxed));
+    assert_eq!(found, (None, Err(Error::Stopped), 1));
 }
