@@ -162,7 +162,7 @@ pub enum Error {
     #[error(
         "not drained in time: {}, and {unanswered} requests are unanswered",
         if *has_handed_over { "roles and leadership are handed over" }
-        else { "it still leads or holds a role" }
+        else { "it still leads, or holds a role or sessions" }
     )]
     NotDrained {
         /// Whether the node has handed over leadership, all roles and all sessions.
@@ -298,6 +298,11 @@ pub enum Error {
         /// The id of the session that moved.
         session: SessionId,
     },
+    /// No other node can take this node's sessions, so they stay here.
+    #[error(
+        "the sessions stay on this node: every other node is dead, suspected, draining or a witness"
+    )]
+    NoSessionBackup,
     /// The caller's certificate does not permit the operation.
     #[error("not allowed: {reason}")]
     Forbidden {
@@ -418,6 +423,7 @@ impl Error {
             | Error::ReplyForgotten { .. }
             | Error::OutcomeUnknown { .. }
             | Error::SessionMoved { .. }
+            | Error::NoSessionBackup
             | Error::WrongAnswer => true,
             Error::NotStarted
             | Error::Refused(_)

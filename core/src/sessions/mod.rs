@@ -225,9 +225,11 @@ pub enum Output {
 pub struct Status {
     /// Buckets that this node answers for.
     pub buckets: usize,
+    /// Those of them that have no backup, and so cannot be handed over.
+    pub without_backup: usize,
     /// Buckets that it keeps copies of, for others.
     pub backups: usize,
-    /// Sessions in them.
+    /// Sessions in the buckets that it answers for.
     pub sessions: usize,
     /// Those whose last change the backup does not have yet.
     pub uncopied: usize,
@@ -377,6 +379,7 @@ impl Sessions {
         let remaining = u32::try_from(uncopied).unwrap_or(u32::MAX);
         Status {
             buckets: self.owned().count(),
+            without_backup: self.owned().filter(|(_, it)| it.backup.is_none()).count(),
             backups: backups.filter(|it| it.peer == self.me).count(),
             sessions: stores.map(|store| store.records.len()).sum(),
             uncopied,
@@ -617,11 +620,13 @@ impl Sessions {
     }
 
     /// The node answers nothing while the log decides. To keep that freeze short, it begins only
-    /// when few copies are missing. Between two tries the node answers for equally long.
+    /// when few copies are missing, and not at all if no bucket has a backup to go to. Between two
+    /// tries the node answers for equally long.
     fn on_switchover(&mut self, now: Time, out: &mut Vec<Output>) {
         self.switchover_at = Some(now);
         let is_rested = self.frozen_at.is_none_or(|at| now >= at + 2 * FREEZE);
-        if is_rested && self.copies.len() <= COPIES_MAX {
+        let has_backup = self.owned().any(|(_, it)| it.backup.is_some());
+        if is_rested && has_backup && self.copies.len() <= COPIES_MAX {
             self.frozen.set(now + FREEZE);
             self.frozen_at = Some(now);
             self.switch_over(out);

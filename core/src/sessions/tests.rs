@@ -353,6 +353,17 @@ fn bucket_is_handed_over_once_its_backup_has_everything() {
 }
 
 #[test]
+fn owner_without_a_backup_keeps_answering_when_it_is_asked_to_hand_over() {
+    let mut cluster = Cluster::new();
+    cluster.place(1, None);
+    cluster.held(1, holder(1, 1), Request::Open);
+    cluster.step(1, Input::Switchover);
+    let ticket = cluster.ask(1, holder(1, 1), save(1, "one"));
+    assert_eq!(cluster.answers.get(&ticket), Some(&Answer::Saved));
+    assert_eq!(cluster.proposed, []);
+}
+
+#[test]
 fn lost_messages_are_repeated_and_every_question_is_answered_once() {
     let random = &mut Seed::from_number(1).stream(Stream::Workload);
     let mut cluster = Cluster::new();

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use futures_lite::future::or;
 use quorate_core::node::Refusal;
 use quorate_core::payload::Payload;
 use quorate_core::sessions::{
@@ -150,20 +151,28 @@ impl<S: Runtime> Sessions<S> {
     /// It waits until nearly all sessions are copied, which
     /// [`Status::copied_in`](sessions::Status::copied_in) estimates, and then delays changes to
     /// them until the control log has committed the move, for at most 500 ms. If the future is
-    /// dropped, the sessions that are left stay here.
+    /// dropped, the sessions that are left stay here. Without a quorum it waits for one.
     ///
     /// # Errors
-    /// [`Error`] when the node is not running.
+    /// [`Error::NoSessionBackup`] when no other node can take the sessions for
+    /// `control.proposal_timeout`. [`Error`] when the node is not running.
     pub async fn hand_over(
         &self,
         progress: impl FnMut(&sessions::Status) + Send,
     ) -> Result<(), Error> {
         let context = &self.manager.running()?.context;
-        service_task::hand_over(context, progress).await;
-        match context.mailbox.is_closed() {
-            true => Err(self.manager.stop_reason()),
-            false => Ok(()),
-        }
+        let handed_over = async {
+            service_task::hand_over(context, progress).await;
+            match context.mailbox.is_closed() {
+                true => Err(self.manager.stop_reason()),
+                false => Ok(()),
+            }
+        };
+        let has_no_backup = async {
+            service_task::until_without_backup(context).await;
+            Err(Error::NoSessionBackup)
+        };
+        or(handed_over, has_no_backup).await
     }
 
     /// Returns how many sessions this node owns, and the progress of copying them to their backups.

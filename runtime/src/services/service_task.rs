@@ -110,6 +110,19 @@ pub(crate) async fn hand_over<S: Runtime>(
     }
 }
 
+/// Completes when this node owns buckets and none of them has had a backup for
+/// `control.proposal_timeout`. The leader has had time to name backups then, so it has found none.
+pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
+    let mut since = context.runtime.now();
+    while context.runtime.now().since(since) < context.proposal_timeout {
+        context.runtime.sleep(HAND_OVER_AGAIN).await;
+        let status = context.services.stats().sessions;
+        if status.buckets == 0 || status.without_backup < status.buckets {
+            since = context.runtime.now();
+        }
+    }
+}
+
 /// Hands sessions over while this node drains. Returns false if the drain ends first.
 pub(crate) async fn hand_over_to_stop<S: Runtime>(context: &NodeContext<S>) -> bool {
     let done = async {

@@ -1,13 +1,16 @@
 //! Sessions of real nodes: whichever node dies, another one goes on with the last saved state, and
 //! no request is done twice.
 
+use std::time::Duration;
+
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Error, Session, SessionId, Turn};
-use quorate_tests::cluster::{TestCluster, event, leader, members, with_timeout};
+use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status, with_timeout};
 
 on_both_runtimes!(
     session_goes_on_when_the_node_that_holds_it_stops,
     sessions_are_handed_over_before_a_node_stops,
+    hand_over_fails_when_no_other_node_can_take_the_sessions,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -139,4 +142,22 @@ async fn sessions_are_handed_over_before_a_node_stops<S: Runtime>() {
     for manager in [&all[0], &all[2]] {
         manager.shutdown().await;
     }
+}
+
+async fn hand_over_fails_when_no_other_node_can_take_the_sessions<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let builder = TestCluster::new(directory.path()).node::<S>(1, 1);
+    let builder = builder.configure(|it| it.control.proposal_timeout = Duration::from_secs(1));
+    let alone = builder.build().await.expect("a node");
+    alone.start().await.expect("it starts");
+    let mut session = open(&alone).await;
+    let sessions = alone.sessions();
+    wait_for_status(&alone, |_| {
+        sessions.status().ok().filter(|it| it.buckets > 0)
+    })
+    .await;
+    let handed = with_timeout(&S::default(), "hand over", sessions.hand_over(|_| {})).await;
+    assert_eq!(handed, Err(Error::NoSessionBackup));
+    assert_eq!(save(&mut session, 1).await, Ok(()));
+    alone.shutdown().await;
 }
