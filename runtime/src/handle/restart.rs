@@ -17,7 +17,7 @@ use crate::services::service_task;
 /// The options of a rolling restart. `Restart::default()` restarts every live member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restart {
-    /// The nodes to restart; `None` for all live members.
+    /// The nodes to restart; `None` for all live members, suspected ones included.
     pub nodes: Option<Vec<NodeId>>,
     /// How long a restarted node must stay healthy before the next one restarts. Default: 30 s.
     pub verify: Duration,
@@ -121,7 +121,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// node in `restart.nodes` is not a live member. [`Error::Refused`] without a quorum: the
     /// restart may still begin.
     pub async fn rolling_restart(&self, restart: Restart) -> Result<LogIndex, Error> {
-        let members = self.get_alive_members().await?;
+        let mut members = self.get_cluster_members().await?;
+        members.retain(|member| member.state.is_live());
         let chosen = |member: &&Member| {
             let nodes = restart.nodes.as_ref();
             nodes.is_none_or(|nodes| nodes.contains(&member.node))

@@ -126,10 +126,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             .map_err(|error| Error::of_submit(error, target))
     }
 
-    /// Sends a message to the host of every other live member, and returns the result for each. A
-    /// host that reads nothing delays the first broadcast as long as it delays a
-    /// [`send`](Self::send); later ones fail for it at once. If the future is dropped, the message
-    /// goes out all the same.
+    /// Sends a message to the host of every other live member, suspected ones included, and returns
+    /// the result for each. A host that reads nothing delays the first broadcast as long as it
+    /// delays a [`send`](Self::send); later ones fail for it at once. If the future is dropped, the
+    /// message goes out all the same.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -141,9 +141,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let context = &self.running()?.context;
         let (outcome, outcomes) = async_channel::unbounded();
         let mut results = BTreeMap::new();
-        for member in self.get_alive_members().await? {
+        for member in self.get_cluster_members().await? {
             let (target, address) = (member.node, member.address);
-            if target == self.inner.name.node {
+            if target == self.inner.name.node || !member.state.is_live() {
                 continue;
             }
             // Until it is known better: a node that stops runs no further task.

@@ -2,15 +2,20 @@
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, zip};
 use quorate_runtime::runtime::Runtime;
-use quorate_runtime::{Config, Error, MessagePriority, NodeId, StreamAborted};
+use quorate_runtime::{
+    Config, Error, MessagePriority, NodeId, Restart, RestartMethod, StreamAborted,
+};
 use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{TIMEOUT, TestCluster, members, with_timeout};
 use quorate_tests::pair::{A, B, Pair};
 use quorate_tests::proxy::Proxy;
+use quorate_tokio::ClusterNetworkManager;
 use quorate_tokio::runtime::TokioRuntime;
 
 /// `len` bytes of a repeating pattern.
@@ -475,4 +480,66 @@ async fn concurrent_sends_share_one_dial_and_its_result() {
         assert_eq!(with_timeout(&runtime, "send", send).await, Ok(()));
     }
     pair.end().await;
+}
+
+/// Starts the node `B` on a runtime with one thread, which [`pause`] can block.
+async fn pausable(test_cluster: &TestCluster) -> (tokio::runtime::Runtime, ClusterNetworkManager) {
+    let mut process = tokio::runtime::Builder::new_multi_thread();
+    let process = process.worker_threads(1).enable_all().build();
+    let process = process.expect("a runtime");
+    let builder = test_cluster.node::<TokioRuntime>(2, 1);
+    let builder = builder.restart_by(RestartMethod::Hook(Arc::new(|| {})));
+    let node = process.spawn(async {
+        let node = builder.build().await.expect("a node");
+        node.start().await.expect("it starts");
+        node
+    });
+    let node = node.await.expect("no panic");
+    (process, node)
+}
+
+/// Blocks the only thread of a runtime until the result is dropped.
+async fn pause(process: &tokio::runtime::Runtime) -> std::sync::mpsc::Sender<()> {
+    let (resume, resumed) = std::sync::mpsc::channel();
+    let (blocks, is_blocked) = tokio::sync::oneshot::channel();
+    process.spawn(async move {
+        blocks.send(()).expect("the test waits");
+        let _dropped = resumed.recv();
+    });
+    is_blocked.await.expect("the task runs");
+    resume
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn suspected_member_is_part_of_a_broadcast_and_of_a_rolling_restart() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let first = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
+        config.voter_management.target = 0;
+        config.membership.suspicion_permille = 100_000;
+        config.transport.idle_timeout = TIMEOUT;
+    });
+    let first = first.build().await.expect("a node");
+    first.start().await.expect("it starts");
+    let (process, second) = pausable(&test_cluster).await;
+    let seeds = vec![first.local_addr().expect("it listens")];
+    second.join_cluster(seeds).await.expect("it joins");
+    members(&first, 2).await;
+    let paused = pause(&process).await;
+    members(&first, 1).await;
+
+    let mut broadcast = pin!(first.broadcast_message("all hands"));
+    let early = poll_once(&mut broadcast).await;
+    let restart = Restart {
+        nodes: Some(vec![B]),
+        ..Restart::default()
+    };
+    let plan = first.rolling_restart(restart).await;
+    assert_eq!((early, plan.as_ref().err()), (None, None));
+    let cancelled = first.cancel_restart(plan.expect("it has begun")).await;
+    cancelled.expect("it waits for the node");
+    drop(paused);
+    let outcomes = with_timeout(&runtime, "broadcast", broadcast).await;
+    assert_eq!(outcomes, Ok(vec![(B, Ok(()))]));
+    process.shutdown_background();
 }
