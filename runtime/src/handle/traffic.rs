@@ -114,16 +114,15 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         if target == self.inner.name.node {
             let own = self.own_message(priority, message.as_ref());
             let kept = self.inner.inbox.offer(own);
-            return kept.map_err(|_| Error::Backlog { target });
+            return kept.map_err(|_| self.stop_reason_or(Error::Backlog { target }));
         }
         let peer = self.running()?.context.directory.connected(target);
-        let peer = peer.ok_or(Error::Unreachable {
-            target,
-            address: None,
-        })?;
+        let address = None;
+        let peer =
+            peer.ok_or_else(|| self.stop_reason_or(Error::Unreachable { target, address }))?;
         let sent = peer.send_messages(priority, None, &[message]);
         sent.map(drop)
-            .map_err(|error| Error::of_submit(error, target))
+            .map_err(|error| self.stop_reason_or(Error::of_submit(error, target)))
     }
 
     /// Sends a message to the host of every other live member, suspected ones included, and returns
@@ -246,7 +245,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         };
         if let Err(refused) = self.inner.inbox.offer(own) {
             drop(refused);
-            return Ok(Answered::Busy);
+            return match self.has_stopped() {
+                true => Err(self.stop_reason()),
+                false => Ok(Answered::Busy),
+            };
         }
         answered.recv().await.map_err(|_| self.stop_reason())
     }
@@ -283,7 +285,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             while let Err(refused) = self.inner.inbox.offer(own) {
                 let context = &self.running()?.context;
                 let timeout = context.transport.retry_interval * context.transport.attempts;
-                if context.mailbox.is_closed() || self.now().since(since) >= timeout {
+                if self.has_stopped() {
+                    return Err(self.stop_reason());
+                }
+                if self.now().since(since) >= timeout {
                     return Err(match before {
                         0 => Error::Backlog { target },
                         _ => Error::Disconnected { target },
@@ -294,6 +299,18 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             }
         }
         Ok(())
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.context().is_ok_and(|it| it.mailbox.is_closed())
+    }
+
+    /// Replaces an error that invites a retry, if the node has stopped and no retry can succeed.
+    fn stop_reason_or(&self, error: Error) -> Error {
+        match self.has_stopped() {
+            true => self.stop_reason(),
+            false => error,
+        }
     }
 
     fn own_message(&self, priority: Priority, body: &[u8]) -> Incoming {

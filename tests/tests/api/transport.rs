@@ -543,3 +543,20 @@ async fn suspected_member_is_part_of_a_broadcast_and_of_a_rolling_restart() {
     assert_eq!(outcomes, Ok(vec![(B, Ok(()))]));
     process.shutdown_background();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopped_node_says_so_to_every_sender() {
+    let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
+    let class = MessagePriority::Normal;
+    assert_eq!(pair.send(class, text(1)).await, Ok(()));
+    pair.a.shutdown().await;
+    for target in [A, B] {
+        let errors = [
+            pair.a.send(target, "?").await.err(),
+            pair.a.try_send_message(target, "?", class).err(),
+            pair.a.request(target, "?", class, TIMEOUT).await.err(),
+        ];
+        assert_eq!(errors, [const { Some(Error::Stopped) }; 3], "{target}");
+    }
+    pair.end().await;
+}
