@@ -48,7 +48,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// If the future is dropped, the message may arrive all the same.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] when there is no connection and none can be made.
+    /// [`Error::Unreachable`] when there is no connection and none can be made, or the session
+    /// ended and the message has certainly not arrived.
     /// [`Error::PeerBusy`] when a long message found no room there. [`Error::Backlog`] when the
     /// other host has taken nothing of this priority for `transport.attempts` times
     /// `transport.retry_interval`: the message was not sent. [`Error::Disconnected`] when nothing
@@ -445,15 +446,26 @@ pub(crate) async fn send_all<S: Runtime>(
         let (count, receiver) = sent.map_err(|error| in_doubt(Error::of_submit(error, target)))?;
         rest = &rest[count..];
         // If the session ended in between, those before are lost, though these may arrive.
-        if let Some(mut earlier) = confirmed.replace(receiver) {
-            let lost = |_| Error::Disconnected { target };
-            earlier.try_recv().map_err(lost)?;
+        if let Some(mut earlier) = confirmed.replace(receiver)
+            && let Ok(Some(false)) | Err(_) = earlier.try_recv()
+        {
+            return Err(Error::Disconnected { target });
         }
     }
     let Some(confirmed) = confirmed else {
         return Ok(());
     };
-    let confirmed = async { confirmed.await.map_err(|_| Error::Disconnected { target }) };
+    let confirmed = async {
+        match confirmed.await {
+            Ok(true) => Ok(()),
+            // That is known of the last message only: those before it may have arrived.
+            Ok(false) if messages.len() == 1 => Err(Error::Unreachable {
+                target,
+                address: None,
+            }),
+            Ok(false) | Err(_) => Err(Error::Disconnected { target }),
+        }
+    };
     let late = async {
         // A timer costs more than a short message, and nearly all are confirmed before this.
         peer.on_tick().await;

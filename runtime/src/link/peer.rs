@@ -207,14 +207,14 @@ impl Peer {
     }
 
     /// Queues as many of the host's messages as fit. Returns their number, and a receiver that
-    /// completes when the last of them is in the other host's inbox. An error there means that it
-    /// is unknown whether they arrived.
+    /// gets `true` when the last of them is in the other host's inbox, and `false` when the last
+    /// will never arrive. An error there means that it is unknown whether they arrived.
     pub(crate) fn send_messages(
         &self,
         priority: Priority,
         deadline: Option<Time>,
         bodies: &[impl AsRef<[u8]>],
-    ) -> Result<(usize, Receiver<()>), SubmitError> {
+    ) -> Result<(usize, Receiver<bool>), SubmitError> {
         let now = self.now();
         let mut state = self.lock_open()?;
         let (mut count, mut last) = (0, 0);

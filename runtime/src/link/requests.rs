@@ -98,8 +98,9 @@ impl Answered {
 /// channel.
 #[derive(Debug)]
 pub(super) enum Waiter {
-    /// For all up to a message to be in the other host's inbox.
-    Delivery(Sender<()>),
+    /// For all up to a message to be in the other host's inbox. Gets `false` if that last message
+    /// will never arrive.
+    Delivery(Sender<bool>),
     /// For the other host to have read a stream.
     Reader(Sender<Result<(), SubmitError>>),
     Reply(Sender<Answered>),
@@ -110,7 +111,8 @@ pub(super) enum Waiter {
 impl Waiter {
     pub(super) fn end(self, outcome: Outcome<'_>) {
         let _caller_gone = match (self, outcome) {
-            (Waiter::Delivery(waiter), Outcome::Delivered) => waiter.send(()).is_err(),
+            (Waiter::Delivery(waiter), Outcome::Delivered) => waiter.send(true).is_err(),
+            (Waiter::Delivery(waiter), Outcome::Undelivered) => waiter.send(false).is_err(),
             (Waiter::Reader(waiter), Outcome::Delivered) => waiter.send(Ok(())).is_err(),
             (Waiter::Reader(waiter), Outcome::Refused) => {
                 waiter.send(Err(SubmitError::NoStream)).is_err()

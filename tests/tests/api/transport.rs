@@ -560,3 +560,25 @@ async fn stopped_node_says_so_to_every_sender() {
     }
     pair.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn message_that_never_left_has_not_happened() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let first = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let (process, second) = pausable(&test_cluster).await;
+    let address = second.local_addr().expect("it listens");
+    assert_eq!(first.send_message(B, address, "hello").await, Ok(()));
+    let paused = pause(&process).await;
+
+    // The short message leaves. The long ones fill the congestion window, and hold up the last.
+    let batch = [text(1), text(1 << 20), text(1 << 20), text(1 << 20)];
+    let batch = first.send_messages(B, None, &batch, MessagePriority::default());
+    let both = zip(batch, first.send(B, "last"));
+    let (batch, last) = with_timeout(&runtime, "the end of the session", both).await;
+    let (target, address) = (B, None);
+    assert_eq!(batch, Err(Error::Disconnected { target }));
+    assert_eq!(last, Err(Error::Unreachable { target, address }));
+    drop(paused);
+    process.shutdown_background();
+}
