@@ -1,4 +1,5 @@
-//! Opaque bytes that are cheap to clone: log entries and messages are shared, never copied.
+//! Opaque bytes that are cheap to clone: log entries and messages are shared. Creating a
+//! [`Payload`] copies the bytes once, even from a `Vec<u8>`.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -37,6 +38,7 @@ impl Payload {
     }
 }
 
+/// Copies the bytes: the shared block keeps its reference count in the same allocation.
 impl From<Vec<u8>> for Payload {
     fn from(bytes: Vec<u8>) -> Payload {
         Payload::copy_from(&bytes)

@@ -33,11 +33,12 @@
 //!   gives a [`RoleHandle`], which waits for the [`HeldRole`]. [`Placement`] says where it lives.
 //! * **Have the same data on all nodes:** [`replicated`](ClusterNetworkManager::replicated) gives a
 //!   [`Replicated`] value of your [`StateMachine`].
-//! * **Talk to your program on other nodes:** [`send`](ClusterNetworkManager::send),
+//! * **Talk to your program on other nodes:** [`send`](ClusterNetworkManager::send), or,
+//!   with a [`MessagePriority`], [`send_messages`](ClusterNetworkManager::send_messages),
 //!   [`request`](ClusterNetworkManager::request) and
-//!   [`open_stream`](ClusterNetworkManager::open_stream), each with a [`MessagePriority`]. The
-//!   other node receives them from [`messages`](ClusterNetworkManager::messages), each as an
-//!   [`Incoming`] or an [`IncomingStream`].
+//!   [`open_stream`](ClusterNetworkManager::open_stream). The other node receives them from
+//!   [`messages`](ClusterNetworkManager::messages), each as an [`Incoming`] or an
+//!   [`IncomingStream`].
 //! * **Find the node for a query:** [`route_query`](ClusterNetworkManager::route_query), or
 //!   [`request_to`](ClusterNetworkManager::request_to) for any [`Request`].
 //! * **Change something on several nodes or on none:**

@@ -173,10 +173,13 @@ impl<S: Runtime> RoleHandle<S> {
         self.when(held).await
     }
 
-    /// Moves the role to a live voter, and returns the new epoch. The old holder is fenced from
+    /// Moves the role to a live member, and returns the new epoch. The old holder is fenced from
     /// then on, even if it has not learned of the move. For a role placed on the leader, this
     /// transfers leadership, so call it on the leader. If the future is dropped, the role may still
     /// move.
+    ///
+    /// The leader chooses only voters, but leaves a role with a member that does not vote. It takes
+    /// the role away again from a witness or a node that drains.
     ///
     /// # Errors
     /// [`Error::Unreachable`] when `to` is not a live member. [`Error::NotDecided`] when the role
@@ -363,7 +366,7 @@ impl<S: Runtime> HeldRole<S> {
         self.role.confirm_stopped(self.epoch).await
     }
 
-    /// Hands the role to a live voter and returns the new epoch. Call it after all work for the
+    /// Hands the role to a live member and returns the new epoch. Call it after all work for the
     /// role has ended.
     ///
     /// This node loses the role as soon as it proposes the move. If that fails, or the future is

@@ -56,7 +56,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// was acknowledged for as long, or the other node ended the session or started anew: the
     /// message may have arrived. [`Error::Timeout`] when the other node stays connected but does
     /// not confirm the message, for twice as long over an idle connection or for ten minutes over
-    /// a busy one: it may have arrived, too.
+    /// a busy one: it may have arrived, too. [`Error::TooLarge`] when the message is longer than
+    /// `transport.message_bytes_max`.
     pub async fn send(
         &self,
         target: NodeId,
@@ -105,7 +106,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// # Errors
     /// [`Error::Backlog`] when there is no room, [`Error::Unreachable`] when there is no
-    /// connection.
+    /// connection. [`Error::TooLarge`] when a message to another node is longer than a quarter of
+    /// `transport.credit_bytes`, or than `transport.message_bytes_max`. [`Error`] when the node is
+    /// not running.
     pub fn try_send_message(
         &self,
         target: NodeId,
@@ -193,7 +196,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// # Errors
     /// Certainly not done: [`Error::Unreachable`] (no connection within `timeout`),
-    /// [`Error::Backlog`] (no room to send it), [`Error::PeerBusy`]. Perhaps done:
+    /// [`Error::Backlog`] (no room to send it), [`Error::PeerBusy`], [`Error::TooLarge`] (longer
+    /// than a quarter of `transport.credit_bytes`). Perhaps done:
     /// [`Error::Timeout`], [`Error::Unanswered`], and [`Error::Disconnected`], which comes as soon
     /// as `target` is declared dead.
     pub async fn request(
