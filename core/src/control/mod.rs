@@ -387,6 +387,10 @@ impl Control {
                 return Some(applied.into());
             }
             if let Some(first) = self.pending.get_mut(key) {
+                if first.envelope.command != command {
+                    let (index, outcome) = (LogIndex(0), Err(Refused::Superseded));
+                    return Some(ProposalResult::Applied { index, outcome });
+                }
                 if first.repeated.len() + 1 >= limit {
                     return Some(ProposalResult::Busy);
                 }
@@ -1063,6 +1067,21 @@ mod tests {
         assert_eq!(step(&mut control, 1002, propose(2, 1)), []);
         let out = commit(&mut control, 4, &envelope(1));
         assert_eq!(out, [reply(2, passed(4))]);
+    }
+
+    #[test]
+    fn other_command_under_the_number_of_a_pending_proposal_is_refused() {
+        let mut control = control();
+        step(&mut control, 0, propose(1, 1));
+        let other = Input::Propose {
+            ticket: Ticket(2),
+            request: Some((ClientId(9), RequestId(1))),
+            command: Command::AdmitNode { node: OTHER },
+        };
+        let (index, outcome) = (LogIndex(0), Err(Refused::Superseded));
+        let refused = reply(2, ProposalResult::Applied { index, outcome });
+        assert_eq!(step(&mut control, 1, other), [refused]);
+        assert_eq!(commit(&mut control, 4, &envelope(1)), [reply(1, passed(4))]);
     }
 
     #[test]
