@@ -336,10 +336,10 @@ impl State {
         if current.epoch != expected && !mutant!(GrantWithoutCompareAndSet) {
             return Err(stale(current));
         }
-        if known.is_none() && self.roles.len() >= ROLES_MAX {
+        // Epochs run out only where a leader has forged a generation or a snapshot (I1).
+        if epoch <= current.epoch || known.is_none() && self.roles.len() >= ROLES_MAX {
             return Err(Refused::Full);
         }
-        assert!(epoch > current.epoch, "I1: each entry has a higher epoch");
         self.roles.insert(role.clone(), RoleState { epoch, holder });
         self.placement.expired.remove(role);
         Ok(())
@@ -530,6 +530,16 @@ mod tests {
             Ok(Effect::Written { version: 2 })
         );
         assert_eq!(log.state.register("k").map(|r| r.epoch), Some(Epoch(4)));
+    }
+
+    #[test]
+    fn role_stays_with_its_holder_when_a_forged_generation_leaves_no_higher_epoch() {
+        let mut log = Log::new();
+        let generation = Generation(u64::MAX);
+        assert!(log.append(Command::Recover { generation }).is_ok());
+        assert!(log.append(grant(peer(1, 1), 0)).is_ok());
+        assert_eq!(log.append(grant(peer(2, 1), u64::MAX)), Err(Refused::Full));
+        assert_eq!(log.state.role(&role()).unwrap().holder, Some(peer(1, 1)));
     }
 
     #[test]
