@@ -5,7 +5,7 @@ mod harness;
 use harness::{Cluster, address};
 use quorate_core::control::{self, Effect, Refused};
 use quorate_core::health::PartitionStatus;
-use quorate_core::id::{Epoch, LinkId, NodeId, Peer, RoleName, Ticket};
+use quorate_core::id::{ClientId, Epoch, LinkId, NodeId, Peer, RequestId, RoleName, Ticket};
 use quorate_core::membership::{self, Reason, State};
 use quorate_core::node::{Answer, Command, Event, Refusal};
 use quorate_core::notice::Notice;
@@ -393,4 +393,40 @@ fn node_that_missed_the_admission_of_the_leader_catches_up_after_a_transfer() {
     cluster.run_until(30_000, "n4 has caught up and accepts n5", |c| {
         has_caught_up(c, 4) && all_alive(c)
     });
+}
+
+#[test]
+fn late_retry_of_a_superseded_change_leaves_the_voters_alone() {
+    let replace = |request, old, new| Command::Propose {
+        request: Some((ClientId(7), RequestId(request))),
+        command: control::Command::ChangeVoters(VoterChange::replace(NodeId(old), NodeId(new))),
+    };
+    let outcome = |answer: &Answered| match answer {
+        Ok(Answer::Applied { outcome, .. }) => outcome.clone(),
+        other => panic!("{other:?}"),
+    };
+    // The retry reaches the leader, or waits at a node that becomes leader.
+    for is_leader_lost in [false, true] {
+        let mut cluster = formed_cluster(5, 1);
+        let leader = cluster.leader().expect("a leader");
+        let voter = (1..=5).find(|it| *it != leader).expect("one");
+        for change in [replace(1, voter, 6), replace(2, 6, voter)] {
+            cluster.run_for(1_000);
+            let answer = ask(&mut cluster, leader, change);
+            assert_eq!(outcome(&answer), Ok(Effect::VotersChanged));
+        }
+        cluster.run_for(1_000);
+        if is_leader_lost {
+            cluster.kill(leader);
+        }
+        let asked = (1..=5).filter(|it| (*it == leader) != is_leader_lost);
+        let retry = |node| cluster.command(node, replace(1, voter, 6));
+        let tickets: Vec<Ticket> = asked.map(retry).collect();
+        for ticket in tickets {
+            cluster.run_until(20_000, "an answer", |c| c.answers.contains_key(&ticket));
+            assert_eq!(outcome(&cluster.answers[&ticket]), Err(Refused::Superseded));
+        }
+        let voters = cluster.node(voter).view().raft().voters();
+        assert!(!voters.contains(NodeId(6)), "lost: {is_leader_lost}");
+    }
 }

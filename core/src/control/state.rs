@@ -170,7 +170,7 @@ impl State {
     }
 
     /// The result for a request that is not its client's next one.
-    pub(super) fn repeated(&self, envelope: &Envelope) -> Option<Applied> {
+    pub(crate) fn repeated(&self, envelope: &Envelope) -> Option<Applied> {
         let last = self.clients.get(&envelope.client)?;
         last.repeated(self.applied, envelope)
     }

@@ -267,8 +267,8 @@ impl Node {
     }
 
     /// Why the leader rejects a proposal of `len` bytes before it is appended: it would remove a
-    /// voter, or promote a removed node, or no message could carry its entry, which would hold up
-    /// all that follow.
+    /// voter, promote a removed node, or change the voters though it is superseded; or no message
+    /// could carry its entry, which would hold up all that follow.
     fn refusal(&self, envelope: &Envelope, by: NodeId, len: usize) -> Option<Refused> {
         let command = &envelope.command;
         if len.saturating_add(FRAME_MARGIN) > self.config.transport.node_bytes_max() {
@@ -296,7 +296,14 @@ impl Node {
         if is_own_settle(command) && settles.count() >= SETTLES_MAX {
             return Some(Refused::Backlog);
         }
+        let is_superseded = |it: control::Applied| it.outcome == Err(Refused::Superseded);
         match command {
+            // These take effect when they are appended, before the dedup table could refuse them.
+            Command::ChangeVoters(_) | Command::ForceVoters(_) | Command::DemoteVoter { .. }
+                if state.repeated(envelope).is_some_and(is_superseded) =>
+            {
+                Some(Refused::Superseded)
+            }
             Command::ChangeVoters(change) | Command::ForceVoters(change) => {
                 let mut added = change.add.iter().copied();
                 let removed = added.find(|node| state.removed().contains_key(node));
