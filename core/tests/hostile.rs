@@ -236,6 +236,36 @@ fn command_is_refused_if_a_hostile_learner_has_used_its_request_id() {
 }
 
 #[test]
+fn learner_that_knows_the_id_of_a_new_log_cannot_block_its_rebuild() {
+    let mut cluster = formed_cluster(2);
+    let leader = cluster.leader().expect("a leader");
+    let node = (2..=VOTERS).find(|it| *it != leader).expect("one");
+    cluster.lose_disk(node);
+    cluster.start(node);
+    // `NewLog` tells it to every member.
+    let token = cluster.node(node).view().raft().rebuild_token();
+    let token = token.expect("a new log");
+    for client in [token, node << 48 | token & (u64::MAX >> 16)].map(ClientId) {
+        for request in [1, 2, u64::MAX].map(RequestId) {
+            let command = control::Command::Barrier;
+            let envelope = Envelope {
+                client,
+                request,
+                command,
+            }
+            .into();
+            let message = control::Message::Forward(Forward { envelope });
+            cluster.forge(HOSTILE, leader, Message::Control(message));
+        }
+    }
+    let seeds = vec![address(1)];
+    cluster.command(node, Command::Join { seeds });
+    cluster.run_until(10_000, "the node is rebuilt", |it| {
+        !it.node(node).view().raft().is_rebuilding()
+    });
+}
+
+#[test]
 fn command_too_large_for_an_append_does_not_block_writes() {
     let mut cluster = formed_cluster(3);
     let command = control::Command::Machine(MachineCommand {

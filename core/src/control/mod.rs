@@ -38,7 +38,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-pub use client_ids::{may_use, outside_client};
+pub use client_ids::{demotion_request, may_use, outside_client};
 pub use command::{Command, Effect, Envelope, KEY_MAX, Outcome, Refused, VALUE_MAX};
 pub use machines::{Guard, MACHINE_COMMAND_MAX, MACHINES_MAX, MachineCommand, MachineOperation};
 pub use message::{Answer, Forward, Message};

@@ -266,7 +266,7 @@ pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
 /// The writes that replace a damaged or lost log with that of a node that its peers must rebuild.
 /// A damaged log stays damaged until both are done.
 ///
-/// `boot` must be above every boot that the node has had, and `token` must be unique.
+/// `boot` must be above every boot that the node has had, and `token` must be random.
 #[must_use]
 pub fn rebuild(segments: &[Segment], boot: u64, token: u64) -> [Write; 2] {
     let room = |last: &Segment| last.first.0.saturating_add(last.bytes.len() as u64);

@@ -1,12 +1,12 @@
 //! A rebuilding node requests its own demotion: it proposes that like a command of its host. The
-//! dedup key is the token of its lost log, so that one loss demotes it once.
+//! dedup key holds the token of its lost log, so that one loss demotes it once.
 
 use core::time::Duration;
 
 use super::Node;
 use super::dispatch::Work;
 use crate::control::{self, Command, ProposalResult};
-use crate::id::{ClientId, RequestId, Ticket};
+use crate::id::Ticket;
 use crate::raft;
 use crate::time::Time;
 
@@ -23,7 +23,7 @@ impl Node {
         self.asks_at.take_if(|at| *at <= now)?;
         Some(Work::from(control::Input::Propose {
             ticket: REBUILD,
-            request: Some((ClientId(token), RequestId(1))),
+            request: Some(control::demotion_request(self.me.node, token)),
             command: Command::DemoteVoter { node: self.me.node },
         }))
     }

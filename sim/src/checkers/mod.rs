@@ -80,6 +80,7 @@ pub mod witnesses_transfer_leadership;
 
 use std::collections::BTreeMap;
 
+use quorate_core::control::demotion_request;
 use quorate_core::durable::Durable;
 use quorate_core::id::{NodeId, Peer};
 use serde::Serialize;
@@ -166,7 +167,8 @@ impl Checkers {
     /// disk was lost, or may have been; the node then stays out of consensus for now.
     pub fn started(&mut self, node: NodeId, found: &Durable, lost: Option<u64>) {
         self.durable_state.started(node, found, lost);
-        self.rebuilding_nodes_are_passive.started(node, lost);
+        let client = lost.map(|token| demotion_request(node, token).0.0);
+        self.rebuilding_nodes_are_passive.started(node, client);
         self.bootstrap_is_agreed.started(node, &found.raft);
         self.removes_only_conflicts.started(node, &found.raft.log);
         self.beliefs_rise.started(node);

@@ -25,7 +25,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A process has started, with a rebuild token if it has lost its disk.
+    /// A process has started, with the client id of its demotion if it has lost its disk.
     pub fn started(&mut self, node: NodeId, token: Option<u64>) {
         let Some(token) = token else {
             self.losses.remove(&node);
