@@ -368,7 +368,9 @@ pub enum Refused {
     /// another command came under the same number.
     #[error("the client has made a newer request since, or another one under the same number")]
     Superseded,
-    /// The leader does not change the voters; nothing was appended.
+    /// The leader does not change the voters; it appended nothing for this try. A node forwards a
+    /// proposal again while it waits for the answer, and the leader judges each copy by itself. So
+    /// after a slow answer a later copy may still be accepted: look at the voters.
     #[error("the voters are not changed: {0}")]
     Voters(ChangeRefused),
     /// The node to remove votes, and the voters change only by hand here: change them first.
