@@ -81,6 +81,7 @@ fn forged_raft(random: &mut Random, term: u64, last: u64) -> raft::Message {
             round: random.below(100),
             outcome: raft::AppendOutcome::Matched { index: last_index },
             is_leaving: random.chance(500),
+            is_rebuilding: false,
         }),
     }
 }

@@ -42,6 +42,8 @@ pub struct Disk {
     flipped: Option<Lsn>,
     /// Its node must be rebuilt.
     is_lost: bool,
+    /// It was lost or wiped at some time.
+    was_replaced: bool,
 }
 
 /// What a started process finds.
@@ -95,6 +97,7 @@ impl Disk {
     /// Simulates a crash: keeps as much of the unsynced writes as `disk_outcome` says.
     pub fn crash(&mut self, disk_outcome: DiskOutcome, random: &mut Random) {
         let bytes = self.unsynced.iter().map(Write::len).sum();
+        self.was_replaced |= matches!(disk_outcome, DiskOutcome::Rebuilt | DiskOutcome::Wiped);
         self.has_hole = disk_outcome == DiskOutcome::Torn && random.chance(500);
         let survives = match disk_outcome {
             DiskOutcome::Kept => bytes,
@@ -156,6 +159,12 @@ impl Disk {
     pub fn redo_crash(&mut self, disk_outcome: DiskOutcome, random: &mut Random) {
         self.unsynced = std::mem::take(&mut self.lost);
         self.crash(disk_outcome, random);
+    }
+
+    /// Whether it was lost or wiped at some time.
+    #[must_use]
+    pub fn was_replaced(&self) -> bool {
+        self.was_replaced
     }
 
     /// Whether a sync is under way.

@@ -35,6 +35,17 @@ fn quiet_cluster_closes_no_connection_as_idle() {
     assert!(!report.marks.has(Mark::HalfOpenClosed));
 }
 
+/// Had the leader promoted n2 and n3 before their joins were durable, nobody could be elected.
+#[test]
+fn cluster_goes_on_after_joining_nodes_crash_with_stalled_disks() {
+    let text = "scenario \"joins\"\nnodes 3\nvoters 1\nconfig bootstrap agreed\n\
+                clients 1 every 150ms\nnetwork latency 10ms\nat 5s join n2 n3\n\
+                at 5100ms disk n2 stall ; disk n3 stall\n\
+                at 5400ms crash n2 n3, restart after 1s\nheal at 8s\nend at 30s";
+    let plan = Scenario::parse("joins", text).unwrap().plan(1).unwrap();
+    assert_eq!(des::run(&plan, Options::default()).violation, None);
+}
+
 #[test]
 fn every_scenario_meets_its_expectations() {
     for scenario in scenarios::ALL {

@@ -220,6 +220,9 @@ impl Raft {
         if is_replaced {
             self.ask_about_log(from);
         }
+        if let Some((progress, _)) = self.follower(from) {
+            progress.can_vote = false;
+        }
         // The node may wait for the commit index, and heartbeats to learners are rare.
         self.resume_replication(from);
     }
@@ -293,7 +296,7 @@ impl Raft {
 /// demote this node with an entry of the log. The entry carries a random token
 /// ([`Record::Rebuild`]), so it is younger than the loss. A majority of the old voters without this
 /// node must commit it; then nobody relies on the lost promises. The node is a new learner, which
-/// can be promoted like any other.
+/// can be promoted like any other once it has acknowledged that its rebuild is over.
 ///
 /// * R1. Nothing is answered before a leader, of the term it is in or a later one, has shown that
 ///   the entry is committed: what is acknowledged then cannot help a leader that was deposed before

@@ -21,6 +21,8 @@
 //! * I3. A node is a learner only when the voters that leave it out are committed.
 //! * I4. A node that becomes a voter holds almost the whole log already, so it delays no commit.
 //! * I5. A change begins only while a majority of the new voters is reachable, unless it is forced.
+//! * I6. A node becomes a voter only when its join or rebuild is durably over. Until then it
+//!   ignores elections and needs a leader to go on, which might not be elected without its vote.
 //!
 //! An idle learner answers too seldom to be judged by that. So the first attempt to promote it is
 //! refused with `LearnerNotReady`, and the learner gets every heartbeat for a while. When the
@@ -80,8 +82,8 @@ impl Raft {
         is_open && self.log.entry(index).is_some_and(|it| it.data == *data)
     }
 
-    /// Probes the connected learners that are to become voters and have not answered recently.
-    /// False if there are none, or all have been probed.
+    /// Probes the connected learners that are to become voters and have not answered recently, or
+    /// were still joining when they did. False if there are none, or all have been probed.
     fn probe_learners(&mut self, now: Time, change: &VoterChange) -> bool {
         let timeout = self.config.election_timeout_max;
         let mut is_deferred = false;
@@ -89,7 +91,7 @@ impl Raft {
             if self.reachable.contains(&node)
                 && !self.voters.contains(node)
                 && let Some((progress, mut context)) = self.follower(node)
-                && !progress.is_reachable(now, timeout)
+                && !(progress.is_reachable(now, timeout) && progress.can_vote)
                 && !progress.gets_every_heartbeat(now)
             {
                 progress.every_heartbeat_until = Some(now + timeout * LEARNER_PROBE_TIMEOUTS);
@@ -127,7 +129,7 @@ impl Raft {
             let progress = state.followers.get(node);
             let progress = progress.filter(|it| it.is_reachable(now, timeout));
             let progress = progress.ok_or(ChangeRefused::Unreached(*node))?;
-            if progress.matched.0 + LAG_MAX < self.log.last_index().0 {
+            if !progress.can_vote || progress.matched.0 + LAG_MAX < self.log.last_index().0 {
                 return Err(ChangeRefused::Behind(*node));
             }
         }

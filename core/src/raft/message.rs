@@ -165,6 +165,8 @@ pub struct AppendReply {
     pub outcome: AppendOutcome,
     /// The follower is to leave the cluster: another node should vote in its place.
     pub is_leaving: bool,
+    /// The follower still joins or is being rebuilt: it would ignore an election.
+    pub is_rebuilding: bool,
 }
 
 /// What became of an [`Append`].

@@ -49,6 +49,8 @@ pub(super) struct Progress {
     pub(super) answered: u64,
     /// The last commit index sent to it.
     commit_sent: LogIndex,
+    /// It has acknowledged that it does not rebuild, so not even a restart keeps it from voting.
+    pub(super) can_vote: bool,
     /// Until then it gets every heartbeat, since it is to become a voter.
     pub(super) every_heartbeat_until: Option<Time>,
     /// Transfers of leadership to it that timed out: it may be draining.

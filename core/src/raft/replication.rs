@@ -300,9 +300,12 @@ impl Raft {
         match reply.outcome {
             AppendOutcome::Matched { index } => {
                 progress.on_matched(reply.round, index, state.round);
+                progress.can_vote = !reply.is_rebuilding;
             }
             AppendOutcome::Conflict { index, term } => {
                 self.stats.conflicts += 1;
+                // A conflict does not wait for the disk, so it cannot prove that a rebuild is over.
+                progress.can_vote &= !reply.is_rebuilding;
                 let hint = self.log.find_conflict_by_term(index, term);
                 needs_probe = progress.on_conflict(reply.round, hint, state.round);
             }
@@ -775,6 +778,7 @@ impl Raft {
             round,
             outcome,
             is_leaving: self.leaving.contains(&self.me),
+            is_rebuilding: self.is_rebuilding(),
         })
     }
 }

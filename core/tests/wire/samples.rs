@@ -250,6 +250,7 @@ fn replication_messages() -> Vec<(&'static str, u8, raft::Message)> {
     let reply = |outcome| {
         raft::Message::AppendReply(AppendReply {
             is_leaving: false,
+            is_rebuilding: false,
             term,
             round,
             outcome,

@@ -102,6 +102,7 @@ mod tests {
             round: 7,
             outcome: AppendOutcome::Matched { index: LogIndex(4) },
             is_leaving: false,
+            is_rebuilding: false,
         });
         let vote = |granted| {
             let term = Term(2);

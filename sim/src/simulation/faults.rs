@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::id::NodeId;
 use quorate_core::node::Event;
 use quorate_core::raft::Role;
 
@@ -145,17 +144,21 @@ impl Simulation {
     }
 
     /// The running hosts among these, which must make progress if they form a quorum. Nodes that
-    /// are rebuilding their log do not count.
+    /// are rebuilding their log do not count, unless a leader has promoted them too early: they are
+    /// no initial voters, never lost a disk, and vote all the same.
     fn core_of(&self, hosts: impl Iterator<Item = usize>) -> LivenessCore {
         let hosts = hosts.map(|host| &self.hosts[host]);
-        let running: Vec<(NodeId, &Process)> = hosts
-            .filter_map(|host| Some((host.id, host.process.as_ref()?)))
-            .filter(|(_, process)| !process.node.view().raft().is_rebuilding())
-            .collect();
-        let mut core = LivenessCore::of(running.iter().map(|(id, _)| *id).collect())
-            .with_witnesses(self.witnesses());
-        for (id, process) in &running {
-            core.observe_voters(*id, process.node.view().raft().voters());
+        let (rebuilding, ready): (Vec<_>, Vec<_>) = hosts
+            .filter_map(|host| Some((host, host.view()?.raft())))
+            .partition(|(_, raft)| raft.is_rebuilding());
+        let promoted = rebuilding.iter().filter(|(host, _)| {
+            let votes = ready.iter().any(|(_, it)| it.voters().contains(host.id));
+            votes && host.id.0 > self.plan.voters && !host.disk.was_replaced()
+        });
+        let nodes = ready.iter().chain(promoted).map(|(host, _)| host.id);
+        let mut core = LivenessCore::of(nodes.collect()).with_witnesses(self.witnesses());
+        for (host, raft) in &ready {
+            core.observe_voters(host.id, raft.voters());
         }
         core
     }

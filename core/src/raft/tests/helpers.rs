@@ -129,6 +129,7 @@ pub(super) fn pre_vote_reply(term: u64, granted: bool) -> Message {
 pub(super) fn append_reply(term: u64, round: u64, outcome: AppendOutcome) -> Message {
     Message::AppendReply(AppendReply {
         is_leaving: false,
+        is_rebuilding: false,
         term: Term(term),
         round,
         outcome,

@@ -5,9 +5,9 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::super::*;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Disk};
 use super::helpers::{
-    MS, append, append_reply, conflict, data, do_step, machine, matched, n, pre_vote,
+    MS, append, append_reply, conflict, data, do_step, leading, machine, matched, n, pre_vote,
     pre_vote_reply, receive, vote, vote_reply,
 };
 use crate::time::Time;
@@ -79,7 +79,13 @@ fn rebuilding_node_waits_until_a_current_leader_commits_its_demotion() {
         "deposed"
     );
     let shown = receive(&mut raft, 40, 1, append(4, (9, 4), 9, &[]));
-    let refusal = append_reply(4, 9, conflict(0, 0));
+    let refusal = Message::AppendReply(AppendReply {
+        term: Term(4),
+        round: 9,
+        outcome: conflict(0, 0),
+        is_leaving: false,
+        is_rebuilding: true,
+    });
     let to = n(1);
     assert_eq!(
         shown,
@@ -240,6 +246,67 @@ fn rebuild_survives_restarts_and_ends_once() {
             .count(),
         1
     );
+}
+
+/// As a voter it would ignore the very election that must give it a leader to end its rebuild.
+#[test]
+fn learner_is_promoted_only_when_the_end_of_its_rebuild_is_durable() {
+    // The leader may remember the log that the learner had before.
+    for had_log in [false, true] {
+        let (mut cluster, leader, learner) = (Cluster::new(1, 1, 73), n(1), n(2));
+        if had_log {
+            cluster.connect_all();
+        }
+        assert_eq!(cluster.elect(), leader);
+        cluster.run(100 * MS);
+        cluster.crash(learner, 0);
+        cluster.lose_disk(learner, 77);
+        cluster.nodes.get_mut(&learner).unwrap().disk = Disk::Hung;
+        cluster.restart(learner);
+        cluster.propose(leader, 1);
+        cluster.run(20 * MS);
+        let at = cluster.raft(leader).commit();
+        cluster.step(learner, Input::Demoted { at });
+        let promote = |cluster: &mut Cluster| {
+            cluster.run(100 * MS);
+            let (change, data) = (VoterChange::add(learner), data(1001));
+            cluster.step(leader, Input::Change { change, data });
+            cluster.raft(leader).voters().contains(learner)
+        };
+        assert!(!promote(&mut cluster), "had_log: {had_log}");
+        assert!(!cluster.raft(learner).is_rebuilding(), "in memory alone");
+        assert!(!promote(&mut cluster), "had_log: {had_log}");
+        let refused = &cluster.nodes[&leader].changes_refused;
+        assert_eq!(*refused, [ChangeRefused::Behind(learner)]);
+        cluster.sync(learner);
+        assert!(promote(&mut cluster), "had_log: {had_log}");
+    }
+}
+
+/// A leader that knows nothing of the demotion cannot tell from the index alone.
+#[test]
+fn learner_that_acknowledges_entries_before_its_demotion_is_not_promoted() {
+    let (mut leader, mut learner) = (leading(), lost());
+    do_step(&mut learner, 1000, Input::Demoted { at: LogIndex(2) });
+    let out = receive(&mut learner, 1000, 1, append(1, (0, 0), 2, &[1]));
+    let Some(Output::Promise {
+        message: Message::AppendReply(reply),
+        ..
+    }) = out.last()
+    else {
+        panic!("{out:?}")
+    };
+    do_step(&mut leader, 1000, Input::PeerUp { node: n(4) });
+    let reply = AppendReply { round: 1, ..*reply };
+    receive(&mut leader, 1002, 4, Message::AppendReply(reply));
+    for voter in [2, 3] {
+        receive(&mut leader, 1002, voter, append_reply(1, 1, matched(1)));
+    }
+    for at in [1010, 1020] {
+        let (change, data) = (VoterChange::add(n(4)), data(7));
+        do_step(&mut leader, at, Input::Change { change, data });
+        assert!(!leader.voters().is_joint());
+    }
 }
 
 fn is_rebuilt(notice: &&Notice) -> bool {

@@ -230,6 +230,7 @@ fn acknowledgements(random: &mut Random, it: &Knowledge) -> Message {
             index: it.later(random),
         },
         is_leaving: random.chance(500),
+        is_rebuilding: false,
     }))
 }
 
