@@ -399,10 +399,7 @@ impl Session {
         received.number = number;
         let is_inside_message = received.partial.is_some();
         self.counters().frames_received += 1;
-        if kind != Kind::Data && kind != Kind::Credit {
-            if frame.header.code & !WITH_DEADLINE != 0 {
-                return Err(LinkFault::UnknownFrame);
-            }
+        let taken = if kind != Kind::Data && kind != Kind::Credit {
             self.on_message(frame, sink)
         } else if is_inside_message {
             Err(LinkFault::BrokenSequence)
@@ -410,7 +407,12 @@ impl Session {
             self.on_data(now, frame, sink)
         } else {
             self.on_credit(frame, sink)
+        };
+        if taken.is_err() {
+            // The frame is counted, so the next resume of this session would acknowledge it.
+            sink(Output::Lost(self.give_up()));
         }
+        taken
     }
 
     fn on_message(
@@ -418,6 +420,9 @@ impl Session {
         frame: &Frame<'_>,
         sink: &mut impl FnMut(Output<'_>),
     ) -> Result<(), LinkFault> {
+        if frame.header.code & !WITH_DEADLINE != 0 {
+            return Err(LinkFault::UnknownFrame);
+        }
         let Header { kind, number, .. } = frame.header;
         let priority = frame.header.class;
         let received = &mut self.received[priority.index()];

@@ -19,6 +19,11 @@ fn raw(head: [u8; 4], len: u16, stream: u16, number: u64, body: &[u8]) -> Vec<u8
     [&head[..], &len, &stream, &number, body].concat()
 }
 
+/// A fault in the next frame of a class ends the session, and then the connection.
+fn lost_and_closed(fault: LinkFault) -> Vec<Event> {
+    [vec![Event::Lost([0; 4])], closed(fault)].concat()
+}
+
 #[test]
 fn invalid_headers_are_rejected() {
     use LinkFault::{BrokenSequence, ImpossibleAck, OutOfOrder, Oversized, UnknownFrame};
@@ -67,8 +72,6 @@ fn invalid_headers_are_rejected() {
             UnknownFrame,
             "a continued acknowledgement",
         ),
-        ([1, 3, 0, 2], 1, 0, 1, UnknownFrame, "an unknown flag"),
-        ([1, 11, 0, 3], 1, 1, 1, UnknownFrame, "two flags at once"),
         (
             [1, 3, 0, 0],
             16_369,
@@ -118,6 +121,15 @@ fn invalid_headers_are_rejected() {
         let (_, mut b) = pair();
         let events = b.receive(&raw(head, len, stream, number, &[0]));
         assert_eq!(events, closed(fault), "{what}");
+    }
+    let cases = [
+        ([1, 3, 0, 2], 0, "an unknown flag"),
+        ([1, 11, 0, 3], 1, "two flags at once"),
+    ];
+    for (head, stream, what) in cases {
+        let (_, mut b) = pair();
+        let events = b.receive(&raw(head, 1, stream, 1, &[0]));
+        assert_eq!(events, lost_and_closed(UnknownFrame), "{what}");
     }
     let cases = [
         ([1, 3, 0, 0], 1, OutOfOrder, "a frame before the hello"),
@@ -218,9 +230,9 @@ fn flow_control_limits_messages_requests_and_streams() {
             b.receive(&raw([1, 11, 3, 1], 8, stream, 1, &[0; 8]));
         }
         let mut accepted = 0;
-        for number in first.. {
+        for number in first..100 {
             let events = b.receive(&raw(head, 10_000, stream, number, &[0; 10_000]));
-            if events == closed(LinkFault::CreditExceeded) {
+            if events == lost_and_closed(LinkFault::CreditExceeded) {
                 return accepted;
             }
             accepted += 1;
@@ -234,7 +246,8 @@ fn flow_control_limits_messages_requests_and_streams() {
     assert_eq!(flood([1, 3, 0x83, 0], 0, 1), 7, "one long message");
     let reply = |number| raw([1, 5, 0x83, 0], 10_000, 0, number, &[0; 10_000]);
     let (_, mut b) = pair();
-    assert_eq!(b.receive(&reply(1)), closed(LinkFault::UnexpectedReply));
+    let unexpected = lost_and_closed(LinkFault::UnexpectedReply);
+    assert_eq!(b.receive(&reply(1)), unexpected);
     let (_, mut b) = pair();
     let (id, body, deadline) = (1, &b"?"[..], None);
     let request = Outgoing::Request { id, body, deadline };
@@ -242,7 +255,8 @@ fn flow_control_limits_messages_requests_and_streams() {
     for number in 1..=10 {
         assert_eq!(b.receive(&reply(number)), []);
     }
-    assert_eq!(b.receive(&reply(11)), closed(LinkFault::Oversized));
+    let oversized = lost_and_closed(LinkFault::Oversized);
+    assert_eq!(b.receive(&reply(11)), oversized);
 }
 
 #[test]
@@ -256,8 +270,27 @@ fn another_frame_inside_a_message_is_rejected() {
     ] {
         let (_, mut b) = pair();
         assert_eq!(b.receive(&begin), []);
-        assert_eq!(b.receive(&next), closed(LinkFault::BrokenSequence));
+        let broken = lost_and_closed(LinkFault::BrokenSequence);
+        assert_eq!(b.receive(&next), broken);
     }
+}
+
+#[test]
+fn refused_frame_is_never_acknowledged() {
+    let (mut a, mut b) = pair();
+    a.send(Priority::Normal, b"refused").unwrap();
+    let mut frame = a.transmit_all();
+    let unknown_flag = 2;
+    frame[3] = unknown_flag;
+    b.receive(&frame);
+    a.reconnect(1, 1);
+    b.reconnect(2, 1);
+    let (at_a, at_b) = exchange(&mut a, &mut b);
+    let lost = Event::Lost([0, 0, 1, 0]);
+    assert_eq!(at_a, [Event::Established(2), lost, Event::Resumed]);
+    assert!(messages(&at_b).is_empty());
+    a.send(Priority::Normal, b"next").unwrap();
+    assert_eq!(messages(&exchange(&mut a, &mut b).1), ["next"]);
 }
 
 #[test]
