@@ -155,7 +155,8 @@ fn hellos_keep_their_bytes_and_are_what_the_codec_would_write() {
         let ours = hello(3, address);
         let frame = End::new(ours.clone()).transmitted();
         check_golden(&format!("frame-hello-{name}"), &frame);
-        assert_eq!(codec::decode(&frame[16..]), Ok(ours.clone()));
+        let limits: (u64, u64, u16) = (64 << 20, 4 << 20, 100);
+        assert_eq!(codec::decode(&frame[16..]), Ok((ours.clone(), limits)));
         let mut other = End::new(hello(4, "10.0.0.4:1"));
         assert_eq!(other.delivered(&frame), 1);
         assert_eq!(other.link.peer(), Some(&ours));

@@ -37,14 +37,14 @@ pub struct End {
     is_closed: bool,
 }
 
-/// Small limits: they are reached sooner.
-fn config() -> Config {
+/// Small limits: they are reached sooner. Each node has another credit.
+fn config(node: u64) -> Config {
     let cluster = ClusterId::new("fuzz").expect("a name");
     let address = ([127, 0, 0, 1], 9).into();
     Config {
         message_bytes_max: 60_000,
         queue_bytes_max: 30_000,
-        credit_bytes: 40_000,
+        credit_bytes: if node == 1 { 65_536 } else { 140_000 },
         streams_max: 3,
         ..node::Config::lan(cluster, NodeId(1), address).transport
     }
@@ -69,7 +69,7 @@ fn link(config: &Config, node: u64, now: Time) -> Link {
 impl End {
     /// An end before its hello.
     pub fn new(node: u64) -> End {
-        let (config, now) = (config(), Time::from_millis(1000));
+        let (config, now) = (config(node), Time::from_millis(1000));
         End {
             node,
             now,

@@ -46,6 +46,26 @@ fn cluster_goes_on_after_joining_nodes_crash_with_stalled_disks() {
     assert_eq!(des::run(&plan, Options::default()).violation, None);
 }
 
+/// As during a rolling restart that changes a key.
+#[test]
+fn nodes_with_different_transport_limits_deliver_everything() {
+    for limit in [
+        "credit_bytes 16777216",
+        "credit_bytes 65536",
+        "message_bytes_max 2097152",
+    ] {
+        let text = format!(
+            "scenario \"limits\"\nnodes 2\nclients none\nzombies none\nreaders none\n\
+             config transport.{limit} on n1\n\
+             senders 2 every 50ms, 150 sends, large 10%, slow 20%, cancelled 0%\n\
+             heal at 12s\nend at 45s"
+        );
+        let plan = Scenario::parse("limits", &text).unwrap().plan(1).unwrap();
+        let report = des::run(&plan, Options::default());
+        assert_eq!(report.violation, None, "{limit}");
+    }
+}
+
 #[test]
 fn every_scenario_meets_its_expectations() {
     for scenario in scenarios::ALL {

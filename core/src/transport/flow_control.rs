@@ -34,6 +34,12 @@ impl SendWindow {
         self.sent = (self.sent + bytes as u64).min(self.limit);
     }
 
+    /// The receiver's window is known now, and holds all that was counted before.
+    pub(super) fn set_first_limit(&mut self, window: usize) {
+        self.limit = window as u64;
+        debug_assert!(self.sent <= self.limit);
+    }
+
     /// The receiver grants a new limit.
     pub(super) fn on_limit(&mut self, limit: u64) -> Result<(), LinkFault> {
         if limit < self.limit {

@@ -43,7 +43,7 @@ pub(super) const LAST: u8 = 1;
 /// What a frame is for. The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Kind {
-    /// Who speaks, and which versions.
+    /// Who speaks, which versions, and what it accepts.
     Hello = 1,
     /// A message of the node's state machine.
     Node = 2,

@@ -1,5 +1,5 @@
-//! The first two frames in each direction after the TLS handshake: a hello says who speaks and
-//! which versions, a resume says which session continues and from where.
+//! The first two frames in each direction after the TLS handshake: a hello says who speaks, which
+//! versions, and what it accepts. A resume says which session continues and from where.
 //!
 //! Each end reads the other's hello before they agree on a version, so its layout never changes:
 //!
@@ -11,6 +11,7 @@
 //! process   u64
 //! address   u32 family (0: v4, 1: v6), 4 or 16 bytes, u16 port
 //! generation  u8 0, or 1 and u64
+//! limits    u64 message_bytes_max, u64 credit_bytes, u16 streams_max
 //! ```
 
 use core::fmt;
@@ -18,7 +19,7 @@ use core::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CloseReason, PerClass};
+use super::{CloseReason, Config, PerClass};
 use crate::id::{ClusterId, Generation, NodeId, Peer};
 use crate::time::Time;
 
@@ -103,6 +104,50 @@ impl Hello {
             return Err(CloseReason::WrongGeneration { ours, theirs });
         }
         Ok(version)
+    }
+}
+
+/// What an end accepts: the keys of its [`Config`] that its peer must keep to. They follow the
+/// [`Hello`] in its frame, as QUIC's transport parameters are part of its handshake (RFC 9000
+/// §7.4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Limits {
+    pub(super) message_bytes_max: usize,
+    pub(super) credit_bytes: usize,
+    pub(super) streams_max: u16,
+}
+
+impl Limits {
+    /// The least that a configuration may have, and so the least that a peer may announce. High
+    /// limits need no bound: a sender also keeps to its own, and to the size of its queues.
+    pub(super) const MIN: Limits = Limits {
+        message_bytes_max: 32 * 1024,
+        credit_bytes: 64 * 1024,
+        streams_max: 1,
+    };
+
+    pub(super) fn of(config: &Config) -> Limits {
+        Limits {
+            message_bytes_max: config.message_bytes_max,
+            credit_bytes: config.credit_bytes,
+            streams_max: config.streams_max,
+        }
+    }
+
+    /// Whether each of these is at least that of `other`.
+    pub(super) fn covers(self, other: Limits) -> bool {
+        self.message_bytes_max >= other.message_bytes_max
+            && self.credit_bytes >= other.credit_bytes
+            && self.streams_max >= other.streams_max
+    }
+
+    /// What a stream may send before the receiver's host has read any of it.
+    pub(super) fn first_stream_window(self, is_announced: bool) -> usize {
+        if is_announced {
+            self.credit_bytes
+        } else {
+            self.credit_bytes.min(256 * 1024)
+        }
     }
 }
 

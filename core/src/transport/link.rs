@@ -29,7 +29,7 @@ use super::frame::{
     BODY_BYTES_MAX, Deframer, Frame, HEADER_LEN, HELLO_VERSION, Header, Kind, LAST, Partial,
     SEGMENT_BYTES, reassemble,
 };
-use super::handshake::Resume;
+use super::handshake::{Limits, Resume};
 use super::send_queue::DatagramQueue;
 use super::session::Attachment;
 use super::{
@@ -46,11 +46,12 @@ const LOW: usize = Priority::Low.index();
 /// which gives `Low` at least a sixteenth.
 const DEFERRED_BYTES_MAX: usize = 15 * SEGMENT_BYTES;
 /// Longest message of the state machine: an append of `raft.bytes_per_append_max`, which is at most
-/// 1 MiB, and what surrounds it.
+/// 1 MiB, and what surrounds it. No setting lowers this, because every node must take and pass on
+/// the entries of a leader with higher limits.
 const NODE_BYTES_MAX: usize = (1 << 20) + 64 * 1024;
 
 impl Config {
-    /// Bytes of a message of the state machine, at most: no connection takes a longer one.
+    /// Bytes of a message of the state machine, at most: a leader appends no entry that needs more.
     #[must_use]
     pub fn node_bytes_max(&self) -> usize {
         NODE_BYTES_MAX.min(self.message_bytes_max)
@@ -68,7 +69,7 @@ const EXTRA_PAUSE_MAX: Duration = Duration::from_secs(600);
 pub struct Link {
     config: Arc<Config>,
     ours: Hello,
-    theirs: Option<Hello>,
+    theirs: Option<(Hello, Limits)>,
     /// The node that the certificate names or that was dialled.
     expected: Option<NodeId>,
     phase: Phase,
@@ -262,14 +263,17 @@ impl Link {
                 },
             });
         }
-        let theirs: Hello = codec::decode(frame.body)
+        let (theirs, limits): (Hello, Limits) = codec::decode(frame.body)
             .map_err(|_malformed| CloseReason::Fault(LinkFault::Malformed))?;
         let version = self.ours.negotiate(&theirs, self.expected)?;
+        if !limits.covers(Limits::MIN) {
+            return Err(CloseReason::Fault(LinkFault::Malformed));
+        }
         self.phase = Phase::Established { version };
         self.hello_timer.stop();
         self.idle_timer.set(now + self.config.idle_timeout);
         self.arm_keepalive(now);
-        self.theirs = Some(theirs.clone());
+        self.theirs = Some((theirs.clone(), limits));
         sink(Output::Established(theirs));
         Ok(())
     }
@@ -277,13 +281,13 @@ impl Link {
     /// The peer is who it claims to be, and may talk to the host: this connection resumes the
     /// session with it. A session with another process of the peer is over.
     pub fn admit(&mut self, now: Time, session: &mut Session, sink: &mut impl FnMut(Output<'_>)) {
-        let (Some(version), Some(theirs)) = (self.version(), &self.theirs) else {
+        let (Some(version), Some((theirs, limits))) = (self.version(), &self.theirs) else {
             return;
         };
         if mem::replace(&mut self.is_admitted, true) {
             return;
         }
-        if let Some(lost) = session.on_admitted(theirs.process, version) {
+        if let Some(lost) = session.on_admitted(theirs.process, version, *limits) {
             sink(Output::Lost(lost));
         }
         if let Some(resume) = self.early_resume.take()
@@ -293,10 +297,6 @@ impl Link {
         }
     }
 
-    fn node_bytes_max(&self) -> usize {
-        self.config.node_bytes_max()
-    }
-
     fn on_node(
         &mut self,
         frame: &Frame<'_>,
@@ -304,7 +304,7 @@ impl Link {
     ) -> Result<(), LinkFault> {
         // An operator or a client, which has no node id, sends none: no part of one is kept.
         let is_node = self.expected != Some(NodeId(0));
-        let bytes_max = if is_node { self.node_bytes_max() } else { 0 };
+        let bytes_max = if is_node { NODE_BYTES_MAX } else { 0 };
         let partial = &mut self.partials[frame.header.class.index()];
         if let Some((body, _)) = reassemble(partial, frame, bytes_max)? {
             let (code, body) = (frame.header.code, &body[..]);
@@ -383,7 +383,7 @@ impl Link {
             return Err(SubmitError::Closed);
         }
         let (kind, code, body, max) = match frame {
-            Unnumbered::Node { code, body } => (Kind::Node, code, body, self.node_bytes_max()),
+            Unnumbered::Node { code, body } => (Kind::Node, code, body, NODE_BYTES_MAX),
             Unnumbered::Datagram { body } => (Kind::Datagram, 0, body, BODY_BYTES_MAX),
         };
         if body.len() > max {
@@ -413,7 +413,8 @@ impl Link {
             return 0;
         }
         if mem::take(&mut self.is_hello_due) {
-            Header::new(HELLO_VERSION, Kind::Hello).write_frame(&self.ours, record);
+            let body = (&self.ours, Limits::of(session.config()));
+            Header::new(HELLO_VERSION, Kind::Hello).write_frame(&body, record);
         }
         let mut segment = None;
         if let Some(version) = self.version()
@@ -656,7 +657,7 @@ impl Link {
 
     /// Whether the session is with the process that sent the hello, and that is admitted.
     fn is_with(&self, session: &Session) -> bool {
-        let theirs = self.theirs.as_ref().filter(|_| self.is_admitted);
+        let theirs = self.peer().filter(|_| self.is_admitted);
         theirs.is_some_and(|theirs| session.is_with(theirs.process))
     }
 
@@ -731,7 +732,7 @@ impl Link {
     /// The peer's hello, once it was accepted.
     #[must_use]
     pub fn peer(&self) -> Option<&Hello> {
-        self.theirs.as_ref()
+        self.theirs.as_ref().map(|(hello, _)| hello)
     }
 
     /// What acknowledgements said of the path since the last call; `None` if there were none.

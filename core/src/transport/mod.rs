@@ -67,6 +67,7 @@ pub use session::{Lost, Session, Stall};
 pub use stats::{PathMeasurement, SessionStats, Stats};
 pub use traffic::{Outcome, Traffic, TrafficOutput};
 
+use self::handshake::Limits;
 use crate::payload::Payload;
 use crate::settings::{ms, secs, settings};
 use crate::time::Time;
@@ -81,7 +82,7 @@ settings! {
     pub struct Config in "transport" {
         /// Longest message in bytes, in one piece or over a stream. The receiver's memory grows
         /// with the bytes that arrive, not with the length that a frame claims.
-        message_bytes_max: usize = 64 << 20; 32 * 1024 => 1 << 30;
+        message_bytes_max: usize = 64 << 20; Limits::MIN.message_bytes_max => 1 << 30;
         /// Bytes that may wait in one class, headers included. Beyond that `submit` returns
         /// [`SubmitError::Full`]; an empty class accepts any message, and a reply may exceed it.
         queue_bytes_max: usize = 4 << 20; 64 * 1024 => 1 << 30;
@@ -89,9 +90,9 @@ settings! {
         /// length begins at 256 KiB and grows while the host reads, as long as those of all streams
         /// have no more than four times this. A message longer than a quarter of it goes over a
         /// stream.
-        credit_bytes: usize = 4 << 20; 64 * 1024 => 256 << 20;
+        credit_bytes: usize = 4 << 20; Limits::MIN.credit_bytes => 256 << 20;
         /// Open streams in each direction.
-        streams_max: u16 = 100; 1 => 4096;
+        streams_max: u16 = 100; Limits::MIN.streams_max => 4096;
         /// Time without an acknowledgement after which an attempt counts as failed.
         retry_interval: Duration = secs(2); ms(10) => secs(600);
         /// Failed attempts after which the session gives up its unacknowledged frames.
@@ -121,21 +122,12 @@ settings! {
 }
 
 impl Config {
-    /// What a stream may send before the receiver's host has read any of it.
-    fn first_stream_window(&self, total: u64) -> usize {
-        if total > 0 {
-            self.credit_bytes
-        } else {
-            self.credit_bytes.min(256 * 1024)
-        }
-    }
-
     /// Bytes of one session that the host may leave unread, in the four classes and in all streams
     /// of unknown length: 41 MiB by default.
     #[must_use]
     pub fn unread_bytes_max(&self) -> usize {
         let classes = self.credit_bytes.saturating_mul(Priority::ALL.len());
-        let streams = usize::from(self.streams_max) * self.first_stream_window(0);
+        let streams = usize::from(self.streams_max) * Limits::of(self).first_stream_window(false);
         classes.saturating_add(streams.max(classes))
     }
 }

@@ -12,6 +12,8 @@
 //! * Memory is bounded: `queue_bytes_max` per class to send, the congestion window in flight, and
 //!   [`Config::unread_bytes_max`] received and not consumed. A reply comes only after a request of
 //!   its class.
+//! * The two ends may have different limits. The windows are those of the receiver; for the
+//!   length of a message and the number of streams the lower limit applies.
 //! * After `retry_interval` without an acknowledgement the session probes, after the next it wants
 //!   another connection, after `attempts` of them it gives up.
 //!
@@ -25,7 +27,7 @@ use core::mem;
 use super::congestion::SentSample;
 use super::flow_control::{ReceiveWindow, SendWindow};
 use super::frame::{BODY_BYTES_MAX, Frame, HEADER_LEN, Header, Kind, Partial, reassemble};
-use super::handshake::Resume;
+use super::handshake::{Limits, Resume};
 use super::send_queue::SendQueue;
 use super::{
     Config, LinkFault, Outgoing, Output, PerClass, Priority, SessionStats, SubmitError,
@@ -73,6 +75,8 @@ pub struct Session {
     config: Arc<Config>,
     /// The protocol version of queued frames.
     version: u8,
+    /// What the peer accepts. Until its first hello, our own limits stand in.
+    peer_limits: Limits,
     send_queues: PerClass<SendQueue>,
     send_windows: PerClass<SendWindow>,
     received: PerClass<Received>,
@@ -125,18 +129,18 @@ struct Received {
 struct Stream<W> {
     class: Priority,
     window: W,
-    /// The peer announced its length, and the host has set aside memory for all of it.
+    /// The sender announced its length, and the receiver's host sets aside memory for all of it.
     is_announced: bool,
     is_ended: bool,
     is_refused: bool,
 }
 
 impl<W> Stream<W> {
-    fn new(class: Priority, window: W) -> Stream<W> {
+    fn new(class: Priority, window: W, is_announced: bool) -> Stream<W> {
         Stream {
             class,
             window,
-            is_announced: false,
+            is_announced,
             is_ended: false,
             is_refused: false,
         }
@@ -179,6 +183,7 @@ impl Session {
         let config = config.into();
         let window = config.credit_bytes;
         Session {
+            peer_limits: Limits::of(&config),
             config,
             id: 1,
             peer: PeerState::default(),
@@ -206,13 +211,20 @@ impl Session {
     // Connecting: how a session continues over a new link, or begins anew.
 
     /// The owner has admitted this process of the peer; `version` is negotiated. Returns what
-    /// that ends: the session with another process.
-    pub(super) fn on_admitted(&mut self, process: u64, version: u8) -> Option<Lost> {
+    /// that ends: the session with another process, or one whose frames may exceed `limits`.
+    pub(super) fn on_admitted(
+        &mut self,
+        process: u64,
+        version: u8,
+        limits: Limits,
+    ) -> Option<Lost> {
         if self.is_with(process) {
             return None;
         }
-        let lost = self.peer.process.is_some().then(|| self.give_up());
+        let is_over = self.peer.process.is_some() || !self.is_queued_within(limits);
+        let lost = is_over.then(|| self.give_up());
         self.peer.process = Some(process);
+        self.set_peer_limits(limits);
         if version != self.version {
             self.version = version;
             for queue in &mut self.send_queues {
@@ -220,6 +232,27 @@ impl Session {
             }
         }
         lost
+    }
+
+    /// Whether the frames that were queued before the peer's first hello certainly keep to its
+    /// limits. None of them has left, so their senders can still learn that they are undelivered.
+    fn is_queued_within(&self, limits: Limits) -> bool {
+        let bytes_max = limits.credit_bytes.min(limits.message_bytes_max);
+        let is_short = |queue: &SendQueue| queue.waiting_bytes <= bytes_max;
+        limits.covers(self.peer_limits)
+            || (self.send_streams.is_empty() && self.send_queues.iter().all(is_short))
+    }
+
+    /// Only before the first frame of the session leaves.
+    fn set_peer_limits(&mut self, limits: Limits) {
+        self.peer_limits = limits;
+        for window in &mut self.send_windows {
+            window.set_first_limit(limits.credit_bytes);
+        }
+        for stream in self.send_streams.values_mut() {
+            let window = limits.first_stream_window(stream.is_announced);
+            stream.window.set_first_limit(window);
+        }
     }
 
     /// Whether the session is with this process of the peer.
@@ -313,7 +346,14 @@ impl Session {
     /// The longest message or request in one piece. Longer ones go over a stream.
     #[must_use]
     pub fn plain_bytes_max(&self) -> usize {
-        (self.config.credit_bytes / 4).min(self.config.message_bytes_max)
+        let credit = self.config.credit_bytes.min(self.peer_limits.credit_bytes);
+        (credit / 4).min(self.message_bytes_max())
+    }
+
+    /// The longest message or reply that both ends allow.
+    fn message_bytes_max(&self) -> usize {
+        let ours = self.config.message_bytes_max;
+        ours.min(self.peer_limits.message_bytes_max)
     }
 
     /// Queues a message. [`Output::Acked`] with the returned number or a higher one confirms that
@@ -335,7 +375,7 @@ impl Session {
         };
         let max = match outgoing {
             Outgoing::Message { .. } | Outgoing::Request { .. } => self.plain_bytes_max(),
-            Outgoing::Reply { .. } => self.config.message_bytes_max,
+            Outgoing::Reply { .. } => self.message_bytes_max(),
             Outgoing::Service { .. } => SERVICE_BYTES_MAX,
         };
         if body.len() > max {
@@ -543,7 +583,7 @@ impl Session {
         priority: Priority,
         total: u64,
     ) -> Result<u16, SubmitError> {
-        let max = self.config.message_bytes_max;
+        let max = self.message_bytes_max();
         if total > max as u64 {
             let len = usize::try_from(total).unwrap_or(usize::MAX);
             return Err(SubmitError::TooLarge { len, max });
@@ -552,11 +592,12 @@ impl Session {
         if !queue.has_room(HEADER_LEN + 8, self.config.queue_bytes_max) {
             return Err(SubmitError::Full);
         }
-        let max = self.config.streams_max;
+        let max = self.config.streams_max.min(self.peer_limits.streams_max);
         let free = (1..=max).find(|id| !self.send_streams.contains_key(id));
         let id = free.ok_or(SubmitError::TooManyStreams { max: max.into() })?;
-        let window = SendWindow::new(self.config.first_stream_window(total));
-        self.send_streams.insert(id, Stream::new(priority, window));
+        let window = SendWindow::new(self.peer_limits.first_stream_window(total > 0));
+        let stream = Stream::new(priority, window, total > 0);
+        self.send_streams.insert(id, stream);
         self.push_data(now, id, priority, OPEN, &total.to_le_bytes());
         Ok(id)
     }
@@ -695,11 +736,8 @@ impl Session {
         if self.receive_streams.len() >= usize::from(self.config.streams_max) {
             return Err(LinkFault::TooManyStreams);
         }
-        let window = ReceiveWindow::new(self.config.first_stream_window(total));
-        let stream = Stream {
-            is_announced: total > 0,
-            ..Stream::new(priority, window)
-        };
+        let window = ReceiveWindow::new(Limits::of(&self.config).first_stream_window(total > 0));
+        let stream = Stream::new(priority, window, total > 0);
         self.receive_streams.insert(id, stream);
         sink(Output::StreamOpened {
             stream: id,
@@ -882,6 +920,7 @@ impl Session {
             reached: self.sent(),
         };
         self.counters().dropped += lost.frames;
+        let peer_limits = self.peer_limits;
         *self = Session {
             id: self.id + 1,
             peer: PeerState {
@@ -893,6 +932,7 @@ impl Session {
             stats: self.stats.take(),
             ..Session::new(Arc::clone(&self.config))
         };
+        self.set_peer_limits(peer_limits);
         lost
     }
 

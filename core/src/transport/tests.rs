@@ -3,6 +3,7 @@
 mod connection;
 mod faults;
 mod harness;
+mod limits;
 mod priorities;
 mod resumption;
 mod streams;
