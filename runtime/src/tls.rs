@@ -311,6 +311,14 @@ impl Session {
                 }
             }
         };
+        // rustls leaves a whole record unread only if it holds part of a handshake message. It
+        // keeps an offset into `received` then, and would panic in `write`, which passes no bytes.
+        // After the handshake no honest peer splits such a message.
+        if phase == Phase::Open && !self.is_peer_closed && starts_with_record(&received[taken..]) {
+            let error = Error::General("part of a handshake message after the handshake".into());
+            self.end = Some(error.clone());
+            return Err(error);
+        }
         if matches!(wish, Wish::Close) {
             self.end = Some(Error::General("the session is closed".into()));
         }
@@ -332,6 +340,14 @@ impl Session {
             }
         }
     }
+}
+
+/// Whether `bytes` begin with a complete TLS record (RFC 8446 §5.1).
+fn starts_with_record(bytes: &[u8]) -> bool {
+    let Some((&[_, _, _, high, low], body)) = bytes.split_first_chunk() else {
+        return false;
+    };
+    body.len() >= usize::from(u16::from_be_bytes([high, low]))
 }
 
 impl Side {
@@ -658,6 +674,32 @@ mod tests {
             client.open(&alert),
             (_, Err(Error::AlertReceived(_)))
         ));
+    }
+
+    #[test]
+    fn part_of_a_handshake_message_after_the_handshake_fails_the_session() {
+        for is_in_last_flight in [false, true] {
+            let issuer = issuer();
+            let mut hostile = settings(&issuer, "n2.test.quorate");
+            let config = Arc::make_mut(&mut hostile.server);
+            config.max_fragment_size = Some(32);
+            config.send_tls13_tickets = 1;
+            config.session_storage = rustls::server::ServerSessionMemoryCache::new(4);
+            let mut client = Party::new(settings(&issuer, "n1.test.quorate").client());
+            let mut server = Party::new(hostile.server());
+            client.shake(&[]).expect("in order");
+            server.shake(&client.said()).expect("in order");
+            assert_eq!(client.shake(&server.said()), Ok(Phase::Open));
+            assert_eq!(server.shake(&client.said()), Ok(Phase::Open));
+            let ticket = server.said();
+            let (first, rest) = ticket.split_at(5 + usize::from(ticket[4]));
+            assert!(!rest.is_empty(), "the ticket takes several records");
+            let phase = match is_in_last_flight {
+                true => client.shake(first),
+                false => client.open(first).1,
+            };
+            assert!(client.seal(b"no panic").is_err() && phase.is_err());
+        }
     }
 
     #[test]
