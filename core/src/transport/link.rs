@@ -61,6 +61,8 @@ impl Config {
 /// Up to which multiple of the congestion window each class may send, in halves. `Critical` ignores
 /// the window.
 const WINDOW_HALVES: PerClass<Option<u64>> = [None, Some(4), Some(3), Some(2)];
+/// A goodbye, and an acknowledgement of each class before it.
+const GOODBYE_BYTES_MAX: usize = (1 + Priority::ALL.len()) * HEADER_LEN;
 /// The longest pause that a peer's keep-alive can add to the idle timeout.
 const EXTRA_PAUSE_MAX: Duration = Duration::from_secs(600);
 
@@ -355,7 +357,7 @@ impl Link {
         let Header { kind, number, .. } = frame.header;
         let priority = frame.header.class;
         if kind == Kind::Probe {
-            session.on_probe();
+            session.repeat_acks();
         } else if kind == Kind::Ack {
             let is_carrier = self.carries(session);
             let on_delivered = |sample, len| {
@@ -448,16 +450,7 @@ impl Link {
             Header::new(version, Kind::Resume).write_frame(&session.resume(now), record);
         }
         if self.has_acks_due(session) {
-            for class in Priority::ALL {
-                if let Some(number) = session.take_ack(class) {
-                    let header = Header {
-                        class,
-                        number,
-                        ..Header::new(version, Kind::Ack)
-                    };
-                    record.extend_from_slice(&header.encode(0));
-                }
-            }
+            Link::write_acks(version, session, record);
         }
         if session.is_probe_due && self.carries(session) {
             session.is_probe_due = false;
@@ -467,6 +460,19 @@ impl Link {
         if has_long_pause && (!record.is_empty() || self.wants_transmit(session)) {
             // A single frame halves the pause, steady traffic restores the usual one.
             self.write_keepalive(version, self.pause / 2, record);
+        }
+    }
+
+    fn write_acks(version: u8, session: &mut Session, record: &mut Vec<u8>) {
+        for class in Priority::ALL {
+            if let Some(number) = session.take_ack(class) {
+                let header = Header {
+                    class,
+                    number,
+                    ..Header::new(version, Kind::Ack)
+                };
+                record.extend_from_slice(&header.encode(0));
+            }
         }
     }
 
@@ -546,9 +552,15 @@ impl Link {
 
     /// Writes what follows all queued frames: a goodbye, or a keep-alive in an empty record.
     fn write_last(&mut self, version: u8, session: &mut Session, record: &mut Vec<u8>) {
-        if self.is_goodbye_due(session) && record.len() + HEADER_LEN <= SEGMENT_BYTES {
+        if self.is_goodbye_due(session) && record.len() + GOODBYE_BYTES_MAX <= SEGMENT_BYTES {
             self.close_state = CloseState::GoodbyeSent;
             let is_last = self.carries(session) && session.on_goodbye();
+            if is_last {
+                // The peer takes all that is unacknowledged as not done, and this goodbye may
+                // overtake acknowledgements that left over another connection.
+                session.repeat_acks();
+                Link::write_acks(version, session, record);
+            }
             let header = Header {
                 code: if is_last { LAST } else { 0 },
                 ..Header::new(version, Kind::Goodbye)

@@ -540,8 +540,8 @@ impl Session {
         mem::take(&mut self.is_ack_due[class]).then(|| self.received[class].number + early)
     }
 
-    /// The peer asks for acknowledgements again.
-    pub(super) fn on_probe(&mut self) {
+    /// Makes all acknowledgements due again.
+    pub(super) fn repeat_acks(&mut self) {
         for (is_due, received) in self.is_ack_due.iter_mut().zip(&self.received) {
             *is_due |= received.number > 0;
         }

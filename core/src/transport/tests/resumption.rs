@@ -117,6 +117,24 @@ fn last_goodbye_reports_what_was_not_taken() {
 }
 
 #[test]
+fn last_goodbye_repeats_acknowledgements_that_left_over_another_connection() {
+    let (mut a, mut b) = pair();
+    let mut slow = b.link.clone();
+    reconnected(&mut a, &mut b);
+    a.send(Priority::Normal, b"one").unwrap();
+    assert_eq!(messages(&b.receive(&a.transmit_all())), ["one"]);
+    core::mem::swap(&mut b.link, &mut slow);
+    assert!(!b.transmit_all().is_empty(), "the goodbye overtakes this");
+    core::mem::swap(&mut b.link, &mut slow);
+    b.session.stop();
+    b.link.close();
+    let closed = Event::Closed(CloseReason::Goodbye);
+    let acked = Event::Acked(Priority::Normal, 1);
+    let events = a.receive(&b.transmit_all());
+    assert_eq!(events, [acked, Event::Lost([0, 0, 1, 0]), closed]);
+}
+
+#[test]
 fn frames_of_an_ended_session_are_ignored_in_the_next() {
     let (mut a, mut b) = pair();
     a.session.give_up();
