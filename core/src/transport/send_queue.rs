@@ -45,6 +45,37 @@ pub(super) struct SendQueue {
     acked: u64,
     /// The last message was longer than the room there was.
     pub(super) is_exceeded: bool,
+    pub(super) turns: Turns,
+}
+
+/// Shares the room of a queue between messages and streams. A stream takes any room, but a message
+/// needs room for all of it, which busy streams would never leave.
+///
+/// A message of 256 KiB finds the queue full. Streams now pause, so the message fits once 256 KiB
+/// have left. Then streams may write 256 KiB before they pause for the next one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Turns {
+    /// The room that the longest refused message needs; 0 if none waits.
+    reserved: usize,
+    /// What streams may write although a message waits: as much as messages have taken.
+    owed_to_streams: usize,
+}
+
+impl Turns {
+    pub(super) fn on_message_refused(&mut self, bytes: usize) {
+        self.reserved = self.reserved.max(bytes);
+    }
+
+    pub(super) fn on_message_queued(&mut self, bytes: usize) {
+        self.owed_to_streams = (self.owed_to_streams + bytes).min(self.reserved);
+        if bytes >= self.reserved {
+            self.reserved = 0;
+        }
+    }
+
+    pub(super) fn on_stream_written(&mut self, bytes: usize) {
+        self.owed_to_streams = self.owed_to_streams.saturating_sub(bytes);
+    }
 }
 
 impl SendQueue {
@@ -56,6 +87,19 @@ impl SendQueue {
     /// How many bytes may still wait.
     pub(super) fn room(&self, bytes_max: usize) -> usize {
         bytes_max.saturating_sub(self.waiting_bytes)
+    }
+
+    /// How many bytes a stream may add. An empty queue ends the reservation for a message: its
+    /// sender may have given up, and the connection must not stand idle.
+    pub(super) fn room_for_stream(&mut self, bytes_max: usize) -> usize {
+        if self.waiting.is_empty() {
+            self.turns = Turns::default();
+        }
+        let room = self.room(bytes_max);
+        if self.turns.reserved == 0 {
+            return room;
+        }
+        room.min(self.turns.owed_to_streams)
     }
 
     /// Splits a message into frames and queues them. `prefix` precedes the body. Returns the number

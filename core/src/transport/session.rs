@@ -398,9 +398,14 @@ impl Session {
         let may_exceed = kind == Kind::Reply && !queue.is_exceeded && queue.room(bytes_max) > 0;
         let has_room = is_within || may_exceed;
         let is_limited = has_window(kind);
-        if !has_room || (is_limited && cost > window.available()) {
+        if is_limited && cost > window.available() {
             return Err(SubmitError::Full);
         }
+        if !has_room {
+            queue.turns.on_message_refused(cost);
+            return Err(SubmitError::Full);
+        }
+        queue.turns.on_message_queued(cost);
         if is_limited {
             window.on_sent(cost);
         }
@@ -615,12 +620,14 @@ impl Session {
         let class = stream.class;
         // Leaves room for the frame that ends the stream.
         let available = stream.window.available().saturating_sub(HEADER_LEN);
-        let room = self.send_queues[class.index()].room(self.config.queue_bytes_max);
+        let room = self.send_queues[class.index()].room_for_stream(self.config.queue_bytes_max);
         let (mut left, mut taken) = (available.min(room), 0);
         while taken < bytes.len() && left > HEADER_LEN {
             let len_max = BODY_BYTES_MAX.min(left - HEADER_LEN);
             let len = len_max.min(bytes.len() - taken);
             self.push_data(now, id, class, 0, &bytes[taken..taken + len]);
+            let turns = &mut self.send_queues[class.index()].turns;
+            turns.on_stream_written(HEADER_LEN + len);
             left -= HEADER_LEN + len;
             taken += len;
         }

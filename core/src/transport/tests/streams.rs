@@ -234,3 +234,82 @@ fn stream_continues_over_the_next_connection() {
     assert!(second.contains(&Event::Ended(id, true)));
     assert_eq!(a.session.active_streams() + b.session.active_streams(), 0);
 }
+
+/// A stream and a sender of messages in one class, on a path that takes one record at a time.
+struct Bottleneck {
+    a: End,
+    b: End,
+    stream: u16,
+    stream_bytes: usize,
+}
+
+impl Bottleneck {
+    const QUEUE_BYTES: usize = 256 * 1024;
+
+    /// The stream has filled the queue.
+    fn new() -> Bottleneck {
+        let config = Config {
+            queue_bytes_max: Bottleneck::QUEUE_BYTES,
+            ..Config::LAN
+        };
+        let (mut a, b) = connected(End::of(config.clone(), 1), End::of(config, 2));
+        let stream = a.session.open_stream(NOW, Priority::Low, 64 << 20).unwrap();
+        write(&mut a, stream, Bottleneck::QUEUE_BYTES).unwrap();
+        Bottleneck {
+            a,
+            b,
+            stream,
+            stream_bytes: 0,
+        }
+    }
+
+    /// One record leaves, and the stream is the first to ask for the room. Returns the bytes that
+    /// wait then.
+    fn advance(&mut self) -> usize {
+        let (a, b) = (&mut self.a, &mut self.b);
+        let record = a.transmit();
+        assert!(!record.is_empty(), "the path is idle");
+        b.receive(&record);
+        a.receive(&b.transmit_all());
+        self.stream_bytes += write(a, self.stream, Bottleneck::QUEUE_BYTES).unwrap_or(0);
+        a.session.waiting_bytes(Priority::Low)
+    }
+
+    fn send(&mut self, len: usize) -> bool {
+        self.a.send(Priority::Low, &vec![0; len]).is_ok()
+    }
+}
+
+#[test]
+fn busy_stream_leaves_room_for_a_waiting_message() {
+    for short_len in [None, Some(1000)] {
+        let mut path = Bottleneck::new();
+        let is_sent = (0..12).any(|_| {
+            path.advance();
+            let _full_at_times = short_len.map(|len| path.send(len));
+            path.send(100_000)
+        });
+        assert!(is_sent, "beside short messages: {short_len:?}");
+    }
+}
+
+#[test]
+fn busy_stream_and_busy_sender_share_their_class() {
+    let (mut path, mut message_bytes) = (Bottleneck::new(), 0);
+    for _ in 0..200 {
+        path.advance();
+        while path.send(100_000) {
+            message_bytes += 100_000;
+        }
+    }
+    let shares = [path.stream_bytes, message_bytes];
+    assert!(shares.iter().all(|bytes| *bytes > 1_000_000), "{shares:?}");
+}
+
+#[test]
+fn stream_fills_the_queue_again_when_a_refused_message_never_returns() {
+    let mut path = Bottleneck::new();
+    assert!(!path.send(1 << 20));
+    let waiting = [(); 20].map(|()| path.advance());
+    assert!(waiting[19] > Bottleneck::QUEUE_BYTES - 100, "{waiting:?}");
+}
