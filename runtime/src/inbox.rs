@@ -318,7 +318,7 @@ impl Inbox {
     /// Puts in what this node sends to itself; gives it back when the inbox is full or closed.
     #[allow(clippy::result_large_err)] // The caller tries again with it.
     pub(crate) fn offer(&self, incoming: Incoming) -> Result<(), Incoming> {
-        if !self.has_room(&self.queue.lock().own, incoming.payload.len()) {
+        if !self.has_room(&self.queue.lock().own, incoming.shared_bytes()) {
             return Err(incoming);
         }
         let mut one = vec![incoming];
@@ -443,21 +443,47 @@ mod tests {
 
     #[test]
     fn no_sender_fills_the_shared_room() {
-        let (inbox, messages) = inbox(&config());
+        let (inbox, messages) = inbox(&Config {
+            message_bytes_max: 640,
+            ..config()
+        });
         let [a, b] = [2, 3].map(|node| inbox.usage(Holder::Node(NodeId(node))));
-        // Of 256 bytes, half are for the first, and half of the rest for the next.
-        let held = [64, 64, 1].map(|len| inbox.reserve(&a, len));
+        // Of 2560 bytes, half are for the first, and half of the rest for the next.
+        let held = [640, 640, 1].map(|len| inbox.reserve(&a, len));
         let is_held = held.each_ref().map(Option::is_some);
         assert_eq!(is_held, [true, true, false]);
-        assert!(inbox.reserve(&b, 65).is_none());
-        let other = inbox.reserve(&b, 64);
+        assert!(inbox.reserve(&b, 641).is_none());
+        let other = inbox.reserve(&b, 640);
         assert!(other.is_some() && inbox.reserve(&b, 1).is_none());
-        assert!(inbox.offer(message(33)).is_err());
-        assert!(inbox.offer(message(32)).is_ok());
+        assert!(inbox.offer(message(321)).is_err());
+        assert!(inbox.offer(message(320)).is_ok());
         drop((held, other));
-        assert_eq!(*inbox.queue.room.lock(), 32);
+        assert_eq!(*inbox.queue.room.lock(), 320);
         futures_lite::future::block_on(messages.next()).expect("there is one");
-        assert!(inbox.offer(message(128)).is_ok(), "all is free again");
+        assert!(inbox.offer(message(1280)).is_ok(), "all is free again");
+    }
+
+    #[test]
+    fn short_messages_take_as_much_shared_room_as_memory() {
+        let (inbox, messages) = inbox(&Config {
+            message_bytes_max: 10 * size_of::<Incoming>(),
+            ..config()
+        });
+        let sender = peer(2, &inbox);
+        let own_and_empty = || inbox.offer(message(0)).is_ok();
+        let over_a_stream = || {
+            let has_room = inbox.reserve(sender.usage(), 1).is_some();
+            if has_room {
+                inbox.put(Some(&sender), &mut vec![message(1)]);
+            }
+            has_room
+        };
+        for send in [&own_and_empty as &dyn Fn() -> bool, &over_a_stream] {
+            let taken = (0..1000).take_while(|_| send()).count();
+            assert!((10..=20).contains(&taken), "{taken}");
+            while messages.try_next().is_some() {}
+            assert_eq!(*inbox.queue.room.lock(), 0);
+        }
     }
 
     #[test]
@@ -489,7 +515,7 @@ mod tests {
 
     #[test]
     fn a_closed_inbox_gives_what_it_has_and_takes_no_more() {
-        let (inbox, messages) = inbox(&config());
+        let (inbox, messages) = inbox(&Config::LAN);
         let mut two = vec![message(1), message(2)];
         inbox.put(None, &mut two);
         assert!(two.is_empty());

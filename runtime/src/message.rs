@@ -43,6 +43,9 @@ pub struct Incoming {
 // Each message is moved several times and waits in a long queue, so every byte here costs time.
 const _: () = assert!(size_of::<Incoming>() <= 104);
 
+/// The memory of the shortest message: its place in the inbox, and the allocation of its payload.
+const SHARED_BYTES_MIN: usize = size_of::<Incoming>() + 32;
+
 impl Incoming {
     /// Bytes that flow control counts.
     pub(crate) fn cost(&self) -> usize {
@@ -52,7 +55,7 @@ impl Incoming {
     /// Bytes that flow control does not count.
     pub(crate) fn shared_bytes(&self) -> usize {
         if self.cost == 0 {
-            self.payload.len()
+            self.payload.len().max(SHARED_BYTES_MIN)
         } else {
             0
         }
