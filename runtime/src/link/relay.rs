@@ -19,10 +19,12 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use futures_lite::future::try_zip;
 use quorate_core::health::Relay;
 use quorate_core::id::NodeId;
+use quorate_core::transport::Config;
 
 use super::read_buffer::ReadBuffer;
 use crate::node_context::NodeContext;
@@ -169,8 +171,7 @@ async fn copy<S: Runtime>(
     to: &mut impl Writer,
 ) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK];
-    // A live endpoint sends keep-alives more often than this.
-    let silence = context.transport.idle_timeout * 2;
+    let silence = silence_max(&context.transport);
     loop {
         let read = context.runtime.within(silence, from.read(&mut chunk)).await;
         match read.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))? {
@@ -178,6 +179,13 @@ async fn copy<S: Runtime>(
             count => to.write_all(&chunk[..count]).await?,
         }
     }
+}
+
+/// A live endpoint sends keep-alives more often than this. The relay cannot read the pauses that
+/// they announce, so it allows for the longest of its own configuration.
+fn silence_max(config: &Config) -> Duration {
+    let longest = config.keepalive_interval_max;
+    config.idle_timeout * 2 + longest.saturating_sub(config.keepalive_interval)
 }
 
 #[cfg(test)]
@@ -230,6 +238,21 @@ mod tests {
             b"",
         ] {
             assert!(read(wrong).0.is_err(), "{}", wrong.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn relay_waits_longer_than_the_longest_pause_between_keepalives() {
+        for seconds in [1, 30, 600] {
+            let pause = Duration::from_secs(seconds);
+            let config = Config {
+                keepalive_interval_max: pause,
+                ..Config::LAN
+            };
+            assert!(
+                silence_max(&config) > pause + config.idle_timeout,
+                "{pause:?}"
+            );
         }
     }
 }
