@@ -40,6 +40,9 @@ const WITH_DEADLINE: u8 = 1;
 /// The longest message to the machines beside a node: the operations of a transaction, or a session
 /// with its replies.
 const SERVICE_BYTES_MAX: usize = 512 * 1024;
+/// The owner puts a status and a load report before the host's bytes of a reply. They do not count
+/// against `message_bytes_max`.
+const REPLY_PREFIX_BYTES: usize = 5;
 
 // In the code of a data frame; 0 means bytes of the stream.
 /// Opens a stream. The body is its length, 0 if unknown.
@@ -378,8 +381,13 @@ impl Session {
             Outgoing::Reply { .. } => self.message_bytes_max(),
             Outgoing::Service { .. } => SERVICE_BYTES_MAX,
         };
-        if body.len() > max {
-            let len = body.len();
+        let uncounted = if kind == Kind::Reply {
+            REPLY_PREFIX_BYTES
+        } else {
+            0
+        };
+        if body.len() > max + uncounted {
+            let len = body.len() - uncounted;
             return Err(SubmitError::TooLarge { len, max });
         }
         let (mut prefix, mut prefix_len) = ([0; 16], 0);
@@ -477,7 +485,7 @@ impl Session {
         } else if kind == Kind::Reply && *unanswered == 0 {
             return Err(LinkFault::UnexpectedReply);
         }
-        // An id and a deadline may precede the longest message.
+        // An id, and a deadline or the prefix of a reply, may precede the longest message.
         let bytes_max = if kind == Kind::Service {
             SERVICE_BYTES_MAX
         } else {

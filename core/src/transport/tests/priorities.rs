@@ -143,6 +143,28 @@ fn submit_fails_when_message_queue_or_window_is_too_small() {
 }
 
 #[test]
+fn reply_holds_a_payload_of_the_longest_length() {
+    let (mut a, mut b) = pair();
+    let (id, body, deadline) = (1, &b"?"[..], None);
+    let request = Outgoing::Request { id, body, deadline };
+    a.session.submit(NOW, Priority::Low, request).unwrap();
+    exchange(&mut a, &mut b);
+    // The status and the load report take five bytes.
+    let with_payload = |len: usize| vec![0; 5 + len];
+    let mut reply = |len| {
+        let body = &with_payload(len);
+        b.session
+            .submit(NOW, Priority::Low, Outgoing::Reply { id, body })
+    };
+    let max = config().message_bytes_max;
+    let len = max + 1;
+    assert_eq!(reply(len), Err(SubmitError::TooLarge { len, max }));
+    reply(max).unwrap();
+    let (at_a, _) = exchange(&mut a, &mut b);
+    assert!(at_a == [Event::Reply(id, with_payload(max))]);
+}
+
+#[test]
 fn slow_reader_blocks_only_its_class() {
     let (mut a, mut b) = pair();
     b.consumes = false;
