@@ -12,13 +12,27 @@
 //! |---|---|
 //! | Who splits a message into frames? | `SendQueue::push_message`, called by [`Session::submit`] |
 //! | Where does a frame wait? | in a `SendQueue` |
+//! | And while that is full? | its sender in `Peer::when_taken`, a reply in `WaitingReplies` |
 //! | Who picks the next frame? | [`Link::transmit`], by priority and `CongestionWindow` |
 //! | Who puts a message together again? | `frame::reassemble` |
 //! | Who retransmits? | `Session::attach`, when the next connection takes over |
 //! | Who connects again? | `runtime/src/link/connecting.rs`, when [`Traffic::tick`] says so |
-//! | Who gives up? | `Session::tick` without an acknowledgement, `Traffic::tick` without room |
+//! | Who gives up? | see the next table |
 //! | Who tells the sender? | `Traffic`, with an [`Outcome`]; then `runtime/src/link/requests.rs` |
 //! | Who slows a sender down? | `SendWindow` and `ReceiveWindow`, per class and per stream |
+//!
+//! `Peer` and `WaitingReplies` are in `runtime/src/link/peer.rs`.
+//!
+//! | who gives up | what | when |
+//! |---|---|---|
+//! | [`Session::tick`] | the session | no acknowledgement arrives |
+//! | [`Traffic::tick`] | the session | the peer stays without a connection |
+//! | [`Traffic::tick`] | the senders of a class | it stays full |
+//! | [`Traffic::tick`] | a request | its deadline passes |
+//! | [`Traffic::on_dead`] | the requests that have left | the peer is declared dead |
+//! | `time_out` in `runtime/src/handle/traffic.rs` | a send | a connected peer never confirms it |
+//! | [`Link::tick`] | a connection | nothing arrives within `idle_timeout` |
+//! | Linux, by `TCP_USER_TIMEOUT` | a connection | TCP retransmits in vain |
 //!
 //! Datagrams and the messages of nodes are not numbered. They wait in a `DatagramQueue` of the
 //! link, and are lost with it.
