@@ -494,8 +494,15 @@ impl<H> Routes<H> {
         }
         // A table that no node has named belongs to the node that owns all others.
         let mut used = request.writes.iter().chain(&request.reads);
-        let owns_all = request.to_owner || used.any(|name| self.table(name).is_none());
-        self.common_owner(&request.writes, owns_all)
+        let unknown = used.find(|name| self.table(name).is_none());
+        let owner = self.common_owner(&request.writes, request.to_owner || unknown.is_some())?;
+        // Without an owner all known tables are read-only, and no node may take a change.
+        owner.map(Some).ok_or_else(|| match unknown {
+            Some(name) => NoTarget::UnknownTable { table: name.into() },
+            None => NoTarget::ReadOnlyTable {
+                table: self.tables.keys().next().cloned().unwrap_or_default(),
+            },
+        })
     }
 
     /// The one node that owns the `written` tables, and with `owns_all` every table that has an

@@ -553,6 +553,24 @@ fn draining_node_that_lacks_a_table_is_not_the_reason_of_a_failed_read() {
 }
 
 #[test]
+fn write_finds_no_node_if_all_known_tables_are_read_only() {
+    let mut table = Table::of(2);
+    table.learn([offered(1, [has(None, &["countries"])])]);
+    let unknown = NoTarget::UnknownTable {
+        table: "orders".into(),
+    };
+    assert_eq!(table.picked(&Request::write("orders"), 0), Err(unknown));
+    let anything = Request {
+        to_owner: true,
+        ..ANY()
+    };
+    let read_only = NoTarget::ReadOnlyTable {
+        table: "countries".into(),
+    };
+    assert_eq!(table.picked(&anything, 0), Err(read_only));
+}
+
+#[test]
 fn without_named_tables_the_only_role_owns_everything() {
     let mut table = Table::of(3);
     let write = Request::write("orders");
