@@ -341,7 +341,8 @@ impl<S: Runtime> Driver<S> {
 
     /// Performs what the steps of this round asked for.
     fn perform(&mut self) {
-        // First, so that an answer or an event finds its effect in the view.
+        // First, so that an answer or an event finds its effect in the routes and the view.
+        self.publish_routes();
         self.publish_view();
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
@@ -379,7 +380,7 @@ impl<S: Runtime> Driver<S> {
                     None => {}
                 },
                 Action::Machines(work) => self.machines.add(&self.parts.context.machines, work),
-                Action::PublishRoutes(routes) => self.parts.context.publish(routes),
+                Action::PublishRoutes(_) => {}
                 Action::Notify(notice) => self.note(&notice),
                 Action::Halt(incompatible) => self.halted = Some(incompatible.to_string()),
             }
@@ -388,6 +389,15 @@ impl<S: Runtime> Driver<S> {
         let now = self.parts.context.runtime.now();
         self.parts.context.router.refresh(now);
         self.flush();
+    }
+
+    /// Publishes the last routing table of this round, which replaces the earlier ones.
+    fn publish_routes(&self) {
+        for action in self.actions.iter().rev() {
+            if let Action::PublishRoutes(routes) = action {
+                return self.parts.context.publish(Arc::clone(routes));
+            }
+        }
     }
 
     fn publish_view(&mut self) {

@@ -1,6 +1,9 @@
 //! Requests reach the right node: through the public API, on both runtimes.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use quorate_runtime::runtime::Runtime;
@@ -183,6 +186,48 @@ async fn queries_follow_their_tables_on_tokio() {
 #[tokio::test(flavor = "multi_thread")]
 async fn queries_follow_their_tables_on_smol() {
     queries_follow_their_tables::<SmolRuntime>().await;
+}
+
+/// Routes a request at the very moment of a wake-up, as the fastest possible thread would.
+struct RoutingWaker {
+    node: Manager<TokioRuntime>,
+    routed: Arc<Mutex<Option<NodeId>>>,
+    task: Waker,
+}
+
+impl Wake for RoutingWaker {
+    fn wake(self: Arc<Self>) {
+        let routed = self.node.route(&Request::to_role(primary()));
+        *self.routed.lock().expect("nobody panicked") = routed.ok();
+        self.task.wake_by_ref();
+    }
+}
+
+/// On one thread, so that the answer cannot come before the caller waits for it.
+#[tokio::test]
+async fn routes_are_published_before_the_answer_that_announces_them() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    leader(&node).await;
+    let grant = quorate_runtime::control::Command::GrantRole {
+        role: primary(),
+        holder: node.me(),
+        expected: Epoch(0),
+    };
+    let (mut grant, routed) = (pin!(node.propose(grant)), Arc::default());
+    let granted = std::future::poll_fn(|context| {
+        let waker = Waker::from(Arc::new(RoutingWaker {
+            node: node.clone(),
+            routed: Arc::clone(&routed),
+            task: context.waker().clone(),
+        }));
+        grant.as_mut().poll(&mut Context::from_waker(&waker))
+    });
+    let granted = with_timeout(&TokioRuntime::default(), "the grant", granted).await;
+    assert!(granted.expect("decided").outcome.is_ok());
+    assert_eq!(*routed.lock().expect("nobody panicked"), Some(NodeId(1)));
+    node.shutdown().await;
 }
 
 async fn slow_node_is_relieved_and_a_dead_one_is_avoided<S: Runtime>() {
