@@ -78,7 +78,7 @@ pub struct Snapshot {
     pub version: u64,
     /// Live members by id.
     targets: Vec<Target>,
-    roles: BTreeMap<RoleName, (Peer, Epoch)>,
+    roles: BTreeMap<RoleName, Option<(Peer, Epoch)>>,
     strategy: Strategy,
 }
 
@@ -89,9 +89,10 @@ impl Snapshot {
         &self.targets
     }
 
-    /// Who holds which role, and under which epoch: as the control log says, alive or not.
+    /// Who holds which role, and under which epoch: as the control log says, alive or not. A vacant
+    /// role is listed, too: its writes must wait for a holder, and not go to any node.
     #[must_use]
-    pub fn roles(&self) -> &BTreeMap<RoleName, (Peer, Epoch)> {
+    pub fn roles(&self) -> &BTreeMap<RoleName, Option<(Peer, Epoch)>> {
         &self.roles
     }
 
@@ -102,7 +103,7 @@ impl Snapshot {
     }
 
     fn holder(&self, role: &RoleName) -> Option<(Peer, Epoch)> {
-        self.roles.get(role).copied()
+        *self.roles.get(role)?
     }
 
     /// The index of a boot among the targets.
@@ -209,15 +210,11 @@ impl Balance {
             }
             Input::RoleChanged { role, state } => {
                 let held = state.holder.map(|holder| (holder, state.epoch));
-                if self.table.holder(&role) == held {
-                    return false;
+                let is_new = self.table.roles.get(&role) != Some(&held);
+                if is_new {
+                    Arc::make_mut(&mut self.table).roles.insert(role, held);
                 }
-                let roles = &mut Arc::make_mut(&mut self.table).roles;
-                match held {
-                    Some(held) => roles.insert(role, held),
-                    None => roles.remove(&role),
-                };
-                true
+                is_new
             }
             Input::Strategy(strategy) => {
                 let is_new = self.table.strategy != strategy;
@@ -245,6 +242,16 @@ impl Balance {
             is_drained: self.drained.contains(&peer),
             offer: Arc::clone(self.offers.get(&peer).unwrap_or(&self.default_offer)),
         })
+    }
+
+    /// Lists a role that may not have been granted yet; true when a new snapshot is due.
+    pub fn add_role(&mut self, role: &RoleName) -> bool {
+        let is_new = !self.table.roles.contains_key(role);
+        if is_new {
+            let roles = &mut Arc::make_mut(&mut self.table).roles;
+            roles.insert(role.clone(), None);
+        }
+        is_new
     }
 
     fn on_member_event(&mut self, event: MemberEvent) -> bool {

@@ -587,6 +587,27 @@ fn without_named_tables_the_only_role_owns_everything() {
 }
 
 #[test]
+fn vacant_role_still_owns_the_writes() {
+    let released = |name, epoch| Input::RoleChanged {
+        role: role(name),
+        state: RoleState {
+            epoch: Epoch(epoch),
+            holder: None,
+        },
+    };
+    let mut table = Table::of(3);
+    let write = Request::write("orders");
+    table.learn([granted("primary", 2, 4), released("primary", 5)]);
+    let role = role("primary");
+    assert_eq!(table.picked(&write, 0), Err(NoTarget::NoHolder { role }));
+    assert_eq!(table.shares(&Request::read("orders"), 9, 3), [3, 3, 3]);
+    table.learn([granted("other", 3, 6)]);
+    assert_eq!(table.picked(&write, 0), Err(NoTarget::SeveralOwners));
+    table.learn([offered(3, [has(Some("other"), &["orders"])])]);
+    assert_eq!(table.picked(&write, 0), Ok(3), "named tables settle it");
+}
+
+#[test]
 fn turns_follow_the_speed_of_nodes_that_differ_by_more_than_twice() {
     let mut table = Table::of(4);
     let measure = |table: &Table, millis: [u64; 4]| {

@@ -249,7 +249,12 @@ impl Node {
                 command,
             })),
             Output::RemovedChanged => next.extend([REVIEW_PLACEMENT, Work::UpdateRemoved]),
-            Output::PlacementChanged => next.push(REVIEW_PLACEMENT),
+            Output::PlacementChanged => {
+                for spec in &self.control.state().placement().roles {
+                    self.routes_changed |= self.balance.add_role(&spec.name);
+                }
+                next.push(REVIEW_PLACEMENT);
+            }
             Output::LevelRaised(level) => self.on_level_raised(level, next, actions),
             Output::StrategySet(strategy) => {
                 next.push(Work::Balance(balance::Input::Strategy(strategy)));

@@ -59,7 +59,7 @@ impl Node {
         let random = seed.stream(Stream::Control);
         let voters: BTreeSet<NodeId> = raft.voters().iter().collect();
         let mut balance = begin_balance(me, &config);
-        tell_roles(&state, &mut balance);
+        tell_roles(&config, &state, &mut balance);
         Node {
             me,
             now,
@@ -159,8 +159,11 @@ fn begin_balance(me: Peer, config: &Config) -> Balance {
     balance
 }
 
-/// Balance starts with the roles of the state.
-fn tell_roles(state: &control::State, balance: &mut Balance) {
+/// Balance starts with the roles of the configuration and of the state.
+fn tell_roles(config: &Config, state: &control::State, balance: &mut Balance) {
+    for spec in config.roles.iter().chain(&state.placement().roles) {
+        balance.add_role(&spec.name);
+    }
     for (role, state) in state.roles() {
         let (role, state) = (role.clone(), *state);
         balance.step(balance::Input::RoleChanged { role, state });

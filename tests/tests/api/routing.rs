@@ -230,6 +230,36 @@ async fn routes_are_published_before_the_answer_that_announces_them() {
     node.shutdown().await;
 }
 
+#[tokio::test]
+async fn write_has_no_target_before_the_first_grant_of_a_configured_role() {
+    let directory = tempfile::tempdir().expect("a directory");
+    // The other two voters never start.
+    let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 3);
+    let builder = builder.role(primary(), Placement::Leader);
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let no_holder = Error::NoTarget(NoTarget::NoHolder { role: primary() });
+    assert_eq!(node.route(&Request::write("orders")), Err(no_holder));
+    assert_eq!(node.route(&Request::read("orders")), Ok(NodeId(1)));
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn write_has_no_target_before_the_first_grant_of_a_created_role() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let no_holder = Err(Error::NoTarget(NoTarget::NoHolder { role: primary() }));
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    leader(&node).await;
+    let role = node.role(primary());
+    let (position, priority) = (0, 0);
+    let never = quorate_runtime::Candidate { position, priority };
+    role.report(never).await.expect("reported");
+    role.create(Placement::Voter).await.expect("created");
+    assert_eq!(node.route(&Request::write("orders")), no_holder);
+    node.shutdown().await;
+}
+
 async fn slow_node_is_relieved_and_a_dead_one_is_avoided<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = three::<S>(&TestCluster::new(directory.path()), [("a", "fra"); 3]).await;
