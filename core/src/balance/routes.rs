@@ -643,7 +643,8 @@ impl<H> Routes<H> {
 
     /// Chooses the node that has done the earlier requests of the same affinity, if it still may,
     /// nothing speaks against it, and the choice of another one would not be cheaper by far: after
-    /// a rolling restart the node that came back last would otherwise never get a session.
+    /// a rolling restart the node that came back last would otherwise never get a session. What has
+    /// spilled to another data centre returns as soon as a node of the own one is fit.
     #[must_use]
     pub fn pick_again(
         &self,
@@ -663,9 +664,12 @@ impl<H> Routes<H> {
         let (asked, rival) = (another.asked, another.drawn[0]);
         let verdict = self.judge(place, &asked);
         let is_fit = matches!(verdict, Verdict::Fit | Verdict::Warming);
-        let moves = verdict == self.judge(rival, &asked)
+        let rival_verdict = self.judge(rival, &asked);
+        let is_far = |place: usize| self.nodes[place].distance == Distance::Far;
+        let returns = is_far(place) && !is_far(rival) && rival_verdict == Verdict::Fit;
+        let moves = verdict == rival_verdict
             && self.cost(place) - self.cost(rival) > factor(self.weights, MOVING_MARGIN);
-        (is_fit && !moves).then(|| self.picked([place; 2], None, asked))
+        (is_fit && !moves && !returns).then(|| self.picked([place; 2], None, asked))
     }
 
     fn pick_owner(

@@ -740,6 +740,28 @@ fn requests_leave_their_data_centre_only_when_nobody_in_it_fits() {
 }
 
 #[test]
+fn affinity_returns_from_another_data_centre() {
+    for strategy in [Strategy::default(), Strategy::RoundRobin] {
+        let viewpoint = Viewpoint {
+            zone: None,
+            datacenters: zone("fra").into_iter().collect(),
+        };
+        let mut table = Table::seen_from(viewpoint, 3);
+        let offers = (1..).zip(["fra", "ams", "ams"]);
+        table.learn(offers.map(|(node, name)| offered_from(node, zone(name), [])));
+        table.use_strategy(strategy);
+        let stays = |table: &Table, node| {
+            let again = |word| table.routes.pick_again(&ANY(), NOW, word, peer(node));
+            (0..10).filter_map(again).count()
+        };
+        table.learn([suspicion(peer(1), true)]);
+        assert_eq!(stays(&table, 2), 10, "{strategy}");
+        table.learn([suspicion(peer(1), false)]);
+        assert_eq!((stays(&table, 1), stays(&table, 2)), (10, 0), "{strategy}");
+    }
+}
+
+#[test]
 fn zone_keeps_what_its_capacity_allows_and_spills_the_rest() {
     let viewpoint = Viewpoint {
         zone: zone("b"),
