@@ -128,6 +128,18 @@ fn place<T>(of: &T) -> usize {
     std::ptr::from_ref(of).addr()
 }
 
+fn is_word(part: &ObjectNamePart, word: &str) -> bool {
+    part.as_ident()
+        .is_some_and(|it| it.value.eq_ignore_ascii_case(word))
+}
+
+/// Whether two names agree in the parts that both have: `t` and `live.t`, but not `archive.t` and
+/// `live.t`.
+fn end_alike(a: &[ObjectNamePart], b: &[ObjectNamePart]) -> bool {
+    let mut pairs = a.iter().rev().zip(b.iter().rev());
+    pairs.all(|(a, b)| b.as_ident().is_some_and(|b| is_word(a, &b.value)))
+}
+
 impl Finder<'_> {
     fn fold(&self, ident: &Ident) -> String {
         let folds = match self.dialect {
@@ -214,31 +226,39 @@ impl Finder<'_> {
         joined.try_for_each(|join| self.write_factor(&join.relation))
     }
 
-    /// The table that a FROM clause gives this name.
-    fn write_called(&mut self, from: &[TableWithJoins], called: &Ident) -> Flow {
+    /// The table that a FROM clause gives this name. If several fit, only the database can tell:
+    /// it knows their columns and the default schema.
+    fn write_called(&mut self, from: &[TableWithJoins], called: &[ObjectNamePart]) -> Flow {
+        let mut fitting = Vec::new();
         let mut left: Vec<&TableWithJoins> = from.iter().collect();
         while let Some(joined) = left.pop() {
             let joins = joined.joins.iter().map(|join| &join.relation);
             for factor in std::iter::once(&joined.relation).chain(joins) {
-                let name = match factor {
+                let fits = match factor {
                     TableFactor::Table {
                         alias: Some(it), ..
-                    } => Some(&it.name),
-                    TableFactor::Table { name, .. } => name.0.last().and_then(|it| it.as_ident()),
+                    } => called
+                        .last()
+                        .is_some_and(|last| is_word(last, &it.name.value)),
+                    TableFactor::Table { name, .. } => end_alike(&name.0, called),
                     TableFactor::NestedJoin {
                         table_with_joins, ..
                     } => {
                         left.push(table_with_joins);
-                        None
+                        false
                     }
-                    _ => None,
+                    _ => false,
                 };
-                if name.is_some_and(|name| name.value.eq_ignore_ascii_case(&called.value)) {
-                    return self.write_factor(factor);
-                }
+                fitting.extend(fits.then_some(factor));
             }
         }
-        ControlFlow::Break(Unknown::Other("it changes what it does not name"))
+        match fitting[..] {
+            [factor] => self.write_factor(factor),
+            [] => ControlFlow::Break(Unknown::Other("it changes what it does not name")),
+            _ => ControlFlow::Break(Unknown::Other(
+                "several tables have the name that it changes",
+            )),
+        }
     }
 
     /// In MySQL a join can be changed. The columns say which of its tables are; without a
@@ -252,10 +272,9 @@ impl Finder<'_> {
             AssignmentTarget::Tuple(names) => names,
         });
         for column in columns {
-            let qualifier = column.0.iter().rev().nth(1).and_then(|it| it.as_ident());
-            match qualifier {
-                Some(table) => self.write_called(std::slice::from_ref(&update.table), table)?,
-                None => self.write_joined(&update.table)?,
+            match &column.0[..] {
+                [] | [_] => self.write_joined(&update.table)?,
+                [table @ .., _] => self.write_called(std::slice::from_ref(&update.table), table)?,
             }
         }
         ControlFlow::Continue(())
@@ -280,8 +299,8 @@ impl Finder<'_> {
         if called.is_empty() {
             return from.iter().try_for_each(|tables| self.write_joined(tables));
         }
-        let mut called = called.iter().filter_map(|name| name.0.last()?.as_ident());
-        called.try_for_each(|called| self.write_called(tables, called))
+        let mut called = called.iter();
+        called.try_for_each(|called| self.write_called(tables, &called.0))
     }
 
     fn call(&self, name: &ObjectName) -> Flow {
@@ -341,10 +360,8 @@ impl Visitor for Finder<'_> {
             expressions: self.expressions,
         });
         for of in query.locks.iter().filter_map(|lock| lock.of.as_ref()) {
-            let called = of.0.last().and_then(|it| it.as_ident());
-            let from = query.body.as_select().map(|select| &*select.from);
-            if let (Some(called), Some(from)) = (called, from) {
-                self.write_called(from, called)?;
+            if let Some(select) = query.body.as_select() {
+                self.write_called(&select.from, &of.0)?;
             }
         }
         self.read_table_command(&query.body)

@@ -242,6 +242,31 @@ fn statements_of_mysql() {
 }
 
 #[test]
+fn schema_tells_changed_tables_of_the_same_name_apart() {
+    let join = "live.t join archive.t using (id)";
+    for sql in [
+        format!("delete archive.t from {join}"),
+        format!("delete from archive.t using {join}"),
+        format!("update {join} set archive.t.x = 1"),
+        format!("select * from {join} for update of archive.t"),
+    ] {
+        check(&[MySql], &[(&sql, "live.t", "archive.t")]);
+    }
+    check(
+        &[MySql],
+        &[("update live.t join b using (id) set t.x = 1", "b", "live.t")],
+    );
+    for sql in [
+        format!("delete t from {join}"),
+        format!("delete other.t from {join}"),
+        format!("update {join} set t.x = 1"),
+    ] {
+        let analysis = analyse(MySql, &sql);
+        assert!(analysis.is_err(), "{sql} is {analysis:?}");
+    }
+}
+
+#[test]
 fn statements_of_sqlite() {
     check(
         &[Sqlite],
