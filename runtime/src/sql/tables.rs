@@ -264,6 +264,15 @@ impl Finder<'_> {
     /// In MySQL a join can be changed. The columns say which of its tables are; without a
     /// qualifier, any may be.
     fn write_updated(&mut self, update: &Update) -> Flow {
+        // The parser reads `UPDATE IGNORE orders` as the table `IGNORE` with the alias `orders`.
+        if matches!(self.dialect, SqlDialect::MySql | SqlDialect::Generic)
+            && let TableFactor::Table { name, .. } = &update.table.relation
+            && let [first] = &name.0[..]
+            && first.as_ident().is_some_and(|it| it.quote_style.is_none())
+            && (is_word(first, "ignore") || is_word(first, "low_priority"))
+        {
+            return ControlFlow::Break(Unknown::Other("it has IGNORE or LOW_PRIORITY"));
+        }
         if update.table.joins.is_empty() {
             return self.write_target(&update.table.relation);
         }

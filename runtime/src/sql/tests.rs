@@ -284,6 +284,47 @@ fn statements_of_sqlite() {
 }
 
 #[test]
+fn modifier_is_not_taken_for_a_table() {
+    for sql in [
+        "delete quick from a",
+        "delete ignore from a",
+        "delete low_priority from a",
+        "delete low_priority quick ignore from a",
+        "delete quick a from a join b using (i)",
+        "UPDATE IGNORE a SET x = 1",
+        "update low_priority a set x = 1",
+        "update low_priority ignore a set x = 1",
+        "update ignore a join b using (i) set b.x = 1",
+    ] {
+        for dialect in [MySql, Generic] {
+            let analysis = analyse(dialect, sql);
+            assert!(analysis.is_err(), "{dialect:?}: {sql} is {analysis:?}");
+        }
+    }
+    check(
+        &[MySql, Generic],
+        &[
+            ("update `ignore` a set x = 1", "", "ignore"),
+            ("insert low_priority ignore into a values (1)", "", "a"),
+        ],
+    );
+    check(
+        &[PostgreSql, Generic],
+        &[
+            ("update only a set x = 1", "", "a"),
+            ("delete from only a", "", "a"),
+        ],
+    );
+    check(
+        &[Sqlite, Generic],
+        &[
+            ("update or replace a set x = 1", "", "a"),
+            ("update or ignore a set x = 1", "", "a"),
+        ],
+    );
+}
+
+#[test]
 fn statements_with_uncertain_tables_are_unknown() {
     let unknown = [
         (PostgreSql, "select bill(7)"),
