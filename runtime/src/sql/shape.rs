@@ -121,10 +121,10 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// MySQL wants a space behind the dashes.
+    /// MySQL wants a space or a control character behind the dashes.
     fn is_dash_comment(&self) -> bool {
         let third = self.rest().get(2).copied().unwrap_or(b' ');
-        self.dialect != SqlDialect::MySql || third.is_ascii_whitespace()
+        self.dialect != SqlDialect::MySql || third == b' ' || third.is_ascii_control()
     }
 
     fn skip_comment(&mut self) -> Result<(), Unknown> {
@@ -278,6 +278,8 @@ impl Scanner<'_> {
         match mark {
             b'(' => self.depth += 1,
             b')' => self.depth = self.depth.saturating_sub(1),
+            // Two minus signs of MySQL would begin a comment if a gap came behind them.
+            b'-' => self.has_gap |= self.shape.ends_with('-'),
             _ => {}
         }
         if self.depth > DEPTH_MAX {

@@ -369,9 +369,10 @@ impl Visitor for Finder<'_> {
             expressions: self.expressions,
         });
         for of in query.locks.iter().filter_map(|lock| lock.of.as_ref()) {
-            if let Some(select) = query.body.as_select() {
-                self.write_called(&select.from, &of.0)?;
-            }
+            let Some(select) = query.body.as_select() else {
+                return ControlFlow::Break(Unknown::Other("it locks a table of an inner query"));
+            };
+            self.write_called(&select.from, &of.0)?;
         }
         self.read_table_command(&query.body)
     }

@@ -360,6 +360,25 @@ fn statements_with_uncertain_tables_are_unknown() {
 }
 
 #[test]
+fn lock_of_a_table_inside_parentheses_is_no_plain_read() {
+    let analysis = analyse(PostgreSql, "(select * from a) for update of a");
+    assert!(analysis.is_err(), "{analysis:?}");
+    check(&[PostgreSql], &[("(select * from a) for update", "", "a")]);
+}
+
+#[test]
+fn two_minus_signs_of_mysql_do_not_become_a_comment() {
+    check(
+        &[MySql],
+        &[
+            ("select x--? from a for update", "", "a"),
+            ("select x--/* one */1 from a for update", "", "a"),
+            ("select x--\x0b from b\nfrom a for update", "", "a"),
+        ],
+    );
+}
+
+#[test]
 fn shape_is_the_same_for_all_values_and_lengths_of_lists() {
     let shape = |sql| shape::of(sql, PostgreSql).expect("a shape");
     let same = [
