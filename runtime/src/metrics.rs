@@ -49,6 +49,10 @@ pub struct Metrics {
     pub certificate_left: Option<Duration>,
     /// Sessions that this node took over from a node that was gone or handed them over.
     pub sessions_migrated: u64,
+    /// Transactions that this host began and that were committed.
+    pub transactions_committed: u64,
+    /// Transactions that this host began and that were aborted.
+    pub transactions_aborted: u64,
     /// Transactions whose outcome this node had to get from the log, because their coordinator was
     /// silent.
     pub transactions_recovered: u64,
@@ -100,6 +104,10 @@ const TABLE: &[Definition<Metrics>] = &[
         "Checks that found something wrong."),
     counter(Failover, "sessions_migrated", |m| m.sessions_migrated,
         "Sessions that came to this node because another one was gone or handed them over."),
+    counter(Failover, "transactions_committed", |m| m.transactions_committed,
+        "Transactions that this host began and that were committed."),
+    counter(Failover, "transactions_aborted", |m| m.transactions_aborted,
+        "Transactions that this host began and that were aborted."),
     counter(Failover, "transactions_recovered", |m| m.transactions_recovered,
         "Transactions that this node had to ask the log about."),
     gauge(Failover, "oldest_in_doubt_seconds",
@@ -146,6 +154,8 @@ impl Metrics {
         };
         let services = context.services.stats();
         sum.sessions_migrated = services.sessions.migrated;
+        sum.transactions_committed = services.transactions.committed;
+        sum.transactions_aborted = services.transactions.aborted;
         sum.transactions_recovered = services.transactions.recovered;
         let now = context.runtime.now();
         sum.oldest_in_doubt = services.in_doubt_since.map(|since| now.since(since));

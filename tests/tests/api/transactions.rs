@@ -168,6 +168,9 @@ async fn restarted_participant_learns_from_the_log_how_its_transaction_ended<S: 
     let metrics = again.get_all_metrics();
     assert_eq!(metrics.transactions_recovered, 1);
     assert!(metrics.oldest_in_doubt.is_some());
+    let of_coordinator = |name| all[2].get_all_metrics().get(name);
+    assert_eq!(of_coordinator("transactions_committed"), Some(1));
+    assert_eq!(of_coordinator("transactions_aborted"), Some(0));
     for manager in [&all[0], &again, &all[2]] {
         manager.shutdown().await;
     }
