@@ -94,7 +94,8 @@ impl HealthCheckResult {
         certificate_left: Option<Duration>,
     ) -> HealthCheckResult {
         let (status, quorum, members) = (&view.status, &view.quorum, &view.members);
-        let mut problems = problems_of_voters(status, quorum, members);
+        let mut problems = Vec::from_iter(view.rejection());
+        problems.extend(problems_of_voters(status, quorum, members));
         problems.extend(problems_of_members(members));
         problems.extend(problem_of_partition(&view.partition));
         let mut worst_links: Vec<LinkHealth> = view.links.to_vec();

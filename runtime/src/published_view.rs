@@ -51,6 +51,8 @@ pub(crate) struct PublishedView {
     links_changes: u64,
     /// The node leaves the cluster.
     pub(crate) is_leaving: bool,
+    /// A voter has rejected this node, and no voter has admitted it since.
+    pub(crate) is_rejected: bool,
     pub(crate) metrics: Metrics,
 }
 
@@ -102,9 +104,22 @@ impl PublishedView {
             },
             links_changes,
             is_leaving: node.is_leaving(),
+            is_rejected: node.raft().is_rejected(),
             metrics: node.metrics(),
             status,
         }
+    }
+
+    /// Describes that the cluster rejects this node, if it does. A node that a leader still talks
+    /// to is a member, whatever a single voter says: that one may lag behind, or lie.
+    pub(crate) fn rejection(&self) -> Option<String> {
+        (self.is_rejected && !self.status.has_quorum).then(|| {
+            format!(
+                "the cluster rejects {}, and `JoinRejected` says why: if it was removed, stop it, \
+                 or call `add_node` on a member",
+                self.status.me.node
+            )
+        })
     }
 
     /// Returns the specification of a role.
@@ -193,6 +208,7 @@ pub(crate) mod tests {
             links_of_others: Arc::default(),
             links_changes: 0,
             is_leaving: false,
+            is_rejected: false,
             metrics: Metrics::default(),
         }
     }

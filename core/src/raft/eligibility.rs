@@ -169,6 +169,12 @@ impl Raft {
         self.eligibility.is_rejected |= node != self.me && self.names_voter(node);
     }
 
+    /// Whether a voter has rejected this node, and no voter has admitted it since (I7).
+    #[must_use]
+    pub fn is_rejected(&self) -> bool {
+        self.eligibility.is_rejected
+    }
+
     /// A voter that sends Raft messages to this node has admitted it again.
     fn end_rejection_if_voter(&mut self, from: NodeId) {
         if self.eligibility.is_rejected && from != self.me && self.names_voter(from) {

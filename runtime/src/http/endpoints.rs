@@ -346,6 +346,9 @@ pub(super) fn readiness(now: Time, view: Option<&PublishedView>) -> Check {
     if let Some(waiting) = &status.waiting {
         return Err(format!("{me} {waiting}"));
     }
+    if let Some(rejection) = view.rejection() {
+        return Err(rejection);
+    }
     if view.is_leaving || view.is_draining {
         return Err(format!("{me} hands over what it has, and will be stopped"));
     }
@@ -496,6 +499,15 @@ mod tests {
             &missing,
         );
         assert_eq!(well(Time::ZERO, &view), ["/livez", "/readyz"]);
+    }
+
+    #[test]
+    fn rejected_node_stays_ready_while_it_has_a_leader() {
+        let mut view = view(&[1, 2, 3], &ALIVE, &[]);
+        view.is_rejected = true;
+        assert!(readiness(Time::ZERO, Some(&view)).is_ok());
+        view.status.has_quorum = false;
+        assert!(readiness(Time::ZERO, Some(&view)).is_err());
     }
 
     #[test]

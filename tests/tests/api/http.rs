@@ -5,8 +5,8 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 
 use quorate_runtime::runtime::Runtime;
-use quorate_runtime::{ClusterNetworkManager, HttpConfig, Role};
-use quorate_tests::cluster::{TestCluster, leader, members, wait_for_status};
+use quorate_runtime::{ClusterEvent, ClusterNetworkManager, HttpConfig, NodeId, Role};
+use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status};
 use quorate_tests::http::{exchange, get, request};
 
 /// Three nodes that answer over HTTP, and have a leader.
@@ -65,6 +65,49 @@ async fn endpoints_follow_the_leader<S: Runtime>() {
         node.shutdown().await;
     }
     assert!(TcpStream::connect(at).is_err(), "it answers no more");
+}
+
+async fn removed_node_is_not_ready_until_it_is_added_again<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let any: SocketAddr = ([127, 0, 0, 1], 0).into();
+    let mut nodes = Vec::new();
+    for node in 1..=2 {
+        let builder = test_cluster.node::<S>(node, 1);
+        let builder = builder.configure(|config| config.voter_management.target = 0);
+        let builder = builder.http(HttpConfig::at(any).agent_at(any));
+        let manager = builder.build().await.expect("a node");
+        manager.start().await.expect("it starts");
+        nodes.push(manager);
+    }
+    let (voter, node) = (&nodes[0], &nodes[1]);
+    let seeds = voter.local_addr().into_iter().collect();
+    node.join_cluster(seeds).await.expect("joins");
+    let follows = || wait_for_status(node, |it| (it.has_quorum && it.applied.0 > 0).then_some(()));
+    follows().await;
+    let at = node.http_addr().expect("it has one");
+    assert_eq!(get::<S>(at, "/readyz").await.0, 200);
+
+    let mut events = node.subscribe_to_events();
+    voter.remove_node(NodeId(2)).await.expect("decided");
+    let rejection = |event| matches!(event, ClusterEvent::JoinRejected { .. }).then_some(());
+    event::<S, _>(&mut events, "the rejection", rejection).await;
+    wait_for_status(node, |status| (!status.has_quorum).then_some(())).await;
+    let (status, body) = get::<S>(at, "/readyz").await;
+    assert_eq!(status, 503, "{body}");
+    let line = exchange::<S>(node.agent_addr().expect("it has one"), Vec::new()).await;
+    assert!(line.starts_with("down #"), "{line}");
+    let health = node.health_check().await;
+    assert!(health.problems[0].contains("add_node"), "{health}");
+
+    let address = node.local_addr().expect("it listens");
+    voter.add_node(NodeId(2), address).await.expect("added");
+    follows().await;
+    let (status, body) = get::<S>(at, "/readyz").await;
+    assert_eq!(status, 200, "{body}");
+    for node in &nodes {
+        node.shutdown().await;
+    }
 }
 
 /// The names of the metrics that dashboards may rely on.
@@ -131,6 +174,7 @@ async fn slow_clients_do_not_block_the_endpoints<S: Runtime>() {
 
 on_both_runtimes!(
     endpoints_follow_the_leader,
+    removed_node_is_not_ready_until_it_is_added_again,
     more_than_thirty_metrics_are_exported_by_name,
     slow_clients_do_not_block_the_endpoints,
 );
