@@ -96,6 +96,22 @@ fn certs_overwrites_no_ca_and_no_key() {
     assert!(!out.join("n2").exists(), "refused as a whole");
 }
 
+#[test]
+fn certs_does_not_quote_a_malformed_key() {
+    for file in ["ca.key", "n1/node.key"] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let out = directory.path();
+        succeeds("new --cluster demo --nodes 1", out);
+        let key = fs::read_to_string(out.join(file)).expect("a key");
+        let secret = key.lines().nth(1).expect("a line of the key");
+        // What stands before an empty line counts as a header.
+        let broken = key.replace(secret, &format!("{secret}\n"));
+        fs::write(out.join(file), broken).expect("there is room");
+        let text = fails("renew", out);
+        assert!(!text.contains(secret) && text.contains(file), "{text}");
+    }
+}
+
 #[cfg(unix)]
 #[test]
 fn keys_are_readable_by_their_owner_alone() {

@@ -161,14 +161,14 @@ pub enum IdentityError {
         mode: u32,
     },
     /// A file is not PEM, or lacks the expected certificate or key.
-    #[error("{}: no usable {what}: {error}", file.display())]
+    #[error("{}: no usable {what}: {problem}", file.display())]
     Pem {
         /// The malformed file.
         file: PathBuf,
         /// The kind of item that the file should contain.
         what: &'static str,
-        /// What is wrong.
-        error: pem::Error,
+        /// What is wrong. It never quotes the file.
+        problem: &'static str,
     },
     /// A certificate of the CA bundle cannot be a trust anchor.
     #[error("{}: not a CA certificate: {error}", file.display())]
@@ -256,17 +256,28 @@ pub(crate) fn certificates(
     file: &Path,
     bytes: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
-    let wrong = |error| IdentityError::Pem {
-        file: file.to_owned(),
-        what: "certificate",
-        error,
-    };
+    let wrong = |error| pem_error(file, "certificate", &error);
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
     let found = found.map_err(wrong)?;
     if found.is_empty() {
         return Err(wrong(pem::Error::NoItemsFound));
     }
     Ok(found)
+}
+
+/// Drops the parser's error, because that quotes the file. A key that has lost its line breaks
+/// would be in it as a whole, and a key may have been pasted into any of the files.
+fn pem_error(file: &Path, what: &'static str, error: &pem::Error) -> IdentityError {
+    let problem = if matches!(error, pem::Error::NoItemsFound) {
+        "the file contains none"
+    } else {
+        "the file is not valid PEM; is it complete, with all its line breaks?"
+    };
+    IdentityError::Pem {
+        file: file.to_owned(),
+        what,
+        problem,
+    }
 }
 
 fn explain_missing(directory: &Path, missing: &[&str]) -> String {

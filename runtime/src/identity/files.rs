@@ -9,6 +9,7 @@ use rustls_pki_types::pem::{self, PemObject};
 
 use super::{
     Admission, CA_FILE, CERTIFICATE_FILE, Identity, IdentityError, KEY_FILE, Source, certificates,
+    pem_error,
 };
 use crate::holder::subject_of;
 use crate::{config, private, tls};
@@ -75,19 +76,11 @@ impl Identity {
         let file = directory.join(CERTIFICATE_FILE);
         let chain = certificates(&file, chain)?;
         let Some(own) = chain.first() else {
-            let error = pem::Error::NoItemsFound;
-            return Err(IdentityError::Pem {
-                file,
-                what: "certificate",
-                error,
-            });
+            return Err(pem_error(&file, "certificate", &pem::Error::NoItemsFound));
         };
         let subject = subject_of(own).map_err(|problem| IdentityError::Name { file, problem })?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| IdentityError::Pem {
-            file: directory.join(KEY_FILE),
-            what: "private key",
-            error,
-        })?;
+        let key = PrivateKeyDer::from_pem_slice(key)
+            .map_err(|error| pem_error(&directory.join(KEY_FILE), "private key", &error))?;
         let identity = Identity {
             subject,
             roots: Arc::new(roots),
@@ -138,6 +131,34 @@ mod tests {
             "certs new --cluster demo --nodes 3 --out certs/",
         ] {
             assert!(text.contains(part), "{part} not in {text}");
+        }
+    }
+
+    #[test]
+    fn malformed_pem_is_not_quoted_because_it_may_be_the_key() {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let params = rcgen::CertificateParams::new(["n1.test.quorate".into()]).expect("a name");
+        let certificate = params.self_signed(&key).expect("a certificate").pem();
+        let key = key.serialize_pem();
+        let secret = &key.lines().nth(2).expect("a line of the key")[..16];
+        let as_numbers = format!("{:?}", secret.as_bytes()).replace(['[', ']'], "");
+        let one_line = key.replace('\n', "");
+        for broken in [one_line.clone(), format!("{one_line}\\n")] {
+            for file in 0..3 {
+                let mut files = [&certificate, &certificate, &key];
+                files[file] = &broken;
+                let [ca, chain, key] = files.map(String::as_bytes);
+                let error = Identity::from_pem(ca, chain, key).expect_err("it is no PEM");
+                let text = format!("{error} {error:?}");
+                assert!(
+                    text.contains([CA_FILE, CERTIFICATE_FILE, KEY_FILE][file]),
+                    "{text}"
+                );
+                assert!(
+                    !text.contains(secret) && !text.contains(&as_numbers),
+                    "{text}"
+                );
+            }
         }
     }
 }

@@ -178,7 +178,7 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     let mut renewed = Vec::new();
     for holder in &holders {
         let home = out.join(holder.to_string());
-        let key = read(&home.join(KEY_FILE))?;
+        let key = read_key(&home.join(KEY_FILE))?;
         let certificate = authority.certificate(holder, &key, days)?;
         // A crash leaves the old certificate or the new one.
         let (file, next) = (home.join(CERTIFICATE_FILE), home.join("node.pem.new"));
@@ -296,7 +296,7 @@ impl Authority {
             )
         })?;
         let cluster = ClusterId::new(cluster)?;
-        let key = KeyPair::from_pem(&read(&out.join(CA_KEY_FILE))?)?;
+        let key = read_key(&out.join(CA_KEY_FILE))?;
         Ok(Authority {
             pem: read(&file)?,
             issuer: Issuer::new(Authority::params(&cluster)?, key),
@@ -314,7 +314,7 @@ impl Authority {
     }
 
     /// A certificate for a holder with this key, which nodes would accept.
-    fn certificate(&self, holder: &Holder, key: &str, days: u32) -> Result<String> {
+    fn certificate(&self, holder: &Holder, key: &KeyPair, days: u32) -> Result<String> {
         let mut params = named(&holder.to_string(), &self.cluster, days)?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -322,9 +322,8 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        let signed = params
-            .signed_by(&KeyPair::from_pem(key)?, &self.issuer)?
-            .pem();
+        let signed = params.signed_by(key, &self.issuer)?.pem();
+        let key = key.serialize_pem();
         Identity::from_pem(self.pem.as_bytes(), signed.as_bytes(), key.as_bytes())?;
         Ok(signed)
     }
@@ -356,12 +355,12 @@ fn make_home(
     days: u32,
 ) -> Result<()> {
     let home = out.join(holder.to_string());
-    let key = KeyPair::generate()?.serialize_pem();
+    let key = KeyPair::generate()?;
     let certificate = authority.certificate(holder, &key, days)?;
     fs::create_dir(&home).map_err(|error| format!("cannot make {}: {error}", home.display()))?;
     create(&home.join(CA_FILE), &authority.pem, false)?;
     create(&home.join(CERTIFICATE_FILE), &certificate, false)?;
-    create(&home.join(KEY_FILE), &key, true)?;
+    create(&home.join(KEY_FILE), key.serialize_pem(), true)?;
     if matches!(holder, Holder::Node(_)) {
         create(&home.join(CONFIG_FILE), config, false)?;
     }
@@ -400,6 +399,12 @@ pub(crate) fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -
 fn read(file: &Path) -> Result<String> {
     let text = fs::read_to_string(file);
     text.map_err(|error| format!("cannot read {}: {error}", file.display()).into())
+}
+
+/// Drops the parser's error, because that may quote the key.
+fn read_key(file: &Path) -> Result<KeyPair> {
+    let key = KeyPair::from_pem(&read(file)?);
+    key.map_err(|_| format!("{}: no usable private key (PKCS #8 in PEM)", file.display()).into())
 }
 
 /// Returns the holders that have a directory in `out`.
