@@ -83,6 +83,31 @@ fn certs_renew_keeps_names_and_keys() {
 }
 
 #[test]
+fn certs_show_lists_replaced_certificates_until_they_expire() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (out, file) = (directory.path(), directory.path().join("n1/node.pem"));
+    let serial = || Certificate::read(&file).expect("readable").remove(0).serial;
+    succeeds("new --cluster demo --nodes 1", out);
+    let mut serials = vec![serial()];
+    for _ in 0..2 {
+        succeeds("renew", out);
+        serials.push(serial());
+    }
+    let mut params = rcgen::CertificateParams::new(["n1.demo.quorate".into()]).expect("a name");
+    params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let expired = params.self_signed(&rcgen::KeyPair::generate().expect("a key"));
+    fs::write(&file, expired.expect("signed").pem()).expect("there is room");
+    let (expired, _overwritten) = (serial(), serials.pop());
+    succeeds("renew", out);
+    serials.push(serial());
+    let text = succeeds("show", out);
+    for serial in serials {
+        assert!(text.contains(&serial), "{serial} not in {text}");
+    }
+    assert!(!text.contains(&expired), "{text}");
+}
+
+#[test]
 fn certs_overwrites_no_ca_and_no_key() {
     let directory = tempfile::tempdir().expect("a directory");
     let out = directory.path();

@@ -13,7 +13,9 @@
 //! on the command line.
 //!
 //! Nothing that exists is overwritten, except certificates by `renew`. That keeps the keys: only
-//! `node.pem` has to be copied to the hosts again, and it is no secret.
+//! `node.pem` has to be copied to the hosts again, and it is no secret. A replaced certificate is
+//! valid until it expires, so it is kept as `replaced-<serial>.pem`: if the key is stolen, it must
+//! be revoked, too.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -38,6 +40,8 @@ use ring::rand::{SecureRandom, SystemRandom};
 const CA_KEY_FILE: &str = "ca.key";
 /// The holder in the CA's own name.
 const CA: &str = "ca";
+/// How the file of a certificate that `renew` has replaced begins.
+const REPLACED: &str = "replaced-";
 const CA_DAYS: u32 = 3650;
 /// The maximum number of initial voters. Further nodes only join: more voters slow every write.
 const BOOTSTRAP_VOTERS_MAX: u64 = 5;
@@ -180,6 +184,7 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
         let home = out.join(holder.to_string());
         let key = read_key(&home.join(KEY_FILE))?;
         let certificate = authority.certificate(holder, &key, days)?;
+        keep_replaced(&home)?;
         // A crash leaves the old certificate or the new one.
         let (file, next) = (home.join(CERTIFICATE_FILE), home.join("node.pem.new"));
         let replaced = fs::write(&next, certificate).and_then(|()| fs::rename(&next, &file));
@@ -196,11 +201,39 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     ))
 }
 
+/// Copies the certificate of a home directory before it is replaced.
+fn keep_replaced(home: &Path) -> Result<()> {
+    let file = home.join(CERTIFICATE_FILE);
+    // `renew` also replaces a certificate that is lost or damaged.
+    if let Some(old) = Certificate::read(&file).unwrap_or_default().first() {
+        let copy = home.join(format!("{REPLACED}{}.pem", old.serial.replace(':', "")));
+        let copied = fs::copy(&file, &copy);
+        copied.map_err(|error| format!("cannot write {}: {error}", copy.display()))?;
+    }
+    Ok(())
+}
+
+/// The files of the replaced certificates in a home directory that have not expired.
+fn replaced_in(home: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for name in names_in(home)?.iter().filter(|it| it.starts_with(REPLACED)) {
+        let file = home.join(name);
+        let is_valid = |it: &Certificate| it.valid_until >= SystemTime::now();
+        if Certificate::read(&file)?.first().is_some_and(is_valid) {
+            files.push(file);
+        }
+    }
+    Ok(files)
+}
+
 fn show(out: &Path) -> Result<String> {
-    let mut files = vec![out.join(CA_FILE), out.join(CERTIFICATE_FILE)];
+    let mut files = vec![out.join(CA_FILE)];
     let holders = holders_in(out)?;
     let homes = holders.iter().map(|holder| out.join(holder.to_string()));
-    files.extend(homes.map(|home| home.join(CERTIFICATE_FILE)));
+    for home in [out.to_owned()].into_iter().chain(homes) {
+        files.push(home.join(CERTIFICATE_FILE));
+        files.extend(replaced_in(&home)?);
+    }
     files.retain(|file| file.exists());
     if files.is_empty() {
         let out = out.display();
@@ -409,16 +442,21 @@ fn read_key(file: &Path) -> Result<KeyPair> {
 
 /// Returns the holders that have a directory in `out`.
 fn holders_in(out: &Path) -> Result<BTreeSet<Holder>> {
-    let failed = |error| format!("cannot read {}: {error}", out.display());
-    let mut holders = BTreeSet::new();
-    if !out.exists() {
-        return Ok(holders);
+    let names = names_in(out)?;
+    Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
+}
+
+/// Returns the names in a directory; none if there is no such directory.
+fn names_in(directory: &Path) -> Result<BTreeSet<String>> {
+    let failed = |error| format!("cannot read {}: {error}", directory.display());
+    let mut names = BTreeSet::new();
+    if !directory.is_dir() {
+        return Ok(names);
     }
-    for entry in fs::read_dir(out).map_err(failed)? {
-        let name = entry.map_err(failed)?.file_name();
-        holders.extend(name.to_str().and_then(|name| name.parse::<Holder>().ok()));
+    for entry in fs::read_dir(directory).map_err(failed)? {
+        names.extend(entry.map_err(failed)?.file_name().into_string());
     }
-    Ok(holders)
+    Ok(names)
 }
 
 /// A holder as its certificate and its directory write it: `n4`.
