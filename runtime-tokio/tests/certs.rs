@@ -198,6 +198,20 @@ async fn operator_administers_a_cluster_from_the_command_line() {
     assert!(!is_done && text.contains("right `administer`"), "{text}");
     let (is_done, text) = quorate("operator-anna", add).await;
     assert!(is_done && text.contains(&other.to_string()), "{text}");
+    let mut pauses = Vec::new();
+    for _ in 0..2 {
+        let pause = first.pause_placement(Duration::from_secs(600)).await;
+        pauses.push(pause.expect("it is decided").0);
+    }
+    let end = |pause| format!("pause {address} --end {pause}");
+    let (is_done, text) = quorate("operator-anna", end(pauses[0])).await;
+    let in_force = format!("--end {}", pauses[1]);
+    assert!(!is_done && text.contains(&in_force), "{text}");
+    // The second time there is no pause, which is what the operator wants.
+    for _ in 0..2 {
+        let (is_done, text) = quorate("operator-anna", end(pauses[1])).await;
+        assert!(is_done, "{text}");
+    }
     let (is_done, text) = quorate("n1", format!("status {address}")).await;
     assert!(
         !is_done && text.contains("certs add operator-anna"),

@@ -205,6 +205,7 @@ impl<S: Runtime> Endpoints<S> {
             "applied": status.applied.0,
             "members": members,
             "roles": roles.collect::<Vec<Value>>(),
+            "pause": view.pause.map(|pause| pause.0),
             "links": links(view),
             "requests": self.requests(),
             "unanswered": self.context.inbox.serving().pending(),

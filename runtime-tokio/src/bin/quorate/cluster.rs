@@ -305,6 +305,14 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
 pub(crate) async fn pause(options: &Pause) -> Result<Report> {
     let client = options.target.connect().await?;
     if let Some(pause) = options.end {
+        // The log accepts the end of any pause, and ignores it unless that one is in force.
+        let in_force = cluster(&client).await?["pause"].as_u64();
+        if let Some(other) = in_force.filter(|it| *it != pause) {
+            return Err(format!(
+                "pause {pause} is not in force; `--end {other}` ends the one that is"
+            )
+            .into());
+        }
         let resume = PlacementCommand::Resume {
             pause: LogIndex(pause),
         };
