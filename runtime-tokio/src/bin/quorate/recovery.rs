@@ -6,7 +6,8 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_tokio::core::quorum::Verdict;
+use quorate_tokio::core::quorum::{self, Verdict};
+use quorate_tokio::core::voters::Voters;
 use quorate_tokio::{Backup, Builder, ClusterNetworkManager, NodeId, Survivor};
 
 use crate::output::Result;
@@ -120,18 +121,19 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
         writeln!(text, "{node}: the last entry is {index}, of term {term}")?;
     }
     let missing: BTreeSet<NodeId> = best.voters.iter().filter(|it| !here.contains(it)).collect();
-    let missing_decide = best.voters.tally(|node| Some(missing.contains(&node)));
+    let missing_decide = could_decide(&best.voters, &missing);
     let (missing, best) = (list(missing.iter()), best.node);
-    match missing_decide {
-        Verdict::Won => writeln!(
+    if missing_decide {
+        writeln!(
             text,
             "{missing} could decide without the nodes above. What they did after {best}'s last \
              entry is LOST, and nobody can tell how much that is."
-        )?,
-        Verdict::Lost | Verdict::Pending => writeln!(
+        )?;
+    } else {
+        writeln!(
             text,
             "{missing} could decide nothing alone: {best} has everything that was acknowledged."
-        )?,
+        )?;
     }
     writeln!(
         text,
@@ -139,6 +141,14 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
          node until that comes with an empty data directory."
     )?;
     Ok(text)
+}
+
+/// Whether the missing nodes may have decided something alone. During a change of the voters, a
+/// majority of either half is enough: the new voters may have finished the change, and the old ones
+/// may have dropped it.
+fn could_decide(voters: &Voters, missing: &BTreeSet<NodeId>) -> bool {
+    let wins = |half| quorum::tally(half, |node| Some(missing.contains(&node))) == Verdict::Won;
+    wins(voters.now()) || wins(voters.before())
 }
 
 fn list<'a>(nodes: impl Iterator<Item = &'a NodeId>) -> String {
@@ -149,4 +159,26 @@ fn list<'a>(nodes: impl Iterator<Item = &'a NodeId>) -> String {
 /// A node that is not started here.
 fn stopped(home: &Path) -> Builder {
     ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn majority_of_either_half_of_joint_voters_could_decide() {
+        let set = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect();
+        let settled = Voters::of(set(&[1, 2, 3]));
+        let joint = settled.changing_to(set(&[3, 4, 5]));
+        for (voters, missing, decide) in [
+            (&settled, [1, 2], true),
+            (&settled, [1, 4], false),
+            (&joint, [1, 2], true),
+            (&joint, [4, 5], true),
+            (&joint, [1, 4], false),
+        ] {
+            let found = could_decide(voters, &set(&missing));
+            assert_eq!(found, decide, "{missing:?} of {voters}");
+        }
+    }
 }
