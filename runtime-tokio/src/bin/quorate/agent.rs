@@ -11,6 +11,7 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use clap::Args;
@@ -19,8 +20,9 @@ use quorate_tokio::{
     Candidate, ClusterEvent, ClusterNetworkManager, DiskError, Error, Events, HeldRole, Placement,
     StartError, TokioRuntime, effective_config,
 };
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Deserializer, de};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -166,12 +168,17 @@ async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
         let epoch = held.epoch().0.to_string();
         let held_here = format!("{name} is held here under epoch {epoch}");
         say(io::stdout(), &held_here);
+        let mut starting = None;
         let end = tokio::select! {
+            // A program that must stop already is not started.
+            biased;
             end = must_stop(&manager, &held, hooks.stops_within) => end,
-            // One that still runs is killed when the program must stop.
-            false = call(&hooks.acquired, &name, &epoch) => End::Failed,
+            false = start(&hooks, &name, &epoch, &mut starting) => End::Failed,
         };
         say(io::stdout(), &format!("{name} ends here"));
+        if let Some(child) = starting {
+            cancel(child, &hooks, &name, &epoch).await;
+        }
         stop(&hooks, &name, &epoch).await;
         if end == End::CutOff {
             // The program starts here again if no other node has got the role meanwhile.
@@ -213,6 +220,41 @@ async fn must_stop(
         }
     }
     End::Lost
+}
+
+/// Whether the command `acquired` succeeded. It leads a process group, and is left in `child` for
+/// [`cancel`].
+async fn start(hooks: &Hooks, role: &str, epoch: &str, child: &mut Option<Child>) -> bool {
+    let Some(mut command) = command(&hooks.acquired, role, epoch) else {
+        return true;
+    };
+    // Outside the agent's process group, reading from a terminal would suspend it.
+    let status = match command.process_group(0).stdin(Stdio::null()).spawn() {
+        Ok(spawned) => child.insert(spawned).wait().await,
+        Err(error) => Err(error),
+    };
+    has_succeeded(&command, role, status)
+}
+
+/// Kills a command `acquired` that still runs, and returns when it has ended. Its children die with
+/// it: one of them could start the program after `lost`. What a command that has ended left behind
+/// is the program, and `lost` stops that.
+async fn cancel(mut child: Child, hooks: &Hooks, role: &str, epoch: &str) {
+    if let Ok(Some(_)) = child.try_wait() {
+        return;
+    }
+    let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    if let Some(Err(error)) = group.map(|group| kill_process_group(group, Signal::KILL)) {
+        say(
+            io::stderr(),
+            &format!("{role}: cannot kill `acquired`: {error}"),
+        );
+    }
+    if timeout(hooks.stops_within / 4, child.wait()).await.is_err() {
+        // It hangs in the kernel or is another user's. The program cannot wait for that.
+        stop(hooks, role, epoch).await;
+        let _has_ended = child.wait().await;
+    }
 }
 
 /// Returns when the program of a role has stopped.
@@ -268,17 +310,30 @@ async fn give_back_others(
 }
 
 /// Whether a command of a role succeeded.
-async fn call(command: &[String], role: &str, epoch: &str) -> bool {
-    let Some((program, arguments)) = command.split_first() else {
+async fn call(words: &[String], role: &str, epoch: &str) -> bool {
+    let Some(mut command) = command(words, role, epoch) else {
         return true;
     };
+    let status = command.status().await;
+    has_succeeded(&command, role, status)
+}
+
+/// A command of a role, unless it is empty.
+fn command(words: &[String], role: &str, epoch: &str) -> Option<Command> {
+    let (program, arguments) = words.split_first()?;
     let mut command = Command::new(program);
     command.args(arguments);
     command
         .env("QUORATE_ROLE", role)
         .env("QUORATE_EPOCH", epoch)
         .kill_on_drop(true);
-    let problem = match command.status().await {
+    Some(command)
+}
+
+/// Whether a command succeeded. Logs why not.
+fn has_succeeded(command: &Command, role: &str, status: io::Result<ExitStatus>) -> bool {
+    let program = command.as_std().get_program().to_string_lossy();
+    let problem = match status {
         Ok(status) if status.success() => return true,
         Ok(status) => format!("{program} ended with {status}"),
         Err(error) => format!("{program}: {error}"),

@@ -1,0 +1,153 @@
+//! The command `quorate agent`, run as a process beside a node of the test.
+
+#![cfg(target_os = "linux")]
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use quorate_tokio::control::{self, PlacementCommand};
+use quorate_tokio::{CONFIG_FILE, Candidate, ClusterNetworkManager, NodeId, RoleHandle};
+use tempfile::TempDir;
+
+const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+const AGENT: NodeId = NodeId(2);
+
+/// n1 runs in the test, and n2 is the agent. Its commands run in the directory of the cluster.
+struct Cluster {
+    directory: TempDir,
+    node: ClusterNetworkManager,
+    agent: Option<Child>,
+}
+
+impl Cluster {
+    async fn new(voters: &str) -> Cluster {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut certs = Command::new(QUORATE);
+        certs.args("certs new --cluster demo --nodes 2 --out .".split(' '));
+        let made = certs.current_dir(&directory).output().expect("it runs");
+        assert!(made.status.success());
+        // No lease ends on a slow machine, and only the test gives votes.
+        let config =
+            format!("voters = {voters}\ncontrol.role_lease = '5m'\nvoter_management.target = 0\n");
+        for home in ["n1", "n2"] {
+            fs::write(directory.path().join(home).join(CONFIG_FILE), &config).expect("room");
+        }
+        let node = start(directory.path().join("n1")).await;
+        Cluster {
+            directory,
+            node,
+            agent: None,
+        }
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.file(name)).unwrap_or_default()
+    }
+
+    /// A role that the leader gives to the agent only.
+    async fn role(&self, name: &str) -> RoleHandle {
+        let role = self.node.role(name);
+        let never = Candidate {
+            position: 0,
+            priority: 0,
+        };
+        role.report(never).await.expect("it runs");
+        role
+    }
+
+    fn start_agent(&mut self, roles: &str, stdout: Stdio) {
+        let seed = self.node.local_addr().expect("it listens");
+        let settings = format!("listen = '127.0.0.1:0'\njoin = ['{seed}']\n{roles}");
+        fs::write(self.file("n2/agent.toml"), settings).expect("room");
+        let log = File::create(self.file("log")).expect("room");
+        let mut agent = Command::new(QUORATE);
+        agent
+            .args(["agent", "--home", "n2"])
+            .current_dir(&self.directory);
+        self.agent = Some(agent.stdout(stdout).stderr(log).spawn().expect("it runs"));
+    }
+
+    async fn decide(&self, command: control::Command) {
+        let applied = self.node.propose(command).await.expect("a quorum");
+        applied.outcome.expect("it is done");
+    }
+
+    async fn until(&self, what: &str, is_so: impl AsyncFn() -> bool) {
+        let end = Instant::now() + Duration::from_secs(30);
+        while !is_so().await {
+            assert!(Instant::now() < end, "not so: {what}\n{}", self.read("log"));
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    async fn until_held(&self, role: &RoleHandle, is_held: bool) {
+        let is_so = async || role.holder().is_some_and(|it| it.node == AGENT) == is_held;
+        self.until(&format!("the agent holds {role:?}: {is_held}"), is_so)
+            .await;
+    }
+
+    /// Drains the agent, which holds `role`, and waits until it has given that back.
+    async fn drain(&self, role: &RoleHandle) {
+        self.until_held(role, true).await;
+        let peer = role.holder().expect("the agent");
+        self.decide(control::Command::Placement(PlacementCommand::Drain {
+            peer,
+        }))
+        .await;
+        self.until_held(role, false).await;
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if let Some(agent) = &mut self.agent {
+            let _has_ended = agent.kill().and_then(|()| agent.wait());
+        }
+    }
+}
+
+async fn start(home: PathBuf) -> ClusterNetworkManager {
+    let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
+    let node = builder.build().await.expect("all it needs is there");
+    node.start().await.expect("it starts");
+    node
+}
+
+fn is_running(pid: &str) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.trim()));
+    stat.is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+#[tokio::test]
+async fn unfinished_command_is_killed_with_its_children_and_a_daemon_is_not() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let (writer, daemon) = (cluster.role("writer").await, cluster.role("daemon").await);
+    // Both children run until the test removes its directory.
+    let child = "while [ -e log ]; do sleep 1; done & echo $!";
+    let roles = format!(
+        "[roles.writer]\nacquired = ['sh', '-c', '{child} > child; wait']\nlost = ['true']\n\
+         [roles.daemon]\nacquired = ['sh', '-c', '{child} > daemon; echo $$ > parent']\n\
+         lost = ['true']\n"
+    );
+    cluster.start_agent(&roles, Stdio::null());
+    let is_written = |file| cluster.read(file).ends_with('\n');
+    let have_begun = async || is_written("child") && is_written("parent");
+    cluster.until("both have begun", have_begun).await;
+    let has_ended = async |file| !is_running(&cluster.read(file));
+    cluster
+        .until("one has ended", async || has_ended("parent").await)
+        .await;
+    cluster.until_held(&daemon, true).await;
+    cluster.drain(&writer).await;
+    cluster.until_held(&daemon, false).await;
+    cluster
+        .until("the child is killed", async || has_ended("child").await)
+        .await;
+    assert!(is_running(&cluster.read("daemon")));
+}
