@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 const AGENT: NodeId = NodeId(2);
+const WRITER: &str = "[roles.writer]\nacquired = ['touch', 'started']\nlost = ['true']\n";
 
 /// n1 runs in the test, and n2 is the agent. Its commands run in the directory of the cluster.
 struct Cluster {
@@ -150,4 +151,18 @@ async fn unfinished_command_is_killed_with_its_children_and_a_daemon_is_not() {
         .until("the child is killed", async || has_ended("child").await)
         .await;
     assert!(is_running(&cluster.read("daemon")));
+}
+
+#[tokio::test]
+async fn draining_agent_gives_back_a_role_that_it_has_not_acquired() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let role = cluster.role("writer").await;
+    cluster.start_agent(WRITER, Stdio::null());
+    cluster
+        .until("it starts", async || cluster.file("started").exists())
+        .await;
+    cluster.drain(&role).await;
+    // As if the drain had come right after the grant.
+    role.switch_over(AGENT).await.expect("it is granted");
+    cluster.until_held(&role, false).await;
 }

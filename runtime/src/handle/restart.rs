@@ -92,6 +92,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         })
     }
 
+    /// Returns whether this node is draining, as far as it has applied the log: by
+    /// [`drain`](Self::drain), an operator's command or a rolling restart.
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        let view = self.running().ok().and_then(|it| it.context.view());
+        view.is_some_and(|view| view.is_draining)
+    }
+
     /// Ends a drain, so that this node may lead and hold roles again. If the future is dropped,
     /// this may still take effect.
     ///

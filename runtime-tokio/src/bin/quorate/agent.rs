@@ -15,10 +15,10 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-use quorate_tokio::id::RoleName;
+use quorate_tokio::id::{Epoch, RoleName};
 use quorate_tokio::{
     Candidate, ClusterEvent, ClusterNetworkManager, DiskError, Error, Events, HeldRole, Placement,
-    StartError, TokioRuntime, effective_config,
+    RoleHandle, StartError, TokioRuntime, effective_config,
 };
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Deserializer, de};
@@ -34,6 +34,8 @@ use crate::output::{Report, Result};
 const FILE: &str = "agent.toml";
 /// The pause before a failed command is retried.
 const AGAIN: Duration = Duration::from_secs(1);
+/// How often the agent looks for a change that has no event.
+const POLL: Duration = Duration::from_millis(100);
 /// How long programs may take to stop when the agent is told to end.
 const DRAIN: Duration = Duration::from_secs(60);
 
@@ -164,7 +166,7 @@ async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
         }
         sleep(AGAIN).await;
     }
-    while let Ok(held) = role.acquired().await {
+    while let Ok(held) = acquire(&manager, &name).await {
         let epoch = held.epoch().0.to_string();
         let held_here = format!("{name} is held here under epoch {epoch}");
         say(io::stdout(), &held_here);
@@ -188,9 +190,51 @@ async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
         if end == End::Failed {
             sleep(AGAIN).await;
         }
-        // If the lease has ended meanwhile, there is nothing to give back.
-        let _has_moved = held.release().await;
+        give_back(&manager, &name, held.epoch()).await;
     }
+}
+
+/// Waits until this node may act on a role whose program does not run. A draining node may not, but
+/// the leader waits for it to give the role back.
+async fn acquire(
+    manager: &ClusterNetworkManager,
+    name: &str,
+) -> std::result::Result<HeldRole, Error> {
+    let role = manager.role(name);
+    loop {
+        if let Ok(acquired) = timeout(POLL, role.acquired()).await {
+            return acquired;
+        }
+        if let Some(epoch) = own_epoch(manager, &role).filter(|_| manager.is_draining()) {
+            give_back(manager, name, epoch).await;
+        }
+    }
+}
+
+/// Gives back a role whose program does not run. Returns only when the epoch is over or the node
+/// has stopped: an attempt that failed may still take effect, so the program must not start again.
+async fn give_back(manager: &ClusterNetworkManager, name: &str, epoch: Epoch) {
+    let role = manager.role(name);
+    let is_ours = || own_epoch(manager, &role) == Some(epoch);
+    while is_ours() {
+        match role.confirm_stopped(epoch).await {
+            Ok(()) | Err(Error::Halted { .. } | Error::Stopped) => return,
+            Err(error) if is_ours() => {
+                say(
+                    io::stderr(),
+                    &format!("{name} is not given back yet: {error}"),
+                );
+                sleep(AGAIN).await;
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// The epoch of a role, if the log names this node as its holder.
+fn own_epoch(manager: &ClusterNetworkManager, role: &RoleHandle) -> Option<Epoch> {
+    let state = role.state()?;
+    (state.holder == Some(manager.me())).then_some(state.epoch)
 }
 
 /// Why a program must stop.
