@@ -166,3 +166,17 @@ async fn draining_agent_gives_back_a_role_that_it_has_not_acquired() {
     role.switch_over(AGENT).await.expect("it is granted");
     cluster.until_held(&role, false).await;
 }
+
+#[tokio::test]
+async fn role_without_commands_is_given_back_each_time() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let (_writer, other) = (cluster.role("writer").await, cluster.node.role("other"));
+    cluster.start_agent(WRITER, Stdio::null());
+    cluster
+        .until("it starts", async || cluster.file("started").exists())
+        .await;
+    for _ in 0..2 {
+        other.switch_over(AGENT).await.expect("it is granted");
+        cluster.until_held(&other, false).await;
+    }
+}

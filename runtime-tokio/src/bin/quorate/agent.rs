@@ -118,6 +118,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
 
     let manager = builder().build().await?;
     let mut end = signal(SignalKind::terminate())?;
+    let events = manager.subscribe_to_events();
     manager.start().await?;
     let (joining, seeds) = (manager.clone(), settings.join);
     tokio::spawn(async move {
@@ -126,8 +127,9 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
             sleep(AGAIN).await;
         }
     });
-    let (events, known) = (manager.subscribe_to_events(), settings.roles.keys());
-    let halted = give_back_others(&manager, events, known.cloned().collect());
+    let known = settings.roles.keys();
+    let halted = give_back_others(manager.clone(), events, known.cloned().collect());
+    let halted = tokio::spawn(halted);
     let mut programs = JoinSet::new();
     for (name, hooks) in settings.roles {
         programs.spawn(serve(manager.clone(), name, hooks));
@@ -138,7 +140,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         _ = tokio::signal::ctrl_c() => {}
         reason = halted => {
             programs.join_all().await;
-            return Err(reason.into());
+            return Err(reason?.into());
         }
     }
     tell_supervisor("STOPPING=1");
@@ -323,34 +325,43 @@ async fn stop(hooks: &Hooks, role: &str, epoch: &str) {
 
 /// Gives back roles that this node has no commands for. Returns when the node halts, and why.
 async fn give_back_others(
-    manager: &ClusterNetworkManager,
+    manager: ClusterNetworkManager,
     mut events: Events,
     mut known: BTreeSet<String>,
 ) -> String {
     while let Some(event) = events.next().await {
         match event.map(|it| it.event) {
             Ok(ClusterEvent::Halted { reason }) => return reason,
-            Ok(ClusterEvent::RoleChanged {
-                role,
-                holder,
-                epoch,
-            }) if holder == Some(manager.me()) && known.insert(role.to_string()) => {
-                let why = format!("{role} goes to another node: {FILE} has no commands for it");
-                say(io::stderr(), &why);
-                let role = manager.role(role);
-                let never = Candidate {
-                    position: 0,
-                    priority: 0,
-                };
-                let _node_stops = role.report(never).await;
-                // The leader has heard of it by then.
-                sleep(AGAIN).await;
-                let _has_moved = role.confirm_stopped(epoch).await;
+            Ok(ClusterEvent::RoleChanged { role, holder, .. })
+                if holder == Some(manager.me()) && known.insert(role.to_string()) =>
+            {
+                tokio::spawn(decline(manager.clone(), role.to_string()));
             }
             Ok(_) | Err(_) => {}
         }
     }
     pending().await
+}
+
+/// Gives a role back each time that this node gets it.
+async fn decline(manager: ClusterNetworkManager, name: String) {
+    let never = Candidate {
+        position: 0,
+        priority: 0,
+    };
+    let mut pause = AGAIN;
+    while let Ok(held) = acquire(&manager, &name).await {
+        let why = format!("{name} goes to another node: {FILE} has no commands for it");
+        say(io::stderr(), &why);
+        if let Err(error) = manager.role(&name).report(never).await {
+            say(io::stderr(), &format!("{name}: {error}"));
+        }
+        // The leader has heard of it by then. The pause grows, because a role that is placed on the
+        // leader comes back at once.
+        let _is_lost = timeout(pause, held.lost()).await;
+        pause = (pause * 2).min(AGAIN * 16);
+        give_back(&manager, &name, held.epoch()).await;
+    }
 }
 
 /// Whether a command of a role succeeded.
