@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate_tests::cluster::wait_for_status;
 use quorate_tokio::control::{self, PlacementCommand};
+use quorate_tokio::core::voters::VoterChange;
 use quorate_tokio::{CONFIG_FILE, Candidate, ClusterNetworkManager, NodeId, RoleHandle};
 use tempfile::TempDir;
 
@@ -179,4 +181,41 @@ async fn role_without_commands_is_given_back_each_time() {
         other.switch_over(AGENT).await.expect("it is granted");
         cluster.until_held(&other, false).await;
     }
+}
+
+#[tokio::test]
+async fn agent_creates_its_roles_only_when_it_has_a_vote() {
+    let mut cluster = Cluster::new("[1]").await;
+    let _writer = cluster.role("writer").await;
+    // So the agent knows from its first moment that it has no vote.
+    let earlier = start(cluster.file("n2")).await;
+    let seeds = Vec::from_iter(cluster.node.local_addr());
+    earlier.join_cluster(seeds).await.expect("it joins");
+    wait_for_status(&earlier, |it| (it.applied.0 > 0).then_some(())).await;
+    earlier.shutdown().await;
+    let boot = earlier.me().boot;
+    drop(earlier);
+    cluster.start_agent(WRITER, Stdio::null());
+    let is_back = async || {
+        let members = cluster.node.get_alive_members().await.expect("it runs");
+        members
+            .iter()
+            .any(|it| it.node == AGENT && it.peer().boot > boot)
+    };
+    cluster.until("it is back", is_back).await;
+    // It gives this back through the leader, so its earlier proposals have arrived by then.
+    let other = cluster.node.role("other");
+    other.switch_over(AGENT).await.expect("it is granted");
+    cluster.until_held(&other, false).await;
+    assert!(
+        !cluster.read("log").contains("writer: "),
+        "{}",
+        cluster.read("log")
+    );
+    cluster
+        .decide(control::Command::ChangeVoters(VoterChange::add(AGENT)))
+        .await;
+    cluster
+        .until("it starts", async || cluster.file("started").exists())
+        .await;
 }

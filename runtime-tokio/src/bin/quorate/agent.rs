@@ -157,16 +157,8 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
 
 /// Starts and stops the program of a role for as long as the agent runs.
 async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
-    let role = manager.role(&name);
-    while let Err(error) = role
-        .create_with(Placement::Voter, |it| it.exclusive = true)
-        .await
-    {
-        say(io::stderr(), &format!("{name}: {error}"));
-        if matches!(error, Error::Halted { .. } | Error::Stopped) {
-            return;
-        }
-        sleep(AGAIN).await;
+    if create(&manager, &name).await.is_err() {
+        return;
     }
     while let Ok(held) = acquire(&manager, &name).await {
         let epoch = held.epoch().0.to_string();
@@ -193,6 +185,29 @@ async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
             sleep(AGAIN).await;
         }
         give_back(&manager, &name, held.epoch()).await;
+    }
+}
+
+/// Creates an exclusive role, as soon as this node has a vote: the leader refuses it from others,
+/// and gives them no role. Fails when the node has stopped.
+async fn create(manager: &ClusterNetworkManager, name: &str) -> std::result::Result<(), Error> {
+    let role = manager.role(name);
+    loop {
+        let voters = manager.status().await?.voters;
+        // A node that knows no voters tries, so that the log says what it waits for.
+        if voters.contains(manager.me().node) || voters.now().is_empty() {
+            match role
+                .create_with(Placement::Voter, |it| it.exclusive = true)
+                .await
+            {
+                done @ (Ok(()) | Err(Error::Halted { .. } | Error::Stopped)) => return done,
+                Err(error) => say(io::stderr(), &format!("{name}: {error}")),
+            }
+        } else if let Some(epoch) = own_epoch(manager, &role) {
+            // It got the role before it lost its vote.
+            give_back(manager, name, epoch).await;
+        }
+        sleep(AGAIN).await;
     }
 }
 
