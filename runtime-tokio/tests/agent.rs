@@ -3,6 +3,9 @@
 #![cfg(target_os = "linux")]
 
 use std::fs::{self, File};
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -218,4 +221,19 @@ async fn agent_creates_its_roles_only_when_it_has_a_vote() {
     cluster
         .until("it starts", async || cluster.file("started").exists())
         .await;
+}
+
+#[tokio::test]
+async fn agent_works_while_nobody_reads_its_output() {
+    let (mut full, _unread) = UnixStream::pair().expect("sockets");
+    full.set_nonblocking(true).expect("a socket");
+    while full.write_all(&[0; 1024]).is_ok() {}
+    full.set_nonblocking(false).expect("a socket");
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let role = cluster.role("writer").await;
+    cluster.start_agent(WRITER, OwnedFd::from(full).into());
+    cluster
+        .until("it starts", async || cluster.file("started").exists())
+        .await;
+    cluster.drain(&role).await;
 }

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
@@ -28,6 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{duration, home};
+use crate::log::{self, Log, say};
 use crate::output::{Report, Result};
 
 /// The file in the home directory of the node.
@@ -90,10 +91,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     for role in settings.roles.keys() {
         RoleName::new(role).map_err(|error| in_file(&format!("{role}: {error}")))?;
     }
-    tracing_subscriber::fmt()
-        .with_writer(std::io::stderr)
-        .log_internal_errors(false)
-        .init();
+    let _flush = log::start()?;
     let config: toml::Table = toml::from_str(&effective_config(&home)?)?;
     let lease = duration(config["control"]["role_lease"].as_str().unwrap_or_default())?;
     let is_slow = |hooks: &Hooks| hooks.stops_within > lease * 3 / 4;
@@ -150,7 +148,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     programs.join_all().await;
     // Without a majority nobody takes the roles over: the programs have still stopped.
     if let Err(error) = drained {
-        say(io::stderr(), &format!("not drained: {error}"));
+        say(Log::Stderr, &format!("not drained: {error}"));
     }
     Ok(Report::silent())
 }
@@ -163,7 +161,7 @@ async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
     while let Ok(held) = acquire(&manager, &name).await {
         let epoch = held.epoch().0.to_string();
         let held_here = format!("{name} is held here under epoch {epoch}");
-        say(io::stdout(), &held_here);
+        say(Log::Stdout, &held_here);
         let mut starting = None;
         let end = tokio::select! {
             // A program that must stop already is not started.
@@ -171,7 +169,7 @@ async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
             end = must_stop(&manager, &held, hooks.stops_within) => end,
             false = start(&hooks, &name, &epoch, &mut starting) => End::Failed,
         };
-        say(io::stdout(), &format!("{name} ends here"));
+        say(Log::Stdout, &format!("{name} ends here"));
         if let Some(child) = starting {
             cancel(child, &hooks, &name, &epoch).await;
         }
@@ -201,7 +199,7 @@ async fn create(manager: &ClusterNetworkManager, name: &str) -> std::result::Res
                 .await
             {
                 done @ (Ok(()) | Err(Error::Halted { .. } | Error::Stopped)) => return done,
-                Err(error) => say(io::stderr(), &format!("{name}: {error}")),
+                Err(error) => say(Log::Stderr, &format!("{name}: {error}")),
             }
         } else if let Some(epoch) = own_epoch(manager, &role) {
             // It got the role before it lost its vote.
@@ -238,7 +236,7 @@ async fn give_back(manager: &ClusterNetworkManager, name: &str, epoch: Epoch) {
             Ok(()) | Err(Error::Halted { .. } | Error::Stopped) => return,
             Err(error) if is_ours() => {
                 say(
-                    io::stderr(),
+                    Log::Stderr,
                     &format!("{name} is not given back yet: {error}"),
                 );
                 sleep(AGAIN).await;
@@ -307,7 +305,7 @@ async fn cancel(mut child: Child, hooks: &Hooks, role: &str, epoch: &str) {
     let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
     if let Some(Err(error)) = group.map(|group| kill_process_group(group, Signal::KILL)) {
         say(
-            io::stderr(),
+            Log::Stderr,
             &format!("{role}: cannot kill `acquired`: {error}"),
         );
     }
@@ -367,9 +365,9 @@ async fn decline(manager: ClusterNetworkManager, name: String) {
     let mut pause = AGAIN;
     while let Ok(held) = acquire(&manager, &name).await {
         let why = format!("{name} goes to another node: {FILE} has no commands for it");
-        say(io::stderr(), &why);
+        say(Log::Stderr, &why);
         if let Err(error) = manager.role(&name).report(never).await {
-            say(io::stderr(), &format!("{name}: {error}"));
+            say(Log::Stderr, &format!("{name}: {error}"));
         }
         // The leader has heard of it by then. The pause grows, because a role that is placed on the
         // leader comes back at once.
@@ -408,14 +406,8 @@ fn has_succeeded(command: &Command, role: &str, status: io::Result<ExitStatus>) 
         Ok(status) => format!("{program} ended with {status}"),
         Err(error) => format!("{program}: {error}"),
     };
-    say(io::stderr(), &format!("{role}: {problem}"));
+    say(Log::Stderr, &format!("{role}: {problem}"));
     false
-}
-
-/// Writes a line, if that can be done. `println!` panics on a full disk, and the program of a role
-/// would run on without anybody to stop it.
-fn say(mut to: impl Write, line: &str) {
-    let _nobody_reads = writeln!(to, "{line}");
 }
 
 /// Reports the agent's state to systemd, if systemd started it.

@@ -5,6 +5,7 @@ mod certs;
 mod cluster;
 mod config;
 mod events;
+mod log;
 mod output;
 mod recording;
 mod recovery;
