@@ -237,3 +237,16 @@ async fn agent_works_while_nobody_reads_its_output() {
         .await;
     cluster.drain(&role).await;
 }
+
+#[tokio::test]
+async fn reload_warns_of_a_key_that_it_does_not_know() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let _writer = cluster.role("writer").await;
+    cluster.start_agent(WRITER, Stdio::null());
+    cluster
+        .until("it starts", async || cluster.file("started").exists())
+        .await;
+    fs::write(cluster.file("n2").join(CONFIG_FILE), "revok = ['0a']").expect("room");
+    let warns = async || cluster.read("log").contains("unknown key `revok`");
+    cluster.until("it warns", warns).await;
+}

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::config;
 use crate::error::ReloadError;
 use crate::event::ClusterEvent;
 use crate::health::WARNED_BEFORE;
@@ -100,11 +101,13 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
         let Some(source) = known.source.clone() else {
             continue;
         };
+        let name = context.name.clone();
         let look = move || {
             let has_changed = Source::of(&source.directory) != source;
-            has_changed.then(|| Identity::load(&source.directory))
+            let home = &source.directory;
+            has_changed.then(|| (Identity::load(home), config::check(home, &name)))
         };
-        let Ok(Some(loaded)) = context.runtime.blocking(look).await else {
+        let Ok(Some((loaded, checked))) = context.runtime.blocking(look).await else {
             continue;
         };
         let reloaded = match loaded {
@@ -117,13 +120,27 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
         match reloaded {
             Ok(true) => {
                 tracing::info!(%node, "the files of the identity have changed: reloaded");
+                // It may be a misspelt restriction, or a key of the next version.
+                if let Err(error) = checked {
+                    tracing::warn!(
+                        %node,
+                        %error,
+                        "only [identity] is taken: the rest of the file has an error, and this \
+                         version would not start with it"
+                    );
+                }
                 refused = None;
             }
             // The host has reloaded it meanwhile.
             Ok(false) => {}
             // The same contents may be accepted later, for example once the key's mode is fixed.
             Err(error) if refused.as_ref() != Some(&error) => {
-                tracing::warn!(%node, %error, "the files of the identity have changed: not taken");
+                tracing::warn!(
+                    %node,
+                    %error,
+                    "the files of the identity have changed: not taken, so no new certificate, \
+                     revocation or other restriction is in force"
+                );
                 refused = Some(error);
             }
             Err(_) => {}

@@ -26,6 +26,9 @@ use crate::recorder::{RECORDINGS_DIRECTORY, Recording};
 /// The keys that the core knows nothing of.
 const RUNTIME_KEYS: [&str; 5] = ["recorder", "discovery", "identity", "http", "preset"];
 
+/// The keys of [`IdentityTable`] that restrict peers.
+const RESTRICTIONS: [&str; 4] = ["allow_only", "revoke", "operators_may", "clients_may"];
+
 /// The configuration file's name.
 pub const CONFIG_FILE: &str = "quorate.toml";
 
@@ -226,6 +229,9 @@ fn rights<'de, D: Deserializer<'de>>(from: D) -> Result<Option<BTreeSet<Right>>,
 }
 
 /// The table `[identity]` of the file in a home directory. Blocks.
+///
+/// A restriction outside the table is an error: ignoring it would let in whom it is to keep out.
+/// Other keys are not checked, so one that is meant for the next version blocks no revocation.
 pub(crate) fn identity_table(home: &Path) -> Result<IdentityTable, ConfigFileError> {
     let file = home.join(CONFIG_FILE);
     let text = match std::fs::read_to_string(&file) {
@@ -234,10 +240,36 @@ pub(crate) fn identity_table(home: &Path) -> Result<IdentityTable, ConfigFileErr
         Err(error) => return Err(ConfigFileError::Unreadable { file, error }),
     };
     let stated = text.parse::<Table>().map_err(|error| error.to_string());
-    let table = stated.and_then(|mut stated| section(&mut stated, "identity"));
+    let table = stated.and_then(|mut stated| {
+        let table = section(&mut stated, "identity")?;
+        match find_restriction(&Value::Table(stated)) {
+            Some(key) => Err(format!("unknown key `{key}`; it belongs under [identity]")),
+            None => Ok(table),
+        }
+    });
     table
         .map(Option::unwrap_or_default)
         .map_err(|what| ConfigFileError::Malformed { file, what })
+}
+
+/// The path of a key in `value` that is one of the [`RESTRICTIONS`].
+fn find_restriction(value: &Value) -> Option<String> {
+    if let Some(array) = value.as_array() {
+        return array.iter().find_map(find_restriction);
+    }
+    value.as_table()?.iter().find_map(|(key, value)| {
+        if RESTRICTIONS.contains(&key.as_str()) {
+            return Some(key.clone());
+        }
+        find_restriction(value).map(|path| format!("{key}.{path}"))
+    })
+}
+
+/// Checks the whole file in a home directory for unknown keys and wrong types. Blocks.
+pub(crate) fn check(home: &Path, name: &Name) -> Result<(), ConfigFileError> {
+    let any_address = SocketAddr::from(([127, 0, 0, 1], 0));
+    let preset = Config::lan(name.cluster.clone(), name.node, any_address);
+    load(&home.join(CONFIG_FILE), preset, name).map(drop)
 }
 
 /// Lays the file over `preset` if it exists. Blocks.
@@ -509,6 +541,29 @@ mod tests {
             refused.contains("expected \"lan\", \"wan\" or \"local\""),
             "{refused}"
         );
+    }
+
+    #[test]
+    fn key_of_identity_in_another_place_is_an_error_and_other_unknown_keys_are_not() {
+        let home = tempfile::tempdir().expect("a directory");
+        let read = |text: &str| {
+            std::fs::write(home.path().join(CONFIG_FILE), text).expect("written");
+            identity_table(home.path()).map_err(|error| error.to_string())
+        };
+        for (text, key) in [
+            ("revoke = ['0a']", "`revoke`"),
+            ("[identiy]\nallow_only = ['n1']", "`identiy.allow_only`"),
+            ("[identity]\n[raft]\nclients_may = []", "`raft.clients_may`"),
+            ("[[roles]]\noperators_may = []", "`roles.operators_may`"),
+        ] {
+            let error = read(text).expect_err(text);
+            assert!(
+                error.contains(key) && error.contains("[identity]"),
+                "{error}"
+            );
+        }
+        let table = read("of_a_newer_version = 1\n[identity]\nrevoke = ['0a']");
+        assert_eq!(table.expect("it is taken").revoke, ["0a"]);
     }
 
     #[test]
