@@ -5,6 +5,8 @@ use quorate_core::placement::{self, split::Verdict};
 use quorate_sim::engine::des;
 use quorate_sim::plan::Plan;
 
+const LIGHT: &str = "clients 1 every 1s\nzombies none\nreaders none\nmessages none\n";
+
 /// Runs a scenario and returns each advice as (node, verdict, second).
 fn advice(scenario: &str) -> Vec<(u64, Verdict, u64)> {
     let plan = Plan::from_text("the test", scenario).expect("a plan");
@@ -36,4 +38,33 @@ fn isolated_node_is_advised_to_stop_though_nobody_confirms_its_suspicions() {
 #[test]
 fn short_isolation_brings_no_advice() {
     assert_eq!(advice("nodes 5\nat 10s isolate n5 for 7s\nend at 45s"), []);
+}
+
+#[test]
+fn node_that_restarts_while_isolated_is_advised_to_stop() {
+    for voters in [2, 3] {
+        let all = advice(&format!(
+            "nodes 3\nvoters {voters}\n{LIGHT}at 5s isolate n3 for 20s\n\
+             at 6s crash n3, restart after 1s\nend at 40s"
+        ));
+        let [(3, Verdict::Stop, 17..=19), (3, Verdict::GoOn, 25..)] = all[..] else {
+            panic!("{voters} voters: {all:?}");
+        };
+    }
+}
+
+#[test]
+fn first_node_of_a_cluster_that_starts_again_is_advised_to_stop_until_the_others_are_back() {
+    let all = advice(&format!(
+        "nodes 3\n{LIGHT}at 3s crash n1 n2 n3\nat 4s restart n1\nat 20s restart n2 n3\nend at 35s"
+    ));
+    let [(1, Verdict::Stop, 14..=16), (1, Verdict::GoOn, 20..=22)] = all[..] else {
+        panic!("{all:?}");
+    };
+}
+
+#[test]
+fn initial_voter_that_waits_for_the_others_gets_no_advice() {
+    let text = format!("nodes 3\n{LIGHT}config bootstrap agreed\nat 0s isolate n3\nend at 15s");
+    assert!(advice(&text).iter().all(|(node, ..)| *node != 3));
 }

@@ -296,7 +296,7 @@ impl Placer {
             configured: roles,
             lease,
             voters: VoterManagement::new(&config),
-            advisor: Advisor::new(strategy),
+            advisor: Advisor::new(strategy, recovered > LogIndex(0)),
             recovered,
             ..Placer::default()
         }

@@ -14,6 +14,9 @@
 //! A node without a quorum counts its suspects as lost. If it is alone, nobody confirms its
 //! suspicions, and it takes half a minute to declare the others dead.
 //!
+//! A node that restarts knows no members until it meets them. So it counts the voters of its log
+//! that it has not met as lost. A new node does not: it has served nothing that it could stop.
+//!
 //! * I1. Two sides that each see the other as lost, with the same members, are never both advised
 //!   to go on.
 //! * I2. Nothing is advised while things change; if they do for too long, everybody stops. That
@@ -110,6 +113,8 @@ pub fn decide(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy, now
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Advisor {
     strategy: Strategy,
+    /// This node started with a log, so it was a member before.
+    has_restarted: bool,
     view: View,
     reachable: BTreeSet<NodeId>,
     /// This node had a quorum at the last poll.
@@ -120,9 +125,10 @@ pub(super) struct Advisor {
 }
 
 impl Advisor {
-    pub(super) fn new(strategy: Strategy) -> Advisor {
+    pub(super) fn new(strategy: Strategy, has_restarted: bool) -> Advisor {
         Advisor {
             strategy,
+            has_restarted,
             ..Advisor::default()
         }
     }
@@ -132,9 +138,16 @@ impl Advisor {
     }
 
     pub(super) fn review(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
+        let (removed, has_restarted) = (cluster.state.removed(), self.has_restarted);
+        let is_unmet = |node: &NodeId| {
+            has_restarted && !cluster.membership.knows(*node) && !removed.contains_key(node)
+        };
+        let unmet_voters = || cluster.voters.except(cluster.me.node).filter(is_unmet);
         // Without a lost member there is nothing to advise, and the sets need not be made.
         let has_suspects = cluster.membership.has_suspects();
-        let has_lost = cluster.membership.lost() > 0 || has_suspects && !cluster.has_quorum;
+        let has_lost = cluster.membership.lost() > 0
+            || has_suspects && !cluster.has_quorum
+            || unmet_voters().next().is_some();
         // Strategies that count nodes need every member (I1). The quorum depends on voters alone,
         // so no other member can stop everybody by coming and going, or by inventing ones that do.
         let counts_nodes = self.strategy != Strategy::LogBacked;
@@ -155,8 +168,8 @@ impl Advisor {
         if self.poll.is_set() && !self.poll.fire(now) {
             return;
         }
-        let removed = cluster.state.removed();
-        let (mut all, mut reachable) = (BTreeSet::new(), BTreeSet::new());
+        let mut all: BTreeSet<NodeId> = unmet_voters().collect();
+        let mut reachable = BTreeSet::new();
         for member in cluster.membership.members() {
             let stays = member.state != State::Left && !removed.contains_key(&member.node);
             if stays && (matters(&member.node) || !cluster.membership.is_hearsay(member.node)) {

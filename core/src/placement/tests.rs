@@ -1025,7 +1025,7 @@ fn learner_that_comes_and_goes_stops_everybody_only_if_nodes_are_counted() {
         (Strategy::KeepMajority, MemberState::Dead, true),
     ] {
         let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
-        fixture.placer.advisor = Advisor::new(strategy);
+        fixture.placer.advisor = Advisor::new(strategy, true);
         for (node, state) in [(2, MemberState::Alive), (3, third)] {
             fixture.set_member(peer(node, 1), state, |_| {});
         }
@@ -1047,7 +1047,7 @@ fn seconds_of_advice(
     has_quorum: impl Fn(u64) -> bool,
 ) -> Vec<u64> {
     let mut fixture = Fixture::new(&[1, 2, 3, 4, 5], 5, Vec::new());
-    let mut advisor = Advisor::new(strategy);
+    let mut advisor = Advisor::new(strategy, true);
     let is_advised = |secs: &u64| {
         for node in 2..=6 {
             let is_out = outages.iter().any(|it| it.0 == node && it.1.contains(secs));
@@ -1102,7 +1102,7 @@ fn changes_without_end_stop_every_node_but_those_backed_by_the_log() {
 fn quorum_must_be_missing_at_two_looks_before_a_node_is_advised_to_stop() {
     let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
     fixture.set_member(peer(3, 1), MemberState::Dead, |_| {});
-    let mut advisor = Advisor::new(Strategy::LogBacked);
+    let mut advisor = Advisor::new(Strategy::LogBacked, true);
     let advised_at = (0..30).filter(|secs| {
         let (mut cluster, mut out) = (fixture.cluster(), Vec::new());
         cluster.has_quorum = *secs != 15 && *secs < 20;
