@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use quorate_core::notice::Notice;
+use quorate_core::placement;
 use quorate_sim::engine::des::{self, Options};
 use quorate_sim::marks::Mark;
 use quorate_sim::scenario::Scenario;
@@ -107,4 +109,40 @@ fn seeds_differ_and_two_processes_agree() {
         Options::default(),
     );
     assert_eq!(here.trace, trace("7"));
+}
+
+/// Runs a scenario with little load, which must hold every property and meet its expectations.
+/// Returns the notices of all nodes, each with its second.
+fn notices(text: &str) -> Vec<(u64, Notice)> {
+    let text = format!("clients 1 every 1s\nzombies none\nreaders none\nmessages none\n{text}");
+    let plan = quorate_sim::plan::Plan::from_text("the test", &text).expect("a plan");
+    let (report, record) = des::record(&plan);
+    assert_eq!((&report.violation, report.unmet().count()), (&None, 0));
+    let mut all = Vec::new();
+    for event in &record.all {
+        for notice in event.notices() {
+            all.push((event.at_ns / 1_000_000_000, notice.clone()));
+        }
+    }
+    all
+}
+
+#[test]
+fn rolling_restart_takes_no_voter_down_while_another_acknowledges_nothing() {
+    for (fault, turns) in [
+        ("at 2s disk n3 stall for 20s", 0),
+        ("at 4990ms disk n3 stall for 20s", 0),
+        ("at 4900ms crash n3 silently", 0),
+        ("", 3),
+    ] {
+        let text = format!("nodes 3\n{fault}\nat 5s ask leader rolling-restart\nend at 10s");
+        let is_turn = |(_, notice): &&(u64, Notice)| {
+            matches!(notice, Notice::Placement(placement::Notice::Drained { .. }))
+        };
+        assert_eq!(
+            notices(&text).iter().filter(is_turn).count(),
+            turns,
+            "{fault}"
+        );
+    }
 }

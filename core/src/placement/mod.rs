@@ -75,8 +75,8 @@ pub struct Cluster<'a> {
     pub gossip: &'a Gossip,
     /// Who votes.
     pub voters: &'a Voters,
-    /// The voters that the leader does not replicate to, because it does not reach them or does not
-    /// know yet what they hold. Known while a rolling restart runs.
+    /// The voters that the leader does not replicate to, because they do not answer or lack the
+    /// entry that began the rolling restart. Known while one runs.
     pub behind: BTreeSet<NodeId>,
     /// When other nodes last asked this leader whether they still hold their roles.
     pub asked: Option<&'a BTreeMap<NodeId, Time>>,
@@ -99,10 +99,10 @@ impl<'a> Cluster<'a> {
     ) -> Self {
         let soft_state = raft.soft_state();
         let is_current = raft.term_at(state.applied()) == Some(soft_state.term);
-        let is_restarting = state.placement().running_restart().is_some();
         let mut behind = BTreeSet::new();
-        if is_restarting {
-            behind.extend(raft.voters().iter().filter(|it| !raft.replicates_to(*it)));
+        if let Some(plan) = state.placement().running_restart() {
+            let is_behind = |node: &NodeId| !raft.replicates_to(now, *node, plan.id);
+            behind.extend(raft.voters().iter().filter(is_behind));
         }
         let is_leader = soft_state.role == raft::Role::Leader;
         Cluster {

@@ -648,15 +648,19 @@ impl Raft {
         Some(&state.last_reads)
     }
 
-    /// Whether this node, as the leader, replicates to a voter: it reaches it, and knows what it
-    /// holds.
+    /// Whether this node, as the leader, replicates to a voter: the voter holds the log up to
+    /// `index`, and has answered within an election timeout. One whose disk stalls answers nothing,
+    /// since acknowledgements wait for the disk.
     #[must_use]
-    pub fn replicates_to(&self, node: NodeId) -> bool {
+    pub fn replicates_to(&self, now: Time, node: NodeId, index: LogIndex) -> bool {
         let RaftState::Leader(state) = &self.state else {
             return false;
         };
-        let progress = state.followers.get(&node);
-        node == self.me || progress.is_some_and(|it| !it.is_catching_up())
+        let timeout = self.stretched(now, self.config.election_timeout_max);
+        node == self.me
+            || state.followers.get(&node).is_some_and(|it| {
+                !it.is_catching_up() && it.matched >= index && it.is_reachable(now, timeout)
+            })
     }
 
     /// Whether this node is the only voter, and that configuration is committed.
