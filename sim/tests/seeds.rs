@@ -146,3 +146,18 @@ fn rolling_restart_takes_no_voter_down_while_another_acknowledges_nothing() {
         );
     }
 }
+
+#[test]
+fn node_that_joins_a_lone_witness_gets_its_vote() {
+    let all = notices(
+        "nodes 3\nvoters 2\nconfig bootstrap agreed\nconfig witness true on n2\n\
+         at 2s leave n1\nat 4s join n3\nexpect leader\nend at 10s",
+    );
+    let is_n3_alone = |(_, notice): &(u64, Notice)| {
+        let Notice::Voters(voters) = notice else {
+            return false;
+        };
+        voters.iter().map(|node| node.0).eq([3])
+    };
+    assert!(all.iter().any(is_n3_alone));
+}

@@ -528,6 +528,17 @@ mod voters {
     }
 
     #[test]
+    fn witness_that_votes_alone_gives_its_vote_to_a_node_with_data() {
+        for target in [1, 3] {
+            let mut fixture = voter_management(&[1], target);
+            step(&mut fixture, 0, witness(1));
+            step(&mut fixture, 0, witness(2));
+            assert_eq!(step(&mut fixture, 1, leading), None);
+            assert_eq!(step(&mut fixture, 2, alive(3, None)), change(&[1], &[3]));
+        }
+    }
+
+    #[test]
     fn witnesses_never_become_the_majority() {
         let mut fixture = voter_management(&[1, 2, 3], 3);
         step(&mut fixture, 0, alive(2, None));

@@ -17,6 +17,8 @@
 //! * I3. A witness becomes a voter only as the last of a change, when no other live learner is left
 //!   for that place; the number of voters is odd then, and most of them are live members that are
 //!   no witnesses. Nor are voters let go where that would leave less than such a majority.
+//! * I4. A witness that is left as the only voter gives its vote to a learner with data, unless the
+//!   voters can grow: no role is served while only witnesses vote.
 //!
 //! Whether a learner holds enough of the log is judged by Raft, which refuses it until then.
 //!
@@ -129,7 +131,8 @@ impl VoterManagement {
                 at => later.extend(at),
             }
         }
-        if let Some(change) = self.change(&dead, cluster) {
+        let change = self.change(&dead, cluster);
+        if let Some(change) = change.or_else(|| self.replace_lone_witness(cluster)) {
             self.proposed = Some((now, cluster.voters.clone()));
             review.wake(now + RETRY, Wake::VoterManagement);
             return review.propose(Command::ChangeVoters(change));
@@ -222,6 +225,16 @@ impl VoterManagement {
         let grows = spares.len() >= wanted;
         let growth = grows.then(|| swap(&spares, &BTreeSet::new(), wanted, cluster));
         growth.filter(|growth| growth.add.len() == wanted)
+    }
+
+    /// The change that replaces this leader, if it is a witness and the only voter (I4).
+    fn replace_lone_witness(&self, cluster: &Cluster<'_>) -> Option<VoterChange> {
+        let me = cluster.me.node;
+        if !cluster.voters.is_only(me) || !cluster.live_member(me)?.is_witness {
+            return None;
+        }
+        let swap = swap(&self.spares(cluster), cluster.voters.now(), 1, cluster);
+        (!swap.add.is_empty()).then_some(swap)
     }
 
     /// Live learners that may become voters.
