@@ -396,12 +396,12 @@ impl Placer {
         }
         let before = core::mem::replace(&mut self.reported, restart.clone());
         let Some(plan) = restart else { return };
-        let last = match before.is_some_and(|it| it.id == plan.id) {
+        let last = match plan.end.is_none() || before.is_some_and(|it| it.id == plan.id) {
             true => cluster.state.applied(),
             false => plan.id,
         };
-        // A plan that ended before this start is only read from the log again.
-        if plan.end.is_none() || last > self.recovered {
+        // Steps from before this start are only read from the log again.
+        if last > self.recovered {
             self.stats.rolling_restarts += u64::from(plan.end == Some(RestartEnd::Finished));
             out.push(Output::Notify(Notice::Restart(plan.clone())));
         }

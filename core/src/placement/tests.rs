@@ -996,6 +996,31 @@ fn rolling_restart_that_ended_before_this_boot_is_not_reported() {
 }
 
 #[test]
+fn steps_of_a_rolling_restart_are_not_reported_again_from_the_recovered_log() {
+    // The log had 9 entries at the start.
+    for (first, expected) in [(5, [false; 3]), (8, [false, false, true]), (10, [true; 3])] {
+        let mut fixture = Fixture::new(&[1], 1, Vec::new());
+        let (plan, peer, end) = (LogIndex(first), peer(2, 1), RestartEnd::Finished);
+        let commands = [
+            PlacementCommand::BeginRestart(crate::control::RestartSchedule {
+                nodes: [peer].into(),
+                verify: Duration::ZERO,
+                timeout: Duration::ZERO,
+            }),
+            PlacementCommand::RestartNode { plan, peer },
+            PlacementCommand::EndRestart { plan, end },
+        ];
+        let reported = (first..).zip(commands).map(|(index, command)| {
+            fixture.apply(index, Command::Placement(command));
+            let out = outputs(&mut fixture, index, |_| Input::Changed);
+            let is_report = |it: &Output| matches!(it, Output::Notify(Notice::Restart(_)));
+            out.iter().any(is_report)
+        });
+        assert_eq!(reported.collect::<Vec<_>>(), expected, "from {first}");
+    }
+}
+
+#[test]
 fn split_brain_advice_waits_anew_after_each_loss_of_the_majority() {
     let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
     let advice = |fixture: &mut Fixture, secs: u64, state| {
