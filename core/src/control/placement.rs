@@ -174,7 +174,8 @@ impl fmt::Display for RestartEnd {
             RestartEnd::TooFewVoters { node, well, needed } => write!(
                 f,
                 "stopped before {node}: without it {well} voters are well, and {needed} must be; \
-                 see what is wrong with the others, then begin again"
+                 a rolling restart needs at least three voters; if there are that many, see what \
+                 is wrong with the others, then begin again"
             ),
             RestartEnd::NotBack { node } => write!(
                 f,

@@ -1223,6 +1223,16 @@ mod restarts {
     }
 
     #[test]
+    fn restart_of_fewer_than_three_voters_stops_and_says_why() {
+        for voters in [&[1][..], &[1, 2]] {
+            let mut cluster = Cluster::new(voters);
+            assert_eq!(cluster.at(1), Ok(None));
+            let text = alloc::format!("{}", cluster.at(21).unwrap_err());
+            assert!(text.contains("at least three voters"), "{text}");
+        }
+    }
+
+    #[test]
     fn restart_stops_when_a_node_does_not_come_back() {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         assert_eq!(cluster.at(1), Ok(Some(2)));
