@@ -161,3 +161,16 @@ fn node_that_joins_a_lone_witness_gets_its_vote() {
     };
     assert!(all.iter().any(is_n3_alone));
 }
+
+#[test]
+fn pings_that_waited_for_the_end_of_a_cut_do_not_make_the_link_bad() {
+    let all = notices(
+        "nodes 4\nvoters 3\nconfig bootstrap agreed\nconfig voter_management.target 1\n\
+         config witness true on n4\nat 3300ms crash n1 n2 n3, restart after 100ms..3s\n\
+         at 5300ms pause n1 for 1s\nat 6300ms crash leader torn, restart after 100ms..2s\n\
+         at 13300ms mute n3 for 12s\nat 26300ms join n4\nat 26300ms restart all\nend at 60s",
+    );
+    let is_link = |notice: &Notice| matches!(notice, Notice::Link(_));
+    let last = all.iter().rfind(|(_, notice)| is_link(notice));
+    assert!(matches!(last, Some((25..=27, _))), "{last:?}");
+}

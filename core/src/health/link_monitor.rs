@@ -162,6 +162,8 @@ struct Link {
     window: Window,
     bandwidth: Option<Bandwidth>,
     is_connected: bool,
+    /// When a link that was measured before got a connection again.
+    reconnected_at: Option<Time>,
     /// A probe is on its way since then.
     probed_at: Option<Time>,
     measured_at: Time,
@@ -206,6 +208,9 @@ pub(super) struct Findings {
 impl LinkMonitor {
     pub(super) fn on_up(&mut self, now: Time, node: NodeId) {
         let link = self.links.get_or_insert_with(node, Link::default);
+        if !link.is_connected && !link.window.is_empty() {
+            link.reconnected_at = Some(now);
+        }
         (link.is_connected, link.measured_at) = (true, now);
     }
 
@@ -311,7 +316,10 @@ impl LinkMonitor {
         let was_paused = pause * 2 >= took && now.since(paused_at) <= took + age;
         if let Some(link) = self.links.get_mut(&node).filter(|link| link.is_connected) {
             (link.probed_at, link.measured_at) = (None, now);
-            if !was_paused {
+            // A ping that waited for the connection measures the outage. As jitter it would count
+            // for minutes on a link with few round trips.
+            let has_waited = link.reconnected_at.is_some_and(|at| took > now.since(at));
+            if !was_paused && !has_waited {
                 link.window.add(took);
             }
         }
@@ -585,6 +593,18 @@ mod tests {
         assert_eq!(quality_if_late(millis(2)), (1000, LinkState::Good));
         let (quality, state) = quality_if_late(Duration::ZERO);
         assert!(quality < 700 && state != LinkState::Good, "{quality}");
+    }
+
+    #[test]
+    fn round_trip_that_began_before_a_reconnection_is_ignored() {
+        let mut scenario = Scenario::new();
+        scenario.look(&[millis(1)]);
+        scenario.monitor.on_down(PEER);
+        scenario.monitor.on_up(scenario.now, PEER);
+        scenario.now = scenario.now + millis(2);
+        scenario.look(&[millis(100), millis(1)]);
+        let latency = scenario.link().latency;
+        assert_eq!((latency.samples, latency.p99), (2, millis(1)));
     }
 
     #[test]
