@@ -68,6 +68,8 @@ pub struct Session {
     side: Side,
     /// Plain text that came with the last flight of the handshake.
     early: Vec<u8>,
+    /// Bytes of complete records that rustls has read and not consumed. It has overwritten them.
+    retained: usize,
     is_peer_closed: bool,
     /// Set when the session fails or is closed. rustls is not called after that.
     end: Option<Error>,
@@ -211,6 +213,7 @@ impl Session {
         Session {
             side,
             early: Vec::new(),
+            retained: 0,
             is_peer_closed: false,
             end: None,
         }
@@ -296,6 +299,8 @@ impl Session {
         if let Some(error) = &self.end {
             return Err(error.clone());
         }
+        let new = received.get(self.retained..).unwrap_or_default();
+        let whole = self.retained + whole_records_len(new);
         let mut taken = 0;
         let phase = loop {
             let unread = &mut received[taken..];
@@ -311,10 +316,11 @@ impl Session {
                 }
             }
         };
-        // rustls leaves a whole record unread only if it holds part of a handshake message. It
+        self.retained = whole.saturating_sub(taken);
+        // rustls retains a record only if it holds part of a handshake message, even no bytes. It
         // keeps an offset into `received` then, and would panic in `write`, which passes no bytes.
         // After the handshake no honest peer splits such a message.
-        if phase == Phase::Open && !self.is_peer_closed && starts_with_record(&received[taken..]) {
+        if phase == Phase::Open && !self.is_peer_closed && self.retained > 0 {
             let error = Error::General("part of a handshake message after the handshake".into());
             self.end = Some(error.clone());
             return Err(error);
@@ -342,12 +348,15 @@ impl Session {
     }
 }
 
-/// Whether `bytes` begin with a complete TLS record (RFC 8446 §5.1).
-fn starts_with_record(bytes: &[u8]) -> bool {
-    let Some((&[_, _, _, high, low], body)) = bytes.split_first_chunk() else {
-        return false;
-    };
-    body.len() >= usize::from(u16::from_be_bytes([high, low]))
+/// The length of the complete TLS records that `bytes` begin with (RFC 8446 §5.1).
+fn whole_records_len(bytes: &[u8]) -> usize {
+    let mut rest = bytes;
+    while let Some((&[_, _, _, high, low], body)) = rest.split_first_chunk()
+        && let Some(next) = body.get(usize::from(u16::from_be_bytes([high, low]))..)
+    {
+        rest = next;
+    }
+    bytes.len() - rest.len()
 }
 
 impl Side {
@@ -700,6 +709,51 @@ mod tests {
             };
             assert!(client.seal(b"no panic").is_err() && phase.is_err());
         }
+    }
+
+    #[test]
+    fn empty_handshake_record_before_data_fails_the_session() {
+        use rustls::crypto::cipher::{OutboundChunks, OutboundPlainMessage};
+        use rustls::{ConnectionTrafficSecrets as Secrets, ContentType, ProtocolVersion};
+
+        let issuer = issuer();
+        let mut hostile = settings(&issuer, "n2.test.quorate");
+        Arc::make_mut(&mut hostile.server).enable_secret_extraction = true;
+        let mut client = Party::new(settings(&issuer, "n1.test.quorate").client());
+        let mut server = Party::new(hostile.server());
+        let phases = shake(&mut client, &mut server, usize::MAX);
+        assert_eq!(phases, (Ok(Phase::Open), Ok(Phase::Open)));
+
+        let Side::Server(connection) = server.session.side else {
+            unreachable!("it has accepted");
+        };
+        let suite = connection.negotiated_cipher_suite().expect("negotiated");
+        let (secrets, _) = connection.dangerous_into_kernel_connection().expect("open");
+        let (
+            first,
+            Secrets::Aes128Gcm { key, iv }
+            | Secrets::Aes256Gcm { key, iv }
+            | Secrets::Chacha20Poly1305 { key, iv },
+        ) = secrets.tx
+        else {
+            unreachable!("TLS 1.3 has no other cipher");
+        };
+        let mut encrypter = suite.tls13().expect("TLS 1.3").aead_alg.encrypter(key, iv);
+        let plain: [(_, &[u8]); 2] = [
+            (ContentType::Handshake, b""),
+            (ContentType::ApplicationData, b"some data"),
+        ];
+        let mut records = Vec::new();
+        for (number, (typ, bytes)) in (first..).zip(plain) {
+            let message = OutboundPlainMessage {
+                typ,
+                version: ProtocolVersion::TLSv1_2,
+                payload: OutboundChunks::Single(bytes),
+            };
+            records.extend(encrypter.encrypt(message, number).expect("short").encode());
+        }
+        let (_, phase) = client.open(&records);
+        assert!(client.seal(b"no panic").is_err() && phase.is_err());
     }
 
     #[test]
