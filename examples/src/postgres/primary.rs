@@ -75,6 +75,11 @@ impl Node {
             self.is_primary.store(false, Ordering::SeqCst);
             self.change(|it| (it.is_primary, it.state) = (false, State::Stopped));
         }
+        if held.deadline().is_none() && !self.manager.is_draining() {
+            // The lease is over, so nobody waits for this node. A release would be final, and after
+            // an outage of the whole cluster this node is the best one to go on.
+            return;
+        }
         let state = self.role.state().unwrap_or_default();
         if state.holder == Some(self.manager.me()) && state.epoch == held.epoch() {
             // It has stopped for certain, so the next one need not wait.

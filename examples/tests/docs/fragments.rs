@@ -56,7 +56,7 @@ mod failover {
         }
     }
 
-    async fn hold_exclusively(role: RoleHandle) -> Outcome {
+    async fn hold_exclusively(manager: ClusterNetworkManager, role: RoleHandle) -> Outcome {
         loop {
             let held = role.acquired().await?;
             tokio::select! {
@@ -64,7 +64,9 @@ mod failover {
                 () = held.lost() => {}
             }
             stop_serving().await;
-            let _has_moved = held.release().await;
+            if held.deadline().is_some() || manager.is_draining() {
+                let _has_moved = held.release().await;
+            }
         }
     }
 
