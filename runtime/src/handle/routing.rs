@@ -198,11 +198,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// has not set its own. If the future is dropped, the strategy may still change.
     ///
     /// # Errors
-    /// As [`propose`](Self::propose); [`Error::NotDecided`] when this node does not vote.
+    /// [`Error::NoDecision`] without a quorum; [`Error::NotDecided`] when this node does not vote.
     pub async fn set_cluster_routing_strategy(&self, strategy: Strategy) -> Result<(), Error> {
         let command = control::Command::SetStrategy(strategy);
-        let applied = self.propose(command).await?;
-        applied.outcome.map(drop).map_err(Error::NotDecided)
+        self.decide(command).await.map(drop)
     }
 
     /// Returns the routing strategy that this node uses.

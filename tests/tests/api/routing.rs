@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use quorate_runtime::runtime::Runtime;
 use quorate_smol::SmolRuntime;
-use quorate_tests::cluster::{TestCluster, event, leader, members, with_timeout};
+use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status, with_timeout};
 use quorate_tokio::id::{Epoch, RoleName, Zone};
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
     ClusterEvent, Error, MessagePriority, NoTarget, NodeId, Placement, Request, RequestOutcome,
-    Strategy,
+    Status, Strategy,
 };
 
 type Manager<S> = quorate_runtime::ClusterNetworkManager<S>;
@@ -352,12 +352,14 @@ async fn requests_follow_strategy_locality_and_affinity<S: Runtime>() {
     with_timeout(&S::default(), "decided", set)
         .await
         .expect("decided");
-    // After a barrier, this node has applied the entry.
+    assert_eq!(all[0].routing_strategy(), Ok(Strategy::RoundRobin));
+    // The barrier follows the entry in the log.
     let barrier = all[2].propose(quorate_tokio::control::Command::Barrier);
     let barrier = with_timeout(&S::default(), "barrier", barrier).await;
     let barrier = barrier.expect("applied");
     barrier.outcome.expect("it is done");
-    all[2].status().await.expect("it runs");
+    let has_applied = |it: &Status| (it.applied >= barrier.index).then_some(());
+    wait_for_status(&all[2], has_applied).await;
     assert_eq!(all[2].routing_strategy(), Ok(Strategy::RoundRobin));
     assert_eq!(
         all[1].routing_strategy(),
