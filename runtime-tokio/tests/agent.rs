@@ -37,8 +37,10 @@ impl Cluster {
         // No lease ends on a slow machine, and only the test gives votes.
         let config =
             format!("voters = {voters}\ncontrol.role_lease = '5m'\nvoter_management.target = 0\n");
-        for home in ["n1", "n2"] {
-            fs::write(directory.path().join(home).join(CONFIG_FILE), &config).expect("room");
+        // n1 leads, because the agent learns its reports only a moment after the join.
+        for (home, more) in [("n1", ""), ("n2", "raft.election_priority_delay = '20s'\n")] {
+            let file = directory.path().join(home).join(CONFIG_FILE);
+            fs::write(file, config.clone() + more).expect("room");
         }
         let node = start(directory.path().join("n1")).await;
         Cluster {
