@@ -601,10 +601,12 @@ impl Session {
             let len = usize::try_from(total).unwrap_or(usize::MAX);
             return Err(SubmitError::TooLarge { len, max });
         }
-        let queue = &self.send_queues[priority.index()];
-        if !queue.has_room(HEADER_LEN + 8, self.config.queue_bytes_max) {
+        let (queue, cost) = (&mut self.send_queues[priority.index()], HEADER_LEN + 8);
+        if !queue.has_room(cost, self.config.queue_bytes_max) {
+            queue.turns.on_message_refused(cost);
             return Err(SubmitError::Full);
         }
+        queue.turns.on_message_queued(cost);
         let max = self.config.streams_max.min(self.peer_limits.streams_max);
         let free = (1..=max).find(|id| !self.send_streams.contains_key(id));
         let id = free.ok_or(SubmitError::TooManyStreams { max: max.into() })?;

@@ -294,6 +294,16 @@ fn busy_stream_leaves_room_for_a_waiting_message() {
 }
 
 #[test]
+fn busy_stream_leaves_room_to_open_another() {
+    let mut path = Bottleneck::new();
+    let is_open = (0..3).any(|_| {
+        path.advance();
+        path.a.session.open_stream(NOW, Priority::Low, 0).is_ok()
+    });
+    assert!(is_open);
+}
+
+#[test]
 fn busy_stream_and_busy_sender_share_their_class() {
     let (mut path, mut message_bytes) = (Bottleneck::new(), 0);
     for _ in 0..200 {
