@@ -52,11 +52,11 @@ fn pages(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The code without what the formatter may change: line comments, white space and commas.
+/// The code without what the formatter may change: line comments, white space, commas and braces.
 fn tokens(code: &str) -> String {
     let lines = code.lines().filter_map(|line| line.split("//").next());
     let all = lines.flat_map(str::chars);
-    all.filter(|it| !it.is_whitespace() && *it != ',').collect()
+    all.filter(|it| !it.is_whitespace() && !",{}".contains(*it)).collect()
 }
 
 /// Whether `block` stands in `code`. A `…` in it stands for any code.
