@@ -56,7 +56,8 @@ fn pages(directory: &Path) -> Vec<PathBuf> {
 fn tokens(code: &str) -> String {
     let lines = code.lines().filter_map(|line| line.split("//").next());
     let all = lines.flat_map(str::chars);
-    all.filter(|it| !it.is_whitespace() && !",{}".contains(*it)).collect()
+    all.filter(|it| !it.is_whitespace() && !",{}".contains(*it))
+        .collect()
 }
 
 /// Whether `block` stands in `code`. A `…` in it stands for any code.

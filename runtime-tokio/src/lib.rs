@@ -53,8 +53,8 @@
 //! # Streams, readers and writers
 //!
 //! Every subscription and receiver also implements `Stream` of the `futures` crate. An
-//! [`IncomingStream`] implements that crate's `AsyncRead`, and an [`OutgoingStream`] its
-//! `AsyncWrite`. `tokio_util::compat` adapts them to tokio's traits.
+//! [`IncomingStream`] implements `AsyncRead`, and an [`OutgoingStream`] `AsyncWrite`, both of
+//! tokio and of `futures`.
 
 pub mod runtime;
 

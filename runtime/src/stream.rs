@@ -142,6 +142,25 @@ impl AsyncWrite for OutgoingStream {
     }
 }
 
+#[cfg(feature = "tokio")]
+impl tokio::io::AsyncWrite for OutgoingStream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        AsyncWrite::poll_write(self, cx, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        AsyncWrite::poll_flush(self, cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_close(cx)
+    }
+}
+
 impl Drop for OutgoingStream {
     fn drop(&mut self) {
         if self.end.is_none() {
@@ -252,6 +271,18 @@ impl AsyncRead for IncomingStream {
             self.read_all();
         }
         Poll::Ready(read)
+    }
+}
+
+#[cfg(feature = "tokio")]
+impl tokio::io::AsyncRead for IncomingStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut tokio::io::ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = AsyncRead::poll_read(self, cx, buffer.initialize_unfilled());
+        read.map_ok(|len| buffer.advance(len))
     }
 }
 

@@ -99,12 +99,9 @@ mod messages {
         Ok(())
     }
 
-    async fn copy(outgoing: OutgoingStream, mut file: &[u8]) -> Outcome {
-        use tokio_util::compat::FuturesAsyncWriteCompatExt;
-
-        let mut outgoing = outgoing.compat_write();
+    async fn copy(mut outgoing: OutgoingStream, mut file: &[u8]) -> Outcome {
         tokio::io::copy(&mut file, &mut outgoing).await?;
-        outgoing.into_inner().finish().await?;
+        outgoing.finish().await?;
         Ok(())
     }
 
@@ -113,9 +110,7 @@ mod messages {
         outgoing: OutgoingStream,
         mut socket: tokio::net::TcpStream,
     ) -> Outcome {
-        use tokio_util::compat::{FuturesAsyncReadCompatExt, FuturesAsyncWriteCompatExt};
-
-        let mut both = tokio::io::join(incoming.compat(), outgoing.compat_write());
+        let mut both = tokio::io::join(incoming, outgoing);
         tokio::io::copy_bidirectional(&mut socket, &mut both).await?;
         Ok(())
     }

@@ -10,8 +10,6 @@ use quorate_tests::cluster::{TestCluster, members, with_timeout};
 use quorate_tests::pair::{A, B};
 use quorate_tokio::{MessagePriority, TokioRuntime};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio_util::compat::{FuturesAsyncReadCompatExt, FuturesAsyncWriteCompatExt};
 
 const MEGABYTE: usize = 1 << 20;
 
@@ -68,7 +66,7 @@ async fn copy_bidirectional_carries_a_megabyte_both_ways() {
     let proxy = async {
         let to = members.a.open_stream(B, None, MessagePriority::Low).await;
         let from = at_a.next_stream().await.expect("it runs");
-        let mut both = tokio::io::join(from.compat(), to.expect("open").compat_write());
+        let mut both = tokio::io::join(from, to.expect("open"));
         let copied = tokio::io::copy_bidirectional(&mut server, &mut both).await;
         copied.expect("complete")
     };
@@ -76,11 +74,11 @@ async fn copy_bidirectional_carries_a_megabyte_both_ways() {
     let ask = async {
         let (mut read, mut write) = tokio::io::split(client);
         let write = async {
-            write.write_all(&sent).await?;
-            write.shutdown().await
+            tokio::io::copy(&mut &sent[..], &mut write).await?;
+            tokio::io::AsyncWriteExt::shutdown(&mut write).await
         };
         let mut received = Vec::new();
-        let (written, read) = zip(write, read.read_to_end(&mut received)).await;
+        let (written, read) = zip(write, tokio::io::copy(&mut read, &mut received)).await;
         written.expect("all");
         read.expect("all");
         received
