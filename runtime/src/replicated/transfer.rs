@@ -222,24 +222,30 @@ async fn send<S: Runtime>(
     sent.map_err(|error| io::Error::other(Error::of_submit(error, peer.node())))
 }
 
-/// The voters that live, without this node. The leader has enough to do and comes last.
+/// The voters that live, without this node. The leader has enough to do and comes late. A witness
+/// is a small machine and comes last, but it is part of majorities and may be the only holder left.
 fn voters<S: Runtime>(context: &NodeContext<S>) -> Vec<Process> {
     let Some(view) = context.view() else {
         return Vec::new();
     };
     let mut others = others(context);
     others.retain(|it| view.status.voters.contains(it.node));
-    others.sort_by_key(|it| Some(it.node) == view.status.leader);
-    others
+    others.sort_by_key(|it| (it.is_witness, Some(it.node) == view.status.leader));
+    others.iter().map(Member::peer).collect()
 }
 
-/// The other live members that keep the log and the states.
-fn others<S: Runtime>(context: &NodeContext<S>) -> Vec<Process> {
+/// The other live members that are no witnesses.
+fn ordinary<S: Runtime>(context: &NodeContext<S>) -> impl Iterator<Item = Process> + use<S> {
+    let others = others(context).into_iter();
+    others.filter(|it| !it.is_witness).map(|it| it.peer())
+}
+
+/// The other live members.
+fn others<S: Runtime>(context: &NodeContext<S>) -> Vec<Member> {
     let members = context.view().map(|it| it.members.clone());
     let members = members.iter().flat_map(|it| it.iter());
-    let is_other =
-        |it: &&Member| it.state.is_live() && !it.is_witness && it.node != context.name.node;
-    members.filter(is_other).map(Member::peer).collect()
+    let is_other = |it: &&Member| it.state.is_live() && it.node != context.name.node;
+    members.filter(is_other).cloned().collect()
 }
 
 /// A connection to a node, made if there is none.
@@ -323,8 +329,9 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
     context.until_stopped(held).await.unwrap_or(false)
 }
 
-/// Waits until all other live members hold the states that the host of this node keeps on disk. It
-/// is to leave: a node that has just got its vote may still fetch them, perhaps from here.
+/// Waits until all other live members but witnesses hold the states that the host of this node
+/// keeps on disk. It is to leave: a node that has just got its vote may still fetch them, perhaps
+/// from here.
 ///
 /// # Errors
 /// [`Error::StateMissing`] when one neither holds a state nor fetches it.
@@ -337,7 +344,7 @@ pub(crate) async fn until_others_hold<S: Runtime>(
     let held = async {
         for slot in slots {
             let (mut holders, mut refused) = (BTreeSet::new(), None);
-            while let Some(next) = others(context).into_iter().find(|it| !holders.contains(it)) {
+            while let Some(next) = ordinary(context).find(|it| !holders.contains(it)) {
                 let Err(error) = holds(context, next, &slot).await else {
                     holders.insert(next);
                     continue;

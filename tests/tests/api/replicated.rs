@@ -770,6 +770,154 @@ async fn new_node_gets_a_large_state_although_its_sender_dies() {
     assert_eq!(applied, Ok(201), "{new:?}");
 }
 
+/// A counter that is too large for the log's snapshots. Its `restore` reports that it has begun,
+/// and waits until `gate` is closed.
+struct KeptApart {
+    count: u64,
+    begun: async_channel::Sender<()>,
+    gate: async_channel::Receiver<()>,
+}
+
+impl StateMachine for KeptApart {
+    type Command = ();
+    type Reply = u64;
+
+    fn apply(&mut self, _: Entry<()>) -> u64 {
+        self.count += 1;
+        self.count
+    }
+}
+
+impl StateOnDisk for KeptApart {
+    fn applied(&self) -> io::Result<LogIndex> {
+        Ok(LogIndex(0))
+    }
+
+    fn commit(&mut self, _: LogIndex) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        Ok(LARGE_LEN)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(io::Cursor::new(self.count.to_le_bytes())))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
+        self.begun.try_send(()).expect("it is unbounded");
+        let _closed = futures_lite::future::block_on(self.gate.recv());
+        let mut count = [0; 8];
+        snapshot.read_exact(&mut count)?;
+        self.count = u64::from_le_bytes(count);
+        Ok(())
+    }
+}
+
+/// One of three voters with a [`KeptApart`].
+struct Keeper {
+    manager: ClusterNetworkManager<TokioRuntime>,
+    state: Replicated<TokioRuntime, KeptApart>,
+    address: SocketAddr,
+    has_fetched: async_channel::Receiver<()>,
+    gate: async_channel::Sender<()>,
+}
+
+impl Keeper {
+    async fn start(
+        test_cluster: &TestCluster,
+        node: u64,
+        is_witness: bool,
+        seed: Option<&Keeper>,
+    ) -> Keeper {
+        let builder = test_cluster.node::<TokioRuntime>(node, 3);
+        let builder = builder.configure(move |config| {
+            config.raft.snapshot_bytes = 1024;
+            config.witness = is_witness;
+        });
+        let manager = builder.build().await.expect("a node");
+        manager.start().await.expect("it starts");
+        if let Some(seed) = seed {
+            let join = manager.join_cluster(vec![seed.address]);
+            let joined = with_timeout(&TokioRuntime::default(), "join", join).await;
+            joined.expect("a member answered");
+        }
+        let ((begun, has_fetched), (open, gate)) =
+            (async_channel::unbounded(), async_channel::bounded(1));
+        let state = KeptApart {
+            count: 0,
+            begun,
+            gate,
+        };
+        let state = manager.replicated_on_disk("large", state).await;
+        let state = state.expect("it runs");
+        state.answer(|state, (): ()| state.count);
+        Keeper {
+            address: manager.local_addr().expect("it listens"),
+            manager,
+            state,
+            has_fetched,
+            gate: open,
+        }
+    }
+
+    /// The count, as soon as a read succeeds.
+    async fn count(&self) -> u64 {
+        let runtime = TokioRuntime::default();
+        let read = async {
+            loop {
+                if let Ok(count) = self.state.read(|it| it.count).await {
+                    return count;
+                }
+                runtime.sleep(Duration::from_millis(10)).await;
+            }
+        };
+        with_timeout(&runtime, "read", read).await
+    }
+
+    /// Stops this node once it is in the cluster, and applies commands until the others have
+    /// dropped entries that it lacks. Returns the count.
+    async fn fall_behind(self, others: [&Keeper; 2]) -> u64 {
+        for node in [&self, others[0], others[1]] {
+            node.count().await;
+        }
+        self.manager.shutdown().await;
+        let taken = |it: &Keeper| it.manager.get_all_metrics().node.raft.snapshots_taken;
+        // The first snapshot may have been under way.
+        let enough = others.map(|it| (it, taken(it) + 2));
+        let compacted = async {
+            while enough.iter().any(|(it, enough)| taken(it) < *enough) {
+                let _leader_may_change = others[0].state.apply(()).await;
+            }
+        };
+        with_timeout(&TokioRuntime::default(), "compaction", compacted).await;
+        others[0].count().await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_gets_a_large_state_from_a_witness() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let one = Keeper::start(&test_cluster, 1, false, None).await;
+    let two = Keeper::start(&test_cluster, 2, false, Some(&one)).await;
+    let witness = Keeper::start(&test_cluster, 3, true, Some(&one)).await;
+    one.gate.close();
+    witness.gate.close();
+    let count = two.fall_behind([&one, &witness]).await;
+    one.manager.shutdown().await;
+
+    let two = Keeper::start(&test_cluster, 2, false, Some(&witness)).await;
+    two.gate.close();
+    assert_eq!(two.count().await, count);
+    assert!(!two.has_fetched.is_empty());
+}
+
 /// A counter on disk whose `apply` reports that it has begun, and waits until `gate` is closed.
 struct Gated {
     begun: async_channel::Sender<()>,
