@@ -371,7 +371,8 @@ pub enum Error {
         /// The member that lacks the state.
         node: NodeId,
     },
-    /// The host of the node does not use the replicated state, or answers no questions about it.
+    /// The host of the node does not use the replicated state, or answers no questions about it, or
+    /// the node is still fetching the state from another one.
     #[error("the host does not serve the replicated state `{name}`")]
     NotServed {
         /// The name of the replicated state.

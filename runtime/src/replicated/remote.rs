@@ -36,6 +36,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const FORGOTTEN_MAX: u32 = 5;
 /// Pause before a node that could not help is asked again.
 const PAUSE: Duration = Duration::from_millis(10);
+/// The pause doubles up to this with each node that does not serve the state.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// A handle to a cluster's replicated state, for a program that is not a node. Clones share one
 /// request queue.
@@ -265,7 +267,7 @@ impl<S: Runtime> Requests<S> {
         codec::encode(&request, &mut body);
         let end = self.access.lock().0.runtime().now() + TIMEOUT;
         let (mut is_sent, mut forgotten) = (false, 0);
-        let mut attempt_timeout = ATTEMPT_TIMEOUT;
+        let (mut attempt_timeout, mut pause) = (ATTEMPT_TIMEOUT, PAUSE);
         loop {
             let client = self.access.client().await;
             let runtime = client.runtime();
@@ -274,7 +276,7 @@ impl<S: Runtime> Requests<S> {
             let is_repeated = is_sent;
             let has_arrived = reply.as_ref().err().is_none_or(Error::may_have_happened);
             let judged = self.judge(reply);
-            // A node whose host does not use the state proposes nothing.
+            // A node that does not serve the state proposes nothing.
             is_sent |= has_arrived && !matches!(judged, Err(Error::NotServed { .. }));
             let error = match judged {
                 // An earlier node may have taken it.
@@ -295,8 +297,9 @@ impl<S: Runtime> Requests<S> {
             if forgotten == FORGOTTEN_MAX {
                 return Err(error);
             }
+            let is_not_served = matches!(error, Error::NotServed { .. });
             // A last attempt that the deadline cuts short would replace this error by a timeout.
-            let needed = match matches!(error, Error::NotServed { .. }) {
+            let needed = match is_not_served {
                 true => ATTEMPT_TIMEOUT,
                 false => PAUSE,
             };
@@ -306,13 +309,19 @@ impl<S: Runtime> Requests<S> {
                     false => error,
                 });
             }
-            runtime.sleep(PAUSE).await;
+            runtime
+                .sleep(if is_not_served { pause } else { PAUSE })
+                .await;
+            // Each attempt costs a handshake, and all nodes that the client knows may be fetching.
+            if is_not_served {
+                pause = pause.saturating_mul(2).min(PAUSE_MAX);
+            }
             if !matches!(
                 error,
                 Error::Refused(Refusal::Busy) | Error::PeerBusy { .. }
             ) {
-                let is_useless = is_forgotten
-                    || matches!(error, Error::StateHalted { .. } | Error::NotServed { .. });
+                let is_useless =
+                    is_forgotten || is_not_served || matches!(error, Error::StateHalted { .. });
                 self.access.leave(&client, is_useless);
             }
         }

@@ -5,6 +5,7 @@
 //! node proposes only what its host can read: anything else would halt the state on every node.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_channel::oneshot;
 use quorate_core::control::{self, MachineCommand, MachineOperation, Refused, outside_client};
@@ -47,7 +48,7 @@ pub(super) enum Outcome {
     NotDecided(Refused),
     Halted(String),
     Forgotten(LogIndex),
-    /// The node's host does not use the state, or answers no questions.
+    /// The node's host does not use the state or answers no questions, or the node fetches it.
     NotServed,
     /// The node is stopping: another one may know more.
     Stopped,
@@ -97,7 +98,9 @@ impl Request {
         context: Arc<NodeContext<S>>,
         holder: Holder,
     ) -> Vec<u8> {
-        let outcome = match context.machines.find(&self.machine) {
+        // Fetching a large state may take hours. Another node can serve the client meanwhile.
+        let slot = context.machines.find(&self.machine);
+        let outcome = match slot.filter(|it| !it.is_missing.load(Ordering::Relaxed)) {
             None => Outcome::NotServed,
             Some(slot) => {
                 let done = match self.what {

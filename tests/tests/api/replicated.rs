@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_lite::StreamExt;
 use futures_lite::future::poll_once;
 use quorate_runtime::control::{Command, MachineCommand, MachineOperation, Refused};
-use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, RequestId, RoleName};
+use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, NodeId, RequestId, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     Client, ClusterEvent, ClusterNetworkManager, Entry, Error, Placement, Replicated, StateMachine,
@@ -916,6 +916,42 @@ async fn voter_gets_a_large_state_from_a_witness() {
     two.gate.close();
     assert_eq!(two.count().await, count);
     assert!(!two.has_fetched.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_uses_another_node_while_the_leader_fetches_a_large_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let one = Keeper::start(&test_cluster, 1, false, None).await;
+    let two = Keeper::start(&test_cluster, 2, false, Some(&one)).await;
+    let three = Keeper::start(&test_cluster, 3, false, Some(&one)).await;
+    one.gate.close();
+    two.gate.close();
+    let count = three.fall_behind([&one, &two]).await;
+    let three = Keeper::start(&test_cluster, 3, false, Some(&one)).await;
+    let fetched = with_timeout(&runtime, "the state", three.has_fetched.recv()).await;
+    fetched.expect("the state lives");
+    let leads = async {
+        while leader(&three.manager).await != NodeId(3) {
+            for node in [&one, &two] {
+                let _only_the_leader_can = node.manager.transfer_leadership(Some(NodeId(3))).await;
+            }
+            runtime.sleep(Duration::from_millis(10)).await;
+        }
+    };
+    with_timeout(&runtime, "leadership", leads).await;
+
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    let identity = test_cluster.authority.certificates_for(&names).identity();
+    let addresses = [three.address, one.address, two.address];
+    let client = Client::<TokioRuntime>::connect(&identity, addresses).await;
+    let client = client.expect("connected");
+    // Each handle begins at the leader.
+    let remote = || client.replicated::<KeptApart>("large").expect("a name");
+    assert_eq!(remote().ask(()).await, Ok(count));
+    assert_eq!(remote().apply(()).await, Ok(count + 1));
+    three.gate.close();
+    assert_eq!(three.count().await, count + 1);
 }
 
 /// A counter on disk whose `apply` reports that it has begun, and waits until `gate` is closed.
