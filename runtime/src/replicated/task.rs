@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use futures_lite::future::yield_now;
 use quorate_core::control::MachineOperation;
 use quorate_core::id::{ClientId, LogIndex};
 use quorate_core::node::{Answer, Command, Refusal};
@@ -185,6 +186,10 @@ impl<M: StateMachine> Task<M> {
                 };
                 waiting.push(Work::Fetched(fetched));
                 waiting.extend(behind);
+            }
+            // With a backlog nothing else here waits, and the driver may share the thread.
+            if !is_long && !work.is_empty() {
+                yield_now().await;
             }
         }
     }

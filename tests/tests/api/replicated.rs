@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_lite::StreamExt;
-use futures_lite::future::poll_once;
+use futures_lite::future::{poll_once, yield_now};
 use quorate_runtime::control::{Command, MachineCommand, MachineOperation, Refused};
 use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, NodeId, RequestId, RoleName};
 use quorate_runtime::runtime::Runtime;
@@ -952,6 +952,35 @@ async fn client_uses_another_node_while_the_leader_fetches_a_large_state() {
     assert_eq!(remote().apply(()).await, Ok(count + 1));
     three.gate.close();
     assert_eq!(three.count().await, count + 1);
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn other_tasks_run_while_a_state_applies_its_backlog() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let one = test_cluster.started::<TokioRuntime>(1, 2).await;
+    let two = test_cluster.started::<TokioRuntime>(2, 2).await;
+    let join = two.join_cluster(vec![one.local_addr().expect("it listens")]);
+    with_timeout(&runtime, "join", join).await.expect("joined");
+    leader(&one).await;
+    let early = one.replicated::<Counter>("counter").await.expect("it runs");
+    // Each needs the acknowledgement of n2, which therefore queues them one by one.
+    for count in 1..=40 {
+        let applied = with_timeout(&runtime, "apply", early.apply(1)).await;
+        assert_eq!(applied, Ok(count));
+    }
+    let late = two.replicated::<Counter>("counter").await.expect("it runs");
+    let first_seen = tokio::spawn(async move {
+        loop {
+            match late.read_local(|it| it.0).expect("it runs") {
+                0 => yield_now().await,
+                count => return count,
+            }
+        }
+    });
+    let first_seen = with_timeout(&runtime, "a command", first_seen).await;
+    let first_seen = first_seen.expect("no panic");
+    assert!(first_seen < 20, "{first_seen} commands without a break");
 }
 
 /// A counter on disk whose `apply` reports that it has begun, and waits until `gate` is closed.
