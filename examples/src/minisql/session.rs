@@ -189,8 +189,7 @@ impl Session {
                 }
                 let may_exist = create.if_not_exists;
                 let sql = Parsed::CreateTable(create).to_string();
-                // SQLite must understand it, too.
-                Connection::open_in_memory()?.execute_batch(&sql)?;
+                check_table(&sql)?;
                 let (name, _) = self.database.table_of(&sql)?.unwrap_or_default();
                 match self.change_catalog(Change::Create { name, sql }).await {
                     Err(error) if may_exist && error.code == "42P07" => {}
@@ -444,6 +443,17 @@ pub(crate) fn is_about_rows(statement: &Parsed) -> bool {
     )
 }
 
+/// Whether the copies can keep a table. `sql` is as the parser prints it.
+fn check_table(sql: &str) -> Result<(), SqlError> {
+    // A trial never commits, so such a key would fail only after the log has decided. A pragma
+    // could defer keys too, but `table_of` refuses all pragmas.
+    if sql.contains("INITIALLY DEFERRED") {
+        return Err(SqlError::unsupported("constraints cannot be deferred"));
+    }
+    // SQLite must understand it, too.
+    Ok(Connection::open_in_memory()?.execute_batch(sql)?)
+}
+
 /// The values of constant expressions.
 fn constants(expressions: &[Expr]) -> Result<Vec<Value>, SqlError> {
     let constant = |expression: &Expr| {
@@ -465,4 +475,24 @@ fn unnamed(name: &str) -> SqlError {
 
 fn lost(error: Error) -> SqlError {
     SqlError::new("08003", error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal_of_table(sql: &str) -> Option<String> {
+        let sql = parse(sql).unwrap()[0].to_string();
+        check_table(&sql).err().map(|error| error.code)
+    }
+
+    #[test]
+    fn deferred_foreign_key_is_refused() {
+        for key in [" references t (a)", ", foreign key (b) references t (a)"] {
+            let table = |when| format!("create table t (a int primary key, b int{key} {when})");
+            let deferred = table("deferrable initially /* late */ deferred");
+            assert_eq!(refusal_of_table(&deferred).as_deref(), Some("0A000"));
+            assert_eq!(refusal_of_table(&table("deferrable")), None);
+        }
+    }
 }
