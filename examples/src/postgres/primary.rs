@@ -238,7 +238,7 @@ impl Node {
             // What a dead node has told is forgotten after a while.
             let end = end.max(self.last_position.fetch_max(end, Ordering::SeqCst));
             let lag = end.saturating_sub(own.position.map_or(0, |(_, bytes)| bytes));
-            (weigh(own, &answers, last.is_none()), lag)
+            (weigh(own, &answers, &needed, last.is_none()), lag)
         };
         let Verdict::Promote(standbys, logged) = verdict else {
             return Ok(verdict);
@@ -517,7 +517,12 @@ fn standbys(answers: &BTreeMap<NodeId, DataState>) -> BTreeSet<NodeId> {
 
 /// Compares what a node has with all answers that it needs. The node was not the last primary;
 /// before the first one, any data counts.
-fn weigh(own: DataState, answers: &BTreeMap<NodeId, DataState>, is_first: bool) -> Verdict {
+fn weigh(
+    own: DataState,
+    answers: &BTreeMap<NodeId, DataState>,
+    needed: &BTreeSet<NodeId>,
+    is_first: bool,
+) -> Verdict {
     let standbys = standbys(answers);
     // An earlier primary may have gone on for a moment after the promotion of the next one.
     let own = own.position.filter(|_| is_first || own.is_standby);
@@ -530,6 +535,13 @@ fn weigh(own: DataState, answers: &BTreeMap<NodeId, DataState>, is_first: bool) 
     }
     if !is_first && own.is_none() {
         return Verdict::Wait("neither it nor any other has data of a standby".into());
+    }
+    // Commits may have counted on a standby that must not be promoted.
+    let has_more = |node: &&NodeId| answers.get(node).is_some_and(|it| it.position > own);
+    if let Some(node) = needed.iter().find(has_more) {
+        return Verdict::Wait(format!(
+            "{node} has more of the data, and may not be promoted"
+        ));
     }
     // Any standby may acknowledge the next commit, also one that lacks something now.
     let logged = match standbys.iter().any(|it| answers[it].position >= own) {
@@ -555,7 +567,7 @@ mod tests {
     fn log_names_every_standby_that_commits_wait_for() {
         let answers = [(3, 500), (4, 480), (5, 500)];
         let answers = answers.map(|(node, bytes)| (NodeId(node), standby(1, bytes)));
-        let verdict = weigh(standby(1, 500), &answers.into(), false);
+        let verdict = weigh(standby(1, 500), &answers.into(), &BTreeSet::new(), false);
         let Verdict::Promote(synchronous, logged) = verdict else {
             panic!("it has as much as the others");
         };
@@ -566,7 +578,7 @@ mod tests {
     #[test]
     fn log_names_no_standby_while_all_lack_something() {
         let answers = BTreeMap::from([(NodeId(3), standby(1, 480))]);
-        let verdict = weigh(standby(1, 500), &answers, false);
+        let verdict = weigh(standby(1, 500), &answers, &BTreeSet::new(), false);
         assert!(matches!(verdict, Verdict::Promote(_, logged) if logged.is_empty()));
     }
 
@@ -578,8 +590,23 @@ mod tests {
             ..standby(2, 900)
         };
         for own in [standby(1, 900), old_primary] {
-            let verdict = weigh(own, &answers, false);
+            let verdict = weigh(own, &answers, &BTreeSet::new(), false);
             assert!(matches!(verdict, Verdict::HandOver(NodeId(3))));
         }
+    }
+
+    #[test]
+    fn synchronous_standby_with_more_and_priority_0_blocks_the_promotion() {
+        let nofailover = DataState {
+            priority: 0,
+            ..standby(1, 500)
+        };
+        let answers = BTreeMap::from([(NodeId(3), nofailover)]);
+        let needed = BTreeSet::from([NodeId(3)]);
+        let verdict = |bytes, needed| weigh(standby(1, bytes), &answers, needed, false);
+        assert!(matches!(verdict(480, &needed), Verdict::Wait(_)));
+        assert!(matches!(verdict(500, &needed), Verdict::Promote(..)));
+        let nobody = BTreeSet::new();
+        assert!(matches!(verdict(480, &nobody), Verdict::Promote(..)));
     }
 }
