@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use pgwire::api::Type;
 use quorate_tokio::Error;
-use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 use sqlparser::ast::{
     CastKind, CloseCursor, DataType, Expr, FetchDirection, Ident, ObjectType, Set,
@@ -22,7 +21,7 @@ use crate::database::Database;
 use crate::protocol::{
     Answer, Ask, SERIALIZATION, SqlError, Statement, Step, Value, decode, encode, type_of,
 };
-use crate::table::run;
+use crate::table::run_alone;
 
 /// How deep a statement may nest: the parser's stack is that of a task.
 const DEPTH_MAX: usize = 30;
@@ -299,7 +298,7 @@ impl Session {
         let verb = verb.unwrap_or_default().to_uppercase();
         let statement = Statement { sql, parameters };
         let answer = match table {
-            None => run(&Connection::open_in_memory()?, &statement)?,
+            None => run_alone(&statement)?,
             Some((table, is_change)) => self.run_at(table, is_change, statement).await?,
         };
         Ok(match answer.columns.is_empty() {
@@ -451,7 +450,8 @@ fn check_table(sql: &str) -> Result<(), SqlError> {
         return Err(SqlError::unsupported("constraints cannot be deferred"));
     }
     // SQLite must understand it, too.
-    Ok(Connection::open_in_memory()?.execute_batch(sql)?)
+    let (sql, parameters) = (sql.to_owned(), Vec::new());
+    run_alone(&Statement { sql, parameters }).map(drop)
 }
 
 /// The values of constant expressions.
@@ -459,7 +459,7 @@ fn constants(expressions: &[Expr]) -> Result<Vec<Value>, SqlError> {
     let constant = |expression: &Expr| {
         let (sql, parameters) = (format!("SELECT {expression}"), Vec::new());
         let statement = Statement { sql, parameters };
-        let rows = run(&Connection::open_in_memory()?, &statement)?.rows;
+        let rows = run_alone(&statement)?.rows;
         Ok(rows.into_iter().flatten().next().unwrap_or(Value::Null))
     };
     expressions.iter().map(constant).collect()

@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_tokio::id::Epoch;
 use quorate_tokio::{NodeId, TransactionId};
@@ -24,6 +24,9 @@ use crate::protocol::{
 
 /// Longest answer to a statement, in bytes.
 const ANSWER_BYTES_MAX: usize = 512 << 10;
+/// How long statements may run before they are decided. It is less than `database::ASK`, after
+/// which the other copy would be asked the same.
+const RUN_MAX: Duration = Duration::from_secs(2);
 /// Transactions that a table remembers. One is tried again for a minute at most.
 const DONE_MAX: u32 = 10_000;
 
@@ -158,13 +161,13 @@ impl Table {
 
     /// What the last of some statements returns. All is undone.
     pub(crate) fn look(&self, statements: &[Statement]) -> Result<Answer, SqlError> {
-        block_in_place(|| {
-            let database = lock(&self.database);
+        let work = |database: &Connection| {
             let transaction = database.unchecked_transaction()?;
             let mut statements = statements.iter();
             let run = |_, statement| run(&transaction, statement);
             statements.try_fold(Answer::default(), run)
-        })
+        };
+        block_in_place(|| limited(&mut lock(&self.database), work))
     }
 
     /// Tries a transaction out, and writes down what it is to do. Returns whether there is anything
@@ -181,7 +184,7 @@ impl Table {
             let why = "the table has another owner or other copies now";
             return Err(SqlError::elsewhere(why));
         }
-        self.atomically(|database| {
+        let work = |database: &Connection| {
             if self.holder() != Some(transaction) {
                 return Err(SqlError::elsewhere("this copy was replaced just now"));
             }
@@ -196,7 +199,8 @@ impl Table {
             let keep = "INSERT OR REPLACE INTO minisql_prepared VALUES (?1, ?2)";
             database.execute(keep, params![transaction.to_string(), encode(part)])?;
             Ok(true)
-        })
+        };
+        block_in_place(|| limited(&mut lock(&self.database), |it| commit(it, work)))
     }
 
     /// Ends a transaction that has the table locked. Its statements give what they gave on trial,
@@ -244,15 +248,31 @@ impl Table {
         &self,
         work: impl FnOnce(&Connection) -> Result<T, SqlError>,
     ) -> Result<T, SqlError> {
-        block_in_place(|| {
-            let database = lock(&self.database);
-            // Dropped without a commit, it is rolled back.
-            let transaction = database.unchecked_transaction()?;
-            let done = work(&transaction)?;
-            transaction.commit()?;
-            Ok(done)
-        })
+        block_in_place(|| commit(&lock(&self.database), work))
     }
+}
+
+fn commit<T>(
+    database: &Connection,
+    work: impl FnOnce(&Connection) -> Result<T, SqlError>,
+) -> Result<T, SqlError> {
+    // Dropped without a commit, it is rolled back.
+    let transaction = database.unchecked_transaction()?;
+    let done = work(&transaction)?;
+    transaction.commit()?;
+    Ok(done)
+}
+
+/// Interrupts `work` after [`RUN_MAX`]. Never for what is decided: each copy must complete that.
+fn limited<T>(
+    database: &mut Connection,
+    work: impl FnOnce(&Connection) -> Result<T, SqlError>,
+) -> Result<T, SqlError> {
+    let begun = Instant::now();
+    database.progress_handler(10_000, Some(move || begun.elapsed() > RUN_MAX))?;
+    let done = work(database);
+    database.progress_handler(0, None::<fn() -> bool>)?;
+    done
 }
 
 /// The fence: an owner that was replaced, and does not know it, changes nothing.
@@ -276,8 +296,13 @@ fn run_all(database: &Connection, part: &Part) -> Result<(), SqlError> {
     Ok(())
 }
 
+/// Runs one statement in an empty database.
+pub(crate) fn run_alone(statement: &Statement) -> Result<Answer, SqlError> {
+    block_in_place(|| limited(&mut Connection::open_in_memory()?, |it| run(it, statement)))
+}
+
 /// Runs one statement.
-pub(crate) fn run(database: &Connection, statement: &Statement) -> Result<Answer, SqlError> {
+fn run(database: &Connection, statement: &Statement) -> Result<Answer, SqlError> {
     let mut prepared = database.prepare(&statement.sql)?;
     for index in 1..=prepared.parameter_count() {
         let name = prepared.parameter_name(index).unwrap_or_default();
@@ -313,4 +338,44 @@ pub(crate) fn run(database: &Connection, statement: &Statement) -> Result<Answer
 pub(crate) fn columns(prepared: &rusqlite::Statement<'_>) -> Vec<(String, Option<String>)> {
     let column = |it: rusqlite::Column<'_>| (it.name().into(), it.decl_type().map(str::to_owned));
     prepared.columns().map(column).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Counts to `end`.
+    fn count(end: u64) -> Statement {
+        let numbers = format!("SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {end}");
+        Statement {
+            sql: format!("WITH RECURSIVE n(i) AS ({numbers}) SELECT count(*) FROM n"),
+            parameters: Vec::new(),
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn endless_statement_is_interrupted_and_the_table_goes_on() {
+        let check = |error: SqlError| {
+            assert_eq!(error.code, "57014");
+            assert!(!error.is_transient());
+        };
+        let endless = count(1 << 60);
+        check(run_alone(&endless).unwrap_err());
+        let directory = tempfile::tempdir().unwrap();
+        let table = Table::open(&directory.path().join("1.db")).unwrap();
+        check(table.look(std::slice::from_ref(&endless)).unwrap_err());
+        let part = Part {
+            table: 1,
+            copies: vec![NodeId(1), NodeId(2)],
+            owner: NodeId(1),
+            epoch: Epoch(1),
+            id: 1,
+            steps: vec![(endless, Answer::default())],
+        };
+        table.lock(ELDEST).await.unwrap();
+        check(table.prepare(NodeId(2), ELDEST, &part).unwrap_err());
+        // `finish` runs like this, and the limit that has just passed must not hold for it.
+        let answer = table.atomically(|it| run(it, &count(10_000))).unwrap();
+        assert_eq!(answer.rows, [[Value::Integer(10_000)]]);
+    }
 }
