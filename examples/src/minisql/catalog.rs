@@ -1,18 +1,25 @@
 //! Which tables there are, and which nodes have them: the same on every node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_tokio::control::CREATED_ROLES_MAX;
+use quorate_tokio::core::gossip::{NODE_KEYS_MAX, VALUE_BYTES_MAX};
 use quorate_tokio::id::RoleName;
 use quorate_tokio::{Entry, NodeId, StateMachine};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::SqlError;
 
+/// Room for what a node announces beside its tables, in the same gossip value.
+const OFFER_BYTES: usize = 96;
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
     pub(crate) tables: BTreeMap<String, Table>,
     /// How many were ever created.
     created: u64,
+    /// The roles of all tables, also of dropped ones: a cluster never forgets a role.
+    roles: BTreeSet<RoleName>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,6 +68,8 @@ impl StateMachine for Catalog {
                         format!("`{name}` differs from another table in `-` and `_` only");
                     return Err(SqlError::new("42710", message));
                 }
+                self.check_room(&role)?;
+                self.roles.insert(role.clone());
                 self.created += 1;
                 let (id, copies) = (self.created, Vec::new());
                 self.tables.insert(
@@ -86,6 +95,24 @@ impl StateMachine for Catalog {
 }
 
 impl Catalog {
+    /// Whether the cluster can keep another table, with this role.
+    fn check_room(&self, role: &RoleName) -> Result<(), SqlError> {
+        // A node may come to have all tables. It announces their names and roles in one value.
+        let roles = self.tables.values().map(|it| &it.role).chain([role]);
+        let bytes: usize = roles.map(|it| 2 * it.as_str().len()).sum();
+        let message = if self.tables.len() >= NODE_KEYS_MAX {
+            // Each node reports for each role under a key of its own.
+            format!("there are {NODE_KEYS_MAX} tables already: drop one")
+        } else if bytes > VALUE_BYTES_MAX - OFFER_BYTES {
+            "the names of the tables are too long together: drop one".to_owned()
+        } else if self.roles.len() >= CREATED_ROLES_MAX && !self.roles.contains(role) {
+            format!("tables have had {CREATED_ROLES_MAX} names already: use one of them again")
+        } else {
+            return Ok(());
+        };
+        Err(SqlError::new("54000", message))
+    }
+
     /// How many tables a node has copies of.
     pub(crate) fn load(&self, node: NodeId) -> usize {
         let tables = self.tables.values();
@@ -95,4 +122,50 @@ impl Catalog {
 
 pub(crate) fn no_table(name: &str) -> SqlError {
     SqlError::new("42P01", format!("there is no table `{name}`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn apply(catalog: &mut Catalog, command: Change) -> Result<(), String> {
+        let (index, number) = (quorate_tokio::LogIndex(1), 0);
+        let entry = Entry {
+            index,
+            number,
+            command,
+        };
+        catalog.apply(entry).map_err(|error| error.code)
+    }
+
+    fn create(catalog: &mut Catalog, name: String) -> Result<(), String> {
+        let sql = String::new();
+        apply(catalog, Change::Create { name, sql })
+    }
+
+    #[test]
+    fn table_that_gossip_has_no_room_for_is_refused() {
+        for (digits, room) in [(2, NODE_KEYS_MAX), (43, 40)] {
+            let mut catalog = Catalog::default();
+            let name = |number| format!("t{number:0digits$}");
+            for number in 0..room {
+                create(&mut catalog, name(number)).unwrap();
+            }
+            assert_eq!(create(&mut catalog, name(room)), Err("54000".into()));
+            apply(&mut catalog, Change::Drop { name: name(0) }).unwrap();
+            create(&mut catalog, name(room)).unwrap();
+        }
+    }
+
+    #[test]
+    fn table_that_would_get_no_role_is_refused() {
+        let mut catalog = Catalog::default();
+        for number in 0..CREATED_ROLES_MAX {
+            let name = format!("t{number}");
+            create(&mut catalog, name.clone()).unwrap();
+            apply(&mut catalog, Change::Drop { name }).unwrap();
+        }
+        assert_eq!(create(&mut catalog, "new".into()), Err("54000".into()));
+        create(&mut catalog, "t0".into()).unwrap();
+    }
 }

@@ -6,7 +6,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_tokio::id::Epoch;
+use quorate_tokio::core::placement::CANDIDATE_PREFIX;
+use quorate_tokio::id::{Epoch, RoleName};
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
     Abort, Candidate, ClusterNetworkManager, Error, HeldRole, Incoming, Member, MessagePriority,
@@ -130,23 +131,31 @@ impl Database {
 
     /// Has a task for each table, and tells the others which ones this node has.
     async fn follow_catalog(self: Arc<Self>) {
-        let mut tasks: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
+        let mut tasks: BTreeMap<u64, (RoleName, JoinHandle<()>)> = BTreeMap::new();
         let mut changes = self.catalog.changes();
         while let Ok(tables) = self.catalog.read_local(|it| it.tables.clone()) {
-            tasks.retain(|id, task| {
+            let mut dropped = Vec::new();
+            tasks.retain(|id, (role, task)| {
                 let exists = tables.values().any(|it| it.id == *id);
                 if !exists {
                     task.abort();
                     self.copies.remove(*id);
+                    dropped.push(role.clone());
                 }
                 exists
             });
+            for role in dropped {
+                if let Err(error) = self.withdraw(&role).await {
+                    eprintln!("{}: {role}: {error}", self.me());
+                }
+            }
             for (name, table) in tables {
                 if let Err(error) = self.announce(&name, &table).await {
                     eprintln!("{}: table {name}: {error}", self.me());
                 }
                 let keep = || tokio::spawn(self.clone().keep(name, table.clone()));
-                tasks.entry(table.id).or_insert_with(keep);
+                let task = tasks.entry(table.id);
+                task.or_insert_with(|| (table.role.clone(), keep()));
             }
             changes.next().await;
         }
@@ -163,6 +172,13 @@ impl Database {
             priority: u8::from(has_copy || table.copies.is_empty()),
         };
         self.manager.role(&table.role).report(candidate).await
+    }
+
+    /// Takes back what was announced for a dropped table: gossip has room for few.
+    async fn withdraw(&self, role: &RoleName) -> Result<(), Error> {
+        self.manager.serve_tables(Some(role), &[]).await?;
+        let key = format!("{CANDIDATE_PREFIX}{role}");
+        self.manager.delete_state(&key).await.map(drop)
     }
 
     /// Owns a table whenever this node holds its role.
