@@ -13,7 +13,9 @@ use sqlparser::ast::{
     Statement as Parsed, visit_expressions_mut,
 };
 use sqlparser::dialect::PostgreSqlDialect;
+use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
+use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use tokio::time::Instant;
 
 use crate::catalog::Change;
@@ -25,6 +27,11 @@ use crate::table::run_alone;
 
 /// How deep a statement may nest: the parser's stack is that of a task.
 const DEPTH_MAX: usize = 30;
+/// The limit of [`chain`]. The parser reads `1+1+…` in a loop, so that [`DEPTH_MAX`] does not hold
+/// for it, but its tree is printed and dropped by recursion.
+const CHAIN_MAX: usize = 1000;
+/// The stack that the parser may take for each token of a chain, in a build without optimisation.
+const TOKEN_STACK_BYTES: usize = 64 << 10;
 
 pub(crate) struct Session {
     database: Arc<Database>,
@@ -63,8 +70,53 @@ pub(crate) enum Done {
 
 /// The statements of a text.
 pub(crate) fn parse(sql: &str) -> Result<Vec<Parsed>, SqlError> {
+    let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location();
+    let tokens = tokens.map_err(syntax)?;
+    let chain = chain(&tokens);
+    if chain > CHAIN_MAX {
+        let message = format!("an expression has more than {CHAIN_MAX} tokens");
+        return Err(SqlError::new("54001", message));
+    }
+    let stack = chain * TOKEN_STACK_BYTES;
+    stacker::maybe_grow(stack, 2 * stack, || parse_tokens(tokens))
+}
+
+/// A bound on the depth of the tree: the number of tokens, where of each list only the longest item
+/// counts. So the rows of an `INSERT` do not add up.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has hundreds")]
+fn chain(tokens: &[TokenWithSpan]) -> usize {
+    use Keyword::{EXCEPT, INTERSECT, MINUS, UNION};
+    // The count at the start of this list, and at the end of its longest item.
+    let (mut start, mut longest, mut outer) = (0, 0, Vec::new());
+    let (mut count, mut most, mut unions) = (0, 0, 0);
+    for token in tokens {
+        match &token.token {
+            Token::Whitespace(_) => {}
+            Token::Comma | Token::SemiColon => count = start,
+            Token::LParen | Token::LBracket | Token::LBrace => {
+                outer.push((start, longest));
+                count += 1;
+                (start, longest) = (count, count);
+            }
+            Token::RParen | Token::RBracket | Token::RBrace => {
+                count = longest + 1;
+                (start, longest) = outer.pop().unwrap_or_default();
+            }
+            // These chain across commas.
+            Token::Word(it) if matches!(it.keyword, UNION | EXCEPT | INTERSECT | MINUS) => {
+                unions += 1;
+            }
+            _ => count += 1,
+        }
+        longest = longest.max(count);
+        most = most.max(count);
+    }
+    most + unions
+}
+
+fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Vec<Parsed>, SqlError> {
     let parser = Parser::new(&PostgreSqlDialect {}).with_recursion_limit(DEPTH_MAX);
-    let mut parser = parser.try_with_sql(sql).map_err(syntax)?;
+    let mut parser = parser.with_tokens_with_locations(tokens);
     let mut parsed = parser.parse_statements().map_err(syntax)?;
     let _all = visit_expressions_mut(&mut parsed, |it| {
         if let Expr::Cast {
@@ -494,5 +546,31 @@ mod tests {
             assert_eq!(refusal_of_table(&deferred).as_deref(), Some("0A000"));
             assert_eq!(refusal_of_table(&table("deferrable")), None);
         }
+    }
+
+    /// The thread of a test has as much stack as that of a task.
+    #[test]
+    fn long_chain_is_refused_before_it_overflows_the_stack() {
+        let chains = [
+            ("SELECT 1", "+1", ""),
+            ("SELECT 1", "::int", ""),
+            ("SELECT CAST(1 AS int", "[]", ")"),
+            ("SELECT 1, 1", " UNION SELECT 1, 1", ""),
+            ("SELECT ", "INTERVAL ", "1"),
+        ];
+        for (first, link, last) in chains {
+            let parse = |links| parse(&format!("{first}{}{last}", link.repeat(links)));
+            assert_eq!(parse(100_000).unwrap_err().code, "54001", "{link}");
+            for links in [CHAIN_MAX / 2 - 5, CHAIN_MAX - 5] {
+                let _printed = parse(links).map(|it| it[0].to_string());
+            }
+        }
+        assert!(parse(&format!("SELECT 1{}", "+1".repeat(400))).is_ok());
+    }
+
+    #[test]
+    fn rows_of_an_insert_are_no_chain() {
+        let rows = vec!["(-1, 'a', NULL)"; 5000].join(", ");
+        assert!(parse(&format!("INSERT INTO t VALUES {rows}")).is_ok());
     }
 }
