@@ -14,7 +14,7 @@ use quorate_tokio::id::Epoch;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::Failure;
 use crate::decisions::{Decision, Order};
@@ -25,6 +25,8 @@ const SOCKET: &str = "postgres.sock";
 /// How long a request may take to arrive, and how long it may be.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_MAX: u64 = 8192;
+/// The pause after a connection was not accepted, for example because too many files are open.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) async fn serve(node: Arc<Node>, home: &Path) -> Result<(), Failure> {
     let socket = home.join(SOCKET);
@@ -33,13 +35,21 @@ pub(crate) async fn serve(node: Arc<Node>, home: &Path) -> Result<(), Failure> {
     if let Some(address) = node.config.http {
         let (node, checks) = (node.clone(), TcpListener::bind(address).await?);
         tokio::spawn(async move {
-            while let Ok((stream, _)) = checks.accept().await {
+            loop {
+                let Ok((stream, _)) = checks.accept().await else {
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                };
                 tokio::spawn(answer(node.clone(), stream, false));
             }
         });
     }
     tokio::spawn(async move {
-        while let Ok((stream, _)) = orders.accept().await {
+        loop {
+            let Ok((stream, _)) = orders.accept().await else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
             tokio::spawn(answer(node.clone(), stream, true));
         }
     });
