@@ -120,6 +120,7 @@ impl Node {
     async fn serve(self: &Arc<Self>, held: &Held) -> Result<Option<NodeId>, Failure> {
         let mut said = String::new();
         let (synchronous, logged) = loop {
+            self.await_resume().await?;
             if self.server.has_data() && self.server.is_standby() && !self.server.runs() {
                 self.follow_primary().await?;
                 // It may never accept connections, and another node may have everything.
@@ -178,6 +179,23 @@ impl Node {
             last_seen: BTreeMap::new(),
         };
         self.look_after(held, waiting).await
+    }
+
+    /// Waits during a pause unless PostgreSQL runs. An operator may have stopped it to work on its
+    /// files, and this node cannot tell that from a stop at the end of a lease.
+    async fn await_resume(&self) -> Result<(), Failure> {
+        if self.server.runs() {
+            return Ok(());
+        }
+        // A node that was away may not know of the pause yet.
+        self.decisions.read(|_| ()).await?;
+        if self.decided().pause.is_some() {
+            eprintln!("holds the role, and waits: PostgreSQL does not start before `resume`");
+        }
+        while self.decided().pause.is_some() {
+            sleep(TICK).await;
+        }
+        Ok(())
     }
 
     /// Whether this node has every row that was acknowledged.
