@@ -137,9 +137,22 @@ impl Node {
             let held = tokio::select! {
                 held = self.role.acquired() => held?,
                 never = self.follow() => match never {},
+                never = self.give_back_in_drain() => match never {},
             };
             self.lead(held).await;
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// A node that drains keeps the role until it gives it back, and `acquired` does not return
+    /// there. Only for while PostgreSQL is not the primary.
+    async fn give_back_in_drain(&self) -> Infallible {
+        loop {
+            sleep(TICK).await;
+            let state = self.role.state().unwrap_or_default();
+            if state.holder == Some(self.manager.me()) && self.manager.is_draining() {
+                let _next_time = self.role.confirm_stopped(state.epoch).await;
+            }
         }
     }
 
