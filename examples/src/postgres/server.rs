@@ -408,6 +408,8 @@ impl Server {
         program.arg("-D").arg(&new);
         program.args(["-X", "stream", "-c", "fast", "-d", &source]);
         succeeded(program.kill_on_drop(true)).await?;
+        // Without it the copy would count as an old primary, and be replaced by another copy.
+        fs::write(new.join("standby.signal"), "")?;
         self.replace(&new)
     }
 
@@ -654,5 +656,30 @@ mod tests {
         assert_eq!(timeline_of("0000000A0000000000000007"), Some(10));
         assert_eq!(timeline_of("0000000B.history"), None);
         assert_eq!(timeline_of("0000000B0000000000000007.partial"), None);
+    }
+
+    #[tokio::test]
+    async fn copy_is_the_data_of_a_standby() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let directory = tempfile::tempdir().unwrap();
+        let home = directory.path();
+        let program = home.join("pg_basebackup");
+        fs::write(
+            &program,
+            "#!/bin/sh\nmkdir \"$2\" && touch \"$2/PG_VERSION\"",
+        )
+        .unwrap();
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).unwrap();
+        let config = format!(
+            "cluster = '127.0.0.1:1'\nseeds = []\nlisten = '127.0.0.1:2'
+             data = '{0}/main'\nprograms = '{0}'",
+            home.display()
+        );
+        let config: Config = toml::from_str(&config).unwrap();
+        let source = config.listen;
+        let server = Server::new(config, home, NodeId(1), "shop".into());
+        server.copy_from(source).await.unwrap();
+        assert!(server.has_data() && server.is_standby());
     }
 }
