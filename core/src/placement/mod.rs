@@ -53,7 +53,7 @@ use voters::VoterManagement;
 const RETRY: Duration = Duration::from_secs(2);
 
 /// A leader that has just started knows nobody yet. It gives an unknown holder of a role or of
-/// sessions this long to appear.
+/// sessions this long to appear, and the last holders of sessions this long to refute their death.
 const UNKNOWN_HOLDER_GRACE: Duration = Duration::from_secs(5);
 
 /// What placement reads, each part at its owner.

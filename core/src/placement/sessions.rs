@@ -9,6 +9,8 @@
 //!   gives a drained node nothing, and its copies to others.
 //! * I2: an owner that the leader does not know may live: a leader that has just started knows
 //!   nobody yet. So it counts as gone only after [`UNKNOWN_HOLDER_GRACE`].
+//! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
+//!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -53,7 +55,7 @@ impl SessionPlacement {
         let placement = cluster.state.placement();
         let peers = members.values().map(Member::peer);
         plan.draining = peers.filter(|it| placement.is_draining(*it)).collect();
-        let is_waiting = now < grace_end && plan.has_unknown_holder();
+        let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
         let buckets = plan.placements(buckets);
         self.proposed = buckets.first().map(|it| (now, it.bucket, it.expected));
         if self.proposed.is_some() {
@@ -68,7 +70,7 @@ impl SessionPlacement {
 /// What is known of those that hold buckets, or may.
 struct Plan<'a> {
     members: &'a BTreeMap<NodeId, Member>,
-    /// Unknown holders count as gone (I2).
+    /// Unknown holders count as gone (I2), and dead ones are not waited for (I3).
     is_grace_over: bool,
     /// Buckets per process, as owner and as backup.
     held: BTreeMap<Peer, [usize; 2]>,
@@ -90,6 +92,10 @@ impl<'a> Plan<'a> {
             let member = self.members.get(&peer.node);
             member.is_none_or(|it| it.peer().boot < peer.boot)
         })
+    }
+
+    fn has_dead_holder(&self) -> bool {
+        self.held.keys().any(|peer| self.is_dead(*peer))
     }
 
     fn placements(mut self, buckets: &Buckets) -> Vec<Placement> {
@@ -122,6 +128,12 @@ impl<'a> Plan<'a> {
         }
         let is_owned = owner.is_some();
         let kept = owner.or(backup);
+        let may_come_back = |bucket: &Bucket| {
+            self.is_dead(bucket.owner.peer) || bucket.backup.is_some_and(|it| self.is_dead(it.peer))
+        };
+        if kept.is_none() && !self.is_grace_over && bucket.is_some_and(may_come_back) {
+            return None;
+        }
         let owner = kept.or_else(|| self.candidate(number, 0, None))?;
         let backup = self.candidate(number, 1, Some(owner));
         if is_owned && backup.is_none() && bucket.is_some_and(|it| it.backup.is_none()) {
@@ -148,6 +160,12 @@ impl<'a> Plan<'a> {
             }
             Some(_) | None => !self.is_grace_over,
         }
+    }
+
+    /// Whether a process is declared dead. Unlike one that has left or restarted, it may still run.
+    fn is_dead(&self, peer: Peer) -> bool {
+        let member = self.members.get(&peer.node);
+        member.is_some_and(|it| it.peer() == peer && it.state == State::Dead)
     }
 
     /// The live member that holds the fewest buckets, for a backup in another zone than the owner

@@ -975,6 +975,50 @@ fn sessions_of_a_dead_node_and_a_rolling_restart_wait_for_the_end_of_a_pause() {
 }
 
 #[test]
+fn new_leader_gives_the_dead_replicas_of_a_bucket_time_to_come_back() {
+    use crate::control::{SessionCommand, sessions};
+
+    // Only bucket 0 is on n2 and n3 alone.
+    let mut fixture = Fixture::new(&[1], 0, Vec::new());
+    fixture.apply(1, Command::Sessions(SessionCommand::Start));
+    let placement = |bucket| sessions::Placement {
+        bucket,
+        expected: Epoch(0),
+        owner: peer(if bucket == 0 { 2 } else { 1 }, 1),
+        backup: Some(peer(if bucket == 0 { 3 } else { 4 }, 1)),
+    };
+    let all: Vec<_> = (0..sessions::BUCKETS).map(placement).collect();
+    for (index, buckets) in (2..).zip(all.chunks(sessions::PLACED_MAX)) {
+        let buckets = buckets.to_vec();
+        fixture.apply(index, Command::Sessions(SessionCommand::Place { buckets }));
+    }
+    step(&mut fixture, 0, gone(peer(2, 1)));
+    step(&mut fixture, 0, gone(peer(3, 1)));
+    step(&mut fixture, 0, alive(peer(4, 1)));
+    let new_owner = |proposed: Vec<Command>| {
+        let [Command::Sessions(SessionCommand::Place { buckets })] = &proposed[..] else {
+            panic!("{proposed:?}");
+        };
+        assert_eq!((buckets.len(), buckets[0].bucket), (1, 0));
+        buckets[0].owner
+    };
+    assert_eq!(step(&mut fixture, 1, leading), []);
+    let deadline = fixture.deadline().map(|deadline| deadline.at);
+    assert_eq!(deadline, Some(Time::from_millis(5001)));
+
+    for back in [peer(2, 1), peer(3, 1)] {
+        let proposed = step(&mut fixture.clone(), 2, alive(back));
+        assert_eq!(new_owner(proposed), back, "it has the sessions");
+    }
+    let mut lost = fixture.clone();
+    assert_eq!(step(&mut lost, 2, alive(peer(2, 2))), [], "n3 may live");
+    let proposed = step(&mut lost, 3, ended(peer(3, 1), MemberState::Left));
+    assert_eq!(new_owner(proposed), peer(2, 2), "no copy is left");
+    let proposed = step(&mut fixture, 5001, tick);
+    assert_eq!(new_owner(proposed), peer(4, 1), "they never came");
+}
+
+#[test]
 fn rolling_restart_that_ended_before_this_boot_is_not_reported() {
     let mut fixture = Fixture::new(&[1], 1, Vec::new());
     for (index, restarts) in [(5, 0), (12, 1)] {
