@@ -76,7 +76,7 @@ pub struct Cluster<'a> {
     /// Who votes.
     pub voters: &'a Voters,
     /// The voters that the leader does not replicate to, because they do not answer or lack the
-    /// entry that began the rolling restart. Known while one runs.
+    /// entry that began a running rolling restart. Only the leader knows them.
     pub behind: BTreeSet<NodeId>,
     /// When other nodes last asked this leader whether they still hold their roles.
     pub asked: Option<&'a BTreeMap<NodeId, Time>>,
@@ -99,12 +99,14 @@ impl<'a> Cluster<'a> {
     ) -> Self {
         let soft_state = raft.soft_state();
         let is_current = raft.term_at(state.applied()) == Some(soft_state.term);
+        let is_leader = soft_state.role == raft::Role::Leader;
         let mut behind = BTreeSet::new();
-        if let Some(plan) = state.placement().running_restart() {
-            let is_behind = |node: &NodeId| !raft.replicates_to(now, *node, plan.id);
+        if is_leader {
+            let restart = state.placement().running_restart();
+            let needed = restart.map_or(LogIndex(0), |plan| plan.id);
+            let is_behind = |node: &NodeId| !raft.replicates_to(now, *node, needed);
             behind.extend(raft.voters().iter().filter(is_behind));
         }
-        let is_leader = soft_state.role == raft::Role::Leader;
         Cluster {
             me,
             leader: soft_state.leader,

@@ -145,7 +145,7 @@ impl Roles {
         {
             return review.again_at(stopped);
         }
-        let Some(holder) = self.candidate(spec, cluster) else {
+        let Some(holder) = self.candidate(spec, review) else {
             // Placement is not notified of a better report.
             return review.again_at(now + RETRY);
         };
@@ -181,8 +181,9 @@ impl Roles {
     }
 
     /// The best live voter: most advanced, not lately gone, of the highest priority, in the zone
-    /// that the role prefers, with the fewest roles, of the lowest id.
-    fn candidate(&self, spec: &RoleSpec, cluster: &Cluster<'_>) -> Option<Peer> {
+    /// that the role prefers, following the log, with the fewest roles, of the lowest id.
+    fn candidate(&self, spec: &RoleSpec, review: &Review) -> Option<Peer> {
+        let Review { now, cluster, .. } = *review;
         if spec.placement == Placement::Leader {
             return serving(cluster.me.node, cluster);
         }
@@ -190,6 +191,9 @@ impl Roles {
             let roles = cluster.state.roles().values();
             roles.filter(|role| role.holder == Some(*peer)).count()
         };
+        // A voter that does not follow the log never learns of its role. But right after an
+        // election, healthy voters have not answered either.
+        let all_could_answer = now >= review.leading + UNKNOWN_HOLDER_GRACE;
         let key = format!("{CANDIDATE_PREFIX}{}", spec.name);
         let rank = |peer: Peer| {
             let mut reports = cluster.gossip.entries(Some(peer.node), &key);
@@ -201,11 +205,12 @@ impl Roles {
             let was_lost = self.lost.contains_key(&peer.node);
             // The data comes first: what a holder lacks is lost.
             let fitness = (Reverse(position), was_lost, Reverse(priority), is_elsewhere);
-            (priority > 0).then(|| (fitness, load(&peer), peer))
+            let is_behind = all_could_answer && cluster.behind.contains(&peer.node);
+            (priority > 0).then(|| (fitness, is_behind, load(&peer), peer))
         };
         let voters = cluster.voters.iter();
         let voters = voters.filter_map(|node| rank(serving(node, cluster)?));
-        voters.min().map(|(_, _, peer)| peer)
+        voters.min().map(|(_, _, _, peer)| peer)
     }
 }
 

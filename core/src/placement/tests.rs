@@ -282,6 +282,24 @@ mod roles {
     }
 
     #[test]
+    fn role_goes_to_a_voter_that_follows_the_log() {
+        let mut fixture = Fixture::new(&[2, 3, 4], 0, [spec("primary", Placement::Voter)].into());
+        for node in 2..=4 {
+            step(&mut fixture, 0, alive(peer(node, 1)));
+        }
+        step(&mut fixture, 0, granted(peer(4, 1), 5));
+        assert_eq!(step(&mut fixture, 0, leading), []);
+        let mut after = |millis, behind: &[u64]| {
+            fixture.behind = set(behind);
+            step(&mut fixture.clone(), millis, gone(peer(4, 1)))
+        };
+        assert_eq!(after(5000, &[]), grant(peer(2, 1), 5));
+        assert_eq!(after(5000, &[2]), grant(peer(3, 1), 5));
+        assert_eq!(after(5000, &[2, 3]), grant(peer(2, 1), 5), "none is better");
+        assert_eq!(after(1, &[2]), grant(peer(2, 1), 5), "too early to tell");
+    }
+
+    #[test]
     fn restarted_holder_loses_its_role() {
         let mut fixture = failover(Placement::Voter);
         step(&mut fixture, 0, alive(peer(2, 1)));
