@@ -136,6 +136,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// still runs but is not a member: call [`shutdown`](Self::shutdown). If it joins again, it may
     /// become a voter again.
     ///
+    /// If the cluster has sessions, call [`drain`](Self::drain) first. `leave` hands over no
+    /// sessions, so those whose owner and backup leave at the same time are lost.
+    ///
     /// To stop a node for a while, such as for an upgrade, call only `shutdown`: it keeps its vote.
     /// If all nodes leave, the last one remains the only voter: start that one first.
     ///
