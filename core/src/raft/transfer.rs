@@ -76,16 +76,34 @@ impl Raft {
     }
 
     /// Nothing that waits for the disk makes progress, so another voter should lead. Without a
-    /// target this node goes on leading, which is better than no leader.
+    /// target, or without one that would do better, this node goes on leading.
     pub(super) fn on_disk_stalled(&mut self, now: Time) {
         if let RaftState::Leader(state) = &mut self.state
             && let Some(transfer) = &mut state.transfer
         {
             // If the transfer under way fails, this node must step down.
             transfer.why = TransferCause::DiskStalled;
-        } else if let Ok(target) = self.choose_transfer_target(now, None) {
+        } else if !self.are_all_disks_slow(now)
+            && let Ok(target) = self.choose_transfer_target(now, None)
+        {
             self.begin_transfer(now, target, TransferCause::DiskStalled);
         }
+    }
+
+    /// Whether every voter that could take over seems to wait for its disk as this leader does: it
+    /// has acknowledged no more than the leader's own disk, nor answered the last heartbeat. Such a
+    /// successor would only pass leadership on. If they stay silent the quorum check ends this
+    /// leadership, and a stall that lasts is reported again.
+    fn are_all_disks_slow(&self, now: Time) -> bool {
+        let RaftState::Leader(state) = &self.state else {
+            return false;
+        };
+        let is_slow = |it: &Progress| {
+            it.matched <= state.matched && !it.is_reachable(now, self.config.heartbeat_interval)
+        };
+        let mut followers = state.followers.iter();
+        state.matched < self.log.last_index()
+            && followers.all(|(node, it)| !self.may_take_over(node) || is_slow(it))
     }
 
     /// The leader transfers leadership to this node.

@@ -3,7 +3,8 @@
 use super::super::*;
 use super::cluster::{Cluster, Disk};
 use super::helpers::{
-    MS, append, append_reply, do_step, leading, machine, matched, n, receive, send, vote_reply,
+    MS, append, append_reply, data, do_step, leading, machine, matched, n, propose, receive, send,
+    vote_reply,
 };
 use super::replication::{has_cause, others};
 use crate::id::LogIndex;
@@ -211,6 +212,20 @@ fn leader_with_a_stalled_disk_and_no_transfer_target_steps_down_within_one_timeo
     alone.step(n(1), Input::DiskStalled);
     alone.run(1000 * MS);
     assert_eq!(alone.leader(), Some(n(1)));
+}
+
+#[test]
+fn leader_with_a_stalled_disk_leads_on_until_a_voter_has_a_faster_one() {
+    let mut raft = leading();
+    do_step(&mut raft, 1000, Input::PeerUp { node: n(2) });
+    receive(&mut raft, 1001, 2, append_reply(1, 2, matched(1)));
+    do_step(&mut raft, 1001, propose([data(1)]));
+    do_step(&mut raft, 1200, Input::DiskStalled);
+    assert_eq!(raft.stats().transfers, 0, "n2 waits for its disk, too");
+    receive(&mut raft, 1210, 2, append_reply(1, 3, matched(2)));
+    let out = do_step(&mut raft, 1290, Input::DiskStalled);
+    let call = Message::TimeoutNow(TimeoutNow { term: Term(1) });
+    assert!(out.contains(&send(2, call)), "{out:?}");
 }
 
 #[test]
