@@ -48,6 +48,18 @@ fn cluster_goes_on_after_joining_nodes_crash_with_stalled_disks() {
     assert_eq!(des::run(&plan, Options::default()).violation, None);
 }
 
+/// The majority that is left needs the vote of n2, which takes longer than an election timeout.
+#[test]
+fn majority_with_one_slow_disk_elects_a_leader() {
+    let text = "scenario \"slow vote\"\nnodes 5\nclients 1 every 500ms\nzombies none\n\
+                readers none\nmessages none\nat 4s disk n2 slow 500ms\nat 15s crash n3 n4\n\
+                end at 60s";
+    let plan = Scenario::parse("slow vote", text).unwrap().plan(1).unwrap();
+    let report = des::run(&plan, Options::default());
+    assert_eq!(report.violation, None);
+    assert!(report.totals.terms < 30, "{:?}", report.totals);
+}
+
 /// As during a rolling restart that changes a key.
 #[test]
 fn nodes_with_different_transport_limits_deliver_everything() {

@@ -196,6 +196,9 @@ impl Raft {
         if reply.term > self.term {
             return self.adopt_term(now, reply.term);
         }
+        if reply.granted {
+            self.measure_late_vote(now, reply.term);
+        }
         let RaftState::Candidate(votes) = &mut self.state else {
             return;
         };
@@ -209,6 +212,20 @@ impl Raft {
             self.arm_election(now);
         }
         self.count_votes(now);
+    }
+
+    /// A vote that comes after its election is over, while still nobody leads, shows that elections
+    /// need more time. A voter that interrupts them learns the same when it campaigns itself.
+    fn measure_late_vote(&mut self, now: Time, term: Term) {
+        let is_in_time = term == self.term && matches!(self.state, RaftState::Candidate(_));
+        if !is_in_time
+            && self.leader.is_none()
+            && let Some(took) = self.jitter.since_campaign(now, term)
+            // A vote that took less came too late because of a rival, not because it is slow.
+            && took >= self.stretched(now, self.config.election_timeout_min)
+        {
+            self.jitter.on_delay(now, took);
+        }
     }
 
     fn count_votes(&mut self, now: Time) {
@@ -351,6 +368,7 @@ impl Raft {
     pub(super) fn become_candidate(&mut self, now: Time, cause: Cause, by_transfer: bool) {
         self.stats.elections += 1;
         self.term = self.term.next();
+        self.jitter.on_campaign(now, self.term);
         self.vote = Some(self.me);
         self.persist_hard_state();
         let is_hasty = mutant!(LeadBeforeVoteDurable);
@@ -508,8 +526,9 @@ const WINDOW: Duration = Duration::from_secs(5);
 ///
 /// A *delay* is how much later than due something happened: a tick, after its deadline (then this
 /// machine starves); a heartbeat, after the last one and its interval (then the leader's machine
-/// does, or the network); for a leader, the answers of a majority in the same way. The node keeps
-/// the longest delay of the last 5-10 s, and no timeout is shorter than [`MARGIN`] times that.
+/// does, or the network); for a leader, the answers of a majority in the same way; a vote that
+/// missed its election, after the campaign began. The node keeps the longest delay of the last
+/// 5-10 s, and no timeout is shorter than [`MARGIN`] times that.
 ///
 /// An example with timeouts of 150-300 ms and a heartbeat every 50 ms:
 ///
@@ -537,6 +556,8 @@ pub(super) struct Jitter {
     /// When the last message of the leader arrived; at the leader itself, the answers of a
     /// majority.
     last_contact: Option<(Term, Time)>,
+    /// The campaign of this node whose votes are timed, and when it began.
+    campaign: Option<(Term, Time)>,
 }
 
 impl Jitter {
@@ -563,6 +584,21 @@ impl Jitter {
             self.on_delay(at, at.since(last).saturating_sub(heartbeat_interval));
         }
         self.last_contact = Some((term, at));
+    }
+
+    /// This node campaigns in `term`. A slow vote arrives several campaigns later, so an earlier
+    /// one is kept as long as its votes can count as delays.
+    fn on_campaign(&mut self, now: Time, term: Term) {
+        let kept = self
+            .campaign
+            .filter(|(_, at)| now.since(*at) <= TIMEOUT_MAX);
+        self.campaign = kept.or(Some((term, now)));
+    }
+
+    /// How long ago this node began to campaign in `term`, if that campaign is timed.
+    fn since_campaign(&self, now: Time, term: Term) -> Option<Duration> {
+        let (timed, at) = self.campaign?;
+        (timed == term).then(|| now.since(at))
     }
 
     /// The longest recent delay.

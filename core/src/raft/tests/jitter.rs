@@ -120,6 +120,30 @@ fn heartbeat_jitter_extends_the_election_timeout_and_the_refusal_of_candidates()
     assert_eq!(receive(&mut raft, 1450, 3, pre_vote(2, (9, 9))), granted);
 }
 
+#[test]
+fn late_vote_extends_timeouts_only_while_nobody_leads() {
+    // (when the vote arrives, whether another node leads by then, the least timeout)
+    let table = [
+        (1500, false, 750),
+        (1500, true, 150),
+        (1100, false, 150),
+        (2501, false, 150),
+    ];
+    for (arrives, has_leader, least) in table {
+        let mut raft = machine(1, Recovered::default());
+        fire_next(&mut raft);
+        receive(&mut raft, 1000, 2, pre_vote_reply(1, true));
+        receive(&mut raft, 1000, 1, vote_reply(1, true));
+        receive(&mut raft, 1050, 3, vote(2, (0, 0)));
+        if has_leader {
+            receive(&mut raft, 1060, 3, append(2, (0, 0), 0, &[]));
+        }
+        receive(&mut raft, arrives, 2, vote_reply(1, true));
+        let found = stretched(&raft.jitter, arrives, (150, 300)).0;
+        assert_eq!(found, least, "at {arrives} ms, {has_leader}");
+    }
+}
+
 /// The answers of the majority lie in its inbox.
 #[test]
 fn leader_keeps_leading_after_a_pause_but_not_without_a_majority() {

@@ -19,6 +19,27 @@ fn voters_with_slow_disks_elect_a_leader() {
     }
 }
 
+/// The candidate's own disk is fast, so only the late vote tells it to wait longer.
+#[test]
+fn voters_elect_a_leader_when_a_needed_vote_takes_longer_than_the_timeout() {
+    for seed in 0..50 {
+        let mut cluster = Cluster::new(5, 0, seed);
+        cluster.crash(n(3), 0);
+        cluster.crash(n(4), 0);
+        cluster.nodes.get_mut(&n(2)).unwrap().disk = Disk::After(500 * MS);
+        cluster.run_until(10_000 * MS, |cluster| cluster.leader().is_some());
+    }
+}
+
+#[test]
+fn voters_elect_a_leader_when_a_round_trip_takes_longer_than_the_timeout() {
+    for seed in 0..50 {
+        let mut cluster = Cluster::new(3, 0, seed);
+        cluster.latency = (170 * MS, 170 * MS);
+        cluster.run_until(10_000 * MS, |cluster| cluster.leader().is_some());
+    }
+}
+
 /// Answers take longer than the draws of two voters usually differ: they collide, and the next
 /// draws tell them apart.
 #[test]
