@@ -60,6 +60,17 @@ fn majority_with_one_slow_disk_elects_a_leader() {
     assert!(report.totals.terms < 30, "{:?}", report.totals);
 }
 
+/// The leader keeps its place at the first report of the stall, because all disks are slow then.
+#[test]
+fn leader_whose_disk_stays_stalled_hands_over_when_the_others_recover() {
+    let text = "scenario \"stall\"\nnodes 3\nclients 2 every 150ms\nzombies none\nreaders none\n\
+                messages none\nat 4s disk all slow 600ms for 12s\nat 15s disk leader stall\n\
+                expect new leader within 5s\nend at 25s";
+    let plan = Scenario::parse("stall", text).unwrap().plan(1).unwrap();
+    let report = des::run(&plan, Options::default());
+    assert!(report.is_ok(), "{report:?}");
+}
+
 /// As during a rolling restart that changes a key.
 #[test]
 fn nodes_with_different_transport_limits_deliver_everything() {

@@ -111,7 +111,10 @@ pub enum ProcessDue {
     /// A disk sync completes.
     Synced,
     /// A disk sync has taken long enough to be reported as stalled.
-    Stalled,
+    Stalled {
+        /// The number of that sync. The event is dropped if another one has begun.
+        sync: u64,
+    },
     /// The transaction and session machines have queued input or an expired deadline.
     ServiceWake,
     /// The host learns that a peer has stopped using the resource of the exclusive role.

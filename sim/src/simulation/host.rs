@@ -142,6 +142,8 @@ pub(super) struct Host {
     /// No sync completes until then.
     pub(super) stalled_until: u64,
     pub(super) stalled_by: usize,
+    /// Counts the syncs that have begun.
+    pub(super) syncs: u64,
     pub(super) is_sync_held: bool,
     /// The next sync fails.
     pub(super) is_disk_failing: bool,
@@ -209,6 +211,7 @@ pub(super) fn host(plan: &Plan, seed: &Seed, node: u64) -> Host {
         drifted_by: 0,
         stalled_until: 0,
         stalled_by: 0,
+        syncs: 0,
         is_sync_held: false,
         is_disk_failing: false,
         is_flipped: false,

@@ -94,7 +94,8 @@ impl Simulation {
         let until = lasts_ns.map_or(u64::MAX, |lasts| now.saturating_add(lasts));
         (host.stalled_until, host.stalled_by) = (until, fault);
         if host.disk.is_syncing() && until - now > STALL_NS {
-            self.push_for(index, now + STALL_NS, ProcessDue::Stalled);
+            let sync = host.syncs;
+            self.push_for(index, now + STALL_NS, ProcessDue::Stalled { sync });
         }
     }
 
@@ -143,9 +144,12 @@ impl Simulation {
         self.verify("disk", Err(what));
     }
 
-    /// Tells the node that its disk is stalled, if a sync is still in progress.
-    pub(super) fn on_stalled(&mut self, index: usize) {
-        if self.hosts[index].disk.is_syncing() {
+    /// Tells the node that its disk is stalled, again and again while this sync is in progress.
+    pub(super) fn on_stalled(&mut self, index: usize, sync: u64) {
+        /// As the runtime's WAL writer does.
+        const AGAIN_NS: u64 = 2_000_000_000;
+        if self.hosts[index].disk.is_syncing() && self.hosts[index].syncs == sync {
+            self.push_for(index, self.now + AGAIN_NS, ProcessDue::Stalled { sync });
             self.step(index, Event::DiskStalled);
         }
     }

@@ -324,7 +324,7 @@ impl Simulation {
         match what {
             ProcessDue::Wake => self.on_wake(host),
             ProcessDue::Synced => self.on_synced(host),
-            ProcessDue::Stalled => self.on_stalled(host),
+            ProcessDue::Stalled { sync } => self.on_stalled(host, sync),
             ProcessDue::Workload => self.on_workload_turn(host),
             ProcessDue::ServiceWake => self.on_service_wake(host),
             ProcessDue::Release { holder } => self.release_device(host, holder),

@@ -167,10 +167,12 @@ impl Simulation {
         }
         let disk = self.plan.disk;
         let nanos = self.disks.within(disk.sync_min.ns()..=disk.sync_max.ns());
-        let (host, now) = (&self.hosts[index], self.now);
+        let (host, now) = (&mut self.hosts[index], self.now);
+        host.syncs += 1;
+        let sync = host.syncs;
         let takes = nanos + host.slow_sync_ns;
         if takes.max(host.stalled_until.saturating_sub(now)) > STALL_NS {
-            self.push_for(index, now + STALL_NS, ProcessDue::Stalled);
+            self.push_for(index, now + STALL_NS, ProcessDue::Stalled { sync });
         }
         self.push_for(index, now + takes, ProcessDue::Synced);
     }
