@@ -230,7 +230,7 @@ fn rights<'de, D: Deserializer<'de>>(from: D) -> Result<Option<BTreeSet<Right>>,
 
 /// The table `[identity]` of the file in a home directory. Blocks.
 ///
-/// A restriction outside the table is an error: ignoring it would let in whom it is to keep out.
+/// A restriction outside the table is an error: ignoring it would admit the peers that it bans.
 /// Other keys are not checked, so one that is meant for the next version blocks no revocation.
 pub(crate) fn identity_table(home: &Path) -> Result<IdentityTable, ConfigFileError> {
     let file = home.join(CONFIG_FILE);

@@ -317,9 +317,9 @@ impl Session {
             }
         };
         self.retained = whole.saturating_sub(taken);
-        // rustls retains a record only if it holds part of a handshake message, even no bytes. It
-        // keeps an offset into `received` then, and would panic in `write`, which passes no bytes.
-        // After the handshake no honest peer splits such a message.
+        // rustls retains a record that holds a fragment of a handshake message, even an empty one.
+        // It then keeps an offset into `received`, and would panic in `write`, which passes no
+        // bytes. After the handshake no honest peer splits such a message.
         if phase == Phase::Open && !self.is_peer_closed && self.retained > 0 {
             let error = Error::General("part of a handshake message after the handshake".into());
             self.end = Some(error.clone());

@@ -54,7 +54,8 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// A leader that has just started knows nobody yet. It gives an unknown holder of a role or of
 /// sessions this long to appear, and the last holders of sessions this long to refute their death.
-const UNKNOWN_HOLDER_GRACE: Duration = Duration::from_secs(5);
+/// It also gives the voters this long to show that they follow the log.
+const NEW_LEADER_GRACE: Duration = Duration::from_secs(5);
 
 /// What placement reads, each part at its owner.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@
 //! * I2: a role moves off a holder only if that boot of the node is dead, left or drains, or — for
 //!   [`Placement::Leader`] — if leadership moved. The old holder need not know: its epoch is
 //!   refused from the grant on. An unknown boot may be alive: a leader that has just started knows
-//!   nobody yet. So it counts as gone only after `UNKNOWN_HOLDER_GRACE`.
+//!   nobody yet. So it counts as gone only after `NEW_LEADER_GRACE`.
 //! * I3: no role is placed on a witness, which holds nothing to serve it with. While one leads,
 //!   a role of the leader stays where it is; one that a host puts on a witness moves off it.
 //! * I4: an exclusive role is first taken from its holder by an entry of its own. It is granted
@@ -27,7 +27,7 @@ use alloc::string::String;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use super::{Cluster, RETRY, Review, UNKNOWN_HOLDER_GRACE};
+use super::{Cluster, NEW_LEADER_GRACE, RETRY, Review};
 use crate::control::{Command, Placement, PlacementCommand, RoleSpec};
 use crate::id::{Epoch, NodeId, Peer, RoleName};
 use crate::time::Time;
@@ -130,7 +130,7 @@ impl Roles {
                     Some(_) => {}
                 }
             }
-            let grace_end = stopped.unwrap_or(review.leading + UNKNOWN_HOLDER_GRACE);
+            let grace_end = stopped.unwrap_or(review.leading + NEW_LEADER_GRACE);
             if now < grace_end && is_unknown(spec, holder, cluster) {
                 return review.again_at(grace_end);
             }
@@ -193,7 +193,7 @@ impl Roles {
         };
         // A voter that does not follow the log never learns of its role. But right after an
         // election, healthy voters have not answered either.
-        let all_could_answer = now >= review.leading + UNKNOWN_HOLDER_GRACE;
+        let all_could_answer = now >= review.leading + NEW_LEADER_GRACE;
         let key = format!("{CANDIDATE_PREFIX}{}", spec.name);
         let rank = |peer: Peer| {
             let mut reports = cluster.gossip.entries(Some(peer.node), &key);

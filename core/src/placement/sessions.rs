@@ -8,14 +8,14 @@
 //! * I1: a living owner keeps its buckets. One that drains hands them over by itself; the leader
 //!   gives a drained node nothing, and its copies to others.
 //! * I2: an owner that the leader does not know may live: a leader that has just started knows
-//!   nobody yet. So it counts as gone only after [`UNKNOWN_HOLDER_GRACE`].
+//!   nobody yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
 //!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::{RETRY, Review, UNKNOWN_HOLDER_GRACE};
+use super::{NEW_LEADER_GRACE, RETRY, Review};
 use crate::control::sessions::{BUCKETS, Bucket, Buckets, PLACED_MAX, Placement};
 use crate::control::{Command, SessionCommand};
 use crate::fingerprint::scramble;
@@ -45,7 +45,7 @@ impl SessionPlacement {
         {
             return review.again_at(at + RETRY);
         }
-        let grace_end = review.leading + UNKNOWN_HOLDER_GRACE;
+        let grace_end = review.leading + NEW_LEADER_GRACE;
         // A member that may be invented gets nothing. It keeps what an earlier leader gave it.
         let holds = |node| buckets.holders().keys().any(|it| it.node == node);
         let counts = |it: &Member| !cluster.membership.is_hearsay(it.node) || holds(it.node);

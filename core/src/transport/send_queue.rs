@@ -45,7 +45,7 @@ pub(super) struct SendQueue {
     acked: u64,
     /// The last message was longer than the room there was.
     pub(super) is_exceeded: bool,
-    pub(super) turns: Turns,
+    pub(super) reservation: Reservation,
 }
 
 /// Shares the room of a queue between messages and streams. A stream takes any room, but a message
@@ -54,14 +54,14 @@ pub(super) struct SendQueue {
 /// A message of 256 KiB finds the queue full. Streams now pause, so the message fits once 256 KiB
 /// have left. Then streams may write 256 KiB before they pause for the next one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Turns {
+pub(super) struct Reservation {
     /// The room that the longest refused message needs; 0 if none waits.
     reserved: usize,
     /// What streams may write although a message waits: as much as messages have taken.
     owed_to_streams: usize,
 }
 
-impl Turns {
+impl Reservation {
     pub(super) fn on_message_refused(&mut self, bytes: usize) {
         self.reserved = self.reserved.max(bytes);
     }
@@ -93,13 +93,13 @@ impl SendQueue {
     /// sender may have given up, and the connection must not stand idle.
     pub(super) fn room_for_stream(&mut self, bytes_max: usize) -> usize {
         if self.waiting.is_empty() {
-            self.turns = Turns::default();
+            self.reservation = Reservation::default();
         }
         let room = self.room(bytes_max);
-        if self.turns.reserved == 0 {
+        if self.reservation.reserved == 0 {
             return room;
         }
-        room.min(self.turns.owed_to_streams)
+        room.min(self.reservation.owed_to_streams)
     }
 
     /// Splits a message into frames and queues them. `prefix` precedes the body. Returns the number

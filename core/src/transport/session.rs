@@ -410,10 +410,10 @@ impl Session {
             return Err(SubmitError::Full);
         }
         if !has_room {
-            queue.turns.on_message_refused(cost);
+            queue.reservation.on_message_refused(cost);
             return Err(SubmitError::Full);
         }
-        queue.turns.on_message_queued(cost);
+        queue.reservation.on_message_queued(cost);
         if is_limited {
             window.on_sent(cost);
         }
@@ -603,10 +603,10 @@ impl Session {
         }
         let (queue, cost) = (&mut self.send_queues[priority.index()], HEADER_LEN + 8);
         if !queue.has_room(cost, self.config.queue_bytes_max) {
-            queue.turns.on_message_refused(cost);
+            queue.reservation.on_message_refused(cost);
             return Err(SubmitError::Full);
         }
-        queue.turns.on_message_queued(cost);
+        queue.reservation.on_message_queued(cost);
         let max = self.config.streams_max.min(self.peer_limits.streams_max);
         let free = (1..=max).find(|id| !self.send_streams.contains_key(id));
         let id = free.ok_or(SubmitError::TooManyStreams { max: max.into() })?;
@@ -636,8 +636,8 @@ impl Session {
             let len_max = BODY_BYTES_MAX.min(left - HEADER_LEN);
             let len = len_max.min(bytes.len() - taken);
             self.push_data(now, id, class, 0, &bytes[taken..taken + len]);
-            let turns = &mut self.send_queues[class.index()].turns;
-            turns.on_stream_written(HEADER_LEN + len);
+            let reservation = &mut self.send_queues[class.index()].reservation;
+            reservation.on_stream_written(HEADER_LEN + len);
             left -= HEADER_LEN + len;
             taken += len;
         }

@@ -145,7 +145,7 @@ impl Node {
     }
 
     /// A node that drains keeps the role until it gives it back, and `acquired` does not return
-    /// there. Only for while PostgreSQL is not the primary.
+    /// there. Call this only while PostgreSQL is not the primary.
     async fn give_back_in_drain(&self) -> Infallible {
         loop {
             sleep(TICK).await;

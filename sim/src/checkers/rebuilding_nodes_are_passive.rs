@@ -13,7 +13,7 @@ use super::Verdict;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Loss {
     /// The client id under which the node's demotion is proposed.
-    token: u64,
+    client: u64,
     /// The committed entry that demoted it.
     demoted_at: Option<LogIndex>,
 }
@@ -26,17 +26,17 @@ pub struct Checker {
 
 impl Checker {
     /// A process has started, with the client id of its demotion if it has lost its disk.
-    pub fn started(&mut self, node: NodeId, token: Option<u64>) {
-        let Some(token) = token else {
+    pub fn started(&mut self, node: NodeId, client: Option<u64>) {
+        let Some(client) = client else {
             self.losses.remove(&node);
             return;
         };
         let fresh = Loss {
-            token,
+            client,
             demoted_at: None,
         };
         let known = self.losses.entry(node).or_insert(fresh);
-        if known.token != token {
+        if known.client != client {
             *known = fresh;
         }
     }
@@ -44,7 +44,7 @@ impl Checker {
     /// A request of this client is committed.
     pub fn committed(&mut self, client: u64, index: LogIndex) {
         for loss in self.losses.values_mut() {
-            if loss.token == client {
+            if loss.client == client {
                 loss.demoted_at.get_or_insert(index);
             }
         }

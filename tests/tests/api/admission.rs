@@ -2,8 +2,8 @@
 //! runtimes.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_runtime::control::Refused;
 use quorate_runtime::core::raft;
@@ -13,8 +13,8 @@ use quorate_runtime::core::wire::Message;
 use quorate_runtime::id::{ClientId, ClusterId, LogIndex, RequestId, Term};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    ClusterEvent, ClusterNetworkManager, Config, Disk, Error, Events, MessagePriority, NodeId,
-    Peer, PeerRefusal, Pending, Reason, Refusal, Segment, State, Write, control,
+    ClusterEvent, ClusterNetworkManager, Config, Error, Events, MessagePriority, NodeId, Peer,
+    PeerRefusal, Reason, Refusal, State, control,
 };
 use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{
@@ -24,6 +24,8 @@ use quorate_tests::untrusted_client::UntrustedClient;
 use quorate_tokio::runtime::TokioRuntime;
 
 use crate::refusals::{frame_of, hello_and_all, refused};
+
+use crate::start::FaultyDisk;
 
 async fn joined<S: Runtime>(
     test_cluster: &TestCluster,
@@ -411,38 +413,13 @@ async fn duplicate_node_id_is_rejected_on_smol() {
     duplicate_node_id_is_rejected::<SmolRuntime>().await;
 }
 
-/// A disk in memory whose writes wait while somebody holds the lock.
-#[derive(Clone, Default)]
-struct SlowDisk(Arc<tokio::sync::Mutex<()>>);
-
-impl Disk for SlowDisk {
-    fn name(&self) -> PathBuf {
-        "slow disk".into()
-    }
-
-    fn load(&mut self) -> Pending<'_, Vec<Segment>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
-
-    fn resume(&mut self, _len: u64) -> Pending<'_, ()> {
-        Box::pin(async { Ok(()) })
-    }
-
-    fn write(&mut self, _write: Write) -> Pending<'_, ()> {
-        Box::pin(async {
-            drop(self.0.lock().await);
-            Ok(())
-        })
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_that_lags_has_applied_a_removal_and_a_readmission_when_its_call_returns() {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
-    let mut all: Vec<(ClusterNetworkManager<TokioRuntime>, SlowDisk)> = Vec::new();
+    let mut all: Vec<(ClusterNetworkManager<TokioRuntime>, FaultyDisk)> = Vec::new();
     for node in 1..=4 {
-        let disk = SlowDisk::default();
+        let disk = FaultyDisk::default();
         let builder = test_cluster.node(node, 3).disk(Box::new(disk.clone()));
         let builder = builder.configure(|config| config.voter_management.target = 0);
         let manager = builder.build().await.expect("a node");
@@ -461,14 +438,13 @@ async fn follower_that_lags_has_applied_a_removal_and_a_readmission_when_its_cal
     let (follower, disk) = follower.expect("two voters follow");
     let (node, address) = (NodeId(4), all[3].0.local_addr().expect("it listens"));
 
-    let stalled = disk.0.lock().await;
+    disk.is_stuck.store(true, Ordering::SeqCst);
     let removed = with_timeout(&runtime, "the removal", follower.remove_node(node)).await;
     let applied = follower.status().await.expect("it runs").applied;
     assert!(applied >= removed.expect("a quorum decides"));
     let added = with_timeout(&runtime, "the addition", follower.add_node(node, address)).await;
     let is_removed = matches!(added, Err(Error::Refused(Refusal::Removed { .. })));
     assert!(!is_removed, "{added:?}");
-    drop(stalled);
 }
 
 #[tokio::test(flavor = "multi_thread")]

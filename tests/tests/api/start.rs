@@ -445,9 +445,9 @@ async fn files_belong_to_their_owner_alone() {
 
 /// A disk in memory that fails or stalls on demand.
 #[derive(Clone, Default)]
-struct FaultyDisk {
+pub(crate) struct FaultyDisk {
     is_broken: Arc<AtomicBool>,
-    is_stuck: Arc<AtomicBool>,
+    pub(crate) is_stuck: Arc<AtomicBool>,
     unblock: Arc<tokio::sync::Notify>,
 }
 
