@@ -272,6 +272,8 @@ pub struct Sessions {
     held: BTreeMap<u16, Store>,
     asks: BTreeMap<Ticket, Ask>,
     ask_again: Timers<Ticket>,
+    /// The earliest time for the next [`SessionCommand::Start`].
+    propose_start_at: Time,
     copies: BTreeMap<SessionId, Copying>,
     copy_again: Timers<SessionId>,
     /// Copies for a new backup that wait for their turn.
@@ -302,6 +304,7 @@ impl Sessions {
             held: BTreeMap::new(),
             asks: BTreeMap::new(),
             ask_again: Timers::default(),
+            propose_start_at: Time::ZERO,
             copies: BTreeMap::new(),
             copy_again: Timers::default(),
             queue: VecDeque::new(),
@@ -475,7 +478,6 @@ impl Sessions {
             return;
         };
         self.ask_again.set(ticket, now + ASK_AGAIN);
-        let start = Output::Propose(SessionCommand::Start);
         if let Some(bucket) = self.bucket(ask.session.bucket()) {
             let message = Message::Ask {
                 number: ticket,
@@ -485,8 +487,11 @@ impl Sessions {
                 request: ask.request.clone(),
             };
             self.send(bucket.owner.peer.node, message, out);
-        } else if self.buckets.is_empty() && !out.contains(&start) {
-            out.push(start);
+        } else if self.buckets.is_empty() && now >= self.propose_start_at {
+            // One proposal serves all requests. One for each would overload the log that they
+            // wait for.
+            self.propose_start_at = now + ASK_AGAIN;
+            out.push(Output::Propose(SessionCommand::Start));
         }
     }
 

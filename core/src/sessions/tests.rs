@@ -585,3 +585,14 @@ fn backup_that_asks_and_confirms_nothing_fills_no_memory() {
         assert!(matches!(cluster.answers[&ticket], Answer::Held(_)));
     }
 }
+
+#[test]
+fn waiting_requests_share_the_proposal_that_starts_sessions() {
+    let mut cluster = Cluster::new();
+    cluster.nodes.insert(3, Sessions::new(peer(3)));
+    for number in 0..100 {
+        cluster.ask(3, holder(3, number), Request::Open);
+        cluster.tick(10);
+    }
+    assert_eq!(cluster.proposed, vec![SessionCommand::Start; 2]);
+}
