@@ -7,7 +7,7 @@ use harness::{Cluster, address, primary};
 use quorate_core::control::{self, Effect, Refused};
 use quorate_core::id::Epoch;
 use quorate_core::membership::{MemberEvent, State};
-use quorate_core::node::{Answer, Command};
+use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
 use quorate_core::raft::Role;
@@ -271,4 +271,24 @@ fn promises_of_a_hanging_disk_are_bounded() {
         most = most.max(cluster.node(follower).view().promises_held());
     }
     assert!((1_000..=4_096).contains(&most), "{most} promises were held");
+}
+
+/// Otherwise the sessions of a dead node would not move while clients keep the log full.
+#[test]
+fn placement_of_sessions_gets_into_a_full_log() {
+    let propose = |command| Command::Propose {
+        request: None,
+        command,
+    };
+    let mut cluster = formed_cluster(3, 1);
+    let leader = cluster.leader().expect("there is a leader");
+    let follower = leader % 3 + 1;
+    for _ in 0..cluster.node(leader).view().config().raft.uncommitted_max {
+        cluster.command(leader, propose(control::Command::Barrier));
+    }
+    let ordinary = cluster.command(follower, propose(control::Command::Barrier));
+    let place = control::SessionCommand::Place { buckets: vec![] };
+    let place = propose(control::Command::Sessions(place));
+    assert!(outcome(&mut cluster, follower, place).is_ok());
+    assert_eq!(cluster.answers[&ordinary], Err(Refusal::Busy));
 }

@@ -10,7 +10,7 @@ use super::machines::MachineWork;
 use super::rebuild::REBUILD;
 use super::{Action, Answer, Node, Refusal};
 use crate::control::{
-    self, Command, Envelope, Output, ProposalResult, Refused, TransactionCommand,
+    self, Command, Envelope, Output, ProposalResult, Refused, SessionCommand, TransactionCommand,
 };
 use crate::durable;
 use crate::durable::contents::Contents;
@@ -366,6 +366,7 @@ impl Node {
             | Command::SetStrategy(_)
             | Command::Placement(_)
             | Command::Recover { .. }
+            | Command::Sessions(SessionCommand::Place { .. })
             | Command::Transactions(TransactionCommand::Resolve { .. })
             | Command::RaiseLevel { .. } => raft::Input::ProposeInternal { data },
             Command::Write { .. }
