@@ -38,6 +38,7 @@ built_in! {
     "isolated-member",
     "broken-link",
     "detour",
+    "relayed-node-restarts",
     "hostile-peers",
     "zones-parted-for-43s",
     "half-dead-switch",

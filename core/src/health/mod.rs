@@ -441,7 +441,10 @@ impl Health {
         let asked = &mut self.relays_asked;
         asked.retain(|(to, relay)| *to != node && *relay != node);
         if left {
+            // A new boot may be connected through a relay already.
+            let relay = cx.members.live_address(node).and(self.monitor.relay(node));
             self.forget(node);
+            self.monitor.set_relay(node, relay);
         } else if cx.members.live_address(node).is_none() {
             self.lost.set(node, cx.now + LOST_FOR);
             self.on_unreachable(cx, node);
