@@ -37,7 +37,8 @@ use crate::payload::Payload;
 use crate::time::Time;
 use crate::voters::{ChangeRefused, VoterChange, Voters};
 
-/// A node that lacks more entries than this cannot become a voter yet.
+/// A node that lacks more committed entries than this cannot become a voter yet. Uncommitted ones
+/// do not count: under load the voters lack thousands of them, too.
 const LAG_MAX: u64 = 256;
 
 /// For this many maximal election timeouts a learner that is to become a voter gets every
@@ -129,7 +130,7 @@ impl Raft {
             let progress = state.followers.get(node);
             let progress = progress.filter(|it| it.is_reachable(now, timeout));
             let progress = progress.ok_or(ChangeRefused::Unreached(*node))?;
-            if !progress.can_vote || progress.matched.0 + LAG_MAX < self.log.last_index().0 {
+            if !progress.can_vote || progress.matched.0 + LAG_MAX < self.commit.0 {
                 return Err(ChangeRefused::Behind(*node));
             }
         }

@@ -72,6 +72,17 @@ fn learner_becomes_voter_and_joint_consensus_ends_by_itself() {
 }
 
 #[test]
+fn learner_becomes_voter_while_many_entries_are_uncommitted() {
+    let (mut cluster, leader) = elected(3, 1, 50);
+    let data = (1000..1300).map(data).collect();
+    cluster.step(leader, Input::Propose { data });
+    let raft = cluster.raft(leader);
+    assert_eq!(raft.log.last_index().0 - raft.commit().0, 300);
+    change(&mut cluster, leader, VoterChange::add(n(4)), 7);
+    assert!(votes_in(&cluster, leader).is_joint());
+}
+
+#[test]
 fn one_voter_change_at_a_time_and_repetitions_are_ignored() {
     let (mut cluster, leader) = elected(3, 2, 51);
     change(&mut cluster, leader, VoterChange::add(n(4)), 7);
