@@ -10,6 +10,7 @@ use quorate_core::membership::{MemberEvent, State};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
+use quorate_core::placement;
 use quorate_core::raft::Role;
 
 fn write(epoch: Epoch, key: &str) -> Command {
@@ -291,4 +292,27 @@ fn placement_of_sessions_gets_into_a_full_log() {
     let place = propose(control::Command::Sessions(place));
     assert!(outcome(&mut cluster, follower, place).is_ok());
     assert_eq!(cluster.answers[&ordinary], Err(Refusal::Busy));
+}
+
+#[test]
+fn timeline_of_a_failover_includes_the_silence_of_the_old_leader() {
+    let mut cluster = formed_cluster(3, 2);
+    let leader = cluster.leader().expect("there is a leader");
+    let timeout = cluster
+        .node(leader)
+        .view()
+        .config()
+        .raft
+        .election_timeout_min;
+    cluster.notices.clear();
+    cluster.cut_off([leader]);
+    cluster.run_for(2_000);
+    let mut noticed = Vec::new();
+    for (_, _, notice) in &cluster.notices {
+        if let Notice::Placement(placement::Notice::FailedOver(failover)) = notice {
+            noticed.push(failover.noticed);
+        }
+    }
+    assert_eq!(noticed.len(), 2, "one at each follower");
+    assert!(noticed.iter().all(|it| *it >= timeout), "{noticed:?}");
 }

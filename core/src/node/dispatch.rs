@@ -215,6 +215,9 @@ impl Node {
         next: &mut Vec<Work>,
         actions: &mut Vec<Action>,
     ) {
+        if let Some(at) = self.raft.last_contact() {
+            self.placement.on_leader_contact(at);
+        }
         let mut out = core::mem::take(&mut self.buffers.raft);
         self.raft.step(now, input, &mut out);
         let earlier = next.len();

@@ -64,8 +64,6 @@ pub struct Cluster<'a> {
     pub me: Peer,
     /// Who leads, if that is known.
     pub leader: Option<NodeId>,
-    /// When this node last heard from the leader that it follows or followed.
-    pub last_contact: Option<Time>,
     /// This node leads, and has applied an entry of its own term.
     pub is_leading: bool,
     /// This node, or the leader that it follows, has a majority behind it.
@@ -111,7 +109,6 @@ impl<'a> Cluster<'a> {
         Cluster {
             me,
             leader: soft_state.leader,
-            last_contact: raft.last_contact(),
             is_leading: is_leader && is_current,
             has_quorum: raft.has_quorum(now),
             membership,
@@ -366,10 +363,15 @@ impl Placer {
         Deadline::earliest(self.leader_deadline, own)
     }
 
+    /// Notes when the leader was last heard. A failover counts from then, but by the time that it
+    /// shows in the [`Cluster`], Raft has forgotten that moment.
+    pub fn on_leader_contact(&mut self, at: Time) {
+        self.timeline.on_leader_contact(at);
+    }
+
     fn report_failover(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         let are_granted = |leader| roles::are_with_leader(&self.configured, leader, cluster);
-        let (leader, last_contact) = (cluster.leader, cluster.last_contact);
-        let failover = self.timeline.review(now, leader, last_contact, are_granted);
+        let failover = self.timeline.review(now, cluster.leader, are_granted);
         if let Some(failover) = failover {
             self.stats.failovers += 1;
             self.stats.failover_gaps.add(failover.granted, 1);

@@ -73,7 +73,6 @@ impl Fixture {
         Cluster {
             me: peer(1, 1),
             leader: self.is_leading.then_some(NodeId(1)),
-            last_contact: None,
             is_leading: self.is_leading,
             has_quorum: true,
             membership: &self.membership,

@@ -30,6 +30,8 @@ pub struct Failover {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Timeline {
     leader: Option<NodeId>,
+    /// When that leader was last heard; `None` if it is this node.
+    last_contact: Option<Time>,
     open: Option<Open>,
 }
 
@@ -42,19 +44,22 @@ struct Open {
 }
 
 impl Timeline {
-    /// Notes who leads; a failover that is over. `last_contact` is when the leader was last heard,
-    /// and `are_granted` tells whether a leader holds the roles that live with it.
+    pub(super) fn on_leader_contact(&mut self, at: Time) {
+        self.last_contact = Some(at);
+    }
+
+    /// Notes who leads; a failover that is over. `are_granted` tells whether a leader holds the
+    /// roles that live with it.
     pub(super) fn review(
         &mut self,
         now: Time,
         leader: Option<NodeId>,
-        last_contact: Option<Time>,
         are_granted: impl Fn(NodeId) -> bool,
     ) -> Option<Failover> {
         if let Some(from) = self.leader.filter(|old| Some(*old) != leader) {
             self.open.get_or_insert(Open {
                 from,
-                last_contact: last_contact.unwrap_or(now),
+                last_contact: self.last_contact.take().unwrap_or(now),
                 noticed: now,
                 elected: None,
             });
@@ -90,9 +95,9 @@ mod tests {
         let (old, new) = (NodeId(1), NodeId(3));
         let mut timeline = Timeline::default();
         let mut at = |millis, leader, holder| {
-            let last_contact = Some(Time::from_millis(10_000));
+            timeline.on_leader_contact(Time::from_millis(10_000));
             let now = Time::from_millis(millis);
-            timeline.review(now, leader, last_contact, |node| Some(node) == holder)
+            timeline.review(now, leader, |node| Some(node) == holder)
         };
         assert_eq!(at(9_000, Some(old), Some(old)), None);
         assert_eq!(at(10_002, None, Some(old)), None);

@@ -633,7 +633,7 @@ impl Raft {
         &self.leaving
     }
 
-    /// When this node last heard from the leader that it follows or followed.
+    /// When this node last heard from its leader; `None` once that counts as down.
     #[must_use]
     pub const fn last_contact(&self) -> Option<Time> {
         self.last_contact
