@@ -179,8 +179,8 @@ impl fmt::Display for RestartEnd {
             ),
             RestartEnd::NotBack { node } => write!(
                 f,
-                "stopped: {node} did not come back in time, or was not well; see its log, then \
-                 begin again"
+                "stopped: {node} did not come back in time, or was suspected, behind or draining; \
+                 see its log, then begin again"
             ),
             RestartEnd::Cancelled => f.write_str("cancelled"),
         }
