@@ -352,15 +352,68 @@ fn replaying_the_log_removes_only_nodes_that_were_not_added_again() {
         cluster.start(node);
         assert_eq!(join(&mut cluster, node, 1), Ok(Answer::Joined));
         cluster.run_until(10_000, "it has caught up", |c| has_caught_up(c, node));
-        let removal = |(_, process, notice): &(u64, u64, Notice)| {
-            let Notice::Removed { node: removed, .. } = notice else {
-                return None;
-            };
-            (*process == node).then_some(removed.0)
-        };
-        let removed: Vec<u64> = cluster.notices.iter().filter_map(removal).collect();
-        assert_eq!(removed, [5], "n{node}");
+        assert_eq!(reported_removals(&cluster, node), [5], "n{node}");
     }
+}
+
+/// The nodes that `process` has reported as removed.
+fn reported_removals(cluster: &Cluster, process: u64) -> Vec<u64> {
+    let removal = |(_, by, notice): &(u64, u64, Notice)| {
+        let Notice::Removed { node, .. } = notice else {
+            return None;
+        };
+        (*by == process).then_some(node.0)
+    };
+    cluster.notices.iter().filter_map(removal).collect()
+}
+
+fn has_applied_removal(cluster: &Cluster, process: u64, node: u64) -> bool {
+    let state = cluster.node(process).view().control().state();
+    state.removed().contains_key(&NodeId(node))
+}
+
+/// Restarts a process whose snapshot holds the removal of n4, and lets it catch up.
+fn restart_from_snapshot(cluster: &mut Cluster, process: u64) {
+    cluster.kill(process);
+    cluster.notices.clear();
+    cluster.start(process);
+    assert!(has_applied_removal(cluster, process, 4));
+    assert_eq!(join(cluster, process, 1), Ok(Answer::Joined));
+    cluster.run_until(10_000, "it has caught up", |c| has_caught_up(c, process));
+}
+
+#[test]
+fn start_from_a_snapshot_skips_a_removal_that_the_log_undoes() {
+    let mut cluster = formed_cluster(3, 2);
+    cluster.run_until(10_000, "all know each other", all_alive);
+    cluster.kill(5);
+    for node in [5, 4].map(NodeId) {
+        apply(&mut cluster, control::Command::RemoveNode { node });
+    }
+    cluster.run_until(10_000, "n4 is removed", |c| is_removed(c, 4));
+    assert!(ask(&mut cluster, 2, Command::Backup { offset: 0 }).is_ok());
+    add_again(&mut cluster, 4);
+    cluster.run_until(10_000, "n4 is back", all_alive);
+    restart_from_snapshot(&mut cluster, 2);
+    assert_eq!(reported_removals(&cluster, 2), [5]);
+}
+
+#[test]
+fn start_from_a_snapshot_does_not_report_the_own_removal() {
+    let mut cluster = formed_cluster(3, 1);
+    let (node, address) = (NodeId(4), address(4));
+    apply(&mut cluster, control::Command::RemoveNode { node });
+    cluster.run_until(10_000, "n4 is removed", |c| is_removed(c, 4));
+    // n4 gets the removal and the admission in different messages, and stops in between.
+    for _ in 0..=cluster.node(1).view().config().raft.entries_per_append_max {
+        apply(&mut cluster, control::Command::Barrier);
+    }
+    apply(&mut cluster, control::Command::AdmitNode { node });
+    cluster.command(1, Command::AddNode { node, address });
+    cluster.run_until(10_000, "n4 applies it", |c| has_applied_removal(c, 4, 4));
+    cluster.command(4, Command::Backup { offset: 0 });
+    restart_from_snapshot(&mut cluster, 4);
+    assert_eq!(reported_removals(&cluster, 4), [0; 0]);
 }
 
 /// A known limit, and the way out that docs/operations.md gives.

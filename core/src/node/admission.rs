@@ -11,7 +11,8 @@
 //!
 //! * I1: the rejected nodes are the removed ones without the voters, after every change of either.
 //!   But a node that catches up rejects no further node until it has applied what was committed
-//!   when it met the removal: one of those entries may admit the node again.
+//!   when it met the removal: one of those entries may admit the node again. Nor does it begin
+//!   to reject a node whose admission waits in its own log, as after a start from a snapshot.
 //! * I2: every `AddNode` is answered exactly once.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use core::net::SocketAddr;
 
 use super::dispatch::{Work, send_over};
 use super::{Action, Answer, Node, Refusal, links};
+use crate::control::{self, Envelope};
 use crate::health;
 use crate::id::{LogIndex, NodeId, Ticket};
 use crate::membership::{self, JoinRejected, Member, Reason};
@@ -38,9 +40,21 @@ pub(super) struct Admission {
     removed: BTreeMap<NodeId, LogIndex>,
     /// Further nodes are removed, and are rejected once this entry is applied (I1).
     postponed_until: Option<LogIndex>,
+    /// A further node is removed, and an entry that is not applied yet admits it again (I1).
+    awaits_admission: bool,
 }
 
 impl Admission {
+    /// Starts from the state of a snapshot. A removal of this node in it is not reported again: the
+    /// node may have been added since, and otherwise the members tell it when they reject it.
+    pub(super) fn new(me: NodeId, state: &control::State) -> Admission {
+        let own = state.removed().get(&me).map(|at| (me, *at));
+        Admission {
+            removed: own.into_iter().collect(),
+            ..Admission::default()
+        }
+    }
+
     /// When an addition times out.
     pub(super) fn deadline(&self) -> Option<Deadline> {
         self.timeouts.deadline(Wake::Membership)
@@ -48,7 +62,7 @@ impl Admission {
 
     /// Whether a removal waits for this node to catch up.
     pub(super) fn has_postponed(&self) -> bool {
-        self.postponed_until.is_some()
+        self.postponed_until.is_some() || self.awaits_admission
     }
 
     fn take(&mut self, node: NodeId) -> Option<(Ticket, SocketAddr)> {
@@ -165,6 +179,13 @@ impl Node {
             removed.retain(|node, _| self.admission.removed.contains_key(node));
             self.admission.postponed_until = (removed.len() < all).then_some(until);
         }
+        let is_new = |node: &NodeId| !self.admission.removed.contains_key(node);
+        let all = removed.len();
+        if removed.keys().any(is_new) {
+            let admitted = self.unapplied_admissions();
+            removed.retain(|node, _| !(is_new(node) && admitted.contains(node)));
+        }
+        self.admission.awaits_admission = removed.len() < all;
         if removed == self.admission.removed {
             return;
         }
@@ -179,6 +200,24 @@ impl Node {
                 self.dispatch(now, Work::Health(health::Input::Removed(node)), actions);
             }
         }
+    }
+
+    /// The nodes that the entries after the last applied one admit, and do not remove again.
+    fn unapplied_admissions(&self) -> BTreeSet<NodeId> {
+        let (mut admitted, mut decoded) = (BTreeSet::new(), Envelope::BLANK);
+        let mut index = self.control.state().applied().next();
+        while let Some(entry) = self.raft.entry(index) {
+            index = index.next();
+            if decoded.read_entry(&entry.data).is_err() {
+                continue;
+            }
+            if let control::Command::AdmitNode { node } = decoded.command {
+                admitted.insert(node);
+            } else if let control::Command::RemoveNode { node } = decoded.command {
+                admitted.remove(&node);
+            }
+        }
+        admitted
     }
 
     /// Sends a node the reason, and closes the connection.

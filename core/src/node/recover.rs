@@ -60,6 +60,7 @@ impl Node {
         let voters: BTreeSet<NodeId> = raft.voters().iter().collect();
         let mut balance = begin_balance(me, &config);
         tell_roles(&config, &state, &mut balance);
+        let admission = Admission::new(me.node, &state);
         Node {
             me,
             now,
@@ -82,7 +83,7 @@ impl Node {
             routes_changed: true,
             links: Links::new(me.node, address, voters, seed.stream(Stream::Links)),
             duplicate_ids: DuplicateIds::default(),
-            admission: Admission::default(),
+            admission,
             faults: Faults::default(),
             gate: Gate::new(last),
             early: Vec::new(),
