@@ -5,12 +5,15 @@ mod harness;
 use harness::{Cluster, address};
 use quorate_core::control::{self, Effect, Refused};
 use quorate_core::health::PartitionStatus;
-use quorate_core::id::{ClientId, Epoch, LinkId, NodeId, Peer, RequestId, RoleName, Ticket};
+use quorate_core::id::{
+    ClientId, Epoch, LinkId, LogIndex, NodeId, Peer, RequestId, RoleName, Ticket,
+};
 use quorate_core::membership::{self, Reason, State};
 use quorate_core::node::{Answer, Command, Event, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::time::Time;
 use quorate_core::voters::VoterChange;
+use quorate_core::wire::Message;
 
 type Answered = Result<Answer, Refusal>;
 
@@ -416,15 +419,9 @@ fn start_from_a_snapshot_does_not_report_the_own_removal() {
     assert_eq!(reported_removals(&cluster, 4), [0; 0]);
 }
 
-/// A known limit, and the way out that docs/operations.md gives.
 #[test]
-fn node_that_missed_the_admission_of_the_leader_catches_up_after_a_transfer() {
+fn node_that_missed_the_admission_of_the_leader_catches_up() {
     let mut cluster = formed_cluster(3, 2);
-    let transfer = |cluster: &mut Cluster, from, to| {
-        let to = Some(NodeId(to));
-        let answer = ask(cluster, from, Command::TransferLeadership { to });
-        assert!(answer.is_ok(), "{answer:?}");
-    };
     let node = NodeId(5);
     apply(&mut cluster, control::Command::RemoveNode { node });
     cluster.run_until(10_000, "n5 is removed", |c| is_removed(c, 5));
@@ -438,14 +435,59 @@ fn node_that_missed_the_admission_of_the_leader_catches_up_after_a_transfer() {
     };
     let answer = decide(&mut cluster, leader, control::Command::ChangeVoters(change));
     assert!(matches!(answer, Ok(Answer::Applied { .. })), "{answer:?}");
-    transfer(&mut cluster, leader, 5);
-    cluster.cut_off([]);
-    cluster.run_for(10_000);
-    assert!(!has_caught_up(&cluster, 4), "n4 rejects the leader");
-    transfer(&mut cluster, 5, 1);
-    cluster.run_until(30_000, "n4 has caught up and accepts n5", |c| {
-        has_caught_up(c, 4) && all_alive(c)
-    });
+    let to = Some(node);
+    let answer = ask(&mut cluster, leader, Command::TransferLeadership { to });
+    assert!(answer.is_ok(), "{answer:?}");
+    // The connections of n4 may have outlasted the cut, or not.
+    for absence in [0, 60_000] {
+        let mut cluster = cluster.clone();
+        cluster.run_for(absence);
+        cluster.cut_off([]);
+        cluster.run_until(20_000, "n4 has caught up and accepts n5", |c| {
+            has_caught_up(c, 4) && all_alive(c)
+        });
+        assert_eq!(cluster.leader(), Some(5));
+        apply(&mut cluster, control::Command::RemoveNode { node });
+        cluster.run_until(20_000, "a later removal counts", |c| is_removed(c, 5));
+    }
+}
+
+#[test]
+fn only_a_voter_with_a_later_state_ends_a_rejection() {
+    let mut cluster = formed_cluster(3, 3);
+    cluster.run_until(10_000, "all know each other", all_alive);
+    let node = NodeId(6);
+    apply(&mut cluster, control::Command::RemoveNode { node });
+    cluster.run_until(10_000, "n6 is removed", |c| is_removed(c, 6));
+    let at = cluster.node(4).view().control().state().removed()[&node];
+    let accepts_after = |cluster: &Cluster, from, applied| {
+        let (mut n4, now) = (cluster.node(4).clone(), Time::from_millis(cluster.now));
+        let (applied, voters) = (LogIndex(applied), vec![node]);
+        let info = control::Message::AdmissionInfo(control::AdmissionInfo { applied, voters });
+        let received = Event::Received {
+            link: n4.view().link(NodeId(from)).expect("connected"),
+            message: Message::Control(info),
+        };
+        let arrival = Event::LinkUp {
+            link: LinkId(1_000_000),
+            peer: cluster.node(6).view().me(),
+            process: 1_000_000,
+            address: address(6),
+            dialed: false,
+            relay: None,
+        };
+        for event in [received, arrival] {
+            n4.step(now, event, &mut Vec::new());
+        }
+        n4.view().link(node).is_some()
+    };
+    assert!(!accepts_after(&cluster, 1, at.0 + 100), "n4 has a leader");
+    cluster.cut_off([4]);
+    let has_quorum = |c: &Cluster| c.node(4).view().raft().has_quorum(Time::from_millis(c.now));
+    cluster.run_until(10_000, "n4 loses its leader", |c| !has_quorum(c));
+    assert!(!accepts_after(&cluster, 5, at.0 + 100), "n5 has no vote");
+    assert!(!accepts_after(&cluster, 1, at.0 - 1), "n1 lags behind");
+    assert!(accepts_after(&cluster, 1, at.0 + 100));
 }
 
 #[test]

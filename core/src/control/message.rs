@@ -1,21 +1,26 @@
-//! The messages about proposals.
+//! The messages about proposals, and about admissions that a node has missed.
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
 use super::command::{Command, Envelope, Outcome};
 use super::machines::MachineCommand;
-use crate::id::{ClientId, Epoch, LogIndex, RequestId};
+use crate::id::{ClientId, Epoch, LogIndex, NodeId, RequestId};
 
-/// The messages of the control plane. Both may be lost: the proposer repeats `Forward` until it is
-/// answered.
+/// The messages of the control plane. All may be lost: the sender repeats `Forward` and
+/// `AdmissionQuery` for as long as it needs an answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
     /// "Please append this."
     Forward(Forward),
     /// "This is its outcome."
     Answer(Answer),
+    /// "I have no leader: do I reject one?"
+    AdmissionQuery(AdmissionQuery),
+    /// "These voters are not removed."
+    AdmissionInfo(AdmissionInfo),
 }
 
 impl Message {
@@ -54,4 +59,20 @@ pub struct Answer {
     pub index: LogIndex,
     /// What it did.
     pub outcome: Outcome,
+}
+
+/// A question to a voter, from a node that rejects removed nodes and has no leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct AdmissionQuery {
+    /// The last entry that the sender has applied. Only a node that has applied more answers.
+    pub applied: LogIndex,
+}
+
+/// The answer to [`AdmissionQuery`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct AdmissionInfo {
+    /// The last entry that the sender has applied.
+    pub applied: LogIndex,
+    /// The voters that its log names, without those that are removed as of that entry.
+    pub voters: Vec<NodeId>,
 }

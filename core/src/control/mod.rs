@@ -41,7 +41,7 @@ use core::time::Duration;
 pub use client_ids::{demotion_request, may_use, outside_client};
 pub use command::{Command, Effect, Envelope, KEY_MAX, Outcome, Refused, VALUE_MAX};
 pub use machines::{Guard, MACHINE_COMMAND_MAX, MACHINES_MAX, MachineCommand, MachineOperation};
-pub use message::{Answer, Forward, Message};
+pub use message::{AdmissionInfo, AdmissionQuery, Answer, Forward, Message};
 pub use permission::may_propose;
 pub use placement::{
     CREATED_ROLES_MAX, DRAINING_MAX, Placement, PlacementCommand, PlacementState, RestartEnd,
@@ -281,7 +281,8 @@ impl Control {
                     let (index, outcome) = (answer.index, answer.outcome);
                     self.on_leader_answer(key, Applied { index, outcome }, out);
                 }
-                Message::Answer(_) => {}
+                // The node handles those about admissions, since it knows the voters.
+                Message::Answer(_) | Message::AdmissionQuery(_) | Message::AdmissionInfo(_) => {}
             },
             Input::NotAppended(envelope) => {
                 self.forwarded.remove(&envelope.key());

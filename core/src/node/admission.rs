@@ -9,11 +9,21 @@
 //! To add a node is to dial it until it is a member. The exchange of member lists that follows a
 //! dial introduces it.
 //!
+//! A node can miss the entry that admits a removed node again. An example: n4 applies the removal
+//! of n5 (entry 20) and is cut off. Entry 30 admits n5, which gets a vote and leads.
+//!
+//! 1. n4 returns and rejects n5, the only node that could send it entry 30. It has no leader, so it
+//!    asks the voters that it knows ([`AdmissionQuery`]).
+//! 2. n1 answers "I have applied entry 40, and the voters n1, n2 and n5 are not removed"
+//!    ([`AdmissionInfo`]). So an entry between 20 and 40 has admitted n5, and n4 accepts it.
+//!
 //! * I1: the rejected nodes are the removed ones without the voters, after every change of either.
 //!   But a node that catches up rejects no further node until it has applied what was committed
 //!   when it met the removal: one of those entries may admit the node again. Nor does it begin
 //!   to reject a node whose admission waits in its own log, as after a start from a snapshot.
 //! * I2: every `AddNode` is answered exactly once.
+//! * I3: only a voter that the own log names can end a rejection before the admission is applied.
+//!   Such a voter could as well claim to lead, and send the entry.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -21,9 +31,9 @@ use core::net::SocketAddr;
 
 use super::dispatch::{Work, send_over};
 use super::{Action, Answer, Node, Refusal, links};
-use crate::control::{self, Envelope};
+use crate::control::{self, AdmissionInfo, AdmissionQuery, Envelope};
 use crate::health;
-use crate::id::{LogIndex, NodeId, Ticket};
+use crate::id::{LinkId, LogIndex, NodeId, Ticket};
 use crate::membership::{self, JoinRejected, Member, Reason};
 use crate::notice::Notice;
 use crate::time::{Deadline, Time, Timers, Wake};
@@ -42,6 +52,10 @@ pub(super) struct Admission {
     postponed_until: Option<LogIndex>,
     /// A further node is removed, and an entry that is not applied yet admits it again (I1).
     awaits_admission: bool,
+    /// Removals that a later entry has undone, as a voter reports (I3).
+    undone: BTreeMap<NodeId, LogIndex>,
+    /// The voters are not asked about admissions before this time.
+    next_query: Time,
 }
 
 impl Admission {
@@ -163,12 +177,70 @@ impl Node {
         }
     }
 
+    /// Without a leader, asks the voters whether this node rejects one of them by mistake. It needs
+    /// no timer: membership has the node ticked in every probe interval.
+    pub(super) fn ask_about_admissions(&mut self, now: Time, actions: &mut Vec<Action>) {
+        let is_due = !self.admission.removed.is_empty() && now >= self.admission.next_query;
+        if !is_due || self.raft.has_quorum(now) {
+            return;
+        }
+        self.admission.next_query = now + self.config.membership.probe_interval;
+        let applied = self.control.state().applied();
+        for voter in self.raft.voters().iter() {
+            if let Some(link) = self.links.active(voter) {
+                let query = control::Message::AdmissionQuery(AdmissionQuery { applied });
+                actions.push(send_over(link, voter, Message::Control(query)));
+            }
+        }
+    }
+
+    pub(super) fn on_admission_query(
+        &self,
+        link: LinkId,
+        from: NodeId,
+        query: AdmissionQuery,
+        actions: &mut Vec<Action>,
+    ) {
+        let (applied, removed) = (
+            self.control.state().applied(),
+            self.control.state().removed(),
+        );
+        if applied > query.applied {
+            let voters = self.raft.voters().iter();
+            let voters = voters.filter(|it| !removed.contains_key(it)).collect();
+            let info = control::Message::AdmissionInfo(AdmissionInfo { applied, voters });
+            actions.push(send_over(link, from, Message::Control(info)));
+        }
+    }
+
+    /// Accepts the nodes that are not removed in a voter's later state (I3).
+    pub(super) fn on_admission_info(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        info: &AdmissionInfo,
+        actions: &mut Vec<Action>,
+    ) {
+        let is_later = info.applied > self.control.state().applied();
+        if !is_later || !self.raft.names_voter(from) || self.raft.has_quorum(now) {
+            return;
+        }
+        for &node in &info.voters {
+            if let Some(at) = self.removed_at(node) {
+                self.admission.undone.insert(node, at);
+            }
+        }
+        self.dispatch(now, Work::UpdateRemoved, actions);
+    }
+
     /// The removed nodes or the voters have changed: updates the rejected nodes (I1).
     pub(super) fn update_removed(&mut self, now: Time, actions: &mut Vec<Action>) {
-        let removed = self.control.state().removed().iter();
-        let voters = self.raft.voters();
+        let (removed, voters) = (self.control.state().removed(), self.raft.voters());
+        let undone = &mut self.admission.undone;
+        undone.retain(|node, at| removed.get(node) == Some(at));
         let mut removed: BTreeMap<NodeId, LogIndex> = removed
-            .filter(|(node, _)| !voters.contains(**node))
+            .iter()
+            .filter(|(node, _)| !voters.contains(**node) && !undone.contains_key(node))
             .map(|(node, at)| (*node, *at))
             .collect();
         // The index stays fixed, so a node that always lags behind the leader still reaches it.

@@ -422,6 +422,7 @@ impl Node {
             self.dispatch(now, Work::Placement(placement::Input::Tick), actions);
         }
         self.on_adding_timer(now, actions);
+        self.ask_about_admissions(now, actions);
         if let Some(proposals) = self.batch.take() {
             self.dispatch(now, Work::Raft(proposals), actions);
         }
@@ -460,6 +461,12 @@ impl Node {
             }
             Message::Raft(message) => {
                 return self.dispatch_raft(now, raft::Input::Received { from, message }, actions);
+            }
+            Message::Control(control::Message::AdmissionQuery(query)) => {
+                return self.on_admission_query(link, from, query, actions);
+            }
+            Message::Control(control::Message::AdmissionInfo(info)) => {
+                return self.on_admission_info(now, from, &info, actions);
             }
             Message::Control(message) => {
                 let received = control::Input::Received { from, message };

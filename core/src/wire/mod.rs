@@ -107,6 +107,8 @@ messages! {
     Control(control) {
         0x30 Forward High;
         0x31 Answer High;
+        0x32 AdmissionQuery High;
+        0x33 AdmissionInfo High;
     }
     Gossip(gossip) {
         0x40 Digest High;

@@ -528,7 +528,15 @@ fn control_messages() -> Vec<(String, u8, control::Message)> {
     };
     let forwards = commands().into_iter().chain(service_commands());
     let forwards = forwards.map(forward);
-    forwards.chain(outcomes().into_iter().map(answer)).collect()
+    let (applied, voters) = (index, vec![NodeId(1), NodeId(5)]);
+    let query = control::Message::AdmissionQuery(control::AdmissionQuery { applied });
+    let info = control::Message::AdmissionInfo(control::AdmissionInfo { applied, voters });
+    let admissions = [
+        ("admission-query".to_string(), 0x32, query),
+        ("admission-info".to_string(), 0x33, info),
+    ];
+    let answers = outcomes().into_iter().map(answer);
+    forwards.chain(answers).chain(admissions).collect()
 }
 
 fn gossip_messages() -> Vec<(&'static str, u8, gossip::Message)> {

@@ -141,6 +141,11 @@ fn of_control(message: &control::Message) -> (&'static str, String) {
             let text = format!("to request {} of {}, {outcome}", m.request, m.client);
             ("Answer", text)
         }
+        control::Message::AdmissionQuery(m) => ("AdmissionQuery", format!("after {}", m.applied)),
+        control::Message::AdmissionInfo(m) => {
+            let text = format!("{} voters not removed at {}", m.voters.len(), m.applied);
+            ("AdmissionInfo", text)
+        }
     }
 }
 
