@@ -491,6 +491,39 @@ fn only_a_voter_with_a_later_state_ends_a_rejection() {
 }
 
 #[test]
+fn removed_initial_voters_with_empty_disks_bootstrap_no_second_cluster() {
+    let mut cluster = formed_cluster(3, 3);
+    cluster.run_until(10_000, "all know each other", all_alive);
+    let change = VoterChange {
+        add: [4, 5, 6].map(NodeId).into(),
+        remove: [1, 2, 3].map(NodeId).into(),
+    };
+    apply(&mut cluster, control::Command::ChangeVoters(change));
+    cluster.run_until(10_000, "a new voter leads", |c| c.leader() > Some(3));
+    for node in 1..=3 {
+        cluster.lose_disk(node);
+        let node = NodeId(node);
+        let answer = decide(&mut cluster, 4, control::Command::RemoveNode { node });
+        assert!(matches!(answer, Ok(Answer::Applied { .. })), "{answer:?}");
+    }
+    cluster.run_until(10_000, "all have applied it", |c| is_removed(c, 3));
+    cluster.notices.clear();
+    // Only n1 reaches the running cluster.
+    cluster.start(1);
+    let answer = join(&mut cluster, 1, 4);
+    let is_rejected = matches!(answer, Err(Refusal::JoinRejected(Reason::Removed { .. })));
+    assert!(is_rejected, "{answer:?}");
+    for node in [2, 3] {
+        cluster.start(node);
+        assert_eq!(join(&mut cluster, node, 1), Ok(Answer::Joined));
+    }
+    cluster.run_for(30_000);
+    for node in 1..=3 {
+        assert!(cluster.node(node).view().raft().is_rebuilding(), "n{node}");
+    }
+}
+
+#[test]
 fn late_retry_of_a_superseded_change_leaves_the_voters_alone() {
     let replace = |request, old, new| Command::Propose {
         request: Some((ClientId(7), RequestId(request))),

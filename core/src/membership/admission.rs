@@ -56,7 +56,7 @@ impl Membership {
 
     /// A member rejects us. Each reason is reported once, however many members repeat it.
     pub(super) fn on_join_rejected(&mut self, from: NodeId, reason: Reason) {
-        self.out.push(Output::Rejected { by: from });
+        self.out.push(Output::Rejected { by: from, reason });
         if self.rejected.replace(reason) != Some(reason) {
             self.note(Notice::JoinRejected { by: from, reason });
         }

@@ -248,6 +248,8 @@ pub enum Output {
     Rejected {
         /// The member that rejects this node.
         by: NodeId,
+        /// Why it does.
+        reason: Reason,
     },
     /// The pending `Join` ended.
     Joined(JoinOutcome),

@@ -308,9 +308,12 @@ impl Node {
                 let reason = membership::Reason::Level(incompatible);
                 next.push(Work::RejectMember { node, reason });
             }
-            membership::Output::Rejected { by } => {
+            membership::Output::Rejected { by, reason } => {
                 next.push(Work::Links(links::Input::Rejected { by }));
                 next.push(Work::Raft(raft::Input::RejectedBy { node: by }));
+                if matches!(reason, membership::Reason::Removed { .. }) {
+                    next.push(Work::Raft(raft::Input::RemovalReported { by }));
+                }
             }
             membership::Output::Joined(end) => {
                 let Some((ticket, seeds)) = self.joining.take() else {

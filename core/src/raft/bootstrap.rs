@@ -18,6 +18,8 @@
 //!   node has promised, it promised to nobody whose disk is still there.
 //! * I2. An answer names the id it was asked about. One that was meant for an earlier log of this
 //!   node, and arrives late, proves nothing.
+//! * I3. A node that a cluster has removed gets no answer from it, only a rejection. That shows as
+//!   well that the cluster exists: the node neither bootstraps nor confirms the new log of another.
 //!
 //! `docs/decisions/014-a-cluster-is-bootstrapped-by-agreement.md` says why that is enough.
 
@@ -48,6 +50,8 @@ pub enum Waiting {
     Leader,
     /// The same, and the configuration does not let that happen by itself.
     Consent,
+    /// Its log is new, and a cluster that runs has removed this node.
+    Admission,
 }
 
 /// What the node does, and what somebody can do about it.
@@ -75,6 +79,10 @@ impl fmt::Display for Waiting {
                 "stays out, since its log is new and the cluster counts on an earlier one: mount \
                  the disk that holds it, or, if that is lost, start it with `rebuild = true`",
             ),
+            Waiting::Admission => f.write_str(
+                "stays out, since a cluster that runs has removed it: add it again on a member of \
+                 that cluster, or correct its seeds and restart it",
+            ),
         }
     }
 }
@@ -86,6 +94,8 @@ pub(super) struct Bootstrap {
     known_to: BTreeMap<NodeId, Option<u64>>,
     /// A member of a cluster that does not know it.
     unknown_to: Option<NodeId>,
+    /// A member of a cluster that rejects this node as removed (I3).
+    rejected_by: Option<NodeId>,
     /// A cluster counts this node among its voters.
     has_vote: bool,
     ask: Timer,
@@ -112,6 +122,7 @@ impl Raft {
         Some(match bootstrap.unknown_to {
             Some(_) if self.needs_consent() => Waiting::Consent,
             Some(_) => Waiting::Leader,
+            None if bootstrap.rejected_by.is_some() => Waiting::Admission,
             None if self.voters.contains(self.me) => Waiting::InitialVoters(self.silent_voters()),
             None => Waiting::Cluster,
         })
@@ -207,7 +218,7 @@ impl Raft {
                     // It has lost its disk since it answered.
                     bootstrap.known_to.remove(&from);
                 }
-                (own, Some(ask.id))
+                (own, bootstrap.rejected_by.is_none().then_some(ask.id))
             }
             None => (None, self.initial_voters.get(&from).copied().flatten()),
         };
@@ -231,6 +242,7 @@ impl Raft {
         let (Some(rebuild), Some(bootstrap)) = (self.rebuild, &mut self.bootstrap) else {
             return;
         };
+        bootstrap.rejected_by.take_if(|it| *it == from);
         if reply.yours == Some(rebuild.token) {
             if self.voters.contains(from) {
                 bootstrap.known_to.insert(from, reply.own);
@@ -247,10 +259,20 @@ impl Raft {
         self.bootstrap_if_agreed(now);
     }
 
+    /// A member rejects this node as removed (I3). That holds until it answers or is declared dead.
+    pub(super) fn on_removal_reported(&mut self, by: NodeId) {
+        if let Some(bootstrap) = &mut self.bootstrap {
+            bootstrap.rejected_by = Some(by);
+            // So it is asked again.
+            bootstrap.known_to.remove(&by);
+        }
+    }
+
     /// A node is declared dead, so the cluster it reported is no reason to wait.
     pub(super) fn forget_cluster_of(&mut self, node: NodeId) {
         if let Some(bootstrap) = &mut self.bootstrap {
             bootstrap.unknown_to.take_if(|it| *it == node);
+            bootstrap.rejected_by.take_if(|it| *it == node);
         }
     }
 
@@ -261,7 +283,8 @@ impl Raft {
         };
         let silent = self.silent_voters().len();
         let is_hasty = mutant!(BootstrapsUnasked) && 2 * silent < self.voters.now().len();
-        let is_agreed = silent == 0 && bootstrap.unknown_to.is_none() || is_hasty;
+        let has_cluster = bootstrap.unknown_to.is_some() || bootstrap.rejected_by.is_some();
+        let is_agreed = silent == 0 && !has_cluster || is_hasty;
         if !is_agreed || !self.voters.contains(self.me) {
             return;
         }

@@ -248,6 +248,11 @@ pub enum Input {
         /// The member that rejects this node.
         node: NodeId,
     },
+    /// A member says that its cluster has removed this node: a new log bootstraps no other one.
+    RemovalReported {
+        /// The member that rejects this node as removed.
+        by: NodeId,
+    },
     /// A node became reachable: the leader replicates to it, as a learner if it has no vote.
     PeerUp {
         /// The node that is connected now.
@@ -588,6 +593,7 @@ impl Raft {
             Input::Draining(is_draining) => self.on_draining(now, is_draining),
             Input::Introduced { by } => self.on_introduced(by),
             Input::RejectedBy { node } => self.on_rejected_by(node),
+            Input::RemovalReported { by } => self.on_removal_reported(by),
             Input::PeerUp { node } => self.on_peer_up(node),
             Input::PeerKnown { node } => self.on_peer_known(node),
             Input::PeerDown { node, dead } => self.on_peer_down(now, node, dead),

@@ -341,7 +341,7 @@ impl Net {
             Output::Incompatible { node, incompatible } => {
                 panic!("no level is told: {node}, {incompatible}")
             }
-            Output::Rejected { by } => panic!("{by} rejects nobody"),
+            Output::Rejected { by, .. } => panic!("{by} rejects nobody"),
             Output::RoundTrip { .. } => {}
             Output::Note(note) => self.notes.push((node, note)),
         }

@@ -260,3 +260,24 @@ fn learner_takes_the_initial_voters_from_the_log() {
     assert_eq!(first.voters, Some(Voters::of(all).into()));
     assert!(cluster.now > Time::ZERO);
 }
+
+#[test]
+fn reported_removal_holds_up_the_bootstrap_until_that_node_answers_or_dies() {
+    let (node, dead) = (n(7), true);
+    let (from, message) = (node, reply(Some(5), Some(6)));
+    for end in [
+        Input::Received { from, message },
+        Input::PeerDown { node, dead },
+    ] {
+        let mut raft = new_node();
+        do_step(&mut raft, 1, Input::RemovalReported { by: node });
+        for voter in [1, 2] {
+            let out = receive(&mut raft, 2, voter, reply(Some(5), Some(voter)));
+            assert!(!bootstrapped(&out));
+        }
+        assert_eq!(raft.waiting(), Some(Waiting::Admission));
+        do_step(&mut raft, 3, end);
+        do_step(&mut raft, 1_000, Input::Tick);
+        assert_eq!(raft.waiting(), None);
+    }
+}
