@@ -4,13 +4,13 @@
 mod harness;
 
 use harness::{Cluster, address, primary};
-use quorate_core::control::{self, Effect, Refused};
-use quorate_core::id::Epoch;
+use quorate_core::control::{self, Effect, PlacementCommand, Refused, RoleSpec, SessionCommand};
+use quorate_core::id::{Epoch, RoleName};
 use quorate_core::membership::{MemberEvent, State};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
-use quorate_core::placement;
+use quorate_core::placement::{self, Placement};
 use quorate_core::raft::Role;
 
 fn write(epoch: Epoch, key: &str) -> Command {
@@ -315,4 +315,52 @@ fn timeline_of_a_failover_includes_the_silence_of_the_old_leader() {
     }
     assert_eq!(noticed.len(), 2, "one at each follower");
     assert!(noticed.iter().all(|it| *it >= timeout), "{noticed:?}");
+}
+
+/// Creates a role and starts sessions. Returns who gets the role, and who gets buckets.
+fn place_role_and_sessions(cluster: &mut Cluster) -> (u64, Vec<u64>) {
+    let leader = cluster.leader().expect("there is a leader");
+    let role = RoleName::new("archive").expect("a name");
+    let create = PlacementCommand::CreateRole(RoleSpec::new(role.clone(), Placement::Voter));
+    let start = control::Command::Sessions(SessionCommand::Start);
+    for command in [control::Command::Placement(create), start] {
+        let request = None;
+        cluster.command(leader, Command::Propose { request, command });
+    }
+    cluster.run_for(100);
+    let state = cluster.node(leader).view().control().state();
+    let holder = state.role(&role).and_then(|role| role.holder);
+    let holders = state.buckets().holders().keys().map(|peer| peer.node.0);
+    (holder.expect("it is granted").node.0, holders.collect())
+}
+
+#[test]
+fn node_whose_disk_stalls_gets_no_role_and_no_sessions_even_from_a_new_leader() {
+    let mut cluster = formed_cluster(5, 3);
+    let leader = cluster.leader().expect("there is a leader");
+    // The lowest id wins among equals.
+    let mut others: Vec<u64> = (1..=5).filter(|node| *node != leader).collect();
+    let stalled = others.remove(0);
+    cluster.hang_disk(stalled);
+    cluster.report_stall(stalled);
+    cluster.run_for(2_000);
+    cluster.kill(leader);
+    cluster.run_until(2_000, "another node holds the role", |c| {
+        c.leader().is_some() && holder(c) == c.leader()
+    });
+    let (holder, with_buckets) = place_role_and_sessions(&mut cluster);
+    assert_eq!((holder == stalled, with_buckets), (false, others));
+}
+
+#[test]
+fn node_gets_roles_and_sessions_again_when_its_disk_has_recovered() {
+    let mut cluster = formed_cluster(3, 3);
+    let leader = cluster.leader().expect("there is a leader");
+    let recovered = if leader == 1 { 2 } else { 1 };
+    cluster.report_stall(recovered);
+    cluster.run_for(2_000);
+    cluster.command(leader, write(epoch(&cluster), "key"));
+    cluster.run_for(2_000);
+    let placed = place_role_and_sessions(&mut cluster);
+    assert_eq!(placed, (recovered, vec![1, 2, 3]));
 }

@@ -15,6 +15,7 @@ use crate::id::{NodeId, Peer};
 use crate::membership::{self, State};
 use crate::notice::Notice;
 use crate::payload::Payload;
+use crate::placement::STALLED_KEY;
 use crate::quorum;
 use crate::time::Time;
 use crate::wire::Message;
@@ -25,7 +26,7 @@ fn to_reader(owner: Peer, key: &str, value: Option<Payload>) -> Option<Work> {
         (UNREACHABLE_KEY, list) => Work::Health(health::Input::Published { owner, list }),
         (LINKS_KEY, links) => Work::Health(health::Input::LinksPublished { owner, links }),
         (OFFER_KEY, offer) => Work::Balance(balance::Input::Offered { peer: owner, offer }),
-        // A later version may reserve more keys.
+        // Placement reads its key in place, and a later version may reserve more keys.
         _ => return None,
     })
 }
@@ -105,6 +106,18 @@ impl Node {
         self.gossip.write(now, key.into(), value, &mut out);
         for output in out {
             Node::on_gossip(output, next, actions);
+        }
+    }
+
+    /// Publishes whether the disk stalls, so that a leader places roles and sessions elsewhere.
+    pub(super) fn set_disk_stalled(&mut self, now: Time, stalls: bool, actions: &mut Vec<Action>) {
+        self.is_disk_stalled = stalls;
+        // The write starts a timer of gossip.
+        self.other_deadline = None;
+        let (value, mut next) = (stalls.then(Payload::default), Vec::new());
+        self.publish(now, STALLED_KEY, value, &mut next, actions);
+        for work in next {
+            self.dispatch(now, work, actions);
         }
     }
 

@@ -205,6 +205,8 @@ pub struct Node {
     placement: Placer,
     balance: Balance,
     routes_changed: bool,
+    /// The disk has completed no write since it was reported as stalled.
+    is_disk_stalled: bool,
     links: Links,
     duplicate_ids: DuplicateIds,
     admission: Admission,
@@ -300,6 +302,9 @@ impl Node {
             }
             Event::Received { link, message } => self.on_received(now, link, message, actions),
             Event::Persisted(lsn) => {
+                if self.is_disk_stalled {
+                    self.set_disk_stalled(now, false, actions);
+                }
                 self.gate.persisted(lsn);
                 self.dispatch(now, Work::Release, actions);
                 if self.started {
@@ -308,6 +313,7 @@ impl Node {
             }
             Event::DiskStalled => {
                 actions.push(Action::Notify(Notice::DiskStalled));
+                self.set_disk_stalled(now, true, actions);
                 self.dispatch(now, Work::Raft(raft::Input::DiskStalled), actions);
             }
             Event::Command { ticket, command } if self.started => {

@@ -85,6 +85,7 @@ impl Node {
             duplicate_ids: DuplicateIds::default(),
             admission,
             faults: Faults::default(),
+            is_disk_stalled: false,
             gate: Gate::new(last),
             early: Vec::new(),
             joining: None,

@@ -57,6 +57,10 @@ const RETRY: Duration = Duration::from_secs(2);
 /// It also gives the voters this long to show that they follow the log.
 const NEW_LEADER_GRACE: Duration = Duration::from_secs(5);
 
+/// A node has this key in its gossip state while its disk stalls. A leader could not tell by itself
+/// right after its election, when healthy nodes have not answered yet either.
+pub(crate) const STALLED_KEY: &str = "quorate/stalled";
+
 /// What placement reads, each part at its owner.
 #[derive(Clone, Debug)]
 pub struct Cluster<'a> {
@@ -146,6 +150,13 @@ impl<'a> Cluster<'a> {
             .is_some_and(|it| it.peer() == peer)
     }
 
+    /// Whether this boot reports that its disk stalls. It then soon gets no more entries of the
+    /// log, and would not learn what is placed on it.
+    fn is_stalled(&self, peer: Peer) -> bool {
+        let mut reports = self.gossip.entries(Some(peer.node), STALLED_KEY);
+        reports.any(|it| it.key == STALLED_KEY && it.owner == peer)
+    }
+
     /// Whether a node is removed or is leaving.
     fn is_removed_or_leaving(&self, node: NodeId) -> bool {
         self.state.removed().contains_key(&node) || self.leaving.contains(&node)
@@ -166,6 +177,12 @@ struct Review<'a> {
 impl Review<'_> {
     fn propose(&mut self, command: Command) {
         self.out.push(Output::Propose(command));
+    }
+
+    /// Whether a voter is known not to follow the log. Right after an election, healthy voters have
+    /// not answered either.
+    fn is_behind(&self, node: NodeId) -> bool {
+        self.now >= self.leading + NEW_LEADER_GRACE && self.cluster.behind.contains(&node)
     }
 
     /// Asks for another pass at `at` or earlier.

@@ -180,10 +180,11 @@ impl Roles {
         began(holder, since)
     }
 
-    /// The best live voter: most advanced, not lately gone, of the highest priority, in the zone
-    /// that the role prefers, following the log, with the fewest roles, of the lowest id.
+    /// The best live voter: most advanced, with a disk that does not stall, not lately gone, of the
+    /// highest priority, in the zone that the role prefers, following the log, with the fewest
+    /// roles, of the lowest id.
     fn candidate(&self, spec: &RoleSpec, review: &Review) -> Option<Peer> {
-        let Review { now, cluster, .. } = *review;
+        let cluster = review.cluster;
         if spec.placement == Placement::Leader {
             return serving(cluster.me.node, cluster);
         }
@@ -191,9 +192,6 @@ impl Roles {
             let roles = cluster.state.roles().values();
             roles.filter(|role| role.holder == Some(*peer)).count()
         };
-        // A voter that does not follow the log never learns of its role. But right after an
-        // election, healthy voters have not answered either.
-        let all_could_answer = now >= review.leading + NEW_LEADER_GRACE;
         let key = format!("{CANDIDATE_PREFIX}{}", spec.name);
         let rank = |peer: Peer| {
             let mut reports = cluster.gossip.entries(Some(peer.node), &key);
@@ -204,9 +202,9 @@ impl Roles {
             let is_elsewhere = spec.zone.is_some() && zone != spec.zone;
             let was_lost = self.lost.contains_key(&peer.node);
             // The data comes first: what a holder lacks is lost.
-            let fitness = (Reverse(position), was_lost, Reverse(priority), is_elsewhere);
-            let is_behind = all_could_answer && cluster.behind.contains(&peer.node);
-            (priority > 0).then(|| (fitness, is_behind, load(&peer), peer))
+            let fitness = (Reverse(position), cluster.is_stalled(peer), was_lost);
+            let preference = (Reverse(priority), is_elsewhere, review.is_behind(peer.node));
+            (priority > 0).then(|| (fitness, preference, load(&peer), peer))
         };
         let voters = cluster.voters.iter();
         let voters = voters.filter_map(|node| rank(serving(node, cluster)?));

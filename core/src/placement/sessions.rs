@@ -11,6 +11,7 @@
 //!   nobody yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
 //!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
+//! * I4: a node that does not follow the log gets a bucket only if no other node can.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -55,6 +56,8 @@ impl SessionPlacement {
         let placement = cluster.state.placement();
         let peers = members.values().map(Member::peer);
         plan.draining = peers.filter(|it| placement.is_draining(*it)).collect();
+        let lags = |it: &Peer| cluster.is_stalled(*it) || review.is_behind(it.node);
+        plan.lagging = members.values().map(Member::peer).filter(lags).collect();
         let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
         let buckets = plan.placements(buckets);
         self.proposed = buckets.first().map(|it| (now, it.bucket, it.expected));
@@ -75,6 +78,8 @@ struct Plan<'a> {
     /// Buckets per process, as owner and as backup.
     held: BTreeMap<Peer, [usize; 2]>,
     draining: BTreeSet<Peer>,
+    /// Those that do not follow the log, and so would not learn of a new bucket (I4).
+    lagging: BTreeSet<Peer>,
 }
 
 impl<'a> Plan<'a> {
@@ -84,6 +89,7 @@ impl<'a> Plan<'a> {
             is_grace_over,
             held: buckets.holders().clone(),
             draining: BTreeSet::new(),
+            lagging: BTreeSet::new(),
         }
     }
 
@@ -183,7 +189,7 @@ impl<'a> Plan<'a> {
             let is_near = near.is_some() && member.zone.as_ref() == near;
             let held = self.held.get(&member.peer()).map_or(0, |held| held[part]);
             let draw = scramble(scramble(member.node.0) ^ u64::from(number));
-            (is_near, held, draw)
+            (self.lagging.contains(&member.peer()), is_near, held, draw)
         };
         let fit = self.members.values().filter(is_fit);
         fit.min_by_key(cost).map(Member::peer)

@@ -992,6 +992,27 @@ fn sessions_of_a_dead_node_and_a_rolling_restart_wait_for_the_end_of_a_pause() {
 }
 
 #[test]
+fn buckets_go_to_a_voter_that_is_behind_only_if_there_is_no_other() {
+    use crate::control::SessionCommand;
+
+    let holders = |millis, behind: &[u64]| {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, alive(peer(3, 1)));
+        step(&mut fixture, 0, leading);
+        fixture.behind = set(behind);
+        fixture.apply(1, Command::Sessions(SessionCommand::Start));
+        let place = step(&mut fixture, millis, tick).remove(0);
+        fixture.apply(2, place);
+        let holders = fixture.state.buckets().holders().keys();
+        holders.map(|peer| peer.node).collect::<BTreeSet<_>>()
+    };
+    assert_eq!(holders(5000, &[2]), set(&[1, 3]));
+    assert_eq!(holders(5000, &[2, 3]), set(&[1, 2, 3]), "as backups");
+    assert_eq!(holders(1, &[2]), set(&[1, 2, 3]), "too early to tell");
+}
+
+#[test]
 fn new_leader_gives_the_dead_replicas_of_a_bucket_time_to_come_back() {
     use crate::control::{SessionCommand, sessions};
 

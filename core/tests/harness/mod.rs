@@ -163,6 +163,12 @@ impl Cluster {
         self.hanging.insert(node);
     }
 
+    /// Tells a node that a write takes long, as the WAL writer does.
+    #[allow(dead_code)] // Not every suite hangs a disk.
+    pub(crate) fn report_stall(&mut self, node: u64) {
+        self.step(node, Event::DiskStalled);
+    }
+
     /// From now on nothing gets through between these nodes and all others. No connection ends.
     #[allow(dead_code)] // Not every suite cuts a cluster in two.
     pub(crate) fn cut_off(&mut self, nodes: impl IntoIterator<Item = u64>) {
