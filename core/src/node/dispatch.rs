@@ -381,7 +381,10 @@ impl Node {
         let to_health = || Work::Health(health::Input::Member(event.clone()));
         let to_gossip = || Work::Gossip(gossip::Input::Member(event.clone()));
         let to_balance = Work::Balance(balance::Input::Member(event.clone()));
-        let to_placement = Work::Placement(placement::Input::Changed);
+        let to_placement = Work::Placement(match matches!(event, MemberEvent::Died { .. }) {
+            true => placement::Input::Died(node),
+            false => placement::Input::Changed,
+        });
         match event {
             MemberEvent::Joined(ref member) => {
                 let (address, is_witness) = (member.address, member.is_witness);

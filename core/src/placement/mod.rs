@@ -7,13 +7,15 @@
 //! only by an entry of the log.
 //!
 //! Who is alive, who votes, who is removed and who holds a role is read from its owner, through
-//! [`Cluster`]. Placement itself remembers only what it has proposed, and since when voters are
-//! gone. So one notification, [`Input::Changed`], serves all changes.
+//! [`Cluster`]. Placement itself remembers only what it has proposed, since when voters are
+//! gone, and who died while there was no leader. So one notification, [`Input::Changed`], serves
+//! all changes but a death.
 //!
 //! Example: n1 leads, n2 holds "primary", and n2 dies. Membership marks it as dead and placement is
 //! notified. It grants "primary" to n3 at once, and lets a learner vote in n2's place after 30 s.
 
 mod drain;
+mod outage;
 mod restart;
 mod roles;
 mod sessions;
@@ -41,6 +43,7 @@ use crate::raft::{self, Raft};
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::voters::{ChangeRefused, Voters};
 use drain::OwnRoles;
+use outage::Outage;
 use restart::Restarts;
 use roles::Roles;
 use sessions::SessionPlacement;
@@ -54,7 +57,8 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// A leader that has just started knows nobody yet. It gives an unknown holder of a role or of
 /// sessions this long to appear, and the last holders of sessions this long to refute their death.
-/// It also gives the voters this long to show that they follow the log.
+/// It also gives the voters this long to show that they follow the log, and the nodes that it
+/// declared dead in an outage this long to come back.
 const NEW_LEADER_GRACE: Duration = Duration::from_secs(5);
 
 /// A node has this key in its gossip state while its disk stalls. A leader could not tell by itself
@@ -169,6 +173,7 @@ struct Review<'a> {
     /// Since when this node leads.
     leading: Time,
     cluster: &'a Cluster<'a>,
+    outage: &'a Outage,
     out: &'a mut Vec<Output>,
     /// When the next pass is due.
     deadline: Option<Deadline>,
@@ -202,6 +207,8 @@ pub enum Input {
     Tick,
     /// Something that [`Cluster`] shows has changed.
     Changed,
+    /// The same, and the change is that this member is declared dead.
+    Died(NodeId),
     /// Raft refuses a change of the voters.
     Refused(ChangeRefused),
     /// The answer to [`Output::ConfirmRoles`]: whether this node has applied all that was committed
@@ -282,6 +289,7 @@ pub struct Placer {
     /// The pause in force, and when it ends.
     pause: Option<(LogIndex, Time)>,
     resume: Timer,
+    outage: Outage,
     roles: Roles,
     voters: VoterManagement,
     sessions: SessionPlacement,
@@ -322,7 +330,7 @@ impl Placer {
     /// Handles one input and appends the outputs.
     pub fn step(&mut self, now: Time, input: Input, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         match input {
-            Input::Tick | Input::Changed => {}
+            Input::Tick | Input::Changed | Input::Died(_) => {}
             Input::RolesConfirmed(yes) => self.own_roles.on_answer(now, yes, self.lease),
             Input::Refused(why) => {
                 if !self.voters.on_refused(now, why) {
@@ -335,6 +343,7 @@ impl Placer {
         self.report_draining(cluster, out);
         self.report_restart(cluster, out);
         self.report_failover(now, cluster, out);
+        self.outage.observe(now, input, cluster);
         self.voters.observe(now, cluster);
         self.leading = cluster.is_leading.then(|| self.leading.unwrap_or(now));
         let is_paused = self.review_pause(now, cluster, out);
@@ -351,6 +360,7 @@ impl Placer {
             now,
             leading,
             cluster,
+            outage: &self.outage,
             out,
             deadline: None,
         };

@@ -7,7 +7,8 @@
 //! * I2: a role moves off a holder only if that boot of the node is dead, left or drains, or — for
 //!   [`Placement::Leader`] — if leadership moved. The old holder need not know: its epoch is
 //!   refused from the grant on. An unknown boot may be alive: a leader that has just started knows
-//!   nobody yet. So it counts as gone only after `NEW_LEADER_GRACE`.
+//!   nobody yet. So it counts as gone only after `NEW_LEADER_GRACE`. So does a holder that the
+//!   leader declared dead while it may have been cut off itself (see `outage`).
 //! * I3: no role is placed on a witness, which holds nothing to serve it with. While one leads,
 //!   a role of the leader stays where it is; one that a host puts on a witness moves off it.
 //! * I4: an exclusive role is first taken from its holder by an entry of its own. It is granted
@@ -133,6 +134,13 @@ impl Roles {
             let grace_end = stopped.unwrap_or(review.leading + NEW_LEADER_GRACE);
             if now < grace_end && is_unknown(spec, holder, cluster) {
                 return review.again_at(grace_end);
+            }
+            if let Some(end) = review.outage.grace_end(holder.node, cluster)
+                && let end = stopped.map_or(end, |stopped| stopped.min(end))
+                && now < end
+                && spec.placement == Placement::Voter
+            {
+                return review.again_at(end);
             }
             if spec.exclusive {
                 self.under_way.insert(role.clone(), (now, expected));

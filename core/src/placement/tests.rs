@@ -196,7 +196,10 @@ fn ended(peer: Peer, state: MemberState) -> impl FnOnce(&mut Fixture) -> Input {
     move |fixture| {
         fixture.set_member(peer, state, |_| {});
         fixture.leaving.remove(&peer.node);
-        Input::Changed
+        match state == MemberState::Dead {
+            true => Input::Died(peer.node),
+            false => Input::Changed,
+        }
     }
 }
 
@@ -296,6 +299,30 @@ mod roles {
         assert_eq!(after(5000, &[2]), grant(peer(3, 1), 5));
         assert_eq!(after(5000, &[2, 3]), grant(peer(2, 1), 5), "none is better");
         assert_eq!(after(1, &[2]), grant(peer(2, 1), 5), "too early to tell");
+    }
+
+    #[test]
+    fn holder_declared_dead_in_an_outage_gets_time_to_come_back() {
+        let mut fixture = failover(Placement::Voter);
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, granted(peer(2, 1), 5));
+        let mut crashed = fixture.clone();
+        step(&mut crashed, 999, gone(peer(2, 1)));
+        let out = step(&mut crashed, 60_000, leading);
+        assert_eq!(out, grant(peer(1, 1), 5), "it died as the outage began");
+
+        step(&mut fixture, 10_000, gone(peer(2, 1)));
+        assert_eq!(step(&mut fixture, 60_000, leading), []);
+        let deadline = fixture.deadline().map(|deadline| deadline.at);
+        assert_eq!(deadline, Some(Time::from_millis(65_000)));
+        let mut back = fixture.clone();
+        assert_eq!(step(&mut back, 60_100, alive(peer(2, 1))), []);
+        let out = step(&mut back, 60_200, gone(peer(2, 1)));
+        assert_eq!(out, grant(peer(1, 1), 5), "this death is no mistake");
+        let out = step(&mut fixture.clone(), 60_100, alive(peer(2, 2)));
+        assert_eq!(out, grant(peer(1, 1), 5), "it has restarted");
+        let out = step(&mut fixture, 65_000, tick);
+        assert_eq!(out, grant(peer(1, 1), 5), "it never came");
     }
 
     #[test]
@@ -673,6 +700,17 @@ mod voters {
     }
 
     #[test]
+    fn voter_declared_dead_in_an_outage_gets_time_to_come_back() {
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        (2..=4).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 10, gone(3, false));
+        assert_eq!(step(&mut fixture, 60, leading), None);
+        let due = fixture.deadline().map(|due| due.at);
+        assert_eq!(due, Some(Time::from_millis(65_000)));
+        assert_eq!(step(&mut fixture, 65, tick), change(&[3], &[4]));
+    }
+
+    #[test]
     fn new_leader_waits_before_it_replaces_unknown_voters() {
         let mut fixture = voter_management(&[1, 2, 3], 3);
         step(&mut fixture, 0, alive(2, None));
@@ -712,6 +750,22 @@ mod exclusive {
             fixture.apply(index, command);
             Input::Changed
         }
+    }
+
+    #[test]
+    fn holder_declared_dead_in_an_outage_keeps_an_exclusive_role_for_its_lease() {
+        let role = RoleName::new("device").unwrap();
+        let mut spec = RoleSpec::new(role.clone(), Placement::Voter);
+        spec.exclusive = true;
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
+        step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
+        step(&mut fixture, 10_000, gone(peer(2, 1)));
+        assert_eq!(step(&mut fixture, 60_000, leading), []);
+        let deadline = fixture.deadline().map(|deadline| deadline.at);
+        assert_eq!(deadline, Some(Time::from_millis(63_300)));
+        assert_eq!(step(&mut fixture, 63_300, tick), [expire(&role, 5)]);
+        let out = step(&mut fixture, 63_301, applied(6, expire(&role, 5)));
+        assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
     }
 
     #[test]

@@ -178,10 +178,12 @@ impl VoterManagement {
         }
         // An unknown voter counts as gone since this node leads.
         let since = self.gone.get(&node).copied().unwrap_or(review.leading);
-        Some(match has_left(node, review.cluster) {
+        let at = match has_left(node, review.cluster) {
             true => since + RESTART,
             false => since + self.replace_after,
-        })
+        };
+        let grace_end = review.outage.grace_end(node, review.cluster);
+        Some(grace_end.map_or(at, |end| end.max(at)))
     }
 
     /// The change that is due, if any (I2).

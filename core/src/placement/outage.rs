@@ -1,0 +1,56 @@
+//! Deaths that this node declared while it may have been cut off itself.
+//!
+//! Example: the network fails for a minute, and n1 declares all others dead. When it is back, n2
+//! and n3 elect n1 within 80 ms, and n4 refutes its death 70 ms later. So n1 gives n4 five seconds
+//! before it moves its roles and its vote.
+//!
+//! A death in the first second without a leader is believed: that is the crash that caused the
+//! election, and its failover must not wait.
+
+use alloc::collections::BTreeSet;
+use core::time::Duration;
+
+use super::{Cluster, Input, NEW_LEADER_GRACE};
+use crate::id::NodeId;
+use crate::membership::State;
+use crate::time::Time;
+
+/// A node without a leader for this long may be cut off. An election usually takes less, and
+/// declaring a silent member dead takes more.
+const LONG: Duration = Duration::from_secs(1);
+
+/// The current or last time without a leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Outage {
+    /// Since when this node knows no leader.
+    since: Option<Time>,
+    /// Who was last declared dead during a long outage.
+    doubted: BTreeSet<NodeId>,
+    /// Until when they may refute that.
+    grace_end: Time,
+}
+
+impl Outage {
+    /// Notes whether there is a leader, and who dies without one.
+    pub(super) fn observe(&mut self, now: Time, input: Input, cluster: &Cluster<'_>) {
+        let is_long = self.since.is_some_and(|since| now.since(since) >= LONG);
+        if is_long {
+            self.grace_end = now + NEW_LEADER_GRACE;
+        } else if now >= self.grace_end {
+            self.doubted.clear();
+        }
+        if let Input::Died(node) = input {
+            match is_long {
+                true => self.doubted.insert(node),
+                false => self.doubted.remove(&node),
+            };
+        }
+        self.since = cluster.leader.is_none().then(|| self.since.unwrap_or(now));
+    }
+
+    /// Until when a dead node keeps what it has, if its death is in doubt.
+    pub(super) fn grace_end(&self, node: NodeId, cluster: &Cluster<'_>) -> Option<Time> {
+        let member = cluster.membership.member(*self.doubted.get(&node)?)?;
+        (member.state == State::Dead).then_some(self.grace_end)
+    }
+}
