@@ -14,7 +14,10 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Cluster, Notice, Output};
+use super::{Cluster, Notice, Output, RETRY, Review};
+use crate::control::{Command, PlacementCommand};
+use crate::id::Peer;
+use crate::membership::State;
 use crate::time::{Deadline, Time, Timer, Wake};
 
 /// A holder that got no answer asks again after this long.
@@ -75,6 +78,37 @@ impl OwnRoles {
             self.is_drained = true;
             let restart = placement.restart_of(cluster.me).map(|plan| plan.id);
             out.push(Output::Notify(Notice::Drained { restart }));
+        }
+    }
+}
+
+/// The leader ends the drains of nodes that have left. They would fill the list of drains, and a
+/// process that joins again would get no work.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct DrainCleanup {
+    /// Whose drain is being ended, and since when.
+    proposed: Option<(Peer, Time)>,
+}
+
+impl DrainCleanup {
+    pub(super) fn review(&mut self, review: &mut Review) {
+        let Review { now, cluster, .. } = *review;
+        let draining = cluster.state.placement().draining.iter();
+        let mut draining = draining.map(|(&node, &boot)| Peer { node, boot });
+        let has_left = |peer: &Peer| {
+            let member = cluster.membership.member(peer.node);
+            member.is_some_and(|it| it.peer() == *peer && it.state == State::Left)
+        };
+        let Some(peer) = draining.find(has_left) else {
+            return;
+        };
+        match self.proposed {
+            Some((last, at)) if last == peer && now < at + RETRY => review.again_at(at + RETRY),
+            Some(_) | None => {
+                self.proposed = Some((peer, now));
+                review.again_at(now + RETRY);
+                review.propose(Command::Placement(PlacementCommand::EndDrain { peer }));
+            }
         }
     }
 }

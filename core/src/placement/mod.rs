@@ -42,7 +42,7 @@ use crate::membership::{Member, Membership};
 use crate::raft::{self, Raft};
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::voters::{ChangeRefused, Voters};
-use drain::OwnRoles;
+use drain::{DrainCleanup, OwnRoles};
 use outage::Outage;
 use restart::Restarts;
 use roles::Roles;
@@ -294,6 +294,7 @@ pub struct Placer {
     voters: VoterManagement,
     sessions: SessionPlacement,
     restarts: Restarts,
+    drains: DrainCleanup,
     own_roles: OwnRoles,
     advisor: Advisor,
     /// The last plan reported to the host.
@@ -368,6 +369,7 @@ impl Placer {
         self.voters.review(review);
         self.sessions.review(review);
         self.restarts.review(review);
+        self.drains.review(review);
         self.leader_deadline = review.deadline;
     }
 

@@ -980,6 +980,18 @@ mod leases_and_drains {
     }
 
     #[test]
+    fn leader_ends_the_drain_of_a_node_that_has_left() {
+        let (mut fixture, peer) = (Fixture::new(&[1], 0, Vec::new()), peer(2, 1));
+        fixture.apply(5, Command::Placement(PlacementCommand::Drain { peer }));
+        step(&mut fixture, 0, leading);
+        assert_eq!(step(&mut fixture, 1, gone(peer)), []);
+        let end = [Command::Placement(PlacementCommand::EndDrain { peer })];
+        assert_eq!(step(&mut fixture, 2, ended(peer, MemberState::Left)), end);
+        assert_eq!(step(&mut fixture, 3, tick), [], "one proposal at a time");
+        assert_eq!(step(&mut fixture, 2002, tick), end, "repeated");
+    }
+
+    #[test]
     fn nothing_moves_in_a_pause_and_the_leader_ends_it() {
         let role = RoleName::new("primary").unwrap();
         let spec = RoleSpec::new(role, Placement::Voter);

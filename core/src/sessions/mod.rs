@@ -223,6 +223,8 @@ pub enum Output {
 /// A summary of the sessions on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Status {
+    /// Whether the cluster has placed buckets, on this node or on others.
+    pub is_started: bool,
     /// Buckets that this node answers for.
     pub buckets: usize,
     /// Those of them that have no backup, and so cannot be handed over.
@@ -381,6 +383,7 @@ impl Sessions {
         let per_copy = now.since(self.copying_since).checked_div(self.copied);
         let remaining = u32::try_from(uncopied).unwrap_or(u32::MAX);
         Status {
+            is_started: !self.buckets.is_empty(),
             buckets: self.owned().count(),
             without_backup: self.owned().filter(|(_, it)| it.backup.is_none()).count(),
             backups: backups.filter(|it| it.peer == self.me).count(),

@@ -175,6 +175,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let (finished_token, finished) = async_channel::bounded::<Infallible>(1);
         let (started, has_started) = async_channel::bounded(1);
         let known = setup.known_members;
+        let leave_timeout = config.membership.leave_timeout;
         // Bounded by what the core lets wait for the disk.
         let (wal_writer, records) = async_channel::unbounded();
         let runtime = &self.inner.runtime;
@@ -233,6 +234,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             context,
             listens_on,
             http: http_addresses,
+            leave_timeout,
             finished,
             _handles: handles_token,
         };

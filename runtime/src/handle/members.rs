@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use futures_lite::future::or;
-use quorate_core::control::{self, Effect};
+use quorate_core::control::{self, Effect, PlacementCommand};
 use quorate_core::id::{LogIndex, NodeId};
 use quorate_core::membership::{Member, Reason, State};
 use quorate_core::node::{Answer, Command, Refusal};
@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::event::ClusterEvent;
 use crate::replicated::transfer;
 use crate::runtime::Runtime;
+use crate::services::service_task;
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Joins a cluster through `seeds`, the addresses of some of its members. Returns when one of
@@ -136,8 +137,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// still runs but is not a member: call [`shutdown`](Self::shutdown). If it joins again, it may
     /// become a voter again.
     ///
-    /// If the cluster has sessions, call [`drain`](Self::drain) first. `leave` hands over no
-    /// sessions, so those whose owner and backup leave at the same time are lost.
+    /// If the cluster has sessions, the node first drains and hands them over, for at most
+    /// `membership.leave_timeout`. Then it leaves in any case, and the backups take over what is
+    /// left. To wait longer, or to learn whether all were handed over, call [`drain`](Self::drain)
+    /// first.
     ///
     /// To stop a node for a while, such as for an upgrade, call only `shutdown`: it keeps its vote.
     /// If all nodes leave, the last one remains the only voter: start that one first.
@@ -145,7 +148,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// A node with a [state on disk](crate::StateOnDisk) first waits until all other members have
     /// that state on their disks.
     ///
-    /// Once the leave has begun, it continues even if the future is dropped.
+    /// Once the leave has begun, it continues even if the future is dropped. If it is dropped while
+    /// sessions are handed over, the node stays and drains until [`end_drain`](Self::end_drain). So
+    /// it may if the leave fails without a quorum.
     ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::StillVotes` when no node could replace this voter within
@@ -155,7 +160,17 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     pub async fn leave(&self) -> Result<(), Error> {
         let context = self.context()?;
         transfer::until_others_hold(context).await?;
-        let Answer::Left = self.ask(Command::Leave).await? else {
+        let (runtime, timeout) = (&context.runtime, self.running()?.leave_timeout);
+        let (drains, was_draining) = (self.can_hand_over_sessions(), self.is_draining());
+        if drains {
+            let _left_to_backups = runtime.within(timeout, self.drain_sessions()).await;
+        }
+        let answer = self.ask(Command::Leave).await;
+        let stays = matches!(answer, Err(Error::Refused(Refusal::StillVotes { .. })));
+        if stays && drains && !was_draining {
+            let _no_quorum = runtime.within(timeout, self.end_drain()).await;
+        }
+        let Answer::Left = answer? else {
             return Err(Error::WrongAnswer);
         };
         known_members::forget(context);
@@ -164,6 +179,29 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
+    /// Whether the cluster has sessions, and another member that could hold them. It does not
+    /// matter whether this node has any now: it could get those of another node that leaves.
+    fn can_hand_over_sessions(&self) -> bool {
+        let Ok(context) = self.context() else {
+            return false;
+        };
+        let me = context.name.node;
+        let is_me = |it: &Member| it.node == me && it.state.is_live();
+        let could_hold = |it: &Member| it.node != me && it.state.is_live() && !it.is_witness;
+        let members = context.view().map(|view| view.members.clone());
+        context.services.stats().sessions.is_started
+            && members.is_some_and(|all| all.iter().any(is_me) && all.iter().any(could_hold))
+    }
+
+    /// Drains until this node holds no sessions. Unlike `drain`, it does not wait for the host to
+    /// give back roles or to answer requests.
+    async fn drain_sessions(&self) -> Result<(), Error> {
+        let drain = PlacementCommand::Drain { peer: self.me() };
+        self.decide(control::Command::Placement(drain)).await?;
+        service_task::hand_over(self.context()?, |_| {}).await;
+        Ok(())
+    }
+
     /// Runs a command that dials other nodes. If it fails, reports why their connections were
     /// refused.
     async fn reach(&self, command: Command) -> Result<Answer, Error> {

@@ -11,6 +11,7 @@ on_both_runtimes!(
     session_goes_on_when_the_node_that_holds_it_stops,
     sessions_are_handed_over_before_a_node_stops,
     hand_over_fails_when_no_other_node_can_take_the_sessions,
+    no_session_is_lost_when_its_owner_and_its_backup_leave_at_once,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -160,4 +161,31 @@ async fn hand_over_fails_when_no_other_node_can_take_the_sessions<S: Runtime>() 
     assert_eq!(handed, Err(Error::NoSessionBackup));
     assert_eq!(save(&mut session, 1).await, Ok(()));
     alone.shutdown().await;
+}
+
+async fn no_session_is_lost_when_its_owner_and_its_backup_leave_at_once<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<S>(&TestCluster::new(directory.path())).await;
+    let mut ids = Vec::new();
+    for _ in 0..60 {
+        let mut session = open(&all[0]).await;
+        save(&mut session, 1).await.expect("it is saved");
+        ids.push(session.id());
+    }
+    let leaves = futures_lite::future::zip(all[1].leave(), all[2].leave());
+    let left = with_timeout(&S::default(), "leave", leaves).await;
+    assert_eq!(left, (Ok(()), Ok(())));
+    for manager in &all[1..] {
+        let status = manager.sessions().status().expect("it runs");
+        assert_eq!((status.buckets, status.backups), (0, 0));
+        manager.shutdown().await;
+    }
+    for id in ids {
+        let session = resume(&all[0], id).await.expect("none is lost");
+        assert_eq!(session.turn(1), Turn::Done(b"reply 1".to_vec().into()));
+    }
+    // The last node has nobody to hand them to.
+    let left = with_timeout(&S::default(), "leave", all[0].leave()).await;
+    assert_eq!((left, all[0].is_draining()), (Ok(()), false));
+    all[0].shutdown().await;
 }
