@@ -153,7 +153,7 @@ impl Connection {
             state.link.close();
         }
         drop(state);
-        self.peer.carry_over(&self.link);
+        self.peer.release(&self.link);
     }
 
     /// Ends at once; nothing that is queued goes out over this connection.

@@ -195,8 +195,9 @@ impl Link {
                 self.become_closed(reason, sink);
             }
         }
-        if self.phase != Phase::Closed {
-            self.deframer = deframer;
+        match self.phase == Phase::Closed {
+            true => session.detach(self.attachment),
+            false => self.deframer = deframer,
         }
     }
 
@@ -332,7 +333,7 @@ impl Link {
             return Ok(());
         }
         if !session.on_resume(now, &resume, sink)? {
-            self.attachment = None;
+            session.detach(self.attachment.take());
         } else if !self.is_attached(session) {
             self.attachment = Some(session.attach());
             sink(Output::Resumed);
@@ -643,14 +644,10 @@ impl Link {
 
     // The session of this connection.
 
-    /// Makes this connection the one that sends the session's frames. The last one to resume does
-    /// so without this call. Returns false if the two ends have not agreed on the session here.
-    pub fn carry(&mut self, session: &mut Session) -> bool {
-        let can_carry = self.is_attached(session) && self.phase != Phase::Closed;
-        if can_carry && self.close_state == CloseState::Open {
-            self.attachment = Some(session.attach());
-        }
-        can_carry
+    /// The owner calls this when the connection ends or begins to close, for whatever reason. If it
+    /// carries the session, another one takes over. Returns whether one did, and has to transmit.
+    pub fn release(&self, session: &mut Session) -> bool {
+        session.release(self.attachment)
     }
 
     /// Whether this connection sends the session's frames. Stays true when it closes, until another

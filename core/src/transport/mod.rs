@@ -15,8 +15,9 @@
 //! | And while that is full? | its sender in `Peer::when_taken`, a reply in `WaitingReplies` |
 //! | Who picks the next frame? | [`Link::transmit`], by priority and `CongestionWindow` |
 //! | Who puts a message together again? | `frame::reassemble` |
-//! | Who retransmits? | `Session::attach`, when the next connection takes over |
-//! | Who connects again? | `runtime/src/link/connecting.rs`, when [`Traffic::tick`] says so |
+//! | Who picks the connection? | `Session::attach` when one resumes, [`Link::release`] at its end |
+//! | Who retransmits? | `Session::move_to`, when the next connection takes over |
+//! | Who connects again? | the owner, to [`Traffic::address`], when [`Traffic::tick`] says so |
 //! | Who gives up? | see the next table |
 //! | Who tells the sender? | `Traffic`, with an [`Outcome`]; then `runtime/src/link/requests.rs` |
 //! | Who slows a sender down? | `SendWindow` and `ReceiveWindow`, per class and per stream |

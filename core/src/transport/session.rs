@@ -3,7 +3,7 @@
 //!
 //! The owner of the peer passes its session to every call of a [`Link`](super::Link). Several links
 //! to one peer may exist for a moment: all of them receive, at most one carries the session and
-//! sends.
+//! sends. That is the last one to resume it, and when that ends, the last of the others.
 //!
 //! * No acknowledged frame is lost, none is delivered twice, and each class arrives in order. Only
 //!   sequence numbers decide this, never connections.
@@ -22,6 +22,7 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::mem;
 
 use super::congestion::SentSample;
@@ -73,8 +74,12 @@ pub struct Session {
     /// Counts the sessions of this process with that peer, from 1.
     id: u64,
     peer: PeerState,
-    /// Counts the links that have carried the session, so that only the latest one sends.
+    /// The link that sends, by the number of its attachment.
     carrier: u64,
+    /// The attached links that do not end, oldest first.
+    open_links: Vec<u64>,
+    /// The number of the last attachment.
+    attachments: u64,
     config: Arc<Config>,
     /// The protocol version of queued frames.
     version: u8,
@@ -155,15 +160,16 @@ impl<W> Stream<W> {
 pub(super) struct Attachment {
     /// Our session and the peer's.
     ids: (u64, u64),
-    carrier: u64,
+    number: u64,
 }
 
 /// What [`Session::tick`] asks for when no acknowledgement arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Stall {
-    /// Transmit over the link that carries the session, to ask for an acknowledgement. Connect if
-    /// there is no such link.
+    /// Transmit over the link that carries the session, to ask for an acknowledgement.
     Probe,
+    /// Connect: no open link carries the session.
+    Connect,
     /// Close the link that carries the session and connect again.
     Reconnect,
     /// Nothing: the session has given up and begun anew.
@@ -191,6 +197,8 @@ impl Session {
             id: 1,
             peer: PeerState::default(),
             carrier: 0,
+            open_links: Vec::new(),
+            attachments: 0,
             version: VersionRange::OURS.min,
             send_queues: PerClass::default(),
             send_windows: [SendWindow::new(window); 4],
@@ -319,18 +327,37 @@ impl Session {
         Ok(true)
     }
 
-    /// A link takes over: it carries the session from now on, and sends again what is in flight.
+    /// A link has resumed the session, and carries it from now on.
     pub(super) fn attach(&mut self) -> Attachment {
-        self.carrier += 1;
+        self.attachments += 1;
+        let (ids, number) = (self.ids(), self.attachments);
+        self.open_links.push(number);
+        self.move_to(number);
+        Attachment { ids, number }
+    }
+
+    /// A link cannot take over from another one.
+    pub(super) fn detach(&mut self, attachment: Option<Attachment>) {
+        let number = attachment.map(|it| it.number);
+        self.open_links.retain(|link| Some(*link) != number);
+    }
+
+    /// A link ends: see [`Link::release`](super::Link::release).
+    pub(super) fn release(&mut self, attachment: Option<Attachment>) -> bool {
+        self.detach(attachment);
+        let is_carrier = attachment.is_some_and(|it| self.is_carried_by(it));
+        let next = self.open_links.last().copied().filter(|_| is_carrier);
+        next.map(|link| self.move_to(link)).is_some()
+    }
+
+    /// A link takes over, and sends again what is in flight.
+    fn move_to(&mut self, link: u64) {
+        self.carrier = link;
         for queue in &mut self.send_queues {
             if mutant!(ForgetsOnReconnect) {
                 queue.in_flight.clear();
             }
             queue.retransmit();
-        }
-        Attachment {
-            ids: self.ids(),
-            carrier: self.carrier,
         }
     }
 
@@ -341,7 +368,7 @@ impl Session {
 
     /// Whether a link is the one that sends.
     pub(super) fn is_carried_by(&self, attachment: Attachment) -> bool {
-        self.is_attached(attachment) && attachment.carrier == self.carrier
+        self.is_attached(attachment) && attachment.number == self.carrier
     }
 
     // Messages.
@@ -916,11 +943,12 @@ impl Session {
             return Some(Stall::Failed(self.give_up()));
         }
         self.start_retry_timer(now);
-        if self.attempts == 1 {
-            self.is_probe_due = true;
-            return Some(Stall::Probe);
-        }
-        Some(Stall::Reconnect)
+        self.is_probe_due |= self.attempts == 1;
+        Some(match self.open_links.contains(&self.carrier) {
+            false => Stall::Connect,
+            true if self.attempts == 1 => Stall::Probe,
+            true => Stall::Reconnect,
+        })
     }
 
     /// When to call [`Session::tick`] next.
@@ -944,7 +972,7 @@ impl Session {
                 process: self.peer.process,
                 ..PeerState::default()
             },
-            carrier: self.carrier + 1,
+            attachments: self.attachments,
             version: self.version,
             stats: self.stats.take(),
             ..Session::new(Arc::clone(&self.config))

@@ -5,13 +5,14 @@
 //! waiter learns exactly once how its send ended, as an [`Outcome`].
 //!
 //! An example: A sends a request at 10.0 s, with a deadline of 5 s. At 10.1 s the only connection
-//! breaks. [`Traffic::tick`] returns [`Stall::Probe`] at once and every 2 s, and A connects again
+//! breaks. [`Traffic::tick`] returns [`Stall::Connect`] at once and every 2 s, and A connects again
 //! each time. At 15.0 s the request ends as [`Outcome::Late`]. If nothing but a stream is open, the
 //! session ends at 16.1 s, after 3 × 2 s without a connection.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use core::mem;
+use core::net::SocketAddr;
 use core::time::Duration;
 
 use super::{
@@ -26,6 +27,8 @@ pub struct Traffic<W> {
     pub session: Session,
     waiters: Waiters<W>,
     backlogs: PerClass<Backlog>,
+    connections: usize,
+    address: Option<SocketAddr>,
     /// Set while there is no connection.
     absence: Option<Absence>,
     /// The absence that the present connection ended, when it did, and `Session::arrived` then.
@@ -87,6 +90,8 @@ impl<W> Traffic<W> {
             session: Session::new(config),
             waiters: Waiters::new(),
             backlogs: PerClass::default(),
+            connections: 0,
+            address: None,
             absence: None,
             last_absence: None,
         }
@@ -211,17 +216,29 @@ impl<W> Traffic<W> {
 
     // Connecting, and giving up.
 
-    /// There is a connection.
-    pub fn on_connected(&mut self, now: Time) {
+    /// Where to connect after a [`Stall`]: where the peer was reached last, whichever end dialled.
+    #[must_use]
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// A connection was admitted. Its other end listens at `address`.
+    pub fn on_connected(&mut self, now: Time, address: SocketAddr) {
+        self.connections += 1;
+        self.address = Some(address);
         if let Some(absence) = self.absence.take() {
             self.last_absence = Some((absence, now, self.session.arrived()));
         }
     }
 
-    /// The last connection has ended. If this host did not end it (`is_lost`), it connects at once.
-    /// A peer that hangs up soon after each connect, before anything has arrived, counts as absent
-    /// all the time.
+    /// An admitted connection has ended. If it was the last, and this host did not end it
+    /// (`is_lost`), the host connects at once. A peer that hangs up soon after each connect, before
+    /// anything has arrived, counts as absent all the time.
     pub fn on_disconnected(&mut self, now: Time, is_lost: bool) {
+        self.connections = self.connections.saturating_sub(1);
+        if self.connections > 0 {
+            return;
+        }
         let retry_interval = self.session.config().retry_interval;
         let arrived = self.session.arrived();
         let is_useless =
@@ -295,7 +312,7 @@ impl<W> Traffic<W> {
         if is_over {
             return is_awaited.then(|| Stall::Failed(self.give_up(sink)));
         }
-        (is_due && is_awaited).then_some(Stall::Probe)
+        (is_due && is_awaited).then_some(Stall::Connect)
     }
 
     /// When to call [`Traffic::tick`] next.

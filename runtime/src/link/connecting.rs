@@ -364,10 +364,8 @@ async fn supervise<S: Runtime>(context: Arc<NodeContext<S>>, peer: Arc<Peer>) {
         }
         match peer.tick() {
             None => {}
-            Some(Stall::Probe) => match peer.carrier() {
-                Some(_) => peer.flush(),
-                None => redial(&context, &peer),
-            },
+            Some(Stall::Probe) => peer.flush(),
+            Some(Stall::Connect) => redial(&context, &peer),
             Some(Stall::Reconnect) => {
                 if let Some(carrier) = peer.carrier() {
                     peer.cut(&carrier);

@@ -9,7 +9,6 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
 use std::mem::take;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -59,8 +58,6 @@ pub(crate) struct Peer {
 #[derive(Default)]
 struct Links {
     open: Vec<Arc<SecureLink>>,
-    /// Where the peer was reached last.
-    address: Option<SocketAddr>,
     /// The statistics of connections that have ended.
     past: Stats,
 }
@@ -373,20 +370,6 @@ impl Peer {
         }
         self.ticked.notify(usize::MAX);
         stall
-    }
-
-    /// There is a connection.
-    fn on_connected(&self) {
-        let mut state = self.lock();
-        state.traffic.on_connected(self.now());
-        self.submitted(state);
-    }
-
-    /// The last connection has ended. `is_lost` means that this node did not close it.
-    fn on_disconnected(&self, is_lost: bool) {
-        let mut state = self.lock();
-        state.traffic.on_disconnected(self.now(), is_lost);
-        self.submitted(state);
     }
 
     /// A boot of the peer is declared dead. Fails the requests already sent, unless a later boot

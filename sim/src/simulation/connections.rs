@@ -368,8 +368,7 @@ impl Simulation {
         let closed = &mut state.ends[end];
         closed.open = false;
         let (host, link, up, dialed) = (closed.host, closed.link_id, closed.up, closed.dialed);
-        self.migrate_session(conn, end);
-        self.note_disconnected(conn, end, is_lost);
+        self.release(conn, end, is_lost);
         self.remove_if_closed(conn);
         if up {
             self.step(host, Event::LinkDown { link });
@@ -399,11 +398,10 @@ impl Simulation {
         let state = self.conns[conn].as_mut()?;
         let own = state.ends.get_mut(end).filter(|end| end.open)?;
         own.link.close();
-        self.migrate_session(conn, end);
+        self.release(conn, end, false);
         self.flush(conn, end);
         self.send_segment(conn, end, Segment::Close);
         self.conns[conn].as_mut()?.ends[end].open = false;
-        self.note_disconnected(conn, end, false);
         self.remove_if_closed(conn);
         Some(())
     }
@@ -416,10 +414,13 @@ impl Simulation {
         let traffic = process.sessions.get_mut(state.ends[1 - end].host)?;
         let (now, before) = (process.clock.at(self.now), SessionIds::of(&traffic.session));
         let mut outputs = std::mem::take(&mut self.link_outputs);
-        let own = &mut state.ends[end].link;
-        traffic.admit(now, own, &mut |output| outputs.push(output));
-        traffic.on_connected(now);
-        state.ends[end].is_admitted = true;
+        let own = &mut state.ends[end];
+        traffic.admit(now, &mut own.link, &mut |output| outputs.push(output));
+        let address = own.dialed.or(own.link.peer().map(|hello| hello.address));
+        if let Some(address) = address.filter(|_| !own.is_admitted) {
+            own.is_admitted = true;
+            traffic.on_connected(now, address);
+        }
         let ids = [before, SessionIds::of(&traffic.session)];
         self.on_link_outputs(conn, end, ids, outputs);
         self.flush(conn, end);

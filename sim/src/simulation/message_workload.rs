@@ -250,7 +250,7 @@ impl Simulation {
         };
         if now >= context.endpoint.dialed + DIAL_AGAIN_NS {
             context.endpoint.dialed = now;
-            self.redial(host, to);
+            self.dial_host(host, to, None);
         }
     }
 

@@ -1,5 +1,6 @@
-//! The transport sessions between hosts: the outputs of a connection, moving a session to another
-//! connection, and handling stalls.
+//! The transport sessions between hosts: the outputs of a connection, and the timers.
+
+use std::net::SocketAddr;
 
 use quorate_core::id::Peer;
 use quorate_core::time::Time;
@@ -248,51 +249,20 @@ impl Simulation {
         }
     }
 
-    /// Moves the session off a closing connection to the newest other one to that peer, if any.
-    pub(super) fn migrate_session(&mut self, conn: usize, end: usize) -> Option<()> {
-        let state = self.conns[conn].as_ref()?;
-        let (host, peer) = (state.ends[end].host, state.ends[1 - end].host);
+    /// Tells the session that a connection ends. `is_lost` means that its process did not ask.
+    pub(super) fn release(&mut self, conn: usize, end: usize, is_lost: bool) -> Option<()> {
+        let state = self.conns[conn].as_mut()?;
+        let (peer, own) = (state.ends[1 - end].host, &mut state.ends[end]);
+        let host = own.host;
         let process = self.hosts[host].process.as_mut()?;
-        let session = &mut process.sessions.get_mut(peer)?.session;
-        if !state.ends[end].link.carries(session) {
-            return None;
+        let traffic = process.sessions.get_mut(peer)?;
+        if std::mem::take(&mut own.is_admitted) {
+            traffic.on_disconnected(process.clock.at(self.now), is_lost);
         }
-        let others = process.open_links.iter().rev().copied();
-        for (other, at) in others.filter(|other| *other != (conn, end)) {
-            let state = self.conns[other].as_mut();
-            let Some(state) = state.filter(|state| state.ends[at].open) else {
-                continue;
-            };
-            if state.ends[1 - at].host == peer && state.ends[at].link.carry(session) {
-                let ids = SessionIds::of(session);
-                let directions = self.directions_of(host, peer, ids);
-                self.on_session_up(directions, false);
-                self.flush(other, at);
-                break;
-            }
-        }
-        Some(())
-    }
-
-    /// Tells the session if its last admitted connection has closed.
-    pub(super) fn note_disconnected(
-        &mut self,
-        conn: usize,
-        end: usize,
-        is_lost: bool,
-    ) -> Option<()> {
-        let state = self.conns[conn].as_ref()?;
-        let (own, peer) = (&state.ends[end], state.ends[1 - end].host);
-        let process = self.hosts[own.host].process.as_mut()?;
-        let carries_on = |(conn, end): &(usize, usize)| {
-            let state = self.conns[*conn].as_ref();
-            let end = state.map(|it| (&it.ends[*end], it.ends[1 - *end].host));
-            end.is_some_and(|(end, other)| end.open && end.is_admitted && other == peer)
-        };
-        if own.is_admitted && !process.open_links.iter().any(carries_on) {
-            let now = process.clock.at(self.now);
-            let traffic = process.sessions.get_mut(peer)?;
-            traffic.on_disconnected(now, is_lost);
+        if own.link.release(&mut traffic.session) {
+            let ids = SessionIds::of(&traffic.session);
+            self.on_session_up(self.directions_of(host, peer, ids), false);
+            self.flush_to(host, peer);
         }
         Some(())
     }
@@ -330,7 +300,7 @@ impl Simulation {
                 let stall = traffic.tick(now, &mut |output| {
                     outputs.push((index, peer, owned_output(output)));
                 });
-                stalls.extend(stall.map(|stall| (index, peer, stall)));
+                stalls.extend(stall.map(|stall| (index, peer, stall, traffic.address())));
                 is_idle &= traffic.deadline().is_none_or(|at| at > now);
             }
         }
@@ -350,25 +320,27 @@ impl Simulation {
                 self.on_session_lost(host, peer);
             }
         }
-        for (host, peer, stall) in stalls {
-            match (stall, self.carrier(host, peer)) {
-                (Stall::Failed(_), _) => {}
-                (Stall::Probe, Some((conn, end))) => self.flush(conn, end),
-                (Stall::Reconnect, Some((conn, end))) => {
-                    self.close_end(conn, end, false);
-                    self.redial(host, peer);
+        for (host, peer, stall, address) in stalls {
+            match stall {
+                Stall::Failed(_) => {}
+                Stall::Probe => self.flush_to(host, peer),
+                Stall::Connect => self.dial_host(host, peer, address),
+                Stall::Reconnect => {
+                    if let Some((conn, end)) = self.carrier(host, peer) {
+                        self.close_end(conn, end, false);
+                    }
+                    self.dial_host(host, peer, address);
                 }
-                (Stall::Probe | Stall::Reconnect, None) => self.redial(host, peer),
             }
         }
     }
 
-    pub(super) fn redial(&mut self, host: usize, peer: usize) {
+    /// Dials another host at `address`, or else where it listens now.
+    pub(super) fn dial_host(&mut self, host: usize, peer: usize, address: Option<SocketAddr>) {
         let other = &self.hosts[peer];
-        let (address, id) = (other.config.address, other.id);
         let pending = PendingDial {
-            address,
-            expected: Some(id),
+            address: address.unwrap_or(other.config.address),
+            expected: Some(other.id),
             relay: None,
         };
         self.dial(host, pending);

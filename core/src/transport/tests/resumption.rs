@@ -76,7 +76,7 @@ fn latest_of_two_connections_sends_and_both_receive() {
     a.send(Priority::Low, b"two").unwrap();
     core::mem::swap(&mut a.link, &mut old_a);
     assert!(!a.link.wants_transmit(&a.session));
-    assert!(a.link.carry(&mut a.session));
+    assert!(old_a.release(&mut a.session) && a.link.carries(&a.session));
     let (_, at_b) = exchange(&mut a, &mut b);
     assert_eq!(messages(&at_b), ["two"]);
 }
@@ -94,9 +94,32 @@ fn another_connection_takes_over_after_a_goodbye() {
     assert_eq!(a.transmit_all(), []);
     core::mem::swap(&mut a.link, &mut old_a);
     b.link = old_b;
-    assert!(a.link.carry(&mut a.session) && !old_a.carry(&mut a.session));
+    assert!(old_a.release(&mut a.session) && a.link.carries(&a.session));
+    assert!(!a.link.release(&mut a.session) && !old_a.carries(&a.session));
     let (_, at_b) = exchange(&mut a, &mut b);
     assert_eq!(messages(&at_b), ["on"]);
+}
+
+#[test]
+fn session_moves_to_the_newest_connection_that_is_open() {
+    let (mut a, mut b) = pair();
+    let [oldest, older, ended, carrier] = [(); 4].map(|()| {
+        reconnected(&mut a, &mut b);
+        a.link.clone()
+    });
+    assert!(!ended.release(&mut a.session) && carrier.carries(&a.session));
+    assert!(carrier.release(&mut a.session) && older.carries(&a.session));
+    assert!(!carrier.release(&mut a.session), "a second time");
+    assert!(older.release(&mut a.session) && oldest.carries(&a.session));
+}
+
+#[test]
+fn stalled_session_without_an_open_connection_asks_for_one() {
+    let (mut a, _) = pair();
+    a.send(Priority::Normal, b"first").unwrap();
+    a.link.release(&mut a.session);
+    let stalls = [3000, 5000].map(|at| a.session.tick(Time::from_millis(at)));
+    assert_eq!(stalls, [Some(Stall::Connect); 2]);
 }
 
 #[test]
@@ -236,7 +259,7 @@ fn frames_of_an_earlier_boot_are_ignored() {
     let stale = late.transmit_all();
     let new_link = core::mem::replace(&mut a.link, old_link);
     assert_eq!(a.receive(&stale), []);
-    assert!(!a.link.carry(&mut a.session));
+    assert!(!new_link.release(&mut a.session) && !a.link.carries(&a.session));
     a.link = new_link;
     assert_eq!(exchange(&mut a, &mut b), (vec![], vec![]));
 }

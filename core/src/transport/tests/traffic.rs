@@ -99,6 +99,10 @@ impl Host {
     }
 }
 
+fn address(port: u16) -> core::net::SocketAddr {
+    ([10, 0, 0, 2], port).into()
+}
+
 fn ms(count: u64) -> core::time::Duration {
     core::time::Duration::from_millis(count)
 }
@@ -187,22 +191,36 @@ fn host_connects_again_while_anything_is_under_way() {
     a.traffic.on_disconnected(NOW, true);
     assert_eq!(
         [0, 1999, 2000].map(|at| a.tick(at)),
-        [Some(Stall::Probe), None, Some(Stall::Probe)]
+        [Some(Stall::Connect), None, Some(Stall::Connect)]
     );
     // The peer hangs up soon after each connect.
-    a.traffic.on_connected(NOW + ms(2100));
+    a.traffic.on_connected(NOW + ms(2100), address(1));
     a.traffic.on_disconnected(NOW + ms(2200), true);
     assert_eq!(a.tick(2200), None);
-    assert_eq!(a.tick(4000), Some(Stall::Probe));
-    a.traffic.on_connected(NOW + ms(4100));
+    assert_eq!(a.tick(4000), Some(Stall::Connect));
+    a.traffic.on_connected(NOW + ms(4100), address(1));
     assert_eq!(a.tick(9000), None);
     // This host has ended the connection itself.
     a.traffic.on_disconnected(NOW + ms(9000), false);
     assert_eq!(a.tick(9000), None);
-    assert_eq!(a.tick(11_000), Some(Stall::Probe));
+    assert_eq!(a.tick(11_000), Some(Stall::Connect));
     assert!(a.ended.is_empty());
     assert!(matches!(a.tick(15_000), Some(Stall::Failed(_))));
     assert_eq!(a.ended, [(1, "unknown")]);
+}
+
+#[test]
+fn host_connects_to_the_latest_address_when_the_last_connection_ends() {
+    let mut a = Host::new();
+    a.request(1, NOW + ms(60_000));
+    a.exchange();
+    a.traffic.on_connected(NOW, address(1));
+    a.traffic.on_connected(NOW, address(2));
+    a.traffic.on_disconnected(NOW, true);
+    assert_eq!(a.tick(0), None);
+    a.traffic.on_disconnected(NOW, true);
+    assert_eq!(a.tick(0), Some(Stall::Connect));
+    assert_eq!(a.traffic.address(), Some(address(2)));
 }
 
 #[test]
@@ -213,8 +231,8 @@ fn host_connects_at_once_after_each_connection_over_which_something_arrived() {
         a.send(message);
         a.exchange();
         a.traffic.on_disconnected(NOW + ms(at), true);
-        assert_eq!(a.tick(at), Some(Stall::Probe), "{at}");
-        a.traffic.on_connected(NOW + ms(at + 50));
+        assert_eq!(a.tick(at), Some(Stall::Connect), "{at}");
+        a.traffic.on_connected(NOW + ms(at + 50), address(1));
     }
 }
 

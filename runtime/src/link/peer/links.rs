@@ -16,15 +16,16 @@ impl Peer {
 
     /// The address of its last connection, whichever side dialled.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        self.links().address
+        self.lock().traffic.address()
     }
 
     pub(crate) fn add(&self, connection: Arc<SecureLink>, address: SocketAddr) {
         let mut links = self.links();
         links.open.push(connection);
-        links.address = Some(address);
         // Under the lock, so that the session hears of its connections in their order.
-        self.on_connected();
+        let mut state = self.lock();
+        state.traffic.on_connected(self.now(), address);
+        self.submitted(state);
         drop(links);
         self.make_room();
     }
@@ -40,9 +41,9 @@ impl Peer {
         links.past.bytes_sent += stats.bytes_sent;
         links.past.bytes_received += stats.bytes_received;
         links.past.frames_received += stats.frames_received;
-        if links.open.is_empty() {
-            self.on_disconnected(is_lost);
-        }
+        let mut state = self.lock();
+        state.traffic.on_disconnected(self.now(), is_lost);
+        self.submitted(state);
     }
 
     /// Bytes over all connections so far.
@@ -70,28 +71,12 @@ impl Peer {
     /// The connection that carries the session.
     pub(crate) fn carrier(&self) -> Option<Arc<SecureLink>> {
         let mut connections = self.connections().into_iter();
-        connections.find(|connection| self.is_carried_by(connection))
-    }
-
-    /// Whether a connection carries the session.
-    fn is_carried_by(&self, connection: &SecureLink) -> bool {
-        let state = connection.lock();
-        state.link.carries(&self.lock().traffic.session)
-    }
-
-    /// Lets a connection carry the session, if both ends have agreed on it there.
-    fn move_to(&self, connection: &SecureLink) -> bool {
-        let mut state = connection.lock();
-        state.stage == Stage::Open && state.link.carry(&mut self.lock().traffic.session)
+        connections.find(|it| it.lock().link.carries(&self.lock().traffic.session))
     }
 
     /// A connection ends: another one carries on, if there is one.
-    pub(crate) fn carry_over(&self, ending: &SecureLink) {
-        if self.is_carried_by(ending) {
-            let connections = self.connections();
-            let mut others = connections.iter().rev();
-            others.find(|other| other.id() != ending.id() && self.move_to(other));
-        }
+    pub(crate) fn release(&self, ending: &SecureLink) {
+        ending.lock().link.release(&mut self.lock().traffic.session);
         ending.ending.notify(usize::MAX);
         ending.changed.notify(usize::MAX);
         self.flush();
@@ -100,6 +85,6 @@ impl Peer {
     /// Ends a connection at once; nothing that is queued goes out over it.
     pub(crate) fn cut(&self, connection: &SecureLink) {
         connection.leave(&mut connection.lock().stage, Stage::Cut);
-        self.carry_over(connection);
+        self.release(connection);
     }
 }
