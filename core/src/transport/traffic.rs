@@ -27,6 +27,8 @@ pub struct Traffic<W> {
     pub session: Session,
     waiters: Waiters<W>,
     backlogs: PerClass<Backlog>,
+    /// The boot of the peer that was admitted last. The session is with that one.
+    boot: u64,
     connections: usize,
     address: Option<SocketAddr>,
     /// Set while there is no connection.
@@ -90,6 +92,7 @@ impl<W> Traffic<W> {
             session: Session::new(config),
             waiters: Waiters::new(),
             backlogs: PerClass::default(),
+            boot: 0,
             connections: 0,
             address: None,
             absence: None,
@@ -208,6 +211,7 @@ impl<W> Traffic<W> {
         link: &mut Link,
         sink: &mut impl FnMut(TrafficOutput<'_, W>),
     ) {
+        self.boot = link.peer().map_or(self.boot, |hello| hello.peer.boot);
         let waiters = &mut self.waiters;
         link.admit(now, &mut self.session, &mut |output| {
             waiters.pass_on(output, sink);
@@ -255,10 +259,14 @@ impl<W> Traffic<W> {
         self.absence = Some(last.map_or(absence, |(absence, ..)| absence));
     }
 
-    /// The peer is declared dead: the requests that have left end now, and their callers can ask
-    /// another node. That may be a false death, so the session goes on. The other requests wait for
-    /// it to resume or to end, when it is certain that they have not arrived.
-    pub fn on_dead(&mut self, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
+    /// A boot of the peer is declared dead. Unless a later one has them, the requests that have
+    /// left end now, and their callers can ask another node. That may be a false death, so the
+    /// session goes on. The other requests wait for it to resume or to end, when it is certain that
+    /// they have not arrived.
+    pub fn on_dead(&mut self, boot: u64, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
+        if boot < self.boot {
+            return;
+        }
         let sent = self.session.sent();
         for (id, request) in mem::take(&mut self.waiters.requests) {
             let (priority, number) = request.sent;

@@ -375,18 +375,9 @@ impl Peer {
     /// A boot of the peer is declared dead. Fails the requests already sent, unless a later boot
     /// has them.
     pub(crate) fn on_dead(&self, boot: u64) {
-        let is_later = |link: &Arc<SecureLink>| {
-            let state = link.lock();
-            state
-                .link
-                .peer()
-                .is_some_and(|hello| hello.peer.boot > boot)
-        };
-        if !self.connections().iter().any(is_later) {
-            let state = &mut *self.lock();
-            let sink = &mut settle(&mut state.reassembly, &mut state.has_room);
-            state.traffic.on_dead(sink);
-        }
+        let state = &mut *self.lock();
+        let sink = &mut settle(&mut state.reassembly, &mut state.has_room);
+        state.traffic.on_dead(boot, sink);
     }
 
     /// Ends the session, and fails everything that waits in it.

@@ -271,13 +271,8 @@ impl Simulation {
     pub(super) fn on_peer_dead(&mut self, host: usize, dead: Peer) -> Option<()> {
         let peer = usize::try_from(dead.node.0).ok()?.checked_sub(1)?;
         let traffic = self.hosts[host].process.as_mut()?.sessions.get_mut(peer)?;
-        // In the simulation the number of a process is its boot.
-        traffic
-            .session
-            .peer()
-            .filter(|(boot, _)| *boot == dead.boot)?;
         let mut outputs = Vec::new();
-        traffic.on_dead(&mut |output| outputs.push(owned_output(output)));
+        traffic.on_dead(dead.boot, &mut |output| outputs.push(owned_output(output)));
         for output in outputs {
             if let LinkOutput::Ended(waiter, outcome) = output {
                 self.on_send_ended(host, peer, waiter, outcome);

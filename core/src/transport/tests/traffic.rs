@@ -154,11 +154,25 @@ fn death_of_the_peer_ends_the_requests_that_have_left_and_not_the_session() {
     a.exchange();
     a.send(2);
     a.request(3, NOW + ms(600));
-    a.traffic.on_dead(&mut note(&mut a.ended));
+    a.traffic.on_dead(1, &mut note(&mut a.ended));
     assert_eq!(a.ended, [(1, "unknown")]);
     assert_eq!(a.exchange().len(), 2, "the others arrive after all");
     a.tick(600);
     assert_eq!(a.ended[1..], [(2, "delivered"), (3, "late")]);
+}
+
+#[test]
+fn death_of_an_earlier_boot_ends_no_request_even_without_a_connection() {
+    let mut a = Host::new();
+    a.request(1, NOW + ms(500));
+    a.exchange();
+    a.link.release(&mut a.traffic.session);
+    a.traffic.on_disconnected(NOW, true);
+    a.traffic.on_dead(0, &mut note(&mut a.ended));
+    assert!(a.ended.is_empty());
+    // A later boot has replaced the one that has the request.
+    a.traffic.on_dead(2, &mut note(&mut a.ended));
+    assert_eq!(a.ended, [(1, "unknown")]);
 }
 
 #[test]
