@@ -46,6 +46,7 @@ pub(super) struct SendQueue {
     /// The last message was longer than the room there was.
     pub(super) is_exceeded: bool,
     pub(super) reservation: Reservation,
+    pub(super) turns: Turns,
 }
 
 /// Shares the room of a queue between messages and streams. A stream takes any room, but a message
@@ -78,6 +79,50 @@ impl Reservation {
     }
 }
 
+/// Shares the room of a queue between its streams: a stream leaves the room of one segment to each
+/// that found the queue full before it did.
+///
+/// Streams 2 and 1 find the queue full, in this order. A segment leaves. Stream 1 asks first, but
+/// the room is kept for stream 2, which takes it and then waits behind stream 1.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Turns {
+    waiting: VecDeque<u16>,
+    /// Segments that have left since the first stream became the first.
+    missed: u8,
+}
+
+impl Turns {
+    /// The first stream loses its place after this many segments: its writer may have given up.
+    const MISSED_MAX: u8 = 16;
+
+    /// The room that a stream leaves to others.
+    fn bytes_ahead_of(&self, stream: u16) -> usize {
+        self.waiting.iter().take_while(|it| **it != stream).count() * SEGMENT_BYTES
+    }
+
+    pub(super) fn join(&mut self, stream: u16) {
+        if !self.waiting.contains(&stream) {
+            self.waiting.push_back(stream);
+        }
+    }
+
+    pub(super) fn leave(&mut self, stream: u16) {
+        if self.waiting.front() == Some(&stream) {
+            self.missed = 0;
+        }
+        self.waiting.retain(|it| *it != stream);
+    }
+
+    fn on_segment_sent(&mut self) {
+        if let Some(&first) = self.waiting.front() {
+            self.missed += 1;
+            if self.missed == Turns::MISSED_MAX {
+                self.leave(first);
+            }
+        }
+    }
+}
+
 impl SendQueue {
     /// Whether `bytes` more may wait; an empty queue accepts any message.
     pub(super) fn has_room(&self, bytes: usize, bytes_max: usize) -> bool {
@@ -90,16 +135,17 @@ impl SendQueue {
     }
 
     /// How many bytes a stream may add. An empty queue ends the reservation for a message: its
-    /// sender may have given up, and the connection must not stand idle.
-    pub(super) fn room_for_stream(&mut self, bytes_max: usize) -> usize {
+    /// sender may have given up, and the connection must not stand idle. For the same reason, at
+    /// most half of the queue is kept for other streams.
+    pub(super) fn room_for_stream(&mut self, stream: u16, bytes_max: usize) -> usize {
         if self.waiting.is_empty() {
             self.reservation = Reservation::default();
         }
-        let room = self.room(bytes_max);
-        if self.reservation.reserved == 0 {
-            return room;
+        let mut room = self.room(bytes_max);
+        if self.reservation.reserved > 0 {
+            room = room.min(self.reservation.owed_to_streams);
         }
-        room.min(self.reservation.owed_to_streams)
+        room.saturating_sub(self.turns.bytes_ahead_of(stream).min(bytes_max / 2))
     }
 
     /// Splits a message into frames and queues them. `prefix` precedes the body. Returns the number
@@ -168,6 +214,7 @@ impl SendQueue {
     /// Moves the next segment from waiting to in flight.
     pub(super) fn send(&mut self, now: Time, sample: SentSample) -> Option<Sent<'_>> {
         let mut segment = self.waiting.pop_front()?;
+        self.turns.on_segment_sent();
         self.waiting_bytes -= segment.bytes.len();
         self.in_flight_bytes += segment.bytes.len();
         let retransmitted = (self.sent + segment.frames).saturating_sub(segment.last);

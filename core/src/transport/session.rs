@@ -657,7 +657,16 @@ impl Session {
         let class = stream.class;
         // Leaves room for the frame that ends the stream.
         let available = stream.window.available().saturating_sub(HEADER_LEN);
-        let room = self.send_queues[class.index()].room_for_stream(self.config.queue_bytes_max);
+        let queue = &mut self.send_queues[class.index()];
+        let room = queue.room_for_stream(id, self.config.queue_bytes_max);
+        if available.min(room) <= HEADER_LEN && !bytes.is_empty() {
+            // A stream that waits for its reader has no use for a turn.
+            if available > HEADER_LEN {
+                queue.turns.join(id);
+            }
+            return Err(SubmitError::Full);
+        }
+        queue.turns.leave(id);
         let (mut left, mut taken) = (available.min(room), 0);
         while taken < bytes.len() && left > HEADER_LEN {
             let len_max = BODY_BYTES_MAX.min(left - HEADER_LEN);
@@ -667,9 +676,6 @@ impl Session {
             reservation.on_stream_written(HEADER_LEN + len);
             left -= HEADER_LEN + len;
             taken += len;
-        }
-        if taken == 0 && !bytes.is_empty() {
-            return Err(SubmitError::Full);
         }
         Ok(taken)
     }
@@ -693,6 +699,7 @@ impl Session {
             .ok_or(SubmitError::NoStream)?;
         stream.is_ended = true;
         let class = stream.class;
+        self.send_queues[class.index()].turns.leave(id);
         let flag = if is_complete { END } else { ABORT };
         let number = self.push_data(now, id, class, flag, &[]);
         Ok((class, number))

@@ -275,6 +275,20 @@ impl Bottleneck {
         a.session.waiting_bytes(Priority::Low)
     }
 
+    /// Opens another stream, as soon as there is room.
+    fn open(&mut self) -> u16 {
+        loop {
+            match self.a.session.open_stream(NOW, Priority::Low, 64 << 20) {
+                Ok(stream) => return stream,
+                Err(_) => self.advance(),
+            };
+        }
+    }
+
+    fn write_until_full(&mut self, stream: u16) -> usize {
+        core::iter::from_fn(|| write(&mut self.a, stream, Bottleneck::QUEUE_BYTES).ok()).sum()
+    }
+
     fn send(&mut self, len: usize) -> bool {
         self.a.send(Priority::Low, &vec![0; len]).is_ok()
     }
@@ -322,4 +336,31 @@ fn stream_fills_the_queue_again_when_a_refused_message_never_returns() {
     assert!(!path.send(1 << 20));
     let waiting = [(); 20].map(|()| path.advance());
     assert!(waiting[19] > Bottleneck::QUEUE_BYTES - 100, "{waiting:?}");
+}
+
+#[test]
+fn busy_streams_of_one_class_take_turns() {
+    let (mut path, mut bytes) = (Bottleneck::new(), [0; 2]);
+    let others = [(); 2].map(|()| path.open());
+    for _ in 0..90 {
+        path.advance();
+        for (stream, bytes) in others.into_iter().zip(&mut bytes) {
+            *bytes += path.write_until_full(stream);
+        }
+    }
+    let shares = [path.stream_bytes, bytes[0], bytes[1]];
+    assert!(shares.iter().all(|bytes| *bytes > 350_000), "{shares:?}");
+}
+
+#[test]
+fn streams_that_never_return_for_their_turn_hold_up_no_other() {
+    let mut path = Bottleneck::new();
+    let others = [(); 20].map(|()| path.open());
+    path.write_until_full(path.stream);
+    for stream in others {
+        assert_eq!(write(&mut path.a, stream, 1), Err(SubmitError::Full));
+    }
+    // `advance` fails if the path is idle.
+    let waiting = [(); 400].map(|()| path.advance());
+    assert!(waiting[399] > Bottleneck::QUEUE_BYTES - 100, "{waiting:?}");
 }
