@@ -218,6 +218,22 @@ fn stolen_client_id_neither_blocks_nor_replaces_commands_of_its_node() {
     }
 }
 
+/// Each new id counts against its holder in the dedup table, which evicts the ids of the holder
+/// with the most.
+#[test]
+fn learner_cannot_open_a_client_id_of_another_node() {
+    let mut cluster = formed_cluster(1);
+    let leader = cluster.leader().expect("a leader");
+    for (holder, entries) in [(LEARNER, 0), (HOSTILE, 1)] {
+        let before = cluster.node(leader).view().raft().last_index();
+        let client = ClientId(holder << 48 | 7);
+        forward(&mut cluster, client, 1, control::Command::Barrier);
+        cluster.run_for(100);
+        let after = cluster.node(leader).view().raft().last_index();
+        assert_eq!(after.0 - before.0, entries, "an id of n{holder}");
+    }
+}
+
 #[test]
 fn command_is_refused_if_a_hostile_learner_has_used_its_request_id() {
     let mut cluster = formed_cluster(2);

@@ -36,23 +36,18 @@ fn holder(number: u64) -> u64 {
     (number << 48) & HOLDER & !OUTSIDE
 }
 
-/// Whether a node may make a request under an id: not if the id belongs to another node's pool. A
-/// first request is harmless, since a node numbers its requests across all its ids, and a
-/// [`demotion_request`] is a second one.
+/// Whether a node may make requests under an id: not if the id belongs to another node.
 #[must_use]
-pub fn may_use(node: NodeId, client: ClientId, request: RequestId) -> bool {
+pub fn may_use(node: NodeId, client: ClientId) -> bool {
     let taken_by = holder_of(client);
-    taken_by == 0
-        || taken_by & OUTSIDE != 0
-        || taken_by == holder(node.0)
-        || request == RequestId(1)
+    taken_by == 0 || taken_by & OUTSIDE != 0 || taken_by == holder(node.0)
 }
 
 /// The request with which a rebuilding node asks for its demotion. Every member learns the `token`
 /// of a new log, so the id is one of the node's own: otherwise any member could use up the request.
 #[must_use]
 pub fn demotion_request(node: NodeId, token: u64) -> (ClientId, RequestId) {
-    (ClientId(holder(node.0) | token & !HOLDER), RequestId(2))
+    (ClientId(holder(node.0) | token & !HOLDER), RequestId(1))
 }
 
 /// The id under which a client outside of the cluster repeats its requests, through any node.
@@ -133,12 +128,11 @@ mod tests {
     #[test]
     fn node_uses_no_ids_of_another_node() {
         let (own, _) = ClientIdPool::new(NodeId(3), 77 << 20).take().unwrap();
-        let may = |node, client| may_use(NodeId(node), client, RequestId(2));
+        let may = |node, client| may_use(NodeId(node), client);
         assert!(may(3, own) && !may(4, own));
         assert!(may(4, ClientId(7)) && may(4, outside_client("client-billing", 7)));
-        assert!(may_use(NodeId(4), own, RequestId(1)), "a first request");
-        let (client, request) = demotion_request(NodeId(3), u64::MAX);
-        assert!(may_use(NodeId(3), client, request) && !may_use(NodeId(4), client, request));
+        let (demotion, _) = demotion_request(NodeId(3), u64::MAX);
+        assert!(may(3, demotion) && !may(4, demotion));
     }
 
     #[test]

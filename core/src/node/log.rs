@@ -285,8 +285,7 @@ impl Node {
         let (me, state) = (self.me.node, self.control.state());
         let is_allowed = by == me
             || self.raft.names_voter(by)
-            || control::may_use(by, envelope.client, envelope.request)
-                && control::may_propose(by, command, state);
+            || control::may_use(by, envelope.client) && control::may_propose(by, command, state);
         if !is_allowed {
             return Some(Refused::NeedsVoter { leader: me });
         }

@@ -287,8 +287,7 @@ impl Simulation {
         let read = LogIndex(last.0.saturating_sub(random.below(READ_MAX)));
         let read = raft.entry(read).and_then(applied_agree::request_of);
         // Skip client ids that this node may use, such as external ones: `docs/security.md`.
-        let read =
-            read.filter(|(client, _)| !control::may_use(view.me().node, *client, RequestId(2)));
+        let read = read.filter(|(client, _)| !control::may_use(view.me().node, *client));
         let (role, own_request) = (self.primary.clone(), (ClientId(serial), RequestId(1)));
         let knowledge = Knowledge {
             me: view.me(),
