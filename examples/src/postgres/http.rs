@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,27 +34,29 @@ pub(crate) async fn serve(node: Arc<Node>, home: &Path) -> Result<(), Failure> {
     let _none = std::fs::remove_file(&socket);
     let orders = UnixListener::bind(socket)?;
     if let Some(address) = node.config.http {
-        let (node, checks) = (node.clone(), TcpListener::bind(address).await?);
-        tokio::spawn(async move {
-            loop {
-                let Ok((stream, _)) = checks.accept().await else {
-                    sleep(ACCEPT_PAUSE).await;
-                    continue;
-                };
-                tokio::spawn(answer(node.clone(), stream, false));
-            }
-        });
+        let checks = TcpListener::bind(address).await?;
+        let accept = async move || checks.accept().await;
+        tokio::spawn(answer_all(node.clone(), accept, false));
     }
-    tokio::spawn(async move {
-        loop {
-            let Ok((stream, _)) = orders.accept().await else {
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            tokio::spawn(answer(node.clone(), stream, true));
-        }
-    });
+    tokio::spawn(answer_all(node, async move || orders.accept().await, true));
     Ok(())
+}
+
+/// Answers each connection that `accept` returns in a task of its own.
+async fn answer_all<S, A>(
+    node: Arc<Node>,
+    accept: impl AsyncFn() -> io::Result<(S, A)>,
+    may_order: bool,
+) where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    loop {
+        let Ok((stream, _)) = accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        tokio::spawn(answer(node.clone(), stream, may_order));
+    }
 }
 
 /// Gives the node of this directory an order, and returns its answer.
@@ -77,7 +80,7 @@ async fn answer(node: Arc<Node>, stream: impl AsyncRead + AsyncWrite + Unpin, ma
     let arrived = async {
         let mut limited = (&mut stream).take(REQUEST_MAX);
         while !head.ends_with("\r\n\r\n") && limited.read_line(&mut head).await? > 0 {}
-        Ok::<_, std::io::Error>(())
+        Ok::<_, io::Error>(())
     };
     if !matches!(timeout(REQUEST_TIMEOUT, arrived).await, Ok(Ok(()))) {
         return;
