@@ -138,6 +138,12 @@ impl PublishedView {
         Some((state.epoch, self.role_lease_end.filter(|_| is_held)?))
     }
 
+    /// Whether this node may not act on a role even if it holds it: the node drains, and the role
+    /// is exclusive, so the leader waits for its release.
+    pub(crate) fn must_release(&self, role: &RoleName) -> bool {
+        self.is_draining && self.role_spec(role).is_some_and(|spec| spec.exclusive)
+    }
+
     /// Whether `later` tells a holder of a role anything new.
     pub(crate) fn has_other_roles(&self, later: &PublishedView) -> bool {
         let own = |it: &PublishedView| (it.role_lease_end, it.is_draining);

@@ -135,24 +135,11 @@ impl Node {
         tokio::spawn(self.clone().create_role());
         loop {
             let held = tokio::select! {
-                held = self.role.acquired() => held?,
+                held = self.role.stand_by() => held?,
                 never = self.follow() => match never {},
-                never = self.give_back_in_drain() => match never {},
             };
             self.lead(held).await;
             sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// A node that drains keeps the role until it gives it back, and `acquired` does not return
-    /// there. Call this only while PostgreSQL is not the primary.
-    async fn give_back_in_drain(&self) -> Infallible {
-        loop {
-            sleep(TICK).await;
-            let state = self.role.state().unwrap_or_default();
-            if state.holder == Some(self.manager.me()) && self.manager.is_draining() {
-                let _next_time = self.role.confirm_stopped(state.epoch).await;
-            }
         }
     }
 

@@ -56,15 +56,15 @@ mod failover {
         }
     }
 
-    async fn hold_exclusively(manager: ClusterNetworkManager, role: RoleHandle) -> Outcome {
+    async fn hold_exclusively(role: RoleHandle) -> Outcome {
         loop {
-            let held = role.acquired().await?;
+            let held = role.stand_by().await?;
             tokio::select! {
                 () = serve(&held) => {}
                 () = held.lost() => {}
             }
             stop_serving().await;
-            if held.deadline().is_some() || manager.is_draining() {
+            if held.deadline().is_some() {
                 let _has_moved = held.release().await;
             }
         }

@@ -155,6 +155,7 @@ impl<S: Runtime> RoleHandle<S> {
     }
 
     /// Waits until this node holds the role and may act on it. Dropping the future changes nothing.
+    /// For an exclusive role, prefer [`stand_by`](Self::stand_by).
     ///
     /// # Errors
     /// [`Error::Name`] when the name is malformed. [`Error`] when the node is not running, or stops
@@ -171,6 +172,31 @@ impl<S: Runtime> RoleHandle<S> {
             held.deadline().map(|_| held)
         };
         self.when(held).await
+    }
+
+    /// Waits like [`acquired`](Self::acquired), and meanwhile releases an exclusive role that this
+    /// node holds while it drains. A draining node may not act on that role, and the leader waits
+    /// for its release, so nobody would serve it.
+    ///
+    /// Call this only while no work for the role runs on this node, in any task: another node may
+    /// begin at once. If the future is dropped, a release that has begun goes on in the background.
+    ///
+    /// # Errors
+    /// As [`acquired`](Self::acquired).
+    pub async fn stand_by(&self) -> Result<HeldRole<S>, Error> {
+        let (name, context) = (self.name()?, &self.manager.running()?.context);
+        let to_release = |view: &PublishedView| {
+            let RoleState { epoch, holder } = *view.roles.get(name)?;
+            let is_ours = holder == Some(view.status.me) && !context.has_given_up(name, epoch);
+            (is_ours && view.must_release(name)).then_some(epoch)
+        };
+        let release = async {
+            loop {
+                let epoch = self.when(to_release).await?;
+                let _repeated_in_the_background = self.confirm_stopped(epoch).await;
+            }
+        };
+        or(self.acquired(), release).await
     }
 
     /// Moves the role to a live member, and returns the new epoch. The old holder is fenced from
@@ -328,10 +354,7 @@ impl<S: Runtime> HeldRole<S> {
         let context = &self.role.manager.running().ok()?.context;
         let view = context.view().filter(|_| !context.mailbox.is_closed())?;
         let (epoch, lease_end) = view.held_role(&self.name)?;
-        let is_exclusive = view
-            .role_spec(&self.name)
-            .is_some_and(|spec| spec.exclusive);
-        let must_stop = view.is_draining && is_exclusive || context.has_given_up(&self.name, epoch);
+        let must_stop = view.must_release(&self.name) || context.has_given_up(&self.name, epoch);
         let is_held = epoch == self.epoch && !must_stop && self.role.manager.now() < lease_end;
         is_held.then_some(lease_end)
     }

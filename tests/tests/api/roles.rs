@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use futures_lite::future::poll_once;
+use futures_lite::future::{or, poll_once};
 use quorate_runtime::control::{Command, Refused, RoleState};
 use quorate_runtime::id::RoleName;
 use quorate_runtime::runtime::Runtime;
@@ -22,6 +22,7 @@ on_both_runtimes!(
     exclusive_role_is_moved_only_by_the_guard_of_its_holder,
     role_is_lost_from_the_moment_that_its_holder_gives_it_up,
     role_is_released_when_its_hand_over_is_refused,
+    draining_node_releases_an_exclusive_role_while_it_stands_by,
     role_stays_with_its_dead_holder_until_a_pause_ends,
     node_takes_roles_again_after_the_end_of_its_drain,
     new_role_goes_to_the_most_advanced_node,
@@ -194,6 +195,30 @@ async fn role_is_released_when_its_hand_over_is_refused<S: Runtime>() {
     let needs_voter = Refused::NeedsVoter { leader };
     assert_eq!(refused, Err(Error::NotDecided(needs_voter)));
     assert!(acquired(&voter).await.epoch() > epoch);
+}
+
+async fn draining_node_releases_an_exclusive_role_while_it_stands_by<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (all, old, _) = three_with_exclusive_role::<S>(&TestCluster::new(directory.path())).await;
+    let idle = &all[(old + 1) % 3];
+    assert_eq!(idle.drain(TIMEOUT).await, Ok(()));
+    let role = idle.role(ROLE);
+    let stands_by = async {
+        let returned = role.stand_by().await;
+        panic!("a draining node got {returned:?}");
+    };
+    let granted_twice = async {
+        let mut holder = &all[old];
+        for _ in 0..2 {
+            let held = with_timeout(&S::default(), "the role", holder.role(ROLE).stand_by()).await;
+            let epoch = held.expect("it runs").hand_over(idle.me().node).await;
+            let epoch = epoch.expect("it lives");
+            let later = || role.state().filter(|it| it.epoch > epoch)?.holder;
+            let next = wait_for_status(idle, |_| later()).await;
+            holder = all.iter().find(|it| it.me() == next).expect("one of them");
+        }
+    };
+    or(stands_by, granted_twice).await;
 }
 
 async fn role_stays_with_its_dead_holder_until_a_pause_ends<S: Runtime>() {

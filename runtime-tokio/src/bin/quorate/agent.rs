@@ -35,8 +35,6 @@ use crate::output::{Report, Result};
 const FILE: &str = "agent.toml";
 /// The pause before a failed command is retried.
 const AGAIN: Duration = Duration::from_secs(1);
-/// How often the agent looks for a change that has no event.
-const POLL: Duration = Duration::from_millis(100);
 /// How long programs may take to stop when the agent is told to end.
 const DRAIN: Duration = Duration::from_secs(60);
 
@@ -158,7 +156,7 @@ async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
     if create(&manager, &name).await.is_err() {
         return;
     }
-    while let Ok(held) = acquire(&manager, &name).await {
+    while let Ok(held) = manager.role(&name).stand_by().await {
         let epoch = held.epoch().0.to_string();
         let held_here = format!("{name} is held here under epoch {epoch}");
         say(Log::Stdout, &held_here);
@@ -206,23 +204,6 @@ async fn create(manager: &ClusterNetworkManager, name: &str) -> std::result::Res
             give_back(manager, name, epoch).await;
         }
         sleep(AGAIN).await;
-    }
-}
-
-/// Waits until this node may act on a role whose program does not run. A draining node may not, but
-/// the leader waits for it to give the role back.
-async fn acquire(
-    manager: &ClusterNetworkManager,
-    name: &str,
-) -> std::result::Result<HeldRole, Error> {
-    let role = manager.role(name);
-    loop {
-        if let Ok(acquired) = timeout(POLL, role.acquired()).await {
-            return acquired;
-        }
-        if let Some(epoch) = own_epoch(manager, &role).filter(|_| manager.is_draining()) {
-            give_back(manager, name, epoch).await;
-        }
     }
 }
 
@@ -363,7 +344,7 @@ async fn decline(manager: ClusterNetworkManager, name: String) {
         priority: 0,
     };
     let mut pause = AGAIN;
-    while let Ok(held) = acquire(&manager, &name).await {
+    while let Ok(held) = manager.role(&name).stand_by().await {
         let why = format!("{name} goes to another node: {FILE} has no commands for it");
         say(Log::Stderr, &why);
         if let Err(error) = manager.role(&name).report(never).await {
