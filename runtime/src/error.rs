@@ -328,7 +328,8 @@ pub enum Error {
         name: MachineName,
     },
     /// A command or a state cannot be encoded and decoded again. The encoding does not support
-    /// serde's `flatten`, `tag`, `untagged` and `skip_serializing_if`.
+    /// serde's `flatten`, `tag`, `untagged` and `skip_serializing_if`, nor a command that is
+    /// nested more than 128 levels deep.
     #[error("the value cannot be encoded and read again: {reason}")]
     NotEncodable {
         /// The error message from serde.

@@ -6,6 +6,7 @@
 mod callers;
 pub(crate) mod changes;
 pub(crate) mod commands;
+mod depth;
 pub(crate) mod driving;
 pub(crate) mod on_disk;
 pub(crate) mod remote;
@@ -34,6 +35,7 @@ use serde::de::DeserializeOwned;
 
 use self::changes::Changes;
 use self::commands::{COMMANDS_MAX, Reply, parts};
+use self::depth::{DEPTH_MAX, Shallow};
 use self::driving::Call;
 use self::slot::{SharedReplica, Slot, Unanswered};
 use self::task::{Storage, Task};
@@ -228,7 +230,8 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
             let replica = replica.read().unwrap_or_else(PoisonError::into_inner);
             let mut answers = Vec::new();
             for question in parts(questions) {
-                let question = codec::decode::<Q>(question).map_err(|_| Unanswered::OtherType)?;
+                let Shallow(question) =
+                    codec::decode(question).map_err(|_| Unanswered::OtherType)?;
                 let answer = answer(replica.state(), question);
                 push_part(&mut answers, |all| codec::try_encode(&answer, all))
                     .map_err(|_| Unanswered::NotServed)?;
@@ -322,8 +325,8 @@ fn encoded<C: Serialize + DeserializeOwned>(command: &C) -> Result<Vec<u8>, Erro
     if len > max {
         return Err(Error::CommandTooLarge { len, max });
     }
-    if let Err(error) = codec::decode::<C>(&data) {
-        let reason = error.to_string();
+    if let Err(error) = codec::decode::<Shallow<C>>(&data) {
+        let reason = format!("{error}, or nested more than {DEPTH_MAX} levels deep");
         return Err(Error::NotEncodable { reason });
     }
     Ok(data)

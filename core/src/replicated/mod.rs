@@ -208,6 +208,21 @@ impl<M: StateMachine> Replica<M> {
         client: ClientId,
         data: &[u8],
     ) -> Result<Option<Checksum>, ReplicaError> {
+        self.apply_with(index, client, data, |command| codec::decode(command).ok())
+    }
+
+    /// Like [`apply`](Self::apply), with a `decode` that may refuse more, such as deep nesting.
+    /// All replicas must refuse the same commands.
+    ///
+    /// # Errors
+    /// As [`apply`](Self::apply).
+    pub fn apply_with(
+        &mut self,
+        index: LogIndex,
+        client: ClientId,
+        data: &[u8],
+        decode: impl Fn(&[u8]) -> Option<M::Command>,
+    ) -> Result<Option<Checksum>, ReplicaError> {
         if index <= self.applied && !mutant!(MachineRepeatsEntries) {
             return Ok(None);
         }
@@ -218,7 +233,7 @@ impl<M: StateMachine> Replica<M> {
             let entry = Entry {
                 index,
                 number,
-                command: codec::decode(command).map_err(|_| unreadable())?,
+                command: decode(command).ok_or_else(unreadable)?,
             };
             let reply = self.state.apply(entry);
             let encoded = push_part(&mut replies, |bytes| codec::try_encode(&reply, bytes));

@@ -21,6 +21,7 @@ use quorate_core::payload::Payload;
 use quorate_core::replicated::{Replica, StateMachine, are_commands};
 
 use super::commands::{self, CommandWaiter, Commands};
+use super::depth::Shallow;
 use super::turns::{Reading, Turns};
 use crate::error::Error;
 
@@ -188,7 +189,7 @@ impl Slot {
         make: impl FnOnce() -> RwLock<Replica<M>>,
     ) -> Option<(SharedReplica<M>, Option<Queue>)> {
         let replica = self.replica.get_or_init(|| {
-            let _first_type_counts = self.are_commands.set(are_commands::<M::Command>);
+            let _first_type_counts = self.are_commands.set(are_commands::<Shallow<M::Command>>);
             Arc::new(make())
         });
         let replica = replica.clone().downcast().ok()?;

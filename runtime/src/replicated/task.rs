@@ -19,8 +19,10 @@ use quorate_core::payload::Payload;
 use quorate_core::replicated::{
     Checksum, Replica, ReplicaError, StateMachine, keep_apart, kept_apart,
 };
+use quorate_core::wire::codec;
 
 use super::commands::{self, CommandWaiter};
+use super::depth::Shallow;
 use super::driving::Call;
 use super::slot::{Fetched, Opened, Queue, ReadWaiter, SharedReplica, Slot, Work};
 use super::transfer;
@@ -386,7 +388,8 @@ impl<M: StateMachine> Task<M> {
         data: &[u8],
         results: &mut Results,
     ) -> Result<(), ReplicaError> {
-        if let Some(checksum) = replica.apply(index, client, data)? {
+        let decode = |command: &[u8]| codec::decode(command).ok().map(|Shallow(it)| it);
+        if let Some(checksum) = replica.apply_with(index, client, data, decode)? {
             results.checksum = Some(checksum);
         }
         self.slot.unapplied.fetch_sub(data.len(), Ordering::Relaxed);

@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures_lite::StreamExt;
 use futures_lite::future::{poll_once, yield_now};
 use quorate_runtime::control::{Command, MachineCommand, MachineOperation, Refused};
+use quorate_runtime::core::replicated::push_part;
 use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, NodeId, RequestId, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
@@ -371,6 +372,56 @@ async fn undecodable_command_or_question_of_a_client_fails_without_those_sent_wi
     let (first, second, third) = with_timeout(&TokioRuntime::default(), "ask", calls).await;
     assert!(matches!(second, Err(Error::OtherType { .. })), "{second:?}");
     assert_eq!((first, third), (Ok(false), Ok(true)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deeply_nested_command_or_question_is_an_error_and_no_stack_overflow() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct List(Option<Box<List>>);
+    /// Has the bytes of a `Vec<u8>` of ones that ends with a zero.
+    type Nested = (u64, List);
+
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let manager = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let tally = manager.replicated::<Tally<Nested>>("tally").await;
+    let tally = tally.expect("it runs");
+    tally.answer(|_, _: Nested| ());
+    let name = format!("client-billing.{CLUSTER}.quorate");
+    let identity = test_cluster.authority.certificates_for(&[name]).identity();
+    let client = Client::<TokioRuntime>::connect(&identity, manager.local_addr()).await;
+    let remote = client
+        .expect("connected")
+        .replicated::<Tally<Vec<u8>>>("tally");
+    let remote = remote.expect("a name");
+    let nested = |depth| [vec![1u8; depth], vec![0]].concat();
+
+    assert_eq!(remote.apply(nested(10)).await, Ok(1));
+    assert_eq!(remote.ask(nested(10)).await, Ok(()));
+    let applied = remote.apply(nested(100_000)).await;
+    assert!(
+        matches!(applied, Err(Error::OtherType { .. })),
+        "{applied:?}"
+    );
+    let asked = remote.ask::<_, ()>(nested(100_000)).await;
+    assert!(matches!(asked, Err(Error::OtherType { .. })), "{asked:?}");
+    let list = (0..200).fold(List(None), |list, _| List(Some(list.into())));
+    let own = tally.apply((0, list)).await;
+    assert!(matches!(own, Err(Error::NotEncodable { .. })), "{own:?}");
+    assert_eq!(tally.apply(Nested::default()).await, Ok(2));
+
+    // A member can put any bytes into the log.
+    let mut data = Vec::new();
+    push_part(&mut data, |bytes| bytes.extend(nested(100_000)));
+    let raw = Command::Machine(MachineCommand {
+        machine: MachineName::new("tally").expect("a name"),
+        guard: None,
+        operation: MachineOperation::Apply(data.into()),
+    });
+    let proposed = manager.propose(raw).await.expect("a quorum decides");
+    proposed.outcome.expect("the log does not decode it");
+    let read = tally.read(|it| it.0).await;
+    assert!(matches!(read, Err(Error::StateHalted { .. })), "{read:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
