@@ -4,6 +4,7 @@ use core::fmt;
 
 /// Why a text cannot be a name.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum NameError {
     /// Nothing was given.
     #[error("{what} is empty")]

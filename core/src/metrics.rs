@@ -25,6 +25,7 @@ pub enum Kind {
 
 /// The part of a node that a metric is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum Area {
     /// Members, failure detection, gossip, partitions.
     Topology,
@@ -63,6 +64,7 @@ impl Area {
 
 /// One number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Metric {
     /// What it is about.
     pub area: Area,
@@ -144,6 +146,7 @@ pub const fn gauge<M>(
 
 /// All numbers of a node at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Metrics {
     /// The counters of membership.
     pub membership: membership::Stats,

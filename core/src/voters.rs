@@ -194,6 +194,7 @@ impl VoterChange {
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Error,
 )]
+#[non_exhaustive]
 pub enum ChangeRefused {
     /// An earlier change is under way.
     #[error("another change of the voters is under way")]

@@ -160,11 +160,14 @@ impl PublishedView {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use quorate_core::id::{Incarnation, Term};
+    use quorate_core::durable::Durable;
+    use quorate_core::id::{ClusterId, Incarnation, Lsn, Term};
     use quorate_core::level::{Level, LevelRange};
     use quorate_core::membership::State;
+    use quorate_core::node::{Config, Node};
     use quorate_core::quorum::Shortfall;
     use quorate_core::raft::Role;
+    use quorate_core::seed::Seed;
     use quorate_core::voters::Voters;
 
     use super::*;
@@ -174,22 +177,24 @@ pub(crate) mod tests {
     /// n2 leads.
     pub(crate) fn view(voters: &[u64], states: &[State], missing: &[Shortfall]) -> PublishedView {
         let has_leader = missing.is_empty();
-        let status = Status {
-            me: Peer {
-                node: NodeId(1),
-                boot: 1,
-            },
-            term: Term(1),
-            role: Role::Follower,
-            leader: has_leader.then_some(NodeId(2)),
-            has_quorum: has_leader,
-            voters: Voters::of(voters.iter().copied().map(NodeId).collect()),
-            commit: LogIndex(9),
-            applied: LogIndex(5),
-            level: Level(1),
-            levels: LevelRange::OURS,
-            waiting: None,
-        };
+        // Only the core makes a status, so this one is that of a new node.
+        let (cluster, address) = (
+            ClusterId::new("test").expect("a name"),
+            ([10, 0, 0, 1], 7000),
+        );
+        let config = Config::lan(cluster, NodeId(1), address.into()).validate();
+        let (config, seed) = (config.expect("a preset"), Seed::from_number(1));
+        let node = Node::recover(config, Durable::default(), Lsn(0), &seed, Time::ZERO);
+        let mut status = node.view().status();
+        status.term = Term(1);
+        status.role = Role::Follower;
+        status.leader = has_leader.then_some(NodeId(2));
+        status.has_quorum = has_leader;
+        status.voters = Voters::of(voters.iter().copied().map(NodeId).collect());
+        status.commit = LogIndex(9);
+        status.applied = LogIndex(5);
+        status.level = Level(1);
+        status.waiting = None;
         let member = |(node, state): (u64, &State)| Member {
             node: NodeId(node),
             incarnation: Incarnation::of_boot(1),

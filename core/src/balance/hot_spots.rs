@@ -29,6 +29,7 @@ const HOT_COUNT: u64 = HOT_PER_SECOND * WINDOW_SECONDS;
 
 /// A table, or one key of it, that became hot or has cooled down.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub struct HotSpot {
     /// The table; empty for a key that was named without one.
     pub table: String,

@@ -83,6 +83,7 @@ impl Request {
 
 /// Why no node may do a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[non_exhaustive]
 pub enum NoTarget {
     /// No node is known to be alive that does requests.
     #[error("no node is known to be alive")]

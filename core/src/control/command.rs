@@ -295,6 +295,7 @@ pub type Outcome = Result<Effect, Refused>;
 
 /// What a command did.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Effect {
     /// The role has a new holder under this epoch.
     Granted {
@@ -341,6 +342,7 @@ pub enum Effect {
 
 /// Why a command changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum Refused {
     /// The role's epoch is another one: the proposer acted on an old view, or was fenced. It may
     /// retry under the epoch in force with the same request number.

@@ -208,6 +208,7 @@ impl From<Applied> for ProposalResult {
 
 /// Counters; plain numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Stats {
     /// Proposals of this node.
     pub proposed: u64,

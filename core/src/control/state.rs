@@ -55,6 +55,7 @@ pub struct RoleState {
 
 /// A replicated register.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Register {
     /// How often it was written.
     pub version: u64,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// How a node is chosen among those that may do a request. `docs/routing.md` compares them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Strategy {
     /// Each in turn.
     RoundRobin,

@@ -34,6 +34,7 @@ pub struct Backup {
 
 /// Why bytes cannot be used as a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum BackupError {
     /// The bytes do not begin like a backup.
     #[error("not a backup that `quorate backup` made")]

@@ -178,6 +178,7 @@ pub enum PeerFault {
 
 /// A key that has a value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct StateEntry {
     /// The boot that wrote it.
     pub owner: Peer,
@@ -193,6 +194,7 @@ pub struct StateEntry {
 
 /// Counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Stats {
     /// Messages sent, of any kind.
     pub sent: u64,

@@ -206,6 +206,7 @@ pub(super) fn check_owner(key: &str) -> Result<(), StateRefused> {
 
 /// Why a write of the host is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum StateRefused {
     /// A key has 1 to [`KEY_BYTES_MAX`] bytes, none of them a control character.
     #[error("a key has 1 to {KEY_BYTES_MAX} bytes, none of them a control character")]

@@ -15,6 +15,7 @@ pub const PAIRS_MAX: usize = 64;
 
 /// One node cannot reach another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Unreachable {
     /// The node that reports it.
     pub observer: NodeId,

@@ -126,7 +126,8 @@ pub struct Bandwidth {
 }
 
 /// How this node is linked with a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct LinkHealth {
     /// The other end of the link.
     pub node: NodeId,

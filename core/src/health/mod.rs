@@ -201,6 +201,7 @@ pub struct PublishedLink {
 
 /// Counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Stats {
     /// Times a whole cluster was found to be partitioned.
     pub partition_detections: u64,

@@ -27,6 +27,7 @@ const Z: u64 = 19_600;
 
 /// How long round trips took.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Latency {
     /// Their average.
     pub average: Duration,
@@ -38,6 +39,7 @@ pub struct Latency {
 
 /// Which part of the round trips was lost, in thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Loss {
     /// Of those in the window.
     pub permille: u32,

@@ -272,6 +272,7 @@ pub struct SyncReply {
 
 /// Why a member rejects a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum Reason {
     /// Another live process uses the same node id, and was first.
     #[error(

@@ -279,6 +279,7 @@ pub enum JoinOutcome {
 
 /// Counters; plain numbers, read by the metrics of the adapters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Stats {
     /// Probes sent.
     pub pings: u64,

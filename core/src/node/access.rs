@@ -24,6 +24,7 @@ pub enum Kind {
 
 /// What a holder may be allowed to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum Right {
     /// To be a member.
     Join,

@@ -185,6 +185,7 @@ pub enum Answer {
 
 /// The status of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Status {
     /// The node and its boot.
     pub me: Peer,
@@ -216,6 +217,7 @@ pub struct Status {
 
 /// Whether the cluster can serve, as far as this node knows.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Quorum {
     /// A leader has a majority of the voters behind it, and nothing is missing.
     pub has_quorum: bool,
@@ -240,6 +242,7 @@ impl Quorum {
 
 /// Why a command was not done.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum Refusal {
     /// No seed answered in time; the node goes on trying.
     #[error("no seed answered yet (tried {seeds:?}); still trying in the background")]

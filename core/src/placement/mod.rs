@@ -266,6 +266,7 @@ pub enum Notice {
 
 /// Counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Stats {
     /// Times that leadership went to another node.
     pub failovers: u64,

@@ -45,6 +45,7 @@ const POLL: Duration = Duration::from_secs(1);
 /// Who goes on when some members cannot be reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
 pub enum Strategy {
     /// Those with a quorum in the control log.
     #[default]

@@ -13,6 +13,7 @@ use crate::time::Time;
 /// How leadership went from one node to another, as this node saw it. All spans begin when this
 /// node last heard from the old leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Failover {
     /// The old leader.
     pub from: NodeId,

@@ -40,6 +40,7 @@ const ASKED_WITH_LEADER: u32 = 10;
 
 /// Why a node takes no part in decisions yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Waiting {
     /// The cluster is not bootstrapped: these initial voters have not answered yet.
     InitialVoters(BTreeSet<NodeId>),

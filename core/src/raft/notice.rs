@@ -146,6 +146,7 @@ pub enum TransferCause {
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Error,
 )]
+#[non_exhaustive]
 pub enum TransferRefused {
     /// This node does not lead.
     #[error(fmt = fmt_not_leader)]
@@ -210,6 +211,7 @@ pub enum PeerFault {
 
 /// Counters; plain numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Stats {
     /// Pre-votes started.
     pub pre_elections: u64,

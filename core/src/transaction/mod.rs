@@ -88,6 +88,7 @@ pub enum Outcome {
 
 /// Why a transaction was aborted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[non_exhaustive]
 pub enum Abort {
     /// A participant voted no.
     #[error("{by} refused: {why}")]

@@ -385,12 +385,10 @@ impl Database {
         // After an error it may be done: the next try finds out, by its id.
         match self.manager.transact(operations).await.map_err(of_call)? {
             TransactionOutcome::Committed => Ok(()),
-            TransactionOutcome::Aborted { why } => Err(match why {
-                Abort::Refused { why, .. } => SqlError::parse(&why),
-                why @ (Abort::Gone { .. } | Abort::Late { .. } | Abort::Resolved) => {
-                    SqlError::elsewhere(why)
-                }
-            }),
+            TransactionOutcome::Aborted {
+                why: Abort::Refused { why, .. },
+            } => Err(SqlError::parse(&why)),
+            TransactionOutcome::Aborted { why } => Err(SqlError::elsewhere(why)),
         }
     }
 

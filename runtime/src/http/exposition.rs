@@ -153,16 +153,9 @@ mod tests {
     use super::*;
 
     fn link() -> LinkHealth {
-        LinkHealth {
-            node: quorate_core::id::NodeId(2),
-            state: quorate_core::health::LinkState::Good,
-            quality: 1000,
-            delays: quorate_core::health::Delays::default(),
-            latency: quorate_core::health::Latency::default(),
-            loss: quorate_core::health::Loss::default(),
-            bandwidth: None,
-            relay: None,
-        }
+        let mut link = LinkHealth::default();
+        (link.node, link.quality) = (quorate_core::id::NodeId(2), 1000);
+        link
     }
 
     /// Name, type and help of each family.
