@@ -253,6 +253,8 @@ impl Coordinator {
                     .entry(from)
                     .and_modify(|it| it.operations = None)
             }
+            // A lone participant remembers its vote until it learns that the vote has arrived.
+            Vote::ReadOnly if is_alone => {}
             Vote::ReadOnly => _ = participants.remove(&from),
             Vote::No { why } => {
                 // A lone participant keeps refusing until it learns that its vote has arrived.

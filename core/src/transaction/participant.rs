@@ -222,6 +222,14 @@ impl Participant {
                 known.phase = Phase::Ended { since };
                 self.arm();
             }
+            // Asked again, the host might say yes, and commit after the caller has its answer.
+            Vote::ReadOnly if known.is_alone => {
+                known.phase = Phase::Ended { since };
+                // Whatever else the timer waits for comes earlier.
+                if !self.asking.is_set() {
+                    self.asking.set(since + STRAY_MAX);
+                }
+            }
             Vote::No { .. } | Vote::ReadOnly => _ = self.known.remove(&transaction),
         }
         cx.send(coordinator.node, Message::Vote { transaction, vote });

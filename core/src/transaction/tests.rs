@@ -486,6 +486,32 @@ fn lone_participant_that_has_refused_does_not_do_it_when_it_is_asked_again() {
 }
 
 #[test]
+fn lone_participant_that_has_only_read_does_not_write_when_it_is_asked_again() {
+    let mut cluster = Cluster::new(2);
+    cluster.begin(1, &[(2, READ)]);
+    let read = loop {
+        if let Some((_, _, Message::Vote { transaction, .. })) = cluster.messages.front() {
+            break *transaction;
+        }
+        assert!(cluster.run_once());
+    };
+    // The data has changed, so that the host would write now.
+    let mut message = question_of_first_node(read);
+    if let Message::Prepare { is_alone, .. } = &mut message {
+        *is_alone = true;
+    }
+    let from = NodeId(1);
+    cluster.step(1, Input::Received { from, message });
+    cluster.run();
+    assert_eq!(cluster.outcomes, [Outcome::Committed]);
+    assert_eq!(cluster.hosts[1].ended.len(), 0);
+    assert_eq!(cluster.hosts[0].machine.deadline(), None, "it is confirmed");
+    // n2 has forgotten it, so nothing of it waits to expire.
+    cluster.step(1, Input::Coordinators(Vec::new()));
+    assert_eq!(cluster.hosts[1].machine.deadline(), None);
+}
+
+#[test]
 fn coordinator_that_did_not_receive_its_last_epoch_commits_again() {
     let mut cluster = Cluster::new(3);
     cluster.begin(1, &[(2, YES), (3, YES)]);
