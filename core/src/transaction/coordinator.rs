@@ -1,6 +1,7 @@
 //! The coordinator: asks for votes, has the log decide, and tells the participants.
 
 use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Range;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -19,6 +20,9 @@ const SETTLE_AFTER: u64 = 32;
 
 /// `Finish` is retransmitted with a growing pause, up to this one.
 const FINISH_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Unconfirmed decisions that a coordinator keeps. One silent participant causes at most half of
+/// them.
+const FINISHING_MAX: usize = 4 * COORDINATED_MAX;
 
 type Operations = BTreeMap<Peer, Vec<Payload>>;
 
@@ -33,6 +37,10 @@ struct Running {
 }
 
 impl Running {
+    fn is_finishing(&self) -> bool {
+        matches!(self.phase, Phase::Finishing { .. })
+    }
+
     /// The first participant that has not voted.
     fn missing_vote(&self) -> Option<NodeId> {
         let mut all = self.participants.iter();
@@ -43,7 +51,7 @@ impl Running {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ParticipantState {
     boot: u64,
-    /// `None` once it has voted yes.
+    /// `None` once it has voted yes, or the transaction has ended.
     operations: Option<Vec<Payload>>,
 }
 
@@ -121,17 +129,18 @@ impl Coordinator {
         if operations.is_empty() {
             return cx.reply(ticket, Outcome::Committed);
         }
-        let is_finishing = |it: &Running| matches!(it.phase, Phase::Finishing { .. });
-        let finishing = self.running.values().filter(|it| is_finishing(it)).count();
+        let finishing = self.running.values().filter(|it| it.is_finishing()).count();
         let undecided = self.running.len() - finishing + self.waiting.len();
         if undecided >= COORDINATED_MAX {
             return cx.reply(ticket, Outcome::Busy);
         }
         if finishing >= COORDINATED_MAX {
-            // Participants that do not answer will ask the log. It keeps the decisions of an epoch
-            // that has ended.
-            self.running.retain(|_, it| !is_finishing(it));
-            (self.epoch, self.known_since) = (None, None);
+            // More decisions for a silent participant would fill the log's state, which would then
+            // forget the oldest: the commits that this participant has yet to learn.
+            if operations.keys().any(|peer| self.is_silent(peer.node)) {
+                return cx.reply(ticket, Outcome::Busy);
+            }
+            self.make_room(finishing);
         }
         if let Some(epoch) = self.epoch {
             return self.start(cx, epoch, ticket, operations);
@@ -140,6 +149,33 @@ impl Coordinator {
         if !self.opening.is_set() {
             self.open(cx);
         }
+    }
+
+    /// Whether a participant has left too many decisions unconfirmed.
+    fn is_silent(&self, node: NodeId) -> bool {
+        let waits_for_it = |it: &&Running| it.is_finishing() && it.participants.contains_key(&node);
+        self.running.values().filter(waits_for_it).count() >= COORDINATED_MAX
+    }
+
+    /// Ends the epoch if too many decisions are unconfirmed. The log keeps the decisions of an
+    /// epoch that has ended.
+    fn make_room(&mut self, finishing: usize) {
+        if finishing >= FINISHING_MAX {
+            // Participants that do not answer will ask the log.
+            self.running.retain(|_, it| !it.is_finishing());
+            (self.epoch, self.known_since) = (None, None);
+        } else if let Some(epoch) = self.epoch
+            && let own = self.running_in(epoch)
+            && own.filter(|(_, it)| it.is_finishing()).count() >= NUMBERS_MAX
+        {
+            // `Settle` cannot name more exceptions, so the log could forget nothing later.
+            self.epoch = None;
+        }
+    }
+
+    fn running_in(&self, epoch: Epoch) -> Range<'_, TransactionId, Running> {
+        let id = |number| TransactionId { epoch, number };
+        self.running.range(id(0)..=id(u64::MAX))
     }
 
     fn open(&mut self, cx: &mut Context) {
@@ -340,6 +376,10 @@ impl Coordinator {
         };
         let commits = outcome == Outcome::Committed;
         running.phase = Phase::Finishing { commits };
+        // A silent participant may keep the transaction here for long.
+        for part in running.participants.values_mut() {
+            part.operations = None;
+        }
         cx.reply(running.ticket, outcome);
         match running.participants.is_empty() {
             true => self.forget(cx, id),
@@ -372,7 +412,7 @@ impl Coordinator {
         let Some(epoch) = self.epoch else {
             return;
         };
-        let own = self.running.iter().filter(|(id, _)| id.epoch == epoch);
+        let own = self.running_in(epoch);
         // The log never decides about one with a single participant, which may wait for long.
         let undecided = own.clone().find(|(_, it)| match it.phase {
             Phase::Preparing { is_alone } => !is_alone,
@@ -384,8 +424,8 @@ impl Coordinator {
         let too_many = numbers.clone().nth(NUMBERS_MAX);
         let before = too_many.map_or(before, |number| before.min(number));
         if before >= self.settled + SETTLE_AFTER {
-            self.settled = before;
             let except = numbers.take_while(|it| *it < before).collect();
+            self.settled = before;
             cx.propose(TransactionCommand::Settle {
                 epoch,
                 before,

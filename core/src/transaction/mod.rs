@@ -48,8 +48,8 @@ use crate::id::{Epoch, NodeId, Peer, Ticket};
 use crate::payload::Payload;
 use crate::time::{Deadline, Time};
 
-/// Transactions that this node coordinates at a time: as many undecided, and as many whose decision
-/// some participant has not confirmed.
+/// Undecided transactions that this node coordinates at a time. It also begins none with a
+/// participant that has not confirmed this many decisions.
 pub const COORDINATED_MAX: usize = 1024;
 /// Transactions that this node takes part in at a time.
 pub const PREPARED_MAX: usize = 16 * 1024;
@@ -82,7 +82,8 @@ pub enum Outcome {
     },
     /// Its only participant died, or was taken for dead, before it said how the transaction ended.
     Unknown,
-    /// Too many transactions are under way here. This one has not begun.
+    /// Too many transactions are under way here, or wait for one of its participants. This one has
+    /// not begun.
     Busy,
 }
 

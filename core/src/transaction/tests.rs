@@ -753,3 +753,49 @@ fn coordinator_that_never_finishes_leaves_room_for_others() {
     cluster.run();
     assert!(matches!(cluster.outcomes[..], [Outcome::Committed]));
 }
+
+#[test]
+fn log_keeps_a_commit_for_a_participant_that_answers_nothing_for_long() {
+    let mut cluster = Cluster::new(3);
+    cluster.begin(1, &[(2, YES), (3, YES)]);
+    while cluster.outcomes.is_empty() {
+        assert!(cluster.run_once());
+    }
+    let committed = cluster.first();
+    // Nobody takes n3 for dead, so n1 gets more work for it than the log has room for.
+    cluster.crash(3);
+    for nth in 0..18 * COORDINATED_MAX {
+        cluster.begin(1, &[(2, NO), (3, YES)]);
+        cluster.run();
+        if nth % 32 == 0 {
+            cluster.begin(1, &[(1, YES), (2, YES)]);
+            cluster.run();
+            assert_eq!(cluster.outcomes.pop(), Some(Outcome::Committed));
+        }
+    }
+    cluster.restart(3);
+    cluster.settle();
+    assert_eq!(cluster.ended(committed), [None, Some(true), Some(true)]);
+    assert_eq!(cluster.outcomes.pop(), Some(Outcome::Busy));
+    cluster.begin(1, &[(2, YES), (3, YES)]);
+    cluster.run();
+    assert_eq!(cluster.outcomes.pop(), Some(Outcome::Committed));
+}
+
+#[test]
+fn many_silent_participants_neither_fill_the_coordinator_nor_stop_it() {
+    let mut cluster = Cluster::new(7);
+    for silent in 3..=7 {
+        cluster.crash(silent);
+        for _ in 0..COORDINATED_MAX {
+            cluster.begin(1, &[(2, NO), (silent, YES)]);
+            cluster.run();
+        }
+    }
+    cluster.begin(1, &[(1, YES), (2, YES)]);
+    cluster.run();
+    assert_eq!(cluster.outcomes.pop(), Some(Outcome::Committed));
+    cluster.now = cluster.now + AGAIN;
+    cluster.step(0, Input::Tick);
+    assert!(cluster.messages.len() <= 4 * COORDINATED_MAX);
+}

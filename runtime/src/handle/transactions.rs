@@ -55,7 +55,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`Error::OutcomeUnknown`] when all operations were for one node, which died before it
     /// reported the outcome. [`Error::TooLarge`] when the operations for one node exceed 256 KiB,
     /// counting 8 extra bytes for each. [`Error::Refused`] with `Refusal::Busy` when too many
-    /// transactions are under way.
+    /// transactions are under way, or one of the nodes has not confirmed the end of too many.
     pub async fn transact(
         &self,
         operations: impl IntoIterator<Item = (NodeId, impl AsRef<[u8]>)> + Send,

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use async_channel::Sender;
 use futures_lite::future::or;
-use quorate_core::control::{Command as Logged, TransactionCommand, TransactionId};
+use quorate_core::control::transactions::Decision;
+use quorate_core::control::{
+    Command as Logged, Effect, Outcome, TransactionCommand, TransactionEffect, TransactionId,
+};
 use quorate_core::id::{NodeId, Peer, Ticket};
 use quorate_core::node::{Answer, Command};
 use quorate_core::payload::Payload;
@@ -162,6 +165,19 @@ fn recover<S: Runtime>(context: &Arc<NodeContext<S>>) {
         let recovered = transaction::Input::Recovered(in_doubt);
         context.services.tell(ServiceEvent::Transactions(recovered));
     });
+}
+
+/// A participant does not ask again about what the log has forgotten, so an operator must act.
+fn warn_of_forgotten(node: NodeId, command: &TransactionCommand, outcome: Option<&Outcome>) {
+    if let TransactionCommand::Resolve { epoch, numbers, .. } = command
+        && let Some(Ok(Effect::Transactions(effect))) = outcome
+        && let TransactionEffect::Decided { decisions, .. } = effect
+        && decisions.contains(&Decision::Forgotten)
+    {
+        // The log forgets an epoch as a whole.
+        tracing::warn!(%node, %epoch, ?numbers, "the log has forgotten how these transactions \
+            ended, so they stay in doubt: compare them with their other participants");
+    }
 }
 
 struct Task<S: Runtime> {
@@ -349,11 +365,13 @@ impl<S: Runtime> Task<S> {
     /// Proposes a transaction command to the control log.
     fn decide(&self, command: TransactionCommand) {
         let logged = Logged::Transactions(command.clone());
+        let node = self.context.name.node;
         self.propose(logged, move |answer| {
             let outcome = match answer {
                 Some(Answer::Applied { outcome, .. }) => Some(outcome),
                 Some(_) | None => None,
             };
+            warn_of_forgotten(node, &command, outcome.as_ref());
             let decided = transaction::Input::Decided { command, outcome };
             Some(ServiceEvent::Transactions(decided))
         });
