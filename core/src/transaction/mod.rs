@@ -65,7 +65,7 @@ pub enum Vote {
     ReadOnly,
     /// It cannot prepare, so the transaction aborts.
     No {
-        /// Why, for the caller of the transaction.
+        /// Why, for the caller of the transaction. It is cut to 4 KiB.
         why: String,
     },
 }

@@ -19,6 +19,9 @@ const DOUBT_MAX: Duration = Duration::from_secs(3);
 /// An ended transaction is forgotten after this long: its coordinator has stopped retransmitting.
 const STRAY_MAX: Duration = Duration::from_secs(24 * 3600);
 
+/// The longest reason of a refusal. A vote that does not fit in a message would never arrive.
+const WHY_BYTES_MAX: usize = 4096;
+
 /// A transaction that the host knows of.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Known {
@@ -191,7 +194,18 @@ impl Participant {
     }
 
     /// The host has prepared it, or cannot.
-    pub(super) fn on_prepared(&mut self, cx: &mut Context, transaction: TransactionId, vote: Vote) {
+    pub(super) fn on_prepared(
+        &mut self,
+        cx: &mut Context,
+        transaction: TransactionId,
+        mut vote: Vote,
+    ) {
+        if let Vote::No { why } = &mut vote
+            && why.len() > WHY_BYTES_MAX
+        {
+            let end = (0..=WHY_BYTES_MAX).rfind(|at| why.is_char_boundary(*at));
+            why.truncate(end.unwrap_or(0));
+        }
         let Some(known) = self.known.get_mut(&transaction) else {
             return;
         };

@@ -799,3 +799,26 @@ fn many_silent_participants_neither_fill_the_coordinator_nor_stop_it() {
     cluster.step(0, Input::Tick);
     assert!(cluster.messages.len() <= 4 * COORDINATED_MAX);
 }
+
+#[test]
+fn long_reason_of_a_refusal_is_cut_between_characters() {
+    let mut machine = Transactions::new(peer(2, 1));
+    let (epoch, number) = (Epoch(1), 0);
+    let transaction = TransactionId { epoch, number };
+    let (from, message) = (NodeId(1), question_of_first_node(transaction));
+    // Each has three bytes.
+    let no = |characters| Vote::No {
+        why: "€".repeat(characters),
+    };
+    let (vote, mut out) = (no(2000), Vec::new());
+    for input in [
+        Input::Recovered(Vec::new()),
+        Input::Received { from, message },
+        Input::Prepared { transaction, vote },
+    ] {
+        machine.step(Time::ZERO, input, &mut out);
+    }
+    let vote = no(4096 / 3);
+    let message = Message::Vote { transaction, vote };
+    assert!(out.pop() == Some(Output::Send { to: from, message }));
+}
