@@ -56,10 +56,12 @@ pub const BUCKET_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const IDLE: Duration = Duration::from_secs(3600);
 /// Requests of this node that may wait for their answers.
 pub const ASKS_MAX: usize = 32 * 1024;
-/// A request without an answer is sent again after this long.
+/// A request without an answer is first sent again after this long.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// A copy that the backup does not confirm is sent again after this long.
+/// A copy that the backup does not confirm is first sent again after this long.
 const COPY_AGAIN: Duration = Duration::from_millis(100);
+/// The longest pause before a request or a copy is sent again.
+const AGAIN_MAX: Duration = Duration::from_secs(2);
 /// Copies for a new backup that are under way at a time. Those of fresh changes go at once.
 const COPIES_MAX: usize = 256;
 /// Changes of one bucket that may be answered before the backup has them.
@@ -257,6 +259,8 @@ type Asker = (NodeId, Ticket);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Copying {
     stamp: Stamp,
+    /// When that change was first sent under the current placement.
+    sent_at: Time,
     /// All changes that the backup has not confirmed.
     changes: Vec<Stamp>,
     /// Answers, each with the change that the backup must confirm first.
@@ -272,7 +276,8 @@ pub struct Sessions {
     buckets: BTreeMap<u16, Bucket>,
     /// The sessions of the buckets that this node owns or backs up.
     held: BTreeMap<u16, Store>,
-    asks: BTreeMap<Ticket, Ask>,
+    /// Pending requests, each with the time since which it waits under the current placement.
+    asks: BTreeMap<Ticket, (Ask, Time)>,
     ask_again: Timers<Ticket>,
     /// The earliest time for the next [`SessionCommand::Start`].
     propose_start_at: Time,
@@ -336,19 +341,17 @@ impl Sessions {
                 holder,
                 request,
             } => {
-                self.asks.insert(
-                    ticket,
-                    Ask {
-                        session,
-                        holder,
-                        request,
-                    },
-                );
+                let ask = Ask {
+                    session,
+                    holder,
+                    request,
+                };
+                self.asks.insert(ticket, (ask, now));
                 self.send_ask(now, ticket, out);
             }
             Input::Abandoned { session, holder } => {
                 self.asks
-                    .retain(|_, ask| (ask.session, ask.holder) != (session, holder));
+                    .retain(|_, (ask, _)| (ask.session, ask.holder) != (session, holder));
             }
             Input::Switchover => self.on_switchover(now, out),
             Input::Received { from, message } => self.on_message(now, from, message, out),
@@ -401,7 +404,7 @@ impl Sessions {
             self.send_ask(now, ticket, out);
         }
         while let Some(session) = self.copy_again.fire(now) {
-            self.send_copy(now, session, out);
+            self.repeat_copy(now, session, out);
         }
         self.frozen.fire(now);
         if self.sweep.fire(now) {
@@ -477,11 +480,13 @@ impl Sessions {
 
     /// Asks the owner, as this node knows it. Without an owner the request waits for the log.
     fn send_ask(&mut self, now: Time, ticket: Ticket, out: &mut Vec<Output>) {
-        let Some(ask) = self.asks.get(&ticket) else {
+        let Some((ask, since)) = self.asks.get(&ticket) else {
             return;
         };
-        self.ask_again.set(ticket, now + ASK_AGAIN);
-        if let Some(bucket) = self.bucket(ask.session.bucket()) {
+        let bucket = self.buckets.get(&ask.session.bucket());
+        let again_at = bucket.map_or(now + ASK_AGAIN, |_| backoff(now, *since, ASK_AGAIN));
+        self.ask_again.set(ticket, again_at);
+        if let Some(bucket) = bucket {
             let message = Message::Ask {
                 number: ticket,
                 since: bucket.owner.since,
@@ -501,7 +506,7 @@ impl Sessions {
     /// Only the node that was asked last answers, and it gives a session to the holder that asked.
     /// Any other answer is forged, or is meant for the previous boot of this node.
     fn is_expected(&self, from: NodeId, ticket: Ticket, answer: &Answer) -> bool {
-        self.asks.get(&ticket).is_some_and(|ask| {
+        self.asks.get(&ticket).is_some_and(|(ask, _)| {
             let bucket = self.bucket(ask.session.bucket());
             bucket.is_some_and(|it| it.owner.peer.node == from)
                 && !matches!(answer, Answer::Held(record) if record.holder != ask.holder)
@@ -578,6 +583,14 @@ impl Sessions {
 
     /// Sends the last change of a session to the backup.
     fn send_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
+        if let Some(copying) = self.copies.get_mut(&session) {
+            copying.sent_at = now;
+            self.repeat_copy(now, session, out);
+        }
+    }
+
+    /// The same, without starting the backoff anew.
+    fn repeat_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
         if let Some(bucket) = self.own_bucket(session)
             && let Some(backup) = bucket.backup
             && let Some(copying) = self.copies.get(&session)
@@ -589,7 +602,8 @@ impl Sessions {
                 stamp: copying.stamp,
                 record: store.and_then(|it| Some(it.records.get(&session)?.record.clone())),
             };
-            self.copy_again.set(session, now + COPY_AGAIN);
+            let again_at = backoff(now, copying.sent_at, COPY_AGAIN);
+            self.copy_again.set(session, again_at);
             self.send(backup.peer.node, message, out);
         }
     }
@@ -696,15 +710,19 @@ impl Sessions {
         if self.owned().next().is_none() {
             self.frozen.stop();
         }
-        let asks = self.asks.iter();
-        let asks = asks.filter(|(_, ask)| changed.contains(&ask.session.bucket()));
-        let tickets: Vec<Ticket> = asks.map(|(ticket, _)| *ticket).collect();
-        for ticket in tickets {
-            // The former owner may have opened it, and all that held it may be gone. To open it
-            // again would give an empty session to a client that knows a fuller one.
-            let may_be_lost =
-                |ask: &Ask| ask.request == Request::Open && moved.contains(&ask.session.bucket());
-            match self.asks.get(&ticket).is_some_and(may_be_lost) {
+        let mut affected = Vec::new();
+        for (ticket, (ask, since)) in &mut self.asks {
+            let number = ask.session.bucket();
+            if changed.contains(&number) {
+                *since = now;
+                // The former owner may have opened it, and all that held it may be gone. To open it
+                // again would give an empty session to a client that knows a fuller one.
+                let may_be_lost = ask.request == Request::Open && moved.contains(&number);
+                affected.push((*ticket, may_be_lost));
+            }
+        }
+        for (ticket, may_be_lost) in affected {
+            match may_be_lost {
                 true => self.on_answer(ticket, Answer::Lost, out),
                 false => self.send_ask(now, ticket, out),
             }
@@ -799,4 +817,11 @@ impl Sessions {
             false => out.push(Output::Send { to, message }),
         }
     }
+}
+
+/// When to send again what has had no answer `since` then. The first repetitions come soon, because
+/// a receiver drops what arrives before it has applied the placement. Later ones come more and more
+/// rarely: the message probably waits in a queue, which repetitions only make longer.
+fn backoff(now: Time, since: Time, pause_min: Duration) -> Time {
+    now + (now.since(since) / 2).clamp(pause_min, AGAIN_MAX)
 }

@@ -596,3 +596,49 @@ fn waiting_requests_share_the_proposal_that_starts_sessions() {
     }
     assert_eq!(cluster.proposed, vec![SessionCommand::Start; 2]);
 }
+
+/// How many messages a node sends in ten seconds in which it receives nothing.
+fn sent_in_ten_seconds(cluster: &mut Cluster, node: u64) -> usize {
+    for _ in 0..1000 {
+        cluster.now = cluster.now + Duration::from_millis(10);
+        cluster.step(node, Input::Tick);
+    }
+    core::mem::take(&mut cluster.messages).len()
+}
+
+#[test]
+fn copy_is_resent_with_backoff_that_starts_anew_for_another_backup() {
+    let mut cluster = Cluster::new();
+    cluster.held(3, holder(3, 1), Request::Open);
+    cluster.cut.extend([2, 4]);
+    let saved = cluster.ask(3, holder(3, 1), save(1, "5"));
+    let sent = sent_in_ten_seconds(&mut cluster, 1);
+    assert!((5..=15).contains(&sent), "{sent}");
+    // n4 gets the first copy before it knows that it is the backup.
+    cluster.place(1, Some(4));
+    cluster.cut.remove(&4);
+    cluster.run();
+    cluster.learn(4);
+    assert_eq!(cluster.answers.get(&saved), None);
+    cluster.tick(100);
+    assert_eq!(cluster.answers.get(&saved), Some(&Answer::Saved));
+}
+
+#[test]
+fn request_is_resent_with_backoff_that_starts_anew_for_another_owner() {
+    let mut cluster = Cluster::new();
+    cluster.held(3, holder(3, 1), Request::Open);
+    cluster.cut.extend([1, 2]);
+    let saved = cluster.ask(3, holder(3, 1), save(1, "5"));
+    let sent = sent_in_ten_seconds(&mut cluster, 3);
+    assert!((5..=10).contains(&sent), "{sent}");
+    // n2 gets the request before it knows that it is the owner.
+    cluster.place(2, Some(4));
+    cluster.cut.remove(&2);
+    cluster.run();
+    cluster.learn(2);
+    cluster.run();
+    assert_eq!(cluster.answers.get(&saved), None);
+    cluster.tick(500);
+    assert_eq!(cluster.answers.get(&saved), Some(&Answer::Saved));
+}
