@@ -285,6 +285,9 @@ pub struct Sessions {
     copy_again: Timers<SessionId>,
     /// Copies for a new backup that wait for their turn.
     queue: VecDeque<SessionId>,
+    /// Those that have had their turn and are not confirmed. Copies of fresh changes do not count:
+    /// under load they would take all turns.
+    dequeued: BTreeSet<SessionId>,
     /// When copying to new backups began, and how many copies were confirmed since.
     copying_since: Time,
     copied: u32,
@@ -315,6 +318,7 @@ impl Sessions {
             copies: BTreeMap::new(),
             copy_again: Timers::default(),
             queue: VecDeque::new(),
+            dequeued: BTreeSet::new(),
             copying_since: Time::ZERO,
             copied: 0,
             changes: 0,
@@ -608,12 +612,13 @@ impl Sessions {
         }
     }
 
-    /// Sends queued copies until [`COPIES_MAX`] are in flight.
+    /// Sends queued copies until [`COPIES_MAX`] of them are in flight.
     fn send_queued(&mut self, now: Time, out: &mut Vec<Output>) {
-        while self.copy_again.len() < COPIES_MAX
+        while self.dequeued.len() < COPIES_MAX
             && let Some(session) = self.queue.pop_front()
         {
-            if self.copy_again.moment(&session).is_none() {
+            if self.copies.contains_key(&session) && self.copy_again.moment(&session).is_none() {
+                self.dequeued.insert(session);
                 self.send_copy(now, session, out);
             }
         }
@@ -627,6 +632,7 @@ impl Sessions {
         let ready = copying.waiting.extract_if(.., |(at, ..)| *at <= stamp);
         let ready: Vec<_> = ready.collect();
         copying.changes.retain(|it| *it > stamp);
+        self.dequeued.remove(&session);
         if copying.stamp <= stamp {
             self.copies.remove(&session);
             self.copy_again.stop(&session);
@@ -642,13 +648,13 @@ impl Sessions {
     }
 
     /// The node answers nothing while the log decides. To keep that freeze short, it begins only
-    /// when few copies are missing, and not at all if no bucket has a backup to go to. Between two
-    /// tries the node answers for equally long.
+    /// when all missing copies are under way, and not at all if no bucket has a backup to go to.
+    /// Between two tries the node answers for equally long.
     fn on_switchover(&mut self, now: Time, out: &mut Vec<Output>) {
         self.switchover_at = Some(now);
         let is_rested = self.frozen_at.is_none_or(|at| now >= at + 2 * FREEZE);
         let has_backup = self.owned().any(|(_, it)| it.backup.is_some());
-        if is_rested && has_backup && self.copies.len() <= COPIES_MAX {
+        if is_rested && has_backup && self.queue.is_empty() {
             self.frozen.set(now + FREEZE);
             self.frozen_at = Some(now);
             self.switch_over(out);
@@ -756,6 +762,7 @@ impl Sessions {
         let Some(backup) = bucket.backup.filter(|_| is_owner) else {
             for session in uncopied {
                 self.copy_again.stop(&session);
+                self.dequeued.remove(&session);
                 let copying = self.copies.remove(&session).unwrap_or_default();
                 for (_, asker, answer) in copying.waiting {
                     let answer = if is_owner { answer } else { Answer::NotOwner };

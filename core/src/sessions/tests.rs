@@ -642,3 +642,59 @@ fn request_is_resent_with_backoff_that_starts_anew_for_another_owner() {
     cluster.tick(500);
     assert_eq!(cluster.answers.get(&saved), Some(&Answer::Saved));
 }
+
+/// The host of n1 opens a session. The messages that this causes stay under way.
+fn open_at_first_node(cluster: &mut Cluster, bucket: u16) {
+    cluster.next += 1;
+    let first = SessionId::all_of(bucket).start().0;
+    let ask = Input::Ask {
+        ticket: Ticket(cluster.next),
+        session: SessionId(first + u128::from(cluster.next)),
+        holder: holder(1, cluster.next),
+        request: Request::Open,
+    };
+    cluster.step(1, ask);
+}
+
+/// n1 has `quiet` sessions in bucket 0, and 300 unconfirmed changes in other buckets.
+fn busy_cluster(quiet: usize) -> Cluster {
+    let mut cluster = Cluster::new();
+    for _ in 0..quiet {
+        open_at_first_node(&mut cluster, 0);
+        cluster.run();
+    }
+    for bucket in 1..=3 {
+        let buckets = vec![Placement {
+            bucket,
+            expected: Epoch(0),
+            owner: peer(1),
+            backup: Some(peer(3)),
+        }];
+        cluster.apply(SessionCommand::Place { buckets });
+        (0..100).for_each(|_| open_at_first_node(&mut cluster, bucket));
+    }
+    assert!(cluster.messages.len() > COPIES_MAX);
+    cluster
+}
+
+#[test]
+fn fresh_changes_do_not_starve_the_copies_for_a_new_backup() {
+    let mut cluster = busy_cluster(COPIES_MAX + 10);
+    cluster.messages.clear();
+    cluster.place(1, Some(4));
+    assert_eq!(cluster.messages.len(), COPIES_MAX);
+    cluster.step(1, Input::Switchover);
+    assert!(!cluster.nodes[&1].frozen.is_set(), "copies are queued");
+    cluster.run();
+    assert_eq!(cluster.nodes[&4].held[&0].records.len(), COPIES_MAX + 10);
+}
+
+#[test]
+fn fresh_changes_do_not_starve_a_handover() {
+    let mut cluster = busy_cluster(0);
+    cluster.step(1, Input::Switchover);
+    cluster.run();
+    let command = cluster.proposed.pop().expect("the backups have everything");
+    cluster.apply(command);
+    assert_eq!(cluster.nodes[&1].status(cluster.now).buckets, 0);
+}
