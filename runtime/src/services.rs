@@ -46,11 +46,14 @@ pub(crate) enum ServiceEvent {
     },
     /// The host asks something about a session.
     Ask {
+        number: u64,
         session: sessions::SessionId,
         holder: sessions::Holder,
         request: sessions::Request,
         answer: Sender<sessions::Answer>,
     },
+    /// The host waits no longer for the answer to the `Ask` of this number.
+    Abandoned { number: u64 },
 }
 
 /// What the machines have counted.
@@ -72,12 +75,28 @@ pub(crate) struct Services {
     inbox: Mutex<Option<Inbox>>,
     participant: Option<Arc<dyn AnyParticipant>>,
     stats: Mutex<ServiceStats>,
-    holders: AtomicU64,
+    numbers: AtomicU64,
 }
 
 struct Inbox {
     received: Receiver<ServiceEvent>,
     own: Receiver<ServiceEvent>,
+}
+
+impl Inbox {
+    /// Takes the events that wait. The two queues take turns, so that a flood of calls does not
+    /// keep out the answers to them.
+    fn waiting(&self) -> impl Iterator<Item = ServiceEvent> {
+        let mut queues = [&self.received, &self.own];
+        std::iter::from_fn(move || {
+            queues.reverse();
+            queues.iter().find_map(|queue| queue.try_recv().ok())
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.own.is_empty() && self.received.is_empty()
+    }
 }
 
 impl Services {
@@ -95,7 +114,7 @@ impl Services {
             inbox: Mutex::new(Some(inbox)),
             participant,
             stats: Mutex::default(),
-            holders: AtomicU64::new(1),
+            numbers: AtomicU64::new(1),
         }
     }
 
@@ -142,9 +161,9 @@ impl Services {
         }
     }
 
-    /// A number that no other session of this process was opened or resumed with.
-    pub(crate) fn next_holder(&self) -> u64 {
-        self.holders.fetch_add(1, Ordering::Relaxed)
+    /// A number that no other holder of a session and no other request of this process has.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(crate) fn stats(&self) -> ServiceStats {
@@ -186,6 +205,17 @@ mod tests {
         services.took(NodeId(1), long.len());
         services.receive(NodeId(1), long);
         assert_eq!(services.received.len(), 6);
+    }
+
+    #[test]
+    fn own_events_and_received_messages_take_turns() {
+        let services = Services::new(None);
+        (0..4).for_each(|number| services.tell(ServiceEvent::Abandoned { number }));
+        (0..2).for_each(|_| services.receive(NodeId(1), Payload::copy_from(&[])));
+        let inbox = services.inbox.lock().unwrap().take().unwrap();
+        let is_own = |event| matches!(event, ServiceEvent::Abandoned { .. });
+        let order: Vec<bool> = inbox.waiting().map(is_own).collect();
+        assert_eq!(order, [true, false, true, false, true, true]);
     }
 
     #[test]

@@ -180,12 +180,10 @@ pub enum Input {
         /// What the holder asks for.
         request: Request,
     },
-    /// The host waits no longer for what it asked as this holder. It may have been done.
+    /// The host waits no longer for what it asked. It may have been done.
     Abandoned {
-        /// The session it concerns.
-        session: SessionId,
-        /// The holder that the host acts as.
-        holder: Holder,
+        /// The ticket of its request.
+        ticket: Ticket,
     },
     /// Hand the buckets of this node over to their backups; repeated until it has none.
     Switchover,
@@ -353,9 +351,9 @@ impl Sessions {
                 self.asks.insert(ticket, (ask, now));
                 self.send_ask(now, ticket, out);
             }
-            Input::Abandoned { session, holder } => {
-                self.asks
-                    .retain(|_, (ask, _)| (ask.session, ask.holder) != (session, holder));
+            Input::Abandoned { ticket } => {
+                self.asks.remove(&ticket);
+                self.ask_again.stop(&ticket);
             }
             Input::Switchover => self.on_switchover(now, out),
             Input::Received { from, message } => self.on_message(now, from, message, out),

@@ -268,12 +268,12 @@ fn question_that_nobody_waits_for_takes_no_session_away() {
     let mut cluster = Cluster::new();
     cluster.held(4, holder(4, 1), Request::Open);
     cluster.cut.insert(3);
-    cluster.ask(3, holder(3, 1), Request::Resume);
-    let (session, holder) = (SESSION, holder(3, 1));
-    cluster.step(3, Input::Abandoned { session, holder });
+    let ticket = Ticket(cluster.ask(3, holder(3, 1), Request::Resume));
+    cluster.step(3, Input::Abandoned { ticket });
+    assert_eq!(cluster.nodes[&3].deadline(), None);
     cluster.cut.clear();
     cluster.tick(60_000);
-    let saved = cluster.answer_to(4, self::holder(4, 1), save(1, "5"));
+    let saved = cluster.answer_to(4, holder(4, 1), save(1, "5"));
     assert_eq!(saved, Answer::Saved);
 }
 

@@ -67,20 +67,21 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         request: Request,
     ) -> Result<Answer, Error> {
         let context = &self.running()?.context;
-        // Dropped after the receiver, so that the task finds nobody waiting.
+        let number = context.services.next_number();
         let mut asked = Asked {
             services: &context.services,
-            question: Some((session, holder)),
+            number: Some(number),
         };
         let (answer, answered) = async_channel::bounded(1);
         context.services.tell(ServiceEvent::Ask {
+            number,
             session,
             holder,
             request,
             answer,
         });
         let answered = answered.recv().await;
-        asked.question = None;
+        asked.number = None;
         match answered.map_err(|_| self.stop_reason())? {
             Answer::Lost => Err(Error::SessionLost { session }),
             Answer::Moved => Err(Error::SessionMoved { session }),
@@ -96,14 +97,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 /// it succeeds, and would take the session from its current holder.
 struct Asked<'a> {
     services: &'a Services,
-    question: Option<(SessionId, Holder)>,
+    number: Option<u64>,
 }
 
 impl Drop for Asked<'_> {
     fn drop(&mut self) {
-        if let Some((session, holder)) = self.question {
-            let abandoned = sessions::Input::Abandoned { session, holder };
-            self.services.tell(ServiceEvent::Sessions(abandoned));
+        if let Some(number) = self.number {
+            self.services.tell(ServiceEvent::Abandoned { number });
         }
     }
 }
@@ -186,7 +186,7 @@ impl<S: Runtime> Sessions<S> {
     async fn hold(&self, id: SessionId, request: Request) -> Result<Session<S>, Error> {
         let holder = Holder {
             peer: self.manager.me(),
-            number: self.manager.running()?.context.services.next_holder(),
+            number: self.manager.running()?.context.services.next_number(),
         };
         let Answer::Held(record) = self.manager.ask_session(id, holder, request).await? else {
             return Err(Error::WrongAnswer);

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use async_channel::Sender;
-use futures_lite::future::or;
+use futures_lite::future::{or, yield_now};
 use quorate_core::control::transactions::Decision;
 use quorate_core::control::{
     Command as Logged, Effect, Outcome, TransactionCommand, TransactionEffect, TransactionId,
@@ -60,7 +60,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
         transactions: Transactions::new(me),
         sessions: Sessions::new(me),
         has_sessions_changed: false,
-        last_ticket: Ticket(u64::from_le_bytes(random) >> 1),
+        first_ticket: u64::from_le_bytes(random) >> 1,
         ends: BTreeMap::new(),
         answers: BTreeMap::new(),
         dialled: BTreeMap::new(),
@@ -78,19 +78,14 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
         let Some(first) = context.until_stopped(next).await.flatten() else {
             return;
         };
-        let mut next = first;
-        for _ in 0..ROUND {
-            let Some(event) = next else {
-                break;
-            };
-            task.take(event);
-            let own = inbox.own.try_recv().ok();
-            next = own.or_else(|| inbox.received.try_recv().ok());
-        }
-        if let Some(event) = next {
+        for event in first.into_iter().chain(inbox.waiting()).take(ROUND) {
             task.take(event);
         }
         task.tick();
+        // A queue that has events never makes the task wait.
+        if !inbox.is_empty() {
+            yield_now().await;
+        }
     }
 }
 
@@ -185,7 +180,7 @@ struct Task<S: Runtime> {
     transactions: Transactions,
     sessions: Sessions,
     has_sessions_changed: bool,
-    last_ticket: Ticket,
+    first_ticket: u64,
     /// Who waits for the end of a transaction.
     ends: BTreeMap<Ticket, Sender<transaction::Outcome>>,
     /// Who waits for an answer about a session.
@@ -203,9 +198,8 @@ impl<S: Runtime> Task<S> {
         Deadline::earliest(transactions, sessions).map(|deadline| deadline.at)
     }
 
-    fn next_ticket(&mut self) -> Ticket {
-        self.last_ticket = self.last_ticket.next();
-        self.last_ticket
+    fn ticket(&self, number: u64) -> Ticket {
+        Ticket(self.first_ticket + number)
     }
 
     fn take(&mut self, event: ServiceEvent) {
@@ -215,11 +209,11 @@ impl<S: Runtime> Task<S> {
                 self.receive(from, &body);
             }
             ServiceEvent::Transactions(input) => self.step_transactions(input),
-            ServiceEvent::Sessions(input) => {
-                if let sessions::Input::Abandoned { .. } = input {
-                    self.answers.retain(|_, waiting| !waiting.is_closed());
-                }
-                self.step_sessions(input);
+            ServiceEvent::Sessions(input) => self.step_sessions(input),
+            ServiceEvent::Abandoned { number } => {
+                let ticket = self.ticket(number);
+                self.answers.remove(&ticket);
+                self.step_sessions(sessions::Input::Abandoned { ticket });
             }
             ServiceEvent::Begin { operations, answer } => {
                 if let Some(node) = self.gone(&operations) {
@@ -227,17 +221,18 @@ impl<S: Runtime> Task<S> {
                     let _caller_gone = answer.try_send(transaction::Outcome::Aborted { why });
                     return;
                 }
-                let ticket = self.next_ticket();
+                let ticket = self.ticket(self.context.services.next_number());
                 self.ends.insert(ticket, answer);
                 self.step_transactions(transaction::Input::Begin { ticket, operations });
             }
             ServiceEvent::Ask {
+                number,
                 session,
                 holder,
                 request,
                 answer,
             } => {
-                let ticket = self.next_ticket();
+                let ticket = self.ticket(number);
                 self.answers.insert(ticket, answer);
                 self.step_sessions(sessions::Input::Ask {
                     ticket,
