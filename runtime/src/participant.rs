@@ -22,7 +22,8 @@ pub trait Participant: Send + Sync + 'static {
     /// Checks the operations, locks what they touch, and makes them durable without making them
     /// visible. After [`Vote::Yes`] the host must be able to commit or abort, even after a crash.
     /// Wait at most a few seconds for locks: a transaction that is aborted meanwhile keeps its
-    /// locks until this returns.
+    /// locks until this returns. After a panic the node calls [`abort`](Self::abort) until that
+    /// succeeds, and then votes no.
     fn prepare(
         &self,
         transaction: TransactionId,
@@ -44,26 +45,28 @@ pub trait Participant: Send + Sync + 'static {
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Any [`Participant`]. A panic in `prepare` counts as a no vote; the other methods are retried.
+/// Any [`Participant`], with its panics caught.
 pub(crate) trait AnyParticipant: Send + Sync {
-    fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) -> Boxed<'_, Vote>;
+    /// `None` if the host panicked.
+    fn prepare(
+        &self,
+        transaction: TransactionId,
+        operations: Vec<Payload>,
+    ) -> Boxed<'_, Option<Vote>>;
     fn finish(&self, transaction: TransactionId, commits: bool) -> Boxed<'_, Result<(), String>>;
     /// `None` if the host panicked.
     fn in_doubt(&self) -> Boxed<'_, Option<Vec<TransactionId>>>;
 }
 
 impl<P: Participant> AnyParticipant for P {
-    fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) -> Boxed<'_, Vote> {
+    fn prepare(
+        &self,
+        transaction: TransactionId,
+        operations: Vec<Payload>,
+    ) -> Boxed<'_, Option<Vote>> {
         Box::pin(async move {
             let vote = async { Participant::prepare(self, transaction, operations).await };
-            if let Ok(vote) = AssertUnwindSafe(vote).catch_unwind().await {
-                return vote;
-            }
-            // It may have locked something.
-            let _tried = self.finish(transaction, false).await;
-            Vote::No {
-                why: "its host panicked".into(),
-            }
+            AssertUnwindSafe(vote).catch_unwind().await.ok()
         })
     }
 
@@ -119,10 +122,10 @@ mod tests {
     }
 
     #[test]
-    fn host_that_panics_when_it_is_called_votes_no() {
+    fn panic_of_a_host_when_it_is_called_is_caught() {
         let (epoch, number) = (Epoch(1), 1);
         let vote = AnyParticipant::prepare(&Defective, TransactionId { epoch, number }, Vec::new());
         let vote = futures_lite::future::block_on(vote);
-        assert!(matches!(vote, Vote::No { .. }), "{vote:?}");
+        assert_eq!(vote, None);
     }
 }

@@ -162,6 +162,47 @@ fn recover<S: Runtime>(context: &Arc<NodeContext<S>>) {
     });
 }
 
+/// Has the host prepare a transaction. A panic counts as a no vote.
+async fn prepare_at_host<S: Runtime>(
+    context: &NodeContext<S>,
+    transaction: TransactionId,
+    operations: Vec<Payload>,
+) -> transaction::Vote {
+    let no = |why: &str| transaction::Vote::No { why: why.into() };
+    let Some(participant) = &context.services.participant else {
+        return no("its host takes part in no transactions: see Builder::participant");
+    };
+    if let Some(vote) = participant.prepare(transaction, operations).await {
+        return vote;
+    }
+    // It may have locked something. The vote waits for the abort: once it is out, the host may be
+    // asked again and say yes, and a late abort would undo that.
+    finish_at_host(context, transaction, false).await;
+    no("its host panicked")
+}
+
+/// Has the host commit or abort a transaction until it succeeds. False if the node stops first.
+async fn finish_at_host<S: Runtime>(
+    context: &NodeContext<S>,
+    transaction: TransactionId,
+    commits: bool,
+) -> bool {
+    let Some(participant) = &context.services.participant else {
+        return false;
+    };
+    while let Err(error) = participant.finish(transaction, commits).await {
+        let node = context.name.node;
+        tracing::warn!(%node, %transaction, commits, %error, "the host did not finish a \
+            transaction and is asked again");
+        or(context.stopped(), context.runtime.sleep(ASK_AGAIN)).await;
+        if context.mailbox.is_closed() {
+            // The next process finds it in doubt.
+            return false;
+        }
+    }
+    true
+}
+
 /// A participant does not ask again about what the log has forgotten, so an operator must act.
 fn warn_of_forgotten(node: NodeId, command: &TransactionCommand, outcome: Option<&Outcome>) {
     if let TransactionCommand::Resolve { epoch, numbers, .. } = command
@@ -395,12 +436,7 @@ impl<S: Runtime> Task<S> {
     fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) {
         let context = self.context.clone();
         self.context.spawn(async move {
-            let vote = match &context.services.participant {
-                Some(participant) => participant.prepare(transaction, operations).await,
-                None => transaction::Vote::No {
-                    why: "its host takes part in no transactions: see Builder::participant".into(),
-                },
-            };
+            let vote = prepare_at_host(&context, transaction, operations).await;
             let prepared = transaction::Input::Prepared { transaction, vote };
             context.services.tell(ServiceEvent::Transactions(prepared));
         });
@@ -410,21 +446,10 @@ impl<S: Runtime> Task<S> {
     fn finish(&self, transaction: TransactionId, commits: bool) {
         let context = self.context.clone();
         self.context.spawn(async move {
-            let Some(participant) = &context.services.participant else {
-                return;
-            };
-            while let Err(error) = participant.finish(transaction, commits).await {
-                let node = context.name.node;
-                tracing::warn!(%node, %transaction, commits, %error, "the host did not finish a \
-                    transaction and is asked again");
-                or(context.stopped(), context.runtime.sleep(ASK_AGAIN)).await;
-                if context.mailbox.is_closed() {
-                    // The next process finds it in doubt.
-                    return;
-                }
+            if finish_at_host(&context, transaction, commits).await {
+                let finished = transaction::Input::Finished { transaction };
+                context.services.tell(ServiceEvent::Transactions(finished));
             }
-            let finished = transaction::Input::Finished { transaction };
-            context.services.tell(ServiceEvent::Transactions(finished));
         });
     }
 

@@ -1,8 +1,13 @@
 //! Transactions over real nodes whose hosts are banks: money moves as a whole or not at all,
 //! whichever node dies.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use quorate_runtime::runtime::Runtime;
-use quorate_runtime::{Abort, ClusterNetworkManager, NodeId, TransactionOutcome};
+use quorate_runtime::{
+    Abort, ClusterNetworkManager, NodeId, Participant, Payload, TransactionId, TransactionOutcome,
+    Vote,
+};
 use quorate_tests::bank::Bank;
 use quorate_tests::cluster::{TestCluster, leader, members, with_timeout};
 
@@ -10,6 +15,7 @@ on_both_runtimes!(
     transfer_is_atomic,
     transaction_of_a_coordinator_that_stops_is_resolved_by_the_others,
     restarted_participant_learns_from_the_log_how_its_transaction_ended,
+    failed_abort_after_a_panic_in_prepare_is_repeated,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -174,4 +180,59 @@ async fn restarted_participant_learns_from_the_log_how_its_transaction_ended<S: 
     for manager in [&all[0], &again, &all[2]] {
         manager.shutdown().await;
     }
+}
+
+/// A bank whose first `abort` fails.
+struct FailsOnce {
+    bank: Bank,
+    has_failed: AtomicBool,
+}
+
+impl Participant for FailsOnce {
+    async fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) -> Vote {
+        self.bank.prepare(transaction, operations).await
+    }
+
+    async fn commit(&self, transaction: TransactionId) -> Result<(), String> {
+        self.bank.commit(transaction).await
+    }
+
+    async fn abort(&self, transaction: TransactionId) -> Result<(), String> {
+        match self.has_failed.swap(true, Ordering::Relaxed) {
+            true => self.bank.abort(transaction).await,
+            false => Err("the disk is busy".into()),
+        }
+    }
+
+    async fn in_doubt(&self) -> Vec<TransactionId> {
+        self.bank.in_doubt().await
+    }
+}
+
+async fn alone<S: Runtime>(test_cluster: &TestCluster, host: impl Participant) -> Node<S> {
+    let builder = test_cluster.node::<S>(1, 1).participant(host);
+    let manager = builder.build().await.expect("a node");
+    manager.start().await.expect("it starts");
+    members(&manager, 1).await;
+    leader(&manager).await;
+    manager
+}
+
+async fn failed_abort_after_a_panic_in_prepare_is_repeated<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let bank = Bank::open(&test_cluster.home(1));
+    let host = FailsOnce {
+        bank: bank.clone(),
+        has_failed: AtomicBool::new(false),
+    };
+    let manager = alone::<S>(&test_cluster, host).await;
+    let why = Abort::Refused {
+        by: NodeId(1),
+        why: "its host panicked".into(),
+    };
+    let broken = transact(&manager, &[(1, "mallory 1")]).await;
+    assert_eq!(broken, TransactionOutcome::Aborted { why });
+    assert_eq!(bank.open_transactions(), 0);
+    manager.shutdown().await;
 }
