@@ -17,7 +17,8 @@ use quorate_core::transaction::Vote;
 ///
 /// The node never drops a future of these methods: each runs to its end in a task of its own, also
 /// when its transaction is aborted meanwhile. `shutdown` waits for these tasks only for a limited
-/// time, so a call may outlast it. An async runtime that shuts down drops them with all its tasks.
+/// time, so a call may outlast it. If `prepare` returns [`Vote::Yes`] after the node has stopped,
+/// the node calls `abort` once. An async runtime that shuts down drops the calls with its tasks.
 pub trait Participant: Send + Sync + 'static {
     /// Checks the operations, locks what they touch, and makes them durable without making them
     /// visible. After [`Vote::Yes`] the host must be able to commit or abort, even after a crash.

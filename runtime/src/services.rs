@@ -142,7 +142,12 @@ impl Services {
 
     /// An event of this process. It is lost only when the node has stopped.
     pub(crate) fn tell(&self, event: ServiceEvent) {
-        let _stopped = self.own.try_send(event);
+        let _stopped = self.try_tell(event);
+    }
+
+    /// The same; false if the node has stopped.
+    fn try_tell(&self, event: ServiceEvent) -> bool {
+        self.own.try_send(event).is_ok()
     }
 
     /// Forwards the node's notices that concern the services.

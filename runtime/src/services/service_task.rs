@@ -437,8 +437,14 @@ impl<S: Runtime> Task<S> {
         let context = self.context.clone();
         self.context.spawn(async move {
             let vote = prepare_at_host(&context, transaction, operations).await;
+            let is_prepared = vote == transaction::Vote::Yes;
             let prepared = transaction::Input::Prepared { transaction, vote };
-            context.services.tell(ServiceEvent::Transactions(prepared));
+            let prepared = ServiceEvent::Transactions(prepared);
+            // A node that was started since may have asked the host what is in doubt too early to
+            // find this one. The vote was never sent, so nobody can have committed it.
+            if !context.services.try_tell(prepared) && is_prepared {
+                finish_at_host(&context, transaction, false).await;
+            }
         });
     }
 

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use async_channel::{Receiver, Sender};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     Abort, ClusterNetworkManager, NodeId, Participant, Payload, TransactionId, TransactionOutcome,
@@ -16,6 +17,7 @@ on_both_runtimes!(
     transaction_of_a_coordinator_that_stops_is_resolved_by_the_others,
     restarted_participant_learns_from_the_log_how_its_transaction_ended,
     failed_abort_after_a_panic_in_prepare_is_repeated,
+    prepare_that_outlasts_the_node_is_aborted,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -235,4 +237,49 @@ async fn failed_abort_after_a_panic_in_prepare_is_repeated<S: Runtime>() {
     assert_eq!(broken, TransactionOutcome::Aborted { why });
     assert_eq!(bank.open_transactions(), 0);
     manager.shutdown().await;
+}
+
+/// A host that reports its calls, and prepares when the test lets it.
+struct Reporting {
+    calls: Sender<&'static str>,
+    gate: Receiver<()>,
+}
+
+impl Participant for Reporting {
+    async fn prepare(&self, _: TransactionId, _: Vec<Payload>) -> Vote {
+        self.calls.send("prepare").await.expect("the test listens");
+        self.gate.recv().await.expect("the test opens it");
+        Vote::Yes
+    }
+
+    async fn commit(&self, _: TransactionId) -> Result<(), String> {
+        self.calls.send("commit").await.map_err(|it| it.to_string())
+    }
+
+    async fn abort(&self, _: TransactionId) -> Result<(), String> {
+        self.calls.send("abort").await.map_err(|it| it.to_string())
+    }
+
+    async fn in_doubt(&self) -> Vec<TransactionId> {
+        Vec::new()
+    }
+}
+
+async fn prepare_that_outlasts_the_node_is_aborted<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (calls, called) = async_channel::unbounded();
+    let (open, gate) = async_channel::bounded(1);
+    let manager = alone::<S>(&test_cluster, Reporting { calls, gate }).await;
+    let stopped = async {
+        let call = with_timeout(&S::default(), "prepare", called.recv()).await;
+        assert_eq!(call, Ok("prepare"));
+        manager.shutdown().await;
+    };
+    let begun = manager.transact([(NodeId(1), "alice 1")]);
+    let (ended, ()) = futures_lite::future::zip(begun, stopped).await;
+    assert!(ended.is_err(), "{ended:?}");
+    open.send(()).await.expect("it waits");
+    let call = with_timeout(&S::default(), "abort", called.recv()).await;
+    assert_eq!(call, Ok("abort"));
 }
