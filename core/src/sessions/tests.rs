@@ -591,8 +591,8 @@ fn waiting_requests_share_the_proposal_that_starts_sessions() {
     let mut cluster = Cluster::new();
     cluster.nodes.insert(3, Sessions::new(peer(3)));
     for number in 0..100 {
-        cluster.ask(3, holder(3, number), Request::Open);
         cluster.tick(10);
+        cluster.ask(3, holder(3, number), Request::Open);
     }
     assert_eq!(cluster.proposed, vec![SessionCommand::Start; 2]);
 }
