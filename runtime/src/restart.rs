@@ -24,6 +24,10 @@ const DRAIN: Duration = Duration::from_secs(30);
 const REFUSE: Duration = Duration::from_millis(200);
 
 /// How a node restarts during a rolling restart.
+///
+/// With `Exit` and `Exec`, calls fail with [`Error::Stopped`](crate::Error::Stopped) while the node
+/// stops. On tokio the process restarts even if `main` returns then. On smol `main` must not
+/// return, because smol's tasks end with the process.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum RestartMethod {
@@ -82,11 +86,21 @@ pub(crate) async fn run<S: Runtime>(
     if context.mailbox.send(DriverEvent::Shutdown).await.is_err() {
         return;
     }
+    let _when_stopped = RestartOnDrop(method);
     while events.next().await.is_some() {}
-    if matches!(method, RestartMethod::Exec) {
-        exec();
+}
+
+/// Restarts the process when its task ends, or is dropped: a host's `main` may return as soon as it
+/// sees the node stop, and tokio then drops all tasks.
+struct RestartOnDrop(RestartMethod);
+
+impl Drop for RestartOnDrop {
+    fn drop(&mut self) {
+        if matches!(self.0, RestartMethod::Exec) {
+            exec();
+        }
+        std::process::exit(RESTART_EXIT_CODE);
     }
-    std::process::exit(RESTART_EXIT_CODE);
 }
 
 /// Where the program was when its first node was built: an upgrade puts another file there.

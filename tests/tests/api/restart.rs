@@ -1,18 +1,23 @@
 //! Nodes are drained and restarted one after the other, on both runtimes.
 
+use std::env;
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_lite::future::yield_now;
 use quorate_runtime::control::RestartEnd;
 use quorate_runtime::id::{LogIndex, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    ClusterEvent, ClusterNetworkManager, Error, Events, MessagePriority, Placement, Request,
-    Restart, RestartMethod,
+    ClusterEvent, ClusterNetworkManager, Error, Events, MessagePriority, Placement,
+    RESTART_EXIT_CODE, Request, Restart, RestartMethod,
 };
 use quorate_tests::cluster::{
     TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
+use quorate_tokio::runtime::TokioRuntime;
 
 on_both_runtimes!(
     rolling_restart_restarts_each_node_once_and_the_leader_last,
@@ -275,4 +280,41 @@ async fn node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it<S: R
         let restarted = with_timeout(&S::default(), "no hook is left", turn.recv()).await;
         assert!(restarted.is_err(), "{restarted:?} restarts");
     }
+}
+
+/// A host's `main` may return as soon as a call says that the node has stopped.
+#[test]
+fn process_restarts_although_its_host_returns_when_the_node_stops() {
+    const DIRECTORY: &str = "QUORATE_TEST_RESTART_DIRECTORY";
+    let Some(directory) = env::var_os(DIRECTORY) else {
+        let directory = tempfile::tempdir().expect("a directory");
+        let name = "restart::process_restarts_although_its_host_returns_when_the_node_stops";
+        let child = Command::new(env::current_exe().expect("a path"))
+            .args(["--exact", name])
+            .env(DIRECTORY, directory.path())
+            .output();
+        let child = child.expect("it starts");
+        return assert_eq!(child.status.code(), Some(RESTART_EXIT_CODE), "{child:?}");
+    };
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let test_cluster = TestCluster::new(Path::new(&directory));
+        let voter = test_cluster.started::<TokioRuntime>(1, 1).await;
+        let node = test_cluster.started::<TokioRuntime>(2, 1).await;
+        let join = node.join_cluster(vec![voter.local_addr().expect("it listens")]);
+        join.await.expect("a member answered");
+        members(&voter, 2).await;
+        let restart = Restart {
+            nodes: Some(vec![node.me().node]),
+            ..Restart::default()
+        };
+        voter.rolling_restart(restart).await.expect("it leads");
+        let stopped = async {
+            while node.status().await.is_ok() {
+                yield_now().await;
+            }
+        };
+        with_timeout(&TokioRuntime::default(), "the stop", stopped).await;
+    });
 }
