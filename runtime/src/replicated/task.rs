@@ -36,6 +36,9 @@ use crate::runtime::Runtime;
 const PART_BYTES: usize = 1 << 20;
 /// How long a state on disk waits for its readers before it applies more.
 const READERS_TURN: Duration = Duration::from_millis(1);
+/// A state on disk takes no more work from its backlog than this for one commit: its readers and
+/// the callers wait for all of it.
+const BACKLOG_PER_COMMIT: usize = 64;
 /// A longer state on disk is kept apart from the log's snapshots.
 const SAVED_BYTES_MAX: u64 = 16 << 20;
 
@@ -60,6 +63,17 @@ pub(super) struct OnDisk<M> {
 
 pub(super) fn storage_failed(error: io::Error) -> ReplicaError {
     ReplicaError::Storage(error.to_string())
+}
+
+/// Adds waiting work to a batch, so that it shares a commit. With a commit for each batch, a slow
+/// disk would fall behind for good. [`Results`] has room for one saved state.
+fn add_backlog(batch: &mut Vec<Work>, backlog: &Queue) {
+    while batch.len() < BACKLOG_PER_COMMIT
+        && !batch.iter().any(|work| matches!(work, Work::Save { .. }))
+        && let Ok(more) = backlog.try_recv()
+    {
+        batch.extend(more);
+    }
 }
 
 /// The task of one machine.
@@ -105,7 +119,7 @@ impl<M: StateMachine> Task<M> {
                 true => work.recv().await,
                 false => Ok(std::mem::take(&mut waiting)),
             };
-            let Ok(batch) = batch else {
+            let Ok(mut batch) = batch else {
                 return;
             };
             let is_on_disk = self.storage.on_disk.is_some();
@@ -122,6 +136,7 @@ impl<M: StateMachine> Task<M> {
                     self.slot.turns.give_back();
                     continue;
                 }
+                add_backlog(&mut batch, &work);
             }
             let results = if is_long {
                 let work = move || {

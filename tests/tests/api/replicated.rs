@@ -7,8 +7,8 @@ use std::io::{self, Read};
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_lite::StreamExt;
@@ -1039,7 +1039,8 @@ struct Gated {
     begun: async_channel::Sender<()>,
     gate: async_channel::Receiver<()>,
     count: u64,
-    committed: Arc<AtomicU64>,
+    /// Gets the count at each commit.
+    commits: async_channel::Sender<u64>,
 }
 
 impl StateMachine for Gated {
@@ -1059,7 +1060,7 @@ impl StateOnDisk for Gated {
     }
 
     fn commit(&mut self, _: LogIndex) -> io::Result<()> {
-        self.committed.store(self.count, Relaxed);
+        self.commits.try_send(self.count).expect("it is unbounded");
         Ok(())
     }
 
@@ -1088,12 +1089,12 @@ async fn shutdown_waits_for_the_command_in_progress_and_leaves_the_backlog_to_th
     leader(&node).await;
     let ((begun, has_begun), (open, gate)) =
         (async_channel::unbounded(), async_channel::bounded(1));
-    let committed = Arc::new(AtomicU64::new(0));
+    let (commits, committed) = async_channel::unbounded();
     let state = Gated {
         begun,
         gate,
         count: 0,
-        committed: committed.clone(),
+        commits,
     };
     let state = node.replicated_on_disk("gated", state).await;
     let state = state.expect("it runs");
@@ -1115,6 +1116,43 @@ async fn shutdown_waits_for_the_command_in_progress_and_leaves_the_backlog_to_th
     drop(open);
     with_timeout(&runtime, "shutdown", node.shutdown()).await;
     let second = with_timeout(&runtime, "the second command", second).await;
-    let found = (early, second, committed.load(Relaxed));
-    assert_eq!(found, (None, Err(Error::Stopped), 1));
+    let last_commit = std::iter::from_fn(|| committed.try_recv().ok()).last();
+    let found = (early, second, last_commit);
+    assert_eq!(found, (None, Err(Error::Stopped), Some(1)));
+}
+
+/// With a commit for each command, a slow disk would fall behind for good.
+#[tokio::test(flavor = "multi_thread")]
+async fn state_on_disk_commits_its_backlog_together() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let one = test_cluster.started::<TokioRuntime>(1, 2).await;
+    let two = test_cluster.started::<TokioRuntime>(2, 2).await;
+    let join = two.join_cluster(vec![one.local_addr().expect("it listens")]);
+    with_timeout(&runtime, "join", join).await.expect("joined");
+    leader(&one).await;
+    let early = one.replicated::<Tally<()>>("count").await.expect("it runs");
+    // Each needs the acknowledgement of n2, which therefore queues them one by one.
+    for _ in 0..40 {
+        let applied = with_timeout(&runtime, "apply", early.apply(())).await;
+        applied.expect("both are up");
+    }
+    let ((begun, _has_begun), (_, gate)) = (async_channel::unbounded(), async_channel::bounded(1));
+    let (commits, committed) = async_channel::unbounded();
+    let late = Gated {
+        begun,
+        gate,
+        count: 0,
+        commits,
+    };
+    let _late = two
+        .replicated_on_disk("count", late)
+        .await
+        .expect("it runs");
+    let mut counts = Vec::new();
+    while counts.last() != Some(&40) {
+        let count = with_timeout(&runtime, "a commit", committed.recv()).await;
+        counts.push(count.expect("the state lives"));
+    }
+    assert!(counts.len() < 10, "{counts:?}");
 }
