@@ -46,6 +46,13 @@ groups:
         annotations:
           summary: "more than four elections within ten minutes"
           runbook: docs/operations.md#quorateleaderunstable
+      - alert: QuorateNodeWithoutLeader
+        expr: quorate_raft_has_quorum == 0 and on (job) max by (job) (quorate_raft_has_quorum) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} follows no leader, although the cluster has one"
+          runbook: docs/operations.md#quoratenodewithoutleader
       - alert: QuorateApplyLag
         expr: quorate_raft_commit_index - quorate_raft_applied_index > 10000
         for: 1m

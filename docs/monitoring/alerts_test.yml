@@ -20,6 +20,7 @@ tests:
       - { eval_time: 15m, alertname: QuoratePartitioned, exp_alerts: [] }
       - { eval_time: 15m, alertname: QuorateLinkBad, exp_alerts: [] }
       - { eval_time: 15m, alertname: QuorateLeaderUnstable, exp_alerts: [] }
+      - { eval_time: 15m, alertname: QuorateNodeWithoutLeader, exp_alerts: [] }
       - { eval_time: 15m, alertname: QuorateApplyLag, exp_alerts: [] }
       - { eval_time: 15m, alertname: QuorateQueueDelay, exp_alerts: [] }
       - { eval_time: 15m, alertname: QuorateCertificateEnds, exp_alerts: [] }
@@ -71,3 +72,13 @@ tests:
       - expr: 'count(ALERTS{alertname="QuorateCertificateEnds", alertstate="firing"})'
         eval_time: 15m
         exp_samples: [{ value: 1, labels: "{}" }]
+  - name: one node follows no leader
+    interval: 30s
+    input_series:
+      - { series: 'quorate_raft_has_quorum{job="quorate", instance="n1"}', values: "1x40" }
+      - { series: 'quorate_raft_has_quorum{job="quorate", instance="n2"}', values: "0x40" }
+      - { series: 'quorate_raft_has_quorum{job="without-quorum", instance="n3"}', values: "0x40" }
+    promql_expr_test:
+      - expr: 'count by (instance) (ALERTS{alertname="QuorateNodeWithoutLeader", alertstate="firing"})'
+        eval_time: 15m
+        exp_samples: [{ value: 1, labels: '{instance="n2"}' }]
