@@ -336,6 +336,9 @@ impl Link {
             session.detach(self.attachment.take());
         } else if !self.is_attached(session) {
             self.attachment = Some(session.attach());
+            if self.close_state != CloseState::Open {
+                self.release(session);
+            }
             sink(Output::Resumed);
         }
         Ok(())

@@ -114,6 +114,19 @@ fn session_moves_to_the_newest_connection_that_is_open() {
 }
 
 #[test]
+fn connection_that_resumes_while_it_closes_does_not_take_the_session() {
+    let (mut a, mut b) = pair();
+    let open = a.link.clone();
+    a.reconnect(1, 1);
+    b.reconnect(2, 1);
+    b.receive(&a.transmit_all());
+    a.link.close();
+    a.link.release(&mut a.session);
+    assert!(a.receive(&b.transmit_all()).contains(&Event::Resumed));
+    assert!(open.carries(&a.session));
+}
+
+#[test]
 fn stalled_session_without_an_open_connection_asks_for_one() {
     let (mut a, _) = pair();
     a.send(Priority::Normal, b"first").unwrap();
