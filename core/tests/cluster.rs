@@ -5,7 +5,7 @@ mod harness;
 
 use harness::{Cluster, address, primary};
 use quorate_core::control::{self, Effect, PlacementCommand, Refused, RoleSpec, SessionCommand};
-use quorate_core::id::{Epoch, RoleName};
+use quorate_core::id::{Epoch, NodeId, RoleName};
 use quorate_core::membership::{MemberEvent, State};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::notice::Notice;
@@ -363,4 +363,32 @@ fn node_gets_roles_and_sessions_again_when_its_disk_has_recovered() {
     cluster.run_for(2_000);
     let placed = place_role_and_sessions(&mut cluster);
     assert_eq!(placed, (recovered, vec![1, 2, 3]));
+}
+
+/// A voter that drains ignores the transfer, and the leader takes no proposals while it waits.
+#[test]
+fn draining_leader_does_not_try_a_voter_that_drains() {
+    let mut cluster = formed_cluster(3, 4);
+    let leader = cluster.leader().expect("there is a leader");
+    // The lowest id wins among equals.
+    let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
+    for node in [others[0], leader] {
+        let peer = cluster.node(node).view().me();
+        let command = control::Command::Placement(PlacementCommand::Drain { peer });
+        let request = None;
+        assert!(outcome(&mut cluster, node, Command::Propose { request, command }).is_ok());
+    }
+    cluster.run_until(100, "the third leads", |c| c.leader() == Some(others[1]));
+
+    // The log still names the drained boot.
+    cluster.kill(others[0]);
+    cluster.start(others[0]);
+    let seeds = vec![address(others[1])];
+    cluster.command(others[0], Command::Join { seeds });
+    cluster.run_for(2_000);
+    let to = Some(NodeId(others[0]));
+    cluster.command(others[1], Command::TransferLeadership { to });
+    cluster.run_until(100, "the next boot leads", |c| {
+        c.leader() == Some(others[0])
+    });
 }

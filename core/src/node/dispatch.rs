@@ -362,9 +362,14 @@ impl Node {
                 None => Work::Raft(raft::Input::Read { ticket: OWN_ROLES }),
             }),
             placement::Output::Drain(is_draining) => {
-                next.push(Work::Raft(raft::Input::Draining(is_draining)));
+                let node = self.me.node;
+                next.push(Work::Raft(raft::Input::Draining { node, is_draining }));
             }
             placement::Output::Avoid { peer, is_draining } => {
+                let node = peer.node;
+                if node != self.me.node {
+                    next.push(Work::Raft(raft::Input::Draining { node, is_draining }));
+                }
                 next.push(Work::Health(health::Input::Draining { peer, is_draining }));
                 let is_drained = is_draining;
                 next.push(Work::Balance(balance::Input::Drained { peer, is_drained }));

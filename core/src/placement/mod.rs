@@ -225,7 +225,7 @@ pub enum Output {
     ConfirmRoles,
     /// Lead only where nobody else can, or as any other again.
     Drain(bool),
-    /// Send requests to another node while one is left, or to this one again.
+    /// Give requests and leadership to another node while one is left, or to this one again.
     Avoid {
         /// The node that drains, or did.
         peer: Peer,
@@ -415,7 +415,9 @@ impl Placer {
         let turn = placement.running_restart().and_then(|plan| plan.current);
         let draining = placement.draining.iter();
         let draining = draining.map(|(&node, &boot)| Peer { node, boot });
-        let avoided: BTreeSet<Peer> = draining.chain(turn).collect();
+        // The log also names boots that have ended, and Raft does not tell boots apart.
+        let live = draining.chain(turn).filter(|peer| cluster.is_live(*peer));
+        let avoided: BTreeSet<Peer> = live.collect();
         for &peer in avoided.symmetric_difference(&self.avoided) {
             let is_draining = avoided.contains(&peer);
             out.push(Output::Avoid { peer, is_draining });

@@ -231,8 +231,14 @@ pub enum Input {
     /// Whether this node is to leave the cluster: it votes until its vote is handed over, and
     /// should not lead.
     Leaving(bool),
-    /// Whether this node is draining before it is stopped: it keeps its vote, and should not lead.
-    Draining(bool),
+    /// A node, perhaps this one, drains before it is stopped: it keeps its vote, and should not
+    /// lead.
+    Draining {
+        /// The member that this is known of.
+        node: NodeId,
+        /// False when it goes on after all, or has restarted.
+        is_draining: bool,
+    },
     /// This entry of the log has demoted the node, as [`Output::DemotionNeeded`] asked.
     Demoted {
         /// The index of that entry.
@@ -431,8 +437,8 @@ pub struct Raft {
     witnesses: BTreeSet<NodeId>,
     /// Whether this node is to leave the cluster; as leader, also which followers are.
     leaving: BTreeSet<NodeId>,
-    /// This node is to be stopped, and leads only where nobody else can.
-    is_draining: bool,
+    /// The nodes that are to be stopped, and lead only where nobody else can.
+    draining: BTreeSet<NodeId>,
     /// What the last [`Output::Changed`] reported.
     announced: SoftState,
     /// Failed elections of this node in a row.
@@ -542,7 +548,7 @@ impl Raft {
             unconnected: IdSet::default(),
             witnesses: BTreeSet::new(),
             leaving: BTreeSet::new(),
-            is_draining: false,
+            draining: BTreeSet::new(),
             announced,
             attempts: 0,
             rebuild,
@@ -590,7 +596,7 @@ impl Raft {
             Input::Witness { node, is_witness } => self.on_witness(now, node, is_witness),
             Input::Demoted { at } => self.on_demoted(at),
             Input::Leaving(is_leaving) => self.on_leaving(now, is_leaving),
-            Input::Draining(is_draining) => self.on_draining(now, is_draining),
+            Input::Draining { node, is_draining } => self.on_draining(now, node, is_draining),
             Input::Introduced { by } => self.on_introduced(by),
             Input::RejectedBy { node } => self.on_rejected_by(node),
             Input::RemovalReported { by } => self.on_removal_reported(by),

@@ -178,9 +178,9 @@ pub enum TransferRefused {
     /// Another node became leader meanwhile.
     #[error("another node was elected meanwhile")]
     Deposed,
-    /// The node is a witness or is to leave: it votes, and does not lead while another can.
+    /// The node is a witness, drains or is to leave: it votes, and does not lead while another can.
     #[error(
-        "that node votes and does not lead, since it is a witness or is to leave; name another"
+        "that node votes and does not lead, since it is a witness, drains or leaves; name another"
     )]
     Witness,
 }

@@ -247,10 +247,13 @@ impl Raft {
         self.restart_election_timer(now, self.me);
     }
 
-    /// This node is to be stopped, or goes on after all.
-    pub(super) fn on_draining(&mut self, now: Time, is_draining: bool) {
-        self.is_draining = is_draining;
-        self.restart_election_timer(now, self.me);
+    /// A node, perhaps this one, is to be stopped, or goes on after all.
+    pub(super) fn on_draining(&mut self, now: Time, node: NodeId, is_draining: bool) {
+        match is_draining {
+            true => self.draining.insert(node),
+            false => self.draining.remove(&node),
+        };
+        self.restart_election_timer(now, node);
     }
 
     /// Records whether a node is to leave; true if that changed.
@@ -271,8 +274,9 @@ impl Raft {
 
     /// Whether a node should lead only where nobody else can.
     pub(super) fn should_not_lead(&self, node: NodeId) -> bool {
-        let is_draining = self.is_draining && node == self.me;
-        is_draining || self.witnesses.contains(&node) || self.leaving.contains(&node)
+        self.draining.contains(&node)
+            || self.witnesses.contains(&node)
+            || self.leaving.contains(&node)
     }
 
     /// Whether a node may be a transfer target (W3).

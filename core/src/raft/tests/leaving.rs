@@ -12,6 +12,11 @@ fn leave(cluster: &mut Cluster, node: NodeId) {
     cluster.run(config().election_timeout_max);
 }
 
+fn drain(cluster: &mut Cluster, node: NodeId) {
+    let is_draining = true;
+    cluster.step(node, Input::Draining { node, is_draining });
+}
+
 #[test]
 fn leaving_leader_transfers_leadership_to_a_voter_that_stays() {
     for seed in 0..20 {
@@ -45,7 +50,7 @@ fn transfer_to_a_leaving_voter_is_refused() {
 fn draining_leader_reports_why_it_transfers_leadership() {
     let mut cluster = Cluster::new(3, 0, 9);
     let leader = cluster.elect();
-    cluster.step(leader, Input::Draining(true));
+    drain(&mut cluster, leader);
     cluster.run_until(100 * MS, |w| w.leader().is_some_and(|it| it != leader));
     let why = TransferCause::Draining;
     let mut begun = cluster.nodes[&leader].notices.iter();
@@ -59,8 +64,8 @@ fn draining_leader_finds_the_one_voter_that_does_not_drain() {
     let [drained, stays] = others(&cluster, leader)[..] else {
         unreachable!()
     };
-    cluster.step(drained, Input::Draining(true));
-    cluster.step(leader, Input::Draining(true));
+    drain(&mut cluster, drained);
+    drain(&mut cluster, leader);
     cluster.run_until(2_000 * MS, |w| w.leader() == Some(stays));
 }
 
