@@ -42,6 +42,8 @@ pub(crate) struct PublishedView {
     pub(crate) role_lease_end: Option<Time>,
     /// This node is to give its roles away.
     pub(crate) is_draining: bool,
+    /// The boots that have asked to drain.
+    pub(crate) draining: BTreeMap<NodeId, u64>,
     /// The pause of placement that is in force.
     pub(crate) pause: Option<LogIndex>,
     /// The rolling restart in which it is this node's turn.
@@ -95,6 +97,7 @@ impl PublishedView {
             expired_roles: placement.expired.clone(),
             role_lease_end: node.role_lease_end(),
             is_draining: placement.is_draining(node.me()),
+            draining: placement.draining.clone(),
             pause: placement.pause.map(|(began, _)| began),
             restart: placement.restart_of(node.me()).map(|plan| plan.id),
             links: match same_links {
@@ -217,6 +220,7 @@ pub(crate) mod tests {
             expired_roles: BTreeSet::new(),
             role_lease_end: None,
             is_draining: false,
+            draining: BTreeMap::new(),
             pause: None,
             restart: None,
             links: Arc::default(),

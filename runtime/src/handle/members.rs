@@ -137,10 +137,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// still runs but is not a member: call [`shutdown`](Self::shutdown). If it joins again, it may
     /// become a voter again.
     ///
-    /// If the cluster has sessions, the node first drains and hands them over, for at most
-    /// `membership.leave_timeout`. Then it leaves in any case, and the backups take over what is
-    /// left. To wait longer, or to learn whether all were handed over, call [`drain`](Self::drain)
-    /// first.
+    /// If the cluster has sessions and placement is not paused, the node first drains and hands
+    /// them over. It goes on after `membership.leave_timeout`, or when all other nodes drain, too.
+    /// To wait longer, or to learn whether all were handed over, call [`drain`](Self::drain) first.
+    /// A voter that cannot be replaced ends that drain and stays, without the roles and sessions
+    /// that it has handed over. Without a quorum, that takes up to three times the timeout.
     ///
     /// To stop a node for a while, such as for an upgrade, call only `shutdown`: it keeps its vote.
     /// If all nodes leave, the last one remains the only voter: start that one first.
@@ -179,26 +180,34 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Whether the cluster has sessions, and another member that could hold them. It does not
-    /// matter whether this node has any now: it could get those of another node that leaves.
+    /// Whether the cluster has sessions, and the leader could move them to another member. It does
+    /// not matter whether this node has any now: it could get those of another node that leaves.
     fn can_hand_over_sessions(&self) -> bool {
-        let Ok(context) = self.context() else {
+        let Some((context, view)) = self.context().ok().and_then(|it| Some((it, it.view()?)))
+        else {
             return false;
         };
         let me = context.name.node;
-        let is_me = |it: &Member| it.node == me && it.state.is_live();
-        let could_hold = |it: &Member| it.node != me && it.state.is_live() && !it.is_witness;
-        let members = context.view().map(|view| view.members.clone());
+        let live = || view.members.iter().filter(|it| it.state.is_live());
+        let drains = |it: &Member| view.draining.get(&it.node) == Some(&it.peer().boot);
         context.services.stats().sessions.is_started
-            && members.is_some_and(|all| all.iter().any(is_me) && all.iter().any(could_hold))
+            && view.pause.is_none()
+            && live().any(|it| it.node == me)
+            && live().any(|it| it.node != me && !it.is_witness && !drains(it))
     }
 
-    /// Drains until this node holds no sessions. Unlike `drain`, it does not wait for the host to
-    /// give back roles or to answer requests.
+    /// Drains until this node holds no sessions, or nobody is left to take them. Unlike `drain`, it
+    /// does not wait for the host to give back roles or to answer requests.
     async fn drain_sessions(&self) -> Result<(), Error> {
         let drain = PlacementCommand::Drain { peer: self.me() };
         self.decide(control::Command::Placement(drain)).await?;
-        service_task::hand_over(self.context()?, |_| {}).await;
+        let context = self.context()?;
+        let nobody_is_left = async {
+            while self.can_hand_over_sessions() {
+                context.runtime.sleep(service_task::HAND_OVER_AGAIN).await;
+            }
+        };
+        or(service_task::hand_over(context, |_| {}), nobody_is_left).await;
         Ok(())
     }
 

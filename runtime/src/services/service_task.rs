@@ -34,7 +34,7 @@ const ROUND: usize = 256;
 /// A node without a connection is dialled at most this often.
 const DIAL_AGAIN: Duration = Duration::from_secs(1);
 /// How often sessions that are left are handed over again.
-const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
+pub(crate) const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 /// A host that failed to answer about transactions, or to finish one, is asked again after this
 /// long.
 const ASK_AGAIN: Duration = Duration::from_secs(1);

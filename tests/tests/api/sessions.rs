@@ -12,6 +12,7 @@ on_both_runtimes!(
     sessions_are_handed_over_before_a_node_stops,
     hand_over_fails_when_no_other_node_can_take_the_sessions,
     no_session_is_lost_when_its_owner_and_its_backup_leave_at_once,
+    leave_during_a_pause_does_not_drain,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -161,6 +162,28 @@ async fn hand_over_fails_when_no_other_node_can_take_the_sessions<S: Runtime>() 
     assert_eq!(handed, Err(Error::NoSessionBackup));
     assert_eq!(save(&mut session, 1).await, Ok(()));
     alone.shutdown().await;
+}
+
+/// A drain gives up exclusive roles, and a paused leader would grant them to nobody.
+async fn leave_during_a_pause_does_not_drain<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<S>(&TestCluster::new(directory.path())).await;
+    let first = leader(&all[0]).await;
+    let follower = all.iter().find(|it| it.me().node != first);
+    let follower = follower.expect("two follow");
+    open(follower).await;
+    let paused = follower.pause_placement(Duration::from_secs(600)).await;
+    paused.expect("a quorum decides");
+    let mut events = follower.subscribe_to_events();
+    let left = with_timeout(&S::default(), "leave", follower.leave()).await;
+    assert!(matches!(left, Err(Error::Refused(_))), "{left:?}");
+    for manager in &all {
+        manager.shutdown().await;
+    }
+    while let Some(event) = events.next().await {
+        let event = event.expect("few events").event;
+        assert!(!matches!(event, ClusterEvent::Drained { .. }), "{event:?}");
+    }
 }
 
 async fn no_session_is_lost_when_its_owner_and_its_backup_leave_at_once<S: Runtime>() {
