@@ -392,3 +392,32 @@ fn draining_leader_does_not_try_a_voter_that_drains() {
         c.leader() == Some(others[0])
     });
 }
+
+/// The holder cannot renew its lease, so the leader must not take its attempts for renewals.
+#[test]
+fn exclusive_role_moves_off_a_holder_whose_disk_stalls() {
+    let mut cluster = formed_cluster(3, 5);
+    let leader = cluster.leader().expect("there is a leader");
+    let role = RoleName::new("writer").expect("a name");
+    let spec = RoleSpec {
+        exclusive: true,
+        ..RoleSpec::new(role.clone(), Placement::Voter)
+    };
+    let command = control::Command::Placement(PlacementCommand::CreateRole(spec));
+    let request = None;
+    cluster.command(leader, Command::Propose { request, command });
+    cluster.run_for(1_000);
+    let holder = |cluster: &Cluster| {
+        let state = cluster.node(leader).view().control().state().role(&role);
+        state.and_then(|it| it.holder).map(|peer| peer.node.0)
+    };
+    let stalled = holder(&cluster).expect("it is granted");
+    assert_ne!(stalled, leader);
+    cluster.hang_disk(stalled);
+    cluster.report_stall(stalled);
+    for _ in 0..800 {
+        cluster.command(leader, write(epoch(&cluster), "key"));
+        cluster.run_for(10);
+    }
+    assert!(holder(&cluster).is_some_and(|it| it != stalled));
+}

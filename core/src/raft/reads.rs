@@ -319,8 +319,11 @@ struct PendingRead {
 ///   when another one or nobody leads or the connection to it breaks before it has answered, or
 ///   after `READ_TIMEOUT_FACTOR` election timeouts. What the leader has confirmed stays valid when
 ///   it steps down.
+/// * F3. A node that lacked the entries for a read asks for no later one until it has them, since
+///   the later one needs them, too. The leader takes each request for the renewal of a lease, so a
+///   node that cannot follow the log would otherwise keep an exclusive role that it cannot serve.
 ///
-/// Deliberately absent: a second request for the same read. The host repeats a refused read.
+/// Deliberately absent: a second request when no answer comes. The host repeats a refused read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PendingReads {
     /// A random number of this boot, drawn with the first read.
@@ -328,6 +331,8 @@ pub(super) struct PendingReads {
     last: u64,
     /// In the order in which they came.
     open: VecDeque<PendingRead>,
+    /// The index that a read has waited for in vain, until it is committed here (F3).
+    missed: Option<LogIndex>,
 }
 
 impl Raft {
@@ -348,7 +353,9 @@ impl Raft {
             index: None,
         });
         self.stats.reads_asked += 1;
-        self.send(leader, Message::ReadIndex(ReadIndex { boot, number }));
+        if pending_reads.missed.is_none() {
+            self.send(leader, Message::ReadIndex(ReadIndex { boot, number }));
+        }
     }
 
     pub(super) fn on_read_index_reply(&mut self, from: NodeId, reply: &ReadIndexReply) {
@@ -376,7 +383,18 @@ impl Raft {
     /// More is committed, or the leader has answered.
     pub(super) fn answer_pending_reads(&mut self) {
         let commit = self.commit;
-        self.pending_reads.open.retain(|it| match it.index {
+        let PendingReads {
+            boot, open, missed, ..
+        } = &mut self.pending_reads;
+        if missed.take_if(|index| *index <= commit).is_some()
+            && let (Some(to), Some(boot)) = (self.leader, *boot)
+        {
+            for &PendingRead { number, .. } in open.iter().filter(|it| it.index.is_none()) {
+                let message = Message::ReadIndex(ReadIndex { boot, number });
+                self.out.push(Output::Send { to, message });
+            }
+        }
+        open.retain(|it| match it.index {
             Some(index) if index <= commit => {
                 let ticket = it.ticket;
                 self.out.push(Output::Readable { ticket, index });
@@ -388,6 +406,8 @@ impl Raft {
 
     /// The leader that was asked will not answer (F2).
     pub(super) fn drop_unconfirmed_reads(&mut self, why: Unconfirmed) {
+        // That leader may have named an index that does not exist.
+        self.pending_reads.missed = None;
         self.pending_reads.open.retain(|it| {
             if it.index.is_none() {
                 let ticket = it.ticket;
@@ -401,8 +421,9 @@ impl Raft {
     pub(super) fn expire_pending_reads(&mut self, now: Time) {
         while let Some(due) = self.pending_reads_deadline()
             && due.at <= now
-            && let Some(PendingRead { ticket, .. }) = self.pending_reads.open.pop_front()
+            && let Some(PendingRead { ticket, index, .. }) = self.pending_reads.open.pop_front()
         {
+            self.pending_reads.missed = self.pending_reads.missed.or(index);
             let why = Unconfirmed::Late;
             self.out.push(Output::ReadRefused { ticket, why });
         }

@@ -192,6 +192,26 @@ fn pending_read_times_out_confirmed_or_not() {
 }
 
 #[test]
+fn node_that_lacked_the_entries_for_a_read_asks_again_when_it_has_them() {
+    let mut raft = following(1);
+    let first = ask(&mut raft, 20, 7);
+    receive(&mut raft, 30, LEADER, reported(first, Some(2)));
+    receive(&mut raft, 1290, LEADER, append(1, (1, 1), 1, &[]));
+    let out = answers(do_step(&mut raft, 1300, Input::Tick));
+    assert_eq!(out, [refused(7, Unconfirmed::Late)]);
+
+    let ticket = Ticket(8);
+    assert_eq!(do_step(&mut raft, 1310, Input::Read { ticket }), []);
+    let out = receive(&mut raft, 1320, LEADER, append(1, (1, 1), 2, &[1]));
+    let second = ReadIndex { number: 2, ..first };
+    let (to, message) = (n(LEADER), Message::ReadIndex(second));
+    assert!(out.contains(&Output::Send { to, message }), "{out:?}");
+    let out = receive(&mut raft, 1330, LEADER, reported(second, Some(2)));
+    assert_eq!(out, [readable(8, 2)]);
+    ask(&mut raft, 1340, 9);
+}
+
+#[test]
 fn read_without_a_leader_or_with_a_full_queue_is_refused_at_once() {
     let mut raft = machine(1, Recovered::default());
     let ticket = Ticket(1);
