@@ -313,7 +313,10 @@ impl Node {
             }
             Event::DiskStalled => {
                 actions.push(Action::Notify(Notice::DiskStalled));
-                self.set_disk_stalled(now, true, actions);
+                // Until the record of this boot is durable, the next boot may get the same number.
+                if self.started {
+                    self.set_disk_stalled(now, true, actions);
+                }
                 self.dispatch(now, Work::Raft(raft::Input::DiskStalled), actions);
             }
             Event::Command { ticket, command } if self.started => {
