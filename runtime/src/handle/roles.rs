@@ -95,6 +95,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let pause = control::Command::Placement(PlacementCommand::Pause { lasts });
         let applied = self.propose(pause).await?;
         applied.outcome.map_err(Error::NotDecided)?;
+        self.context()?.until_applied(applied.index).await;
         Ok(applied.index)
     }
 
