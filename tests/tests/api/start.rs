@@ -178,13 +178,20 @@ async fn busy_port_is_reported_and_start_can_be_repeated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn start_may_be_dropped_and_called_again() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let test_cluster = TestCluster::new(directory.path());
-    let node: ClusterNetworkManager = test_cluster.node(1, 1).build().await.expect("a node");
-    // After the first poll, `start` is waiting for the disk.
-    assert!(poll_once(node.start()).await.is_none());
-    node.start().await.expect("it starts");
-    node.shutdown().await;
+    // After the first poll, `start` is waiting for the disk, unless the system has held up this
+    // thread for so long that the node runs already.
+    for _ in 0..20 {
+        let directory = tempfile::tempdir().expect("a directory");
+        let test_cluster = TestCluster::new(directory.path());
+        let node: ClusterNetworkManager = test_cluster.node(1, 1).build().await.expect("a node");
+        poll_once(node.start()).await;
+        if node.local_addr().is_none() {
+            node.start().await.expect("it starts");
+            return node.shutdown().await;
+        }
+        node.shutdown().await;
+    }
+    panic!("`start` never waited for the disk");
 }
 
 #[tokio::test(flavor = "multi_thread")]
