@@ -74,6 +74,8 @@ fn learner_becomes_voter_and_joint_consensus_ends_by_itself() {
 #[test]
 fn learner_becomes_voter_while_many_entries_are_uncommitted() {
     let (mut cluster, leader) = elected(3, 1, 50);
+    let raft = cluster.nodes.get_mut(&leader).unwrap().raft.as_mut();
+    raft.unwrap().config.uncommitted_max = 300;
     let data = (1000..1300).map(data).collect();
     cluster.step(leader, Input::Propose { data });
     let raft = cluster.raft(leader);
