@@ -9,6 +9,8 @@
 //!   frames also wait for the peer's resume.
 //! * The hello says who the peer claims to be. Until the owner calls [`Link::admit`], the session
 //!   is left alone and the peer's host is not heard.
+//! * A frame is acknowledged over the connection that brought it. If that one ends, the sender
+//!   retransmits over the next, so a lost acknowledgement is always asked for again.
 //! * A frame leaves when no more urgent class has one. `Low` alone is exempt: it sends a segment
 //!   after the others have sent [`DEFERRED_BYTES_MAX`].
 //! * Frames below `Critical` leave within the congestion window. `High` and `Normal` may exceed it,
@@ -92,6 +94,7 @@ pub struct Link {
     attachment: Option<Attachment>,
     /// Bytes of other classes sent while `Low` waited.
     deferred_bytes: usize,
+    is_ack_due: PerClass<bool>,
     is_hello_due: bool,
     is_keepalive_due: bool,
     /// Time from the last record to the next keep-alive.
@@ -153,6 +156,7 @@ impl Link {
             has_received_resume: false,
             attachment: None,
             deferred_bytes: 0,
+            is_ack_due: PerClass::default(),
             is_hello_due: true,
             is_keepalive_due: false,
             pause: config.keepalive_interval,
@@ -336,6 +340,8 @@ impl Link {
             session.detach(self.attachment.take());
         } else if !self.is_attached(session) {
             self.attachment = Some(session.attach());
+            // They were due in a session that is over.
+            self.is_ack_due = PerClass::default();
             if self.close_state != CloseState::Open {
                 self.release(session);
             }
@@ -361,7 +367,7 @@ impl Link {
         let Header { kind, number, .. } = frame.header;
         let priority = frame.header.class;
         if kind == Kind::Probe {
-            session.repeat_acks();
+            self.is_ack_due = session.has_received();
         } else if kind == Kind::Ack {
             let is_carrier = self.carries(session);
             let on_delivered = |sample, len| {
@@ -373,6 +379,7 @@ impl Link {
                 sink(Output::Acked { priority, number });
             }
         } else {
+            self.is_ack_due[priority.index()] = true;
             session.on_numbered(now, frame, sink)?;
         }
         Ok(())
@@ -454,7 +461,7 @@ impl Link {
             Header::new(version, Kind::Resume).write_frame(&session.resume(now), record);
         }
         if self.has_acks_due(session) {
-            Link::write_acks(version, session, record);
+            self.write_acks(version, session, record);
         }
         if session.is_probe_due && self.carries(session) {
             session.is_probe_due = false;
@@ -467,12 +474,12 @@ impl Link {
         }
     }
 
-    fn write_acks(version: u8, session: &mut Session, record: &mut Vec<u8>) {
+    fn write_acks(&mut self, version: u8, session: &Session, record: &mut Vec<u8>) {
         for class in Priority::ALL {
-            if let Some(number) = session.take_ack(class) {
+            if mem::take(&mut self.is_ack_due[class.index()]) {
                 let header = Header {
                     class,
-                    number,
+                    number: session.ack_number(class),
                     ..Header::new(version, Kind::Ack)
                 };
                 record.extend_from_slice(&header.encode(0));
@@ -562,8 +569,8 @@ impl Link {
             if is_last {
                 // The peer takes all that is unacknowledged as not done, and this goodbye may
                 // overtake acknowledgements that left over another connection.
-                session.repeat_acks();
-                Link::write_acks(version, session, record);
+                self.is_ack_due = session.has_received();
+                self.write_acks(version, session, record);
             }
             let header = Header {
                 code: if is_last { LAST } else { 0 },
@@ -622,7 +629,7 @@ impl Link {
     }
 
     fn has_acks_due(&self, session: &Session) -> bool {
-        session.is_ack_due() && self.is_attached(session)
+        self.is_ack_due != [false; 4] && self.is_attached(session)
     }
 
     fn has_more_than_acks_due(&self, session: &Session) -> bool {

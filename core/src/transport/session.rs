@@ -67,7 +67,6 @@ const CLOSED: u8 = 0x80;
 // Keeps the first fields together in memory: an idle link reads no others.
 #[repr(C)]
 pub struct Session {
-    is_ack_due: PerClass<bool>,
     pub(super) is_probe_due: bool,
     /// Runs while a frame is unacknowledged.
     retry_timer: Timer,
@@ -207,7 +206,6 @@ impl Session {
                 partial: None,
                 window: ReceiveWindow::new(window),
             }),
-            is_ack_due: PerClass::default(),
             unanswered: PerClass::default(),
             send_streams: BTreeMap::new(),
             receive_streams: BTreeMap::new(),
@@ -468,7 +466,6 @@ impl Session {
         }
         let Header { kind, number, .. } = frame.header;
         let received = &mut self.received[frame.header.class.index()];
-        self.is_ack_due[frame.header.class.index()] = true;
         if number <= received.number {
             self.counters().duplicates += 1;
             return Ok(());
@@ -574,17 +571,14 @@ impl Session {
 
     // Acknowledgements.
 
-    /// The number to acknowledge, if one is due.
-    pub(super) fn take_ack(&mut self, class: Priority) -> Option<u64> {
-        let (class, early) = (class.index(), u64::from(mutant!(AcksBeforeDelivery)));
-        mem::take(&mut self.is_ack_due[class]).then(|| self.received[class].number + early)
+    /// The number to acknowledge.
+    pub(super) fn ack_number(&self, class: Priority) -> u64 {
+        self.received[class.index()].number + u64::from(mutant!(AcksBeforeDelivery))
     }
 
-    /// Makes all acknowledgements due again.
-    pub(super) fn repeat_acks(&mut self) {
-        for (is_due, received) in self.is_ack_due.iter_mut().zip(&self.received) {
-            *is_due |= received.number > 0;
-        }
+    /// The classes of which something has arrived.
+    pub(super) fn has_received(&self) -> PerClass<bool> {
+        self.received.each_ref().map(|received| received.number > 0)
     }
 
     /// The peer has everything of a class up to `number`. Returns whether it acknowledges anything
@@ -918,11 +912,6 @@ impl Session {
     pub(super) fn has_one_segment_waiting(&self) -> bool {
         let queues = self.send_queues.iter();
         queues.map(|queue| queue.waiting.len()).sum::<usize>() <= 1
-    }
-
-    /// Whether any class has something to acknowledge.
-    pub(super) fn is_ack_due(&self) -> bool {
-        self.is_ack_due != [false; 4]
     }
 
     /// Whether no frame waits or is in flight. This is the usual case, and reads no queue.

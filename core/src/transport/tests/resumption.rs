@@ -81,6 +81,24 @@ fn latest_of_two_connections_sends_and_both_receive() {
     assert_eq!(messages(&at_b), ["two"]);
 }
 
+/// The other connection may be dead. No resume would repeat an acknowledgement that is lost with
+/// it, and traffic of other classes would keep the sender from asking for it.
+#[test]
+fn frame_is_acknowledged_over_the_connection_that_brought_it() {
+    let (mut a, mut b) = pair();
+    let (old_a, old_b) = (a.link.clone(), b.link.clone());
+    reconnected(&mut a, &mut b);
+    // A gives up the later connection, and B has not noticed.
+    a.link.release(&mut a.session);
+    a.link = old_a;
+    let dead = core::mem::replace(&mut b.link, old_b);
+    a.send(Priority::Low, b"one").unwrap();
+    assert_eq!(messages(&b.receive(&a.transmit_all())), ["one"]);
+    assert!(dead.carries(&b.session) && !dead.wants_transmit(&b.session));
+    let (at_a, _) = exchange(&mut a, &mut b);
+    assert_eq!(at_a, [Event::Acked(Priority::Low, 1)]);
+}
+
 #[test]
 fn another_connection_takes_over_after_a_goodbye() {
     let (mut a, mut b) = pair();
@@ -158,8 +176,8 @@ fn last_goodbye_repeats_acknowledgements_that_left_over_another_connection() {
     let mut slow = b.link.clone();
     reconnected(&mut a, &mut b);
     a.send(Priority::Normal, b"one").unwrap();
-    assert_eq!(messages(&b.receive(&a.transmit_all())), ["one"]);
     core::mem::swap(&mut b.link, &mut slow);
+    assert_eq!(messages(&b.receive(&a.transmit_all())), ["one"]);
     assert!(!b.transmit_all().is_empty(), "the goodbye overtakes this");
     core::mem::swap(&mut b.link, &mut slow);
     b.session.stop();
