@@ -1,6 +1,6 @@
 //! The participant: has its host prepare, votes, and asks the log when the coordinator is silent.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -105,6 +105,9 @@ pub(super) struct Participant {
     known: BTreeMap<TransactionId, Known>,
     /// When the log is asked next.
     asking: Timer,
+    /// The epochs about which a question is pending. Their other transactions wait for the answer
+    /// and then share one entry: without a leader, each would otherwise become an entry of its own.
+    asked: BTreeSet<Epoch>,
     /// The log has refused to let this node close the epoch of a dead coordinator: only voters may.
     is_close_refused: bool,
     gone: Vec<Peer>,
@@ -356,6 +359,7 @@ impl Participant {
         for (id, known) in &mut self.known {
             if let Phase::InDoubt { ask_at, .. } = &mut known.phase
                 && ask_at.is_some_and(|at| at <= now)
+                && !self.asked.contains(&id.epoch)
             {
                 let (numbers, closes) = due.entry(id.epoch).or_default();
                 *closes |= known.coordinator.is_some_and(|it| self.gone.contains(&it));
@@ -374,6 +378,7 @@ impl Participant {
                 }
                 continue;
             }
+            self.asked.insert(epoch);
             cx.propose(TransactionCommand::Resolve {
                 epoch,
                 numbers,
@@ -384,11 +389,14 @@ impl Participant {
     }
 
     fn arm(&mut self) {
-        let next = self.known.values().filter_map(|known| match known.phase {
-            Phase::InDoubt { ask_at, .. } => ask_at,
-            Phase::Ended { since } => Some(since + STRAY_MAX),
-            Phase::Preparing { .. } | Phase::Finishing { .. } => None,
-        });
+        let next = self
+            .known
+            .iter()
+            .filter_map(|(id, known)| match known.phase {
+                Phase::InDoubt { ask_at, .. } => ask_at.filter(|_| !self.asked.contains(&id.epoch)),
+                Phase::Ended { since } => Some(since + STRAY_MAX),
+                Phase::Preparing { .. } | Phase::Finishing { .. } => None,
+            });
         match next.min() {
             Some(at) => self.asking.set(at),
             None => self.asking.stop(),
@@ -403,6 +411,7 @@ impl Participant {
         numbers: &[u64],
         outcome: Option<Logged>,
     ) {
+        self.asked.remove(&epoch);
         self.is_close_refused |= matches!(outcome, Some(Err(Refused::NeedsVoter { .. })));
         let decisions = match outcome.and_then(Result::ok) {
             Some(Effect::Transactions(TransactionEffect::Decided { decisions, .. })) => decisions,

@@ -822,3 +822,31 @@ fn long_reason_of_a_refusal_is_cut_between_characters() {
     let message = Message::Vote { transaction, vote };
     assert!(out.pop() == Some(Output::Send { to: from, message }));
 }
+
+#[test]
+fn transactions_that_come_into_doubt_while_the_log_is_silent_share_one_question() {
+    let (mut machine, epoch) = (Transactions::new(peer(2, 1)), Epoch(1));
+    let mut step = |seconds: u64, input| {
+        let mut out = Vec::new();
+        machine.step(Time::from_millis(seconds * 1000), input, &mut out);
+        out.retain(|it| matches!(it, Output::Propose(_)));
+        out
+    };
+    let resolve = |numbers| TransactionCommand::Resolve {
+        epoch,
+        numbers,
+        closes: false,
+    };
+    step(0, Input::Recovered(Vec::new()));
+    for number in 0..3 {
+        let (transaction, vote) = (TransactionId { epoch, number }, Vote::Yes);
+        let (from, message) = (NodeId(1), question_of_first_node(transaction));
+        step(number, Input::Received { from, message });
+        step(number, Input::Prepared { transaction, vote });
+    }
+    assert_eq!(step(3, Input::Tick), [Output::Propose(resolve(vec![0]))]);
+    assert_eq!([4, 5].map(|at| step(at, Input::Tick)), [[], []]);
+    let (command, outcome) = (resolve(vec![0]), None);
+    step(6, Input::Decided { command, outcome });
+    assert_eq!(step(6, Input::Tick), [Output::Propose(resolve(vec![1, 2]))]);
+}
