@@ -159,6 +159,9 @@ impl Membership {
             }
         } else if received == held && update.state == State::Suspect {
             self.confirm(node, update.evidence);
+            if from == self.me.node {
+                self.on_suspect_silent(now, node);
+            }
         } else if received == held {
             self.queue.on_received(node);
         }

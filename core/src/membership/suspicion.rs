@@ -19,7 +19,7 @@
 //! confirmation counts once. I3 the timeout only shrinks, except that it grows with the local
 //! health score, that a node which was paused for a whole probe period restarts each timeout once,
 //! because the missing answers may lie in its own inbox, and that it begins again when the suspect
-//! has answered.
+//! has answered. After a failed probe of this node it begins again, too, if it ends sooner so.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
@@ -265,22 +265,43 @@ impl Membership {
     pub(super) fn suspect(&mut self, now: Time, node: NodeId, evidence: &Evidence) {
         self.stats.suspicions += 1;
         let has_confirmed = evidence.is_by(self.me.node);
-        let asks = has_confirmed && self.config.lifeguard.buddy;
-        let checks = self.is_connected(node) && self.config.lifeguard.buddy;
-        if asks || checks {
-            self.re_probe(node);
-        }
-        let timeout = self.health.stretch(self.config.probe_timeout);
-        let pause = self.config.probe_timeout / if checks { 2 } else { 1 };
-        let re_probe_at = (asks || checks).then(|| now + pause);
-        let check_until = checks.then(|| now + timeout);
         let mut timeout = self.timeout(u32::from(evidence.health));
         if !has_confirmed && self.config.lifeguard.dogpile {
             // Confirmers probe the suspect and declare its death first. The others' longer timeout
             // is for the case that all confirmers are gone.
             timeout = timeout.for_non_confirmer();
         }
-        let (evidence, probes) = (evidence.clone(), (re_probe_at, check_until));
+        self.start_suspicion(now, node, timeout, evidence.clone(), has_confirmed);
+    }
+
+    /// This node's own probe of a suspect has failed. Having heard of the suspicion earlier,
+    /// perhaps in bad health, must not make it wait longer than a node that begins to suspect now.
+    pub(super) fn on_suspect_silent(&mut self, now: Time, node: NodeId) {
+        let timeout = self.timeout(0);
+        if let Some(held) = self.suspicions.held.get(&node)
+            && now + timeout.with(held.evidence.confirmations.len()) < held.ends_at()
+        {
+            self.start_suspicion(now, node, timeout, held.evidence.clone(), true);
+        }
+    }
+
+    fn start_suspicion(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        timeout: SuspicionTimeout,
+        evidence: Evidence,
+        has_confirmed: bool,
+    ) {
+        let asks = has_confirmed && self.config.lifeguard.buddy;
+        let checks = self.is_connected(node) && self.config.lifeguard.buddy;
+        if asks || checks {
+            self.re_probe(node);
+        }
+        let pause = self.config.probe_timeout / if checks { 2 } else { 1 };
+        let re_probe_at = (asks || checks).then(|| now + pause);
+        let check_until = checks.then(|| now + self.health.stretch(self.config.probe_timeout));
+        let probes = (re_probe_at, check_until);
         self.suspicions.start(now, node, timeout, evidence, probes);
     }
 

@@ -256,3 +256,40 @@ fn indirect_probe((to, message): &(u64, Message)) -> Option<(u64, u64)> {
     };
     Some((*to, request.probe))
 }
+
+/// The declaration of the confirmers may be lost, and a sync repeats it only as a suspicion.
+#[test]
+fn failed_probe_ends_a_long_suspicion_as_soon_as_it_would_end_a_new_one() {
+    let mut machine = knowing(&[2, 3, 4, 5]);
+    let mut suspicion = believed(2, 1, State::Suspect);
+    suspicion.evidence = Some(Evidence {
+        accuser: NodeId(3),
+        confirmations: [4, 5, 6].map(NodeId).to_vec(),
+        health: 8,
+    });
+    step(&mut machine, Time(0), gossip(3, [suspicion].into()));
+    // All but the suspect answer.
+    while let Some(due) = machine
+        .deadline()
+        .filter(|it| it.at < Time(0) + SECOND * 10)
+    {
+        for (to, message) in sent(&step(&mut machine, due.at, Input::Tick)) {
+            let answer = if let Message::PingReq(request) = message {
+                let probe = request.probe;
+                Message::Nack(Nack { probe })
+            } else if let (Message::Ping(ping), 3..) = (message, to) {
+                Message::Ack(Ack {
+                    probe: ping.probe,
+                    alive: NodeId(to),
+                    incarnation: Incarnation::of_boot(1),
+                    fingerprint: 0,
+                    updates: Vec::new(),
+                })
+            } else {
+                continue;
+            };
+            step(&mut machine, due.at, received(to, answer));
+        }
+    }
+    assert_eq!(machine.table.state(NodeId(2)), Some(State::Dead));
+}
