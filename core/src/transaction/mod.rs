@@ -198,6 +198,14 @@ pub enum Input {
         /// The host's vote.
         vote: Vote,
     },
+    /// Instead of [`Input::Prepared`]: the host has failed in the middle of preparing, and undoes
+    /// that. [`Input::Finished`] follows.
+    Undoing {
+        /// The transaction of the [`Output::Prepare`].
+        transaction: TransactionId,
+        /// The reason of the refusal.
+        why: String,
+    },
     /// The host has carried a transaction out, or undone it.
     Finished {
         /// The transaction that is committed or undone.
@@ -228,7 +236,8 @@ pub enum Output {
         /// How it ended.
         outcome: Outcome,
     },
-    /// The host is to prepare a transaction; answered by [`Input::Prepared`].
+    /// The host is to prepare a transaction; answered by [`Input::Prepared`], or
+    /// [`Input::Undoing`].
     Prepare {
         /// The transaction to prepare.
         transaction: TransactionId,
@@ -359,6 +368,7 @@ impl Transactions {
                 participant.on_gone(cx, peer);
             }
             Input::Prepared { transaction, vote } => participant.on_prepared(cx, transaction, vote),
+            Input::Undoing { transaction, why } => participant.on_undoing(cx, transaction, why),
             Input::Finished { transaction } => participant.on_host_finished(cx, transaction),
             Input::Coordinators(opened) => {
                 coordinator.on_coordinators(&opened);

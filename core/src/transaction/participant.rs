@@ -160,6 +160,9 @@ impl Participant {
                     *ask_at = ask_at.map(|_| (*since + VOTE_MAX).min(cx.now + DOUBT_MAX));
                     Vote::Yes
                 }
+                Phase::Finishing { .. } if is_alone && known.refused.is_some() => Vote::No {
+                    why: known.refused.clone().unwrap_or_default(),
+                },
                 Phase::Ended { .. } if is_alone => {
                     let refused = known.refused.clone();
                     refused.map_or(Vote::Yes, |why| Vote::No { why })
@@ -252,6 +255,23 @@ impl Participant {
         cx.send(coordinator.node, Message::Vote { transaction, vote });
     }
 
+    /// The host has failed in the middle of preparing it. The log must keep the decision until the
+    /// host has undone that. So only a lone participant refuses now: its coordinator would wait for
+    /// ever, and awaits a confirmation after the refusal. Others refuse when the host is done.
+    pub(super) fn on_undoing(&mut self, cx: &mut Context, transaction: TransactionId, why: String) {
+        if let Some(known) = self.known.get_mut(&transaction)
+            && let (Phase::Preparing { .. }, Some(coordinator)) = (known.phase, known.coordinator)
+        {
+            let (since, commits) = (cx.now, false);
+            known.phase = Phase::Finishing { since, commits };
+            known.refused = Some(why.clone());
+            if known.is_alone {
+                let vote = Vote::No { why };
+                cx.send(coordinator.node, Message::Vote { transaction, vote });
+            }
+        }
+    }
+
     /// The coordinator says how it ended.
     pub(super) fn on_finish(
         &mut self,
@@ -299,9 +319,12 @@ impl Participant {
                 self.arm();
             }
             // Its coordinator, if it lives, retransmits `Finish` until that is confirmed.
-            Some(_) if known.is_resolved => self.arm(),
+            Some(_) if known.is_resolved || known.is_alone && known.refused.is_some() => self.arm(),
             Some(coordinator) => {
-                self.known.remove(&transaction);
+                if let Some(why) = self.known.remove(&transaction).and_then(|it| it.refused) {
+                    let vote = Vote::No { why };
+                    cx.send(coordinator.node, Message::Vote { transaction, vote });
+                }
                 cx.send(coordinator.node, Message::Finished { transaction });
             }
             None => _ = self.known.remove(&transaction),

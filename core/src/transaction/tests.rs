@@ -850,3 +850,88 @@ fn transactions_that_come_into_doubt_while_the_log_is_silent_share_one_question(
     step(6, Input::Decided { command, outcome });
     assert_eq!(step(6, Input::Tick), [Output::Propose(resolve(vec![1, 2]))]);
 }
+
+/// After the confirmation the log may forget the decision, which a restarted host would need.
+#[test]
+fn lone_participant_that_still_undoes_refuses_and_confirms_nothing() {
+    let mut machine = Transactions::new(peer(2, 1));
+    let mut step = |input| {
+        let mut out = Vec::new();
+        machine.step(Time::ZERO, input, &mut out);
+        out
+    };
+    let (epoch, number, commits) = (Epoch(1), 0, false);
+    let (transaction, node) = (TransactionId { epoch, number }, NodeId(1));
+    let received = |message| Input::Received {
+        from: node,
+        message,
+    };
+    let sent = |message| [Output::Send { to: node, message }];
+    let mut question = question_of_first_node(transaction);
+    if let Message::Prepare { is_alone, .. } = &mut question {
+        *is_alone = true;
+    }
+    let (why, vote) = (
+        "panic".into(),
+        Vote::No {
+            why: "panic".into(),
+        },
+    );
+    let refusal = sent(Message::Vote { transaction, vote });
+    let finish = Message::Finish {
+        transaction,
+        commits,
+    };
+    step(Input::Recovered(Vec::new()));
+    step(received(question.clone()));
+    assert_eq!(step(Input::Undoing { transaction, why }), refusal);
+    assert_eq!(step(received(question.clone())), refusal);
+    assert_eq!(step(received(finish.clone())), []);
+    assert_eq!(step(Input::Finished { transaction }), []);
+    assert_eq!(
+        step(received(question)),
+        refusal,
+        "the host is not asked again"
+    );
+    assert_eq!(
+        step(received(finish)),
+        sent(Message::Finished { transaction })
+    );
+}
+
+/// The coordinator awaits no confirmation from one of several participants that has refused.
+#[test]
+fn one_of_several_participants_refuses_only_when_it_has_undone() {
+    let mut machine = Transactions::new(peer(2, 1));
+    let (epoch, number, node) = (Epoch(1), 0, NodeId(1));
+    let (transaction, mut out) = (TransactionId { epoch, number }, Vec::new());
+    let question = || Input::Received {
+        from: node,
+        message: question_of_first_node(transaction),
+    };
+    let (why, vote) = (
+        "panic".into(),
+        Vote::No {
+            why: "panic".into(),
+        },
+    );
+    let undoing = Input::Undoing { transaction, why };
+    for input in [
+        Input::Recovered(Vec::new()),
+        question(),
+        undoing,
+        question(),
+    ] {
+        machine.step(Time::ZERO, input, &mut out);
+    }
+    assert!(matches!(out[..], [Output::Prepare { .. }]), "{out:?}");
+    machine.step(Time::ZERO, Input::Finished { transaction }, &mut out);
+    let sent = [
+        Message::Vote { transaction, vote },
+        Message::Finished { transaction },
+    ];
+    assert_eq!(
+        out[1..],
+        sent.map(|message| Output::Send { to: node, message })
+    );
+}

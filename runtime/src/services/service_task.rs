@@ -2,6 +2,7 @@
 //! [large states](crate::replicated::transfer).
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -38,6 +39,9 @@ pub(crate) const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 /// A host that failed to answer about transactions, or to finish one, is asked again after this
 /// long.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// After a panic in `prepare`, the refusal of a lone participant waits this long for the abort. A
+/// caller that tries again then usually finds the locks free.
+const UNDO_MAX: Duration = Duration::from_secs(3);
 /// Messages that do not decode are logged at most this often.
 const WARN_AGAIN: Duration = Duration::from_secs(1);
 
@@ -162,23 +166,33 @@ fn recover<S: Runtime>(context: &Arc<NodeContext<S>>) {
     });
 }
 
-/// Has the host prepare a transaction. A panic counts as a no vote.
+/// Has the host prepare a transaction; `None` if it panics.
 async fn prepare_at_host<S: Runtime>(
     context: &NodeContext<S>,
     transaction: TransactionId,
     operations: Vec<Payload>,
-) -> transaction::Vote {
-    let no = |why: &str| transaction::Vote::No { why: why.into() };
+) -> Option<transaction::Vote> {
     let Some(participant) = &context.services.participant else {
-        return no("its host takes part in no transactions: see Builder::participant");
+        let why = "its host takes part in no transactions: see Builder::participant".into();
+        return Some(transaction::Vote::No { why });
     };
-    if let Some(vote) = participant.prepare(transaction, operations).await {
-        return vote;
+    participant.prepare(transaction, operations).await
+}
+
+/// Refuses a transaction, and aborts it: the host may have locked something before it panicked.
+async fn undo_after_panic<S: Runtime>(context: &NodeContext<S>, transaction: TransactionId) {
+    let tell = |input| context.services.tell(ServiceEvent::Transactions(input));
+    let mut abort = pin!(finish_at_host(context, transaction, false));
+    let in_time = context.runtime.within(UNDO_MAX, &mut abort).await;
+    let why = "its host panicked".into();
+    tell(transaction::Input::Undoing { transaction, why });
+    let is_undone = match in_time {
+        Some(is_undone) => is_undone,
+        None => abort.await,
+    };
+    if is_undone {
+        tell(transaction::Input::Finished { transaction });
     }
-    // It may have locked something. The vote waits for the abort: once it is out, the host may be
-    // asked again and say yes, and a late abort would undo that.
-    finish_at_host(context, transaction, false).await;
-    no("its host panicked")
 }
 
 /// Has the host commit or abort a transaction until it succeeds. False if the node stops first.
@@ -436,7 +450,9 @@ impl<S: Runtime> Task<S> {
     fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) {
         let context = self.context.clone();
         self.context.spawn(async move {
-            let vote = prepare_at_host(&context, transaction, operations).await;
+            let Some(vote) = prepare_at_host(&context, transaction, operations).await else {
+                return undo_after_panic(&context, transaction).await;
+            };
             let is_prepared = vote == transaction::Vote::Yes;
             let prepared = transaction::Input::Prepared { transaction, vote };
             let prepared = ServiceEvent::Transactions(prepared);

@@ -1,7 +1,8 @@
 //! Transactions over real nodes whose hosts are banks: money moves as a whole or not at all,
 //! whichever node dies.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use async_channel::{Receiver, Sender};
 use quorate_runtime::runtime::Runtime;
@@ -17,6 +18,7 @@ on_both_runtimes!(
     transaction_of_a_coordinator_that_stops_is_resolved_by_the_others,
     restarted_participant_learns_from_the_log_how_its_transaction_ended,
     failed_abort_after_a_panic_in_prepare_is_repeated,
+    lone_participant_that_panics_and_cannot_abort_still_refuses,
     prepare_that_outlasts_the_node_is_aborted,
 );
 
@@ -184,13 +186,13 @@ async fn restarted_participant_learns_from_the_log_how_its_transaction_ended<S: 
     }
 }
 
-/// A bank whose first `abort` fails.
-struct FailsOnce {
+/// A bank whose `abort` fails a number of times.
+struct Failing {
     bank: Bank,
-    has_failed: AtomicBool,
+    failures: Arc<AtomicU32>,
 }
 
-impl Participant for FailsOnce {
+impl Participant for Failing {
     async fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) -> Vote {
         self.bank.prepare(transaction, operations).await
     }
@@ -200,9 +202,10 @@ impl Participant for FailsOnce {
     }
 
     async fn abort(&self, transaction: TransactionId) -> Result<(), String> {
-        match self.has_failed.swap(true, Ordering::Relaxed) {
-            true => self.bank.abort(transaction).await,
-            false => Err("the disk is busy".into()),
+        let fail = |left: u32| left.checked_sub(1);
+        match (self.failures).fetch_update(Ordering::Relaxed, Ordering::Relaxed, fail) {
+            Ok(_) => Err("the disk is busy".into()),
+            Err(_) => self.bank.abort(transaction).await,
         }
     }
 
@@ -224,9 +227,9 @@ async fn failed_abort_after_a_panic_in_prepare_is_repeated<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let bank = Bank::open(&test_cluster.home(1));
-    let host = FailsOnce {
+    let host = Failing {
         bank: bank.clone(),
-        has_failed: AtomicBool::new(false),
+        failures: Arc::new(AtomicU32::new(1)),
     };
     let manager = alone::<S>(&test_cluster, host).await;
     let why = Abort::Refused {
@@ -236,6 +239,24 @@ async fn failed_abort_after_a_panic_in_prepare_is_repeated<S: Runtime>() {
     let broken = transact(&manager, &[(1, "mallory 1")]).await;
     assert_eq!(broken, TransactionOutcome::Aborted { why });
     assert_eq!(bank.open_transactions(), 0);
+    manager.shutdown().await;
+}
+
+async fn lone_participant_that_panics_and_cannot_abort_still_refuses<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let bank = Bank::open(&test_cluster.home(1));
+    let failures = Arc::new(AtomicU32::new(u32::MAX));
+    let host = Failing {
+        bank: bank.clone(),
+        failures: failures.clone(),
+    };
+    let manager = alone::<S>(&test_cluster, host).await;
+    let broken = transact(&manager, &[(1, "mallory 1")]).await;
+    assert!(matches!(broken, TransactionOutcome::Aborted { .. }));
+    assert_eq!(bank.open_transactions(), 1);
+    failures.store(0, Ordering::Relaxed);
+    with_timeout(&S::default(), "the abort", bank.prepared(0)).await;
     manager.shutdown().await;
 }
 
