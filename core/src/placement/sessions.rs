@@ -11,7 +11,8 @@
 //!   nobody yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
 //!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
-//! * I4: a node that does not follow the log gets a bucket only if no other node can.
+//! * I4: a node that does not follow the log gets a bucket only if no other node can. As a backup
+//!   it keeps its buckets, and becomes their owner when that one drains or dies.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

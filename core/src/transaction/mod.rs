@@ -23,9 +23,9 @@
 //! * I5: a participant takes the end of a transaction only from the process that asked it to
 //!   prepare, or from the log.
 //!
-//! Two short cuts: a participant that only reads leaves after its vote, and a lone participant
-//! decides by itself, without the log. If it dies before it reports its decision, the outcome is
-//! unknown.
+//! Two short cuts: a participant that only reads leaves after its vote unless it is alone, and a
+//! lone participant decides by itself, without the log. If it dies before it reports its decision,
+//! the outcome is unknown.
 //!
 //! Deliberately absent: locks, and the data itself. Both belong to the host.
 
@@ -61,7 +61,7 @@ const AGAIN: Duration = Duration::from_millis(500);
 pub enum Vote {
     /// It has prepared, and can commit even after a crash.
     Yes,
-    /// It has only read, and needs to hear no more.
+    /// It has only read, and its host hears no more of the transaction.
     ReadOnly,
     /// It cannot prepare, so the transaction aborts.
     No {

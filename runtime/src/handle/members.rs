@@ -150,8 +150,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// that state on their disks.
     ///
     /// Once the leave has begun, it continues even if the future is dropped. If it is dropped while
-    /// sessions are handed over, the node stays and drains until [`end_drain`](Self::end_drain). So
-    /// it may if the leave fails without a quorum.
+    /// sessions are handed over or before a refusal, the node stays and drains until
+    /// [`end_drain`](Self::end_drain). So it may if the leave fails without a quorum.
     ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::StillVotes` when no node could replace this voter within
