@@ -94,7 +94,7 @@ pub enum Notice {
         /// The member that forwards them; `None` when they go directly.
         relay: Option<NodeId>,
     },
-    /// A connection to a node is in use.
+    /// A connection to a node is in use. It may replace another one, without a disconnection.
     LinkUp {
         /// The other end.
         peer: Peer,

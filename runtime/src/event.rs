@@ -198,7 +198,7 @@ pub enum ClusterEvent {
         /// The member that forwards; `None` for the direct route.
         relay: Option<NodeId>,
     },
-    /// A connection to a node is in use.
+    /// A connection to a node is in use. It may replace another one, without a disconnection.
     Connected {
         /// The other end.
         peer: Peer,

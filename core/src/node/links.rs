@@ -352,8 +352,10 @@ impl Links {
         route.dial_after = now;
         let was_relayed = old.is_some_and(|old| old.relay.is_some());
         // Of two crossing dials each end may have seen the other's first, as the one who was
-        // called. One of them must still act as the caller, on the connection that stays.
-        if old.is_none() || dialed || was_relayed {
+        // called. One of them must still act as the caller, on the connection that stays. And what
+        // either end has asked over the other one may be lost, so both begin again.
+        let has_crossed = relay.is_none() && old.is_some_and(|old| old.dialer != new.dialer);
+        if old.is_none() || dialed || has_crossed || was_relayed {
             out.push(Output::Up {
                 peer,
                 address,
@@ -719,6 +721,16 @@ mod tests {
         }
     }
 
+    /// What the called end has asked over its own connection is lost with that one.
+    #[test]
+    fn called_end_learns_of_the_connection_that_replaces_its_own() {
+        let mut links = links(2);
+        step(&mut links, 0, up(2, 1, 1, true));
+        let out = step(&mut links, 0, up(1, 1, 1, false));
+        assert_eq!(hung_up(&out), [2]);
+        assert!(is_up(&out));
+    }
+
     /// Node 2 lost its connection with node 1 and reaches it through a third node. Node 1 has not
     /// noticed the loss.
     #[test]
@@ -726,7 +738,9 @@ mod tests {
         let relayed = |link, node, dialed| arriving(link, node, 1, dialed, through(3, false));
         let (mut one, mut two) = (links(1), links(2));
         step(&mut one, 0, up(1, 2, 1, true));
-        assert_eq!(hung_up(&step(&mut one, 1, relayed(2, 2, false))), [0; 0]);
+        let out = step(&mut one, 1, relayed(2, 2, false));
+        assert_eq!(hung_up(&out), [0; 0]);
+        assert!(!is_up(&out), "health would take it for a detour");
         let mut redialed = one.clone();
         let out = step(&mut redialed, 2, relayed(3, 2, false));
         assert_eq!(hung_up(&out), [2], "the direct one stays the spare");
