@@ -207,7 +207,10 @@ impl Membership {
                 self.rejoin.reset_backoff(now + self.config.rejoin_interval);
             }
         }
-        if self.is_running() && dialed {
+        // Of two crossing dials the seed's may stay, and the seed asks nothing of a known member.
+        let is_it = |seed: &Seed| seed.address == address || seed.node == Some(peer.node);
+        let joins = self.join_timer.is_set() && self.rejoin.seeds.iter().any(is_it);
+        if self.is_running() && (dialed || joins) {
             self.start_sync(peer);
         } else if self.lifecycle == Lifecycle::Waiting && self.early_peers.len() < EARLY_PEERS_MAX {
             self.early_peers.insert(peer.node);

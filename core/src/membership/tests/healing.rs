@@ -278,6 +278,29 @@ fn join_through_another_name_of_a_connected_member_is_answered() {
     assert_eq!(rejoin, None, "the seed is not dialled again");
 }
 
+/// The seed's own connection replaces the one that the join dials, and the seed starts no sync with
+/// a member that it knows.
+#[test]
+fn join_asks_a_known_seed_that_has_dialled_at_the_same_time() {
+    let mut machine = knowing(&[2, 3]);
+    let seeds = [address(2)].to_vec();
+    step(&mut machine, Time(0), Input::Join { seeds });
+    for node in [3, 2] {
+        let (peer, address, dialed) = (peer(node, 1), address(node), false);
+        let out = step(
+            &mut machine,
+            Time(1),
+            Input::LinkUp {
+                peer,
+                address,
+                dialed,
+            },
+        );
+        let asks = sent(&out).iter().any(|it| matches!(it.1, Message::Join(_)));
+        assert_eq!(asks, node == 2);
+    }
+}
+
 /// What a name resolves to replaces what it resolved to before: members that moved are found, and
 /// addresses that other processes may have by now are left alone.
 #[test]
