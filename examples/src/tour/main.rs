@@ -14,6 +14,8 @@ mod nodes;
 mod rolling_restart;
 mod session_failover;
 
+use std::time::Duration;
+
 use crate::nodes::{Done, Nodes};
 
 #[tokio::main]
@@ -24,7 +26,8 @@ async fn main() -> Done {
         ($($name:ident)+) => {$(
             if wanted.as_deref().is_none_or(|wanted| wanted == stringify!($name)) {
                 println!("\n{}", stringify!($name));
-                $name::show(Nodes::start().await?).await?;
+                let shown = async { $name::show(Nodes::start().await?).await };
+                tokio::time::timeout(Duration::from_secs(120), shown).await??;
                 count += 1;
             }
         )+};

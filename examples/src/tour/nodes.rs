@@ -4,6 +4,7 @@
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_examples::pki;
 use quorate_tokio::id::RoleName;
@@ -40,9 +41,11 @@ impl Nodes {
             node.join_cluster(nodes.addresses()).await?;
         }
         for node in &nodes.all {
-            let mut events = node.subscribe_to_events();
-            while node.get_alive_members().await?.len() < 3 {
-                events.next().await;
+            // A new voter counts towards a majority once it has heard from all the others.
+            while node.get_alive_members().await?.len() < 3
+                || node.status().await?.waiting.is_some()
+            {
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
         Ok(nodes)
