@@ -159,7 +159,8 @@ pub enum Input {
         /// The message.
         message: Message,
     },
-    /// A connection is up. The side that dialled opens a full exchange.
+    /// A connection is up. The side that dialled opens a full exchange, and so does a joining node
+    /// that a seed has dialled.
     LinkUp {
         /// The other end.
         peer: Peer,
