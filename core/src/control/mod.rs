@@ -415,7 +415,8 @@ impl Control {
     /// Ignores an internal proposal that is pending already. `proposals_max` does not count here:
     /// many callers must not delay the placement of roles.
     fn on_internal_proposal(&mut self, now: Time, command: Command, out: &mut Vec<Output>) {
-        let is_same = |it: &mut Proposal| it.ticket.is_none() && it.envelope.command == command;
+        let is_same =
+            |it: &mut Proposal| it.ticket.is_none() && is_redundant(&command, &it.envelope.command);
         if self.leader == Some(self.me) && !self.pending.iter_mut().any(is_same) {
             self.stats.proposed += 1;
             if let Some(request) = self.client_ids.take() {
@@ -673,6 +674,22 @@ fn send_answer(to: NodeId, (client, request, epoch): Key, applied: Applied) -> O
         outcome: applied.outcome,
     });
     Output::Send { to, message }
+}
+
+/// Whether a command can have no effect after a pending one. Of two grants that expect the same
+/// epoch of a role only the first succeeds, whoever is to hold it.
+fn is_redundant(command: &Command, pending: &Command) -> bool {
+    if let Command::GrantRole { role, expected, .. } = command
+        && let Command::GrantRole {
+            role: other,
+            expected: epoch,
+            ..
+        } = pending
+        && !mutant!(TwoGrantsUnderWay)
+    {
+        return (role, expected) == (other, epoch);
+    }
+    command == pending
 }
 
 #[cfg(test)]
@@ -1243,6 +1260,23 @@ mod tests {
         }
         assert_eq!(control.pending.len(), control.config.proposals_max);
         assert_eq!(propose_internally(&mut control, 2).len(), 1);
+    }
+
+    /// The first one waits during a transfer of leadership, and placement chooses again.
+    #[test]
+    fn second_grant_of_the_same_epoch_is_not_proposed_while_the_first_is_pending() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        let mut grant = |role, node, expected| {
+            let command = Command::GrantRole {
+                role: RoleName::new(role).unwrap(),
+                holder: Peer { node, boot: 1 },
+                expected: Epoch(expected),
+            };
+            step(&mut control, 1, Input::InternalProposal(command)).len()
+        };
+        assert_eq!([grant("a", ME, 5), grant("a", OTHER, 5)], [1, 0]);
+        assert_eq!([grant("b", OTHER, 5), grant("a", OTHER, 6)], [1, 1]);
     }
 
     #[test]
