@@ -24,7 +24,7 @@ pub trait Participant: Send + Sync + 'static {
     /// visible. After [`Vote::Yes`] the host must be able to commit or abort, even after a crash.
     /// Wait at most a few seconds for locks: a transaction that is aborted meanwhile keeps its
     /// locks until this returns. After a panic the node calls [`abort`](Self::abort) until that
-    /// succeeds. It votes no then; as the only participant, after 3 s at the latest.
+    /// succeeds, and then votes no. A lone participant votes no after 3 s at the latest.
     fn prepare(
         &self,
         transaction: TransactionId,

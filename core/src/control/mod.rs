@@ -677,7 +677,7 @@ fn send_answer(to: NodeId, (client, request, epoch): Key, applied: Applied) -> O
 }
 
 /// Whether a command can have no effect after a pending one. Of two grants that expect the same
-/// epoch of a role only the first succeeds, whoever is to hold it.
+/// epoch of a role only the first succeeds, even if they name different holders.
 fn is_redundant(command: &Command, pending: &Command) -> bool {
     if let Command::GrantRole { role, expected, .. } = command
         && let Command::GrantRole {

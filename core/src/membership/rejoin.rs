@@ -207,9 +207,10 @@ impl Membership {
                 self.rejoin.reset_backoff(now + self.config.rejoin_interval);
             }
         }
-        // Of two crossing dials the seed's may stay, and the seed asks nothing of a known member.
-        let is_it = |seed: &Seed| seed.address == address || seed.node == Some(peer.node);
-        let joins = self.join_timer.is_set() && self.rejoin.seeds.iter().any(is_it);
+        // If two dials cross, the seed's connection may be the one that stays. The seed starts no
+        // sync with a member that it knows, so the joining node must.
+        let is_peer = |seed: &Seed| seed.address == address || seed.node == Some(peer.node);
+        let joins = self.join_timer.is_set() && self.rejoin.seeds.iter().any(is_peer);
         if self.is_running() && (dialed || joins) {
             self.start_sync(peer);
         } else if self.lifecycle == Lifecycle::Waiting && self.early_peers.len() < EARLY_PEERS_MAX {

@@ -19,7 +19,7 @@
 //! confirmation counts once. I3 the timeout only shrinks, except that it grows with the local
 //! health score, that a node which was paused for a whole probe period restarts each timeout once,
 //! because the missing answers may lie in its own inbox, and that it begins again when the suspect
-//! has answered. After a failed probe of this node it begins again, too, if it ends sooner so.
+//! has answered. When this node's own probe fails, a new timeout replaces it if that ends sooner.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
@@ -274,8 +274,8 @@ impl Membership {
         self.start_suspicion(now, node, timeout, evidence.clone(), has_confirmed);
     }
 
-    /// This node's own probe of a suspect has failed. Having heard of the suspicion earlier,
-    /// perhaps in bad health, must not make it wait longer than a node that begins to suspect now.
+    /// This node's own probe of a suspect has failed. The running timeout may be long, because it
+    /// began in bad health. A confirmer's timeout from now on replaces it if that ends sooner.
     pub(super) fn on_suspect_silent(&mut self, now: Time, node: NodeId) {
         let timeout = self.timeout(0);
         if let Some(held) = self.suspicions.held.get(&node)

@@ -352,8 +352,8 @@ impl Links {
         route.dial_after = now;
         let was_relayed = old.is_some_and(|old| old.relay.is_some());
         // Of two crossing dials each end may have seen the other's first, as the one who was
-        // called. One of them must still act as the caller, on the connection that stays. And what
-        // either end has asked over the other one may be lost, so both begin again.
+        // called. One of them must still act as the caller, on the connection that stays. Messages
+        // on the closed one may be lost, so both ends report `Up` and repeat their first messages.
         let has_crossed = relay.is_none() && old.is_some_and(|old| old.dialer != new.dialer);
         if old.is_none() || dialed || has_crossed || was_relayed {
             out.push(Output::Up {

@@ -340,7 +340,7 @@ impl Link {
             session.detach(self.attachment.take());
         } else if !self.is_attached(session) {
             self.attachment = Some(session.attach());
-            // They were due in a session that is over.
+            // Acknowledgements that are still due belong to a session that is over.
             self.is_ack_due = PerClass::default();
             if self.close_state != CloseState::Open {
                 self.release(session);
