@@ -55,14 +55,12 @@ addEventListener("message", (event) => {
 });
 choose(chosen);
 
-// `?selftest`: the page is used, and writes down what came of it.
+// `?selftest`: the page uses itself, and writes the scenario and its trace to the console.
 run().then(async () => {
   if (!new URLSearchParams(location.search).has("selftest")) return;
   const freeze = [...byId("buttons").children].find((button) => button.textContent === "freeze");
   freeze.click();
   await running;
-  const report = document.createElement("pre");
-  report.id = "selftest";
-  report.textContent = `${scenario.value}${told.textContent.split("\n")[1]}\n`;
-  document.body.append(report);
+  const report = `${scenario.value}${told.textContent.split("\n")[1]}\n`;
+  console.log(`selftest:${btoa(report)}`);
 });
