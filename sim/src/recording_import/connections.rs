@@ -4,6 +4,7 @@
 //! the other, and one end received what the other sent. Most messages carry a unique probe or round
 //! number, so the content distinguishes even connections that follow each other closely.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::id::{LinkId, Peer};
@@ -50,25 +51,12 @@ pub(super) fn pair(boots: &[ReplayedBoot]) -> Connections {
     for (index, this) in boots.iter().enumerate() {
         seen.extend(ends_of(index, this));
     }
-    let mut open: BTreeMap<(Peer, Peer), Vec<usize>> = BTreeMap::new();
-    for (index, end) in seen.iter().enumerate().filter(|(_, end)| !end.is_dialed) {
-        open.entry((end.to, end.from)).or_default().push(index);
-    }
+    let called = called_ends(&seen);
     let mut ends: Vec<BTreeMap<LinkId, End>> = vec![BTreeMap::new(); boots.len()];
     let mut next = 0;
-    for dialed in seen.iter().filter(|end| end.is_dialed) {
+    for (place, dialed) in seen.iter().enumerate().filter(|(_, end)| end.is_dialed) {
         ends[dialed.index].insert(dialed.link, (next, 0));
-        let candidates = open.entry((dialed.from, dialed.to)).or_default();
-        let shared_messages = |index: &usize| {
-            let other = &seen[*index];
-            dialed.sent.intersection(&other.received).count()
-                + other.sent.intersection(&dialed.received).count()
-        };
-        let scores = candidates.iter().map(shared_messages).enumerate();
-        // On a tie take the first: both nodes see their connections come up in the same order.
-        let best = scores.rev().max_by_key(|(_, score)| *score);
-        if let Some((place, _)) = best.filter(|(_, score)| *score > 0) {
-            let other = &seen[candidates.remove(place)];
+        if let Some(other) = called.get(&place).map(|other| &seen[*other]) {
             ends[other.index].insert(other.link, (next, 1));
         }
         next += 1;
@@ -80,6 +68,35 @@ pub(super) fn pair(boots: &[ReplayedBoot]) -> Connections {
         });
     }
     Connections { ends }
+}
+
+/// Maps the place of each dialling end to that of its called end, if that was recorded.
+///
+/// The pairs that share the most messages go first. Connections between two boots begin with the
+/// same messages, so one that was closed at once can share more with the other end of its successor
+/// than with its own.
+fn called_ends(seen: &[LocalEnd]) -> BTreeMap<usize, usize> {
+    let mut called: BTreeMap<(Peer, Peer), Vec<usize>> = BTreeMap::new();
+    for (place, end) in seen.iter().enumerate().filter(|(_, end)| !end.is_dialed) {
+        called.entry((end.to, end.from)).or_default().push(place);
+    }
+    let mut candidates = Vec::new();
+    for (place, dialed) in seen.iter().enumerate().filter(|(_, end)| end.is_dialed) {
+        for other in called.get(&(dialed.from, dialed.to)).into_iter().flatten() {
+            let shared = dialed.sent.intersection(&seen[*other].received).count()
+                + dialed.received.intersection(&seen[*other].sent).count();
+            candidates.extend((shared > 0).then_some((Reverse(shared), place, *other)));
+        }
+    }
+    // On a tie take the first: both nodes see their connections come up in the same order.
+    candidates.sort_unstable();
+    let (mut pairs, mut taken) = (BTreeMap::new(), BTreeSet::new());
+    for (_, dialed, other) in candidates {
+        if !pairs.contains_key(&dialed) && taken.insert(other) {
+            pairs.insert(dialed, other);
+        }
+    }
+    pairs
 }
 
 fn ends_of(index: usize, this: &ReplayedBoot) -> Vec<LocalEnd> {
@@ -144,4 +161,46 @@ pub(super) fn matches(boots: &[ReplayedBoot], connections: &Connections) -> Matc
         }
     }
     matches
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::id::NodeId;
+
+    use super::*;
+
+    /// An end of a connection that n1 has dialled to n2.
+    fn end(is_dialed: bool, sent: &[u64], received: &[u64]) -> LocalEnd {
+        let [from, to] = if is_dialed { [1, 2] } else { [2, 1] }.map(|node| Peer {
+            node: NodeId(node),
+            boot: 1,
+        });
+        LocalEnd {
+            index: usize::from(!is_dialed),
+            link: LinkId(0),
+            from,
+            to,
+            is_dialed,
+            sent: sent.iter().copied().collect(),
+            received: received.iter().copied().collect(),
+        }
+    }
+
+    #[test]
+    fn connection_that_was_closed_at_once_does_not_take_the_end_of_its_successor() {
+        let seen = [
+            end(true, &[1, 2], &[10]),
+            end(true, &[1, 2, 3], &[10, 11]),
+            end(false, &[10], &[]),
+            end(false, &[10, 11], &[1, 2, 3]),
+        ];
+        assert_eq!(called_ends(&seen), [(0, 2), (1, 3)].into());
+    }
+
+    #[test]
+    fn connections_with_the_same_messages_are_paired_in_order() {
+        let (dialed, called) = (|| end(true, &[1], &[10]), || end(false, &[10], &[1]));
+        let seen = [dialed(), dialed(), called(), called(), end(true, &[], &[])];
+        assert_eq!(called_ends(&seen), [(0, 2), (1, 3)].into());
+    }
 }
