@@ -29,9 +29,6 @@ pub(crate) fn xxh3_of(number: u64, bytes: &[u8]) -> u64 {
 pub(crate) struct Digest(u64);
 
 impl Digest {
-    /// XXH3 is fastest up to this length, unless it may use vector instructions.
-    const PIECE_BYTES: usize = 128;
-
     #[inline]
     pub(crate) fn add(&mut self, field: &[u8]) {
         if field.len() <= 8 {
@@ -40,15 +37,7 @@ impl Digest {
                 .fold(0, |word, byte| word << 8 | u64::from(*byte));
             return self.mix(word);
         }
-        self.add_long(field);
-    }
-
-    /// Apart from `add`, so that the case of a number is inlined.
-    #[inline(never)]
-    fn add_long(&mut self, field: &[u8]) {
-        for piece in field.chunks(Digest::PIECE_BYTES) {
-            self.mix(XxHash3_64::oneshot(piece));
-        }
+        self.mix(XxHash3_64::oneshot(field));
     }
 
     /// Each step can be undone, so two sequences that differ in one word never collide.
