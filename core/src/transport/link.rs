@@ -375,9 +375,7 @@ impl Link {
                     self.window.on_acked(now, sample, len);
                 }
             };
-            if session.on_ack(now, priority, number, on_delivered)? {
-                sink(Output::Acked { priority, number });
-            }
+            session.on_ack(now, priority, number, on_delivered, sink)?;
         } else {
             self.is_ack_due[priority.index()] = true;
             session.on_numbered(now, frame, sink)?;

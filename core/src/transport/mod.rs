@@ -339,7 +339,8 @@ pub enum Output<'a> {
         /// Its id among our streams.
         stream: u16,
     },
-    /// Submissions that returned [`SubmitError::Full`] may succeed now.
+    /// Submissions that returned [`SubmitError::Full`] may succeed now. So they may after
+    /// [`Output::Resumed`], [`Output::Lost`] and each record of [`Link::transmit`], without this.
     Room,
     /// The owner must close the socket. The last output, once.
     Closed(CloseReason),

@@ -317,9 +317,7 @@ impl Session {
         if resume.known == self.id {
             for priority in Priority::ALL {
                 let number = resume.received[priority.index()];
-                if self.on_ack(now, priority, number, |_, _| {})? {
-                    sink(Output::Acked { priority, number });
-                }
+                self.on_ack(now, priority, number, |_, _| {}, sink)?;
             }
         }
         Ok(true)
@@ -581,27 +579,33 @@ impl Session {
         self.received.each_ref().map(|received| received.number > 0)
     }
 
-    /// The peer has everything of a class up to `number`. Returns whether it acknowledges anything
-    /// new.
+    /// The peer has everything of a class up to `number`.
     pub(super) fn on_ack(
         &mut self,
         now: Time,
-        class: Priority,
+        priority: Priority,
         number: u64,
         on_delivered: impl FnMut(SentSample, usize),
-    ) -> Result<bool, LinkFault> {
-        let is_new = self.send_queues[class.index()].on_ack(number, on_delivered)?;
-        if is_new {
+        sink: &mut impl FnMut(Output<'_>),
+    ) -> Result<(), LinkFault> {
+        let queue = &mut self.send_queues[priority.index()];
+        let waiting_bytes = queue.waiting_bytes;
+        if queue.on_ack(number, on_delivered)? {
             self.attempts = 0;
             self.is_probe_due = false;
             self.retry_timer.stop();
+            sink(Output::Acked { priority, number });
+            // Frames that waited to be sent again leave no record that would wake the senders.
+            if queue.waiting_bytes < waiting_bytes {
+                sink(Output::Room);
+            }
         }
         if self.send_queues.iter().any(SendQueue::has_unacked) {
             self.start_retry_timer(now);
         } else {
             self.retry_timer.stop();
         }
-        Ok(is_new)
+        Ok(())
     }
 
     // Streams.

@@ -99,6 +99,25 @@ fn frame_is_acknowledged_over_the_connection_that_brought_it() {
     assert_eq!(at_a, [Event::Acked(Priority::Low, 1)]);
 }
 
+/// Nothing is left to transmit, so nothing else would wake the senders.
+#[test]
+fn late_acknowledgement_reports_the_room_that_it_makes() {
+    let (mut a, mut b) = pair();
+    reconnected(&mut a, &mut b);
+    // New credit would report room, too.
+    b.consumes = false;
+    let body = [0; 20_000];
+    for _ in 0..2 {
+        a.send(Priority::Low, &body).unwrap();
+    }
+    b.receive(&a.transmit_all());
+    assert!(a.link.release(&mut a.session), "the frames wait again");
+    assert_eq!(a.send(Priority::Low, &body), Err(SubmitError::Full));
+    let events = a.receive(&b.transmit_all());
+    assert_eq!(events, [Event::Acked(Priority::Low, 4), Event::Room]);
+    assert_eq!(a.send(Priority::Low, &body), Ok(6));
+}
+
 #[test]
 fn another_connection_takes_over_after_a_goodbye() {
     let (mut a, mut b) = pair();
