@@ -337,7 +337,10 @@ impl Link {
             return Ok(());
         }
         if !session.on_resume(now, &resume, sink)? {
-            session.detach(self.attachment.take());
+            // The peer's next resume attaches this connection again, but it may end before that.
+            if session.release(self.attachment.take()) {
+                sink(Output::Resumed);
+            }
         } else if !self.is_attached(session) {
             self.attachment = Some(session.attach());
             // Acknowledgements that are still due belong to a session that is over.

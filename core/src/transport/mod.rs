@@ -239,7 +239,8 @@ pub enum Unnumbered {
 pub enum Output<'a> {
     /// The peer's hello arrived and was accepted. The first output, once.
     Established(Hello),
-    /// The session continues over this connection, which retransmits unacknowledged frames.
+    /// The session continues over this connection, which retransmits unacknowledged frames. After
+    /// a stale resume, another connection does that instead.
     Resumed,
     /// The session ended and a new one began. Messages may have arrived up to [`Lost::reached`],
     /// streams are gone, and pending requests get no reply.

@@ -164,6 +164,37 @@ fn connection_that_resumes_while_it_closes_does_not_take_the_session() {
 }
 
 #[test]
+fn another_connection_takes_over_after_a_stale_resume() {
+    let (mut a, mut b) = (End::new(1), End::new(2));
+    // A new connection, over which only B's resume has arrived.
+    let connect = |a: &mut End, b: &mut End| {
+        a.reconnect(1, 1);
+        b.reconnect(2, 1);
+        b.receive(&a.transmit_all());
+        assert!(a.receive(&b.transmit_all()).contains(&Event::Resumed));
+        (a.link.clone(), b.link.clone())
+    };
+    let (_, slow) = connect(&mut a, &mut b);
+    let late = a.transmit_all();
+    a.session.give_up();
+    let other = connect(&mut a, &mut b);
+    let (_, carrier) = connect(&mut a, &mut b);
+    a.send(Priority::Low, b"one").unwrap();
+    // B learns of the session that A has given up, and names it over the carrier.
+    b.link = slow;
+    b.receive(&late);
+    b.link = carrier;
+    let events = a.receive(&b.transmit_all());
+    // The carrier ends before B can correct that.
+    a.link.release(&mut a.session);
+    (a.link, b.link) = other;
+    assert_eq!(messages(&b.receive(&a.transmit_all())), ["one"]);
+    assert_eq!(events, [Event::Resumed]);
+    let (at_a, _) = exchange(&mut a, &mut b);
+    assert_eq!(at_a, [Event::Acked(Priority::Low, 1)]);
+}
+
+#[test]
 fn stalled_session_without_an_open_connection_asks_for_one() {
     let (mut a, _) = pair();
     a.send(Priority::Normal, b"first").unwrap();
