@@ -159,20 +159,18 @@ impl Metrics {
         sum.transactions_recovered = services.transactions.recovered;
         let now = context.runtime.now();
         sum.oldest_in_doubt = services.in_doubt_since.map(|since| now.since(since));
+        let totals = context.directory.totals();
+        sum.messages_sent = totals.sessions.frames_sent;
+        sum.messages_received = totals.sessions.frames_received;
+        sum.retries = totals.sessions.retries;
+        sum.dropped = totals.sessions.dropped;
+        sum.queue_delay = totals.sessions.queue_delay;
+        sum.bytes_sent = totals.bytes_sent;
+        sum.bytes_received = totals.bytes_received;
         for peer in context.directory.all() {
-            let (session, streams) = peer.session_stats();
-            let link = peer.link_stats();
-            sum.messages_sent += session.frames_sent;
-            sum.messages_received += session.frames_received;
-            sum.retries += session.retries;
-            sum.dropped += session.dropped;
+            let (_, streams) = peer.session_stats();
             sum.active_streams += streams as u64;
-            sum.bytes_sent += link.bytes_sent;
-            sum.bytes_received += link.bytes_received;
             sum.connections += peer.connections().len() as u64;
-            for (all, one) in sum.queue_delay.iter_mut().zip(&session.queue_delay) {
-                *all = all.plus(one);
-            }
         }
         sum
     }

@@ -70,7 +70,7 @@ pub struct Session {
     pub(super) is_probe_due: bool,
     /// Runs while a frame is unacknowledged.
     retry_timer: Timer,
-    /// Counts the sessions of this process with that peer, from 1.
+    /// Grows with each session of this process with that peer, and is never 0.
     id: u64,
     peer: PeerState,
     /// The link that sends, by the number of its attachment.
@@ -215,6 +215,15 @@ impl Session {
             is_probe_due: false,
             stats: None,
         }
+    }
+
+    /// Gives a new session an id above `last`. An owner that has dropped a session with the peer
+    /// calls this before the first link, with the id of that session or a higher one. The peer may
+    /// still have the dropped session: under the same id it would send delivered frames again, and
+    /// a lower id it would ignore.
+    pub fn begin_after(&mut self, last: u64) {
+        debug_assert!(self.peer.process.is_none());
+        self.id = last + 1;
     }
 
     // Connecting: how a session continues over a new link, or begins anew.

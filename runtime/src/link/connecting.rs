@@ -1,7 +1,8 @@
 //! Makes connections: accepts them, dials, and dials again.
 //!
-//! The session with each peer is supervised while the node runs: without progress its connection is
-//! first probed, then made anew, and finally the session is given up.
+//! The session with each peer is supervised: without progress its connection is first probed, then
+//! made anew, and finally the session is given up. A node that stays away and is not a live member
+//! is forgotten, or a cluster that replaces its nodes would keep a task for each that it ever had.
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,6 +33,9 @@ use crate::tls::Session;
 
 /// Pause after the system refused to accept (such as: no more file descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// A node is forgotten after this many times as long as a session waits for a connection: ten
+/// minutes by default. Not sooner, because its first sends can fail if it returns after all.
+const FORGET_FACTOR: u32 = 100;
 
 /// Accepts connections until the node stops.
 pub(crate) async fn accept<S: Runtime>(context: Arc<NodeContext<S>>, listener: S::Listener) {
@@ -352,14 +356,22 @@ async fn report<S: Runtime>(
     let _driver_gone = context.mailbox.send(driver_event).await;
 }
 
-/// Watches over the session with a peer until the node stops.
+/// Watches over the session with a peer until the node stops or forgets the peer.
 async fn supervise<S: Runtime>(context: Arc<NodeContext<S>>, peer: Arc<Peer>) {
-    let mut timer = ResettableTimer::new(&context.runtime);
+    let (runtime, config) = (&context.runtime, &context.transport);
+    let forget_after = config.retry_interval * config.attempts * FORGET_FACTOR;
+    let mut timer = ResettableTimer::new(runtime);
     loop {
         let watched = peer.on_watched();
         let deadline = peer.deadline();
-        let due = or(timer.until(deadline), watched);
+        // The end of the last connection sets a deadline, so this is checked again then.
+        let is_away = deadline.is_none() && peer.external().is_none() && !peer.is_connected();
+        let forget_at = is_away.then(|| runtime.now() + forget_after);
+        let due = or(timer.until(deadline.or(forget_at)), watched);
         if context.until_stopped(due).await.is_none() {
+            return;
+        }
+        if forget_at.is_some_and(|at| at <= runtime.now()) && forget(&context, &peer) {
             return;
         }
         match peer.tick() {
@@ -379,6 +391,17 @@ async fn supervise<S: Runtime>(context: Arc<NodeContext<S>>, peer: Arc<Peer>) {
             }
         }
     }
+}
+
+/// Forgets a node, unless it is a live member or in use. Returns whether it did.
+fn forget<S: Runtime>(context: &NodeContext<S>, peer: &Arc<Peer>) -> bool {
+    let node = peer.node();
+    let is_live = context.view().is_some_and(|view| {
+        let mut members = view.members.iter();
+        members.any(|member| member.node == node && member.state.is_live())
+    });
+    let on_forgotten = || context.limiter.forget(node);
+    !is_live && context.directory.forget(peer, on_forgotten)
 }
 
 /// Connects again, where the node was reached last; if that is not known, the core will.

@@ -6,32 +6,97 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use event_listener::Event;
 use quorate_core::id::{LinkId, NodeId};
+use quorate_core::transport::SessionStats;
 
 use super::Connection;
 use super::peer::Peer;
 
-/// All nodes that were ever connected to this one. A node is known by its certificate, so that
-/// unauthenticated clients cannot fill the directory.
+/// The nodes that were connected to this one, until their supervisors forget them. A node is known
+/// by its certificate, so that unauthenticated clients cannot fill the directory.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
-    peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
+    peers: Mutex<Peers>,
     added: Event,
+}
+
+#[derive(Debug, Default)]
+struct Peers {
+    by_node: BTreeMap<NodeId, Arc<Peer>>,
+    /// What forgotten peers have counted, so that no counter of the node decreases.
+    forgotten: Totals,
+    /// The highest id of a session with a forgotten peer.
+    last_session: u64,
+}
+
+/// The counters of several peers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) sessions: SessionStats,
+    pub(crate) bytes_sent: u64,
+    pub(crate) bytes_received: u64,
+}
+
+impl Totals {
+    fn add(&mut self, peer: &Peer) {
+        let ((session, _), links) = (peer.session_stats(), peer.link_stats());
+        let sum = &mut self.sessions;
+        sum.frames_sent += session.frames_sent;
+        sum.frames_received += session.frames_received;
+        sum.retries += session.retries;
+        sum.duplicates += session.duplicates;
+        sum.dropped += session.dropped;
+        for (all, one) in sum.queue_delay.iter_mut().zip(&session.queue_delay) {
+            *all = all.plus(one);
+        }
+        self.bytes_sent += links.bytes_sent;
+        self.bytes_received += links.bytes_received;
+    }
 }
 
 impl Directory {
     /// The peer of that id, and whether `make` has just made it.
     pub(crate) fn peer(&self, node: NodeId, make: impl FnOnce() -> Arc<Peer>) -> (Arc<Peer>, bool) {
         let mut peers = self.lock();
-        if let Some(peer) = peers.get(&node) {
+        if let Some(peer) = peers.by_node.get(&node) {
             return (peer.clone(), false);
         }
         let peer = make();
-        peers.insert(node, peer.clone());
+        peer.lock().traffic.session.begin_after(peers.last_session);
+        peers.by_node.insert(node, peer.clone());
         (peer, true)
     }
 
+    /// Drops a peer unless it is in use, and returns whether it did. `on_forgotten` runs before the
+    /// node can connect again.
+    ///
+    /// Each connection, sender, stream, unread message and unanswered request holds the peer. If
+    /// only the directory and the caller do, nobody else can get it while the directory is locked.
+    pub(super) fn forget(&self, peer: &Arc<Peer>, on_forgotten: impl FnOnce()) -> bool {
+        let mut peers = self.lock();
+        if Arc::strong_count(peer) > 2 || peer.deadline().is_some() {
+            return false;
+        }
+        peers.by_node.remove(&peer.node());
+        peers.forgotten.add(peer);
+        peers.last_session = peers.last_session.max(peer.lock().traffic.session.id());
+        on_forgotten();
+        true
+    }
+
     pub(crate) fn all(&self) -> Vec<Arc<Peer>> {
-        self.lock().values().cloned().collect()
+        self.lock().by_node.values().cloned().collect()
+    }
+
+    /// The counters of all peers, forgotten ones included.
+    pub(crate) fn totals(&self) -> Totals {
+        let peers = self.lock();
+        let mut totals = peers.forgotten;
+        let known: Vec<_> = peers.by_node.values().cloned().collect();
+        drop(peers);
+        for peer in known {
+            totals.add(&peer);
+        }
+        totals
     }
 
     /// A connection to a node, which was reached at `address`, is in use.
@@ -49,7 +114,7 @@ impl Directory {
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.lock().get(&node).cloned()
+        self.lock().by_node.get(&node).cloned()
     }
 
     /// The peer of that id, if a connection to it is open.
@@ -84,7 +149,42 @@ impl Directory {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<Peer>>> {
+    fn lock(&self) -> MutexGuard<'_, Peers> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::id::ClusterId;
+    use quorate_core::node;
+    use quorate_core::time::Time;
+    use quorate_core::transport::Priority;
+
+    use super::*;
+    use crate::services::Services;
+
+    #[test]
+    fn only_an_unused_peer_is_forgotten_and_its_next_session_has_a_higher_id() {
+        let cluster = ClusterId::new("test").expect("a name");
+        let config = node::Config::lan(cluster, NodeId(1), ([127, 0, 0, 1], 1).into()).transport;
+        let (directory, node) = (Directory::default(), NodeId(2));
+        let make = || {
+            let (clock, services) = (Arc::new(|| Time::ZERO), Services::new(None).into());
+            Peer::new(node, &config, clock, Arc::default(), services)
+        };
+        let (peer, _) = directory.peer(node, make);
+        let sender = directory.get(node);
+        assert!(!directory.forget(&peer, || {}), "a sender holds it");
+        drop(sender);
+        peer.send_service(Priority::Low, b"x").expect("room");
+        assert!(!directory.forget(&peer, || {}), "a frame waits");
+        peer.give_up();
+        assert!(directory.forget(&peer, || {}));
+
+        let (next, is_new) = directory.peer(node, make);
+        let id = |peer: &Peer| peer.lock().traffic.session.id();
+        assert!(is_new && id(&next) > id(&peer));
+        assert_eq!(directory.totals().sessions.dropped, 1);
     }
 }

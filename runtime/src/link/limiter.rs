@@ -163,6 +163,11 @@ impl ConnectionLimiter {
         }
     }
 
+    /// A node is gone, so its address has no places of its own for its sake.
+    pub(crate) fn forget(&self, node: NodeId) {
+        self.lock().members.remove(&node);
+    }
+
     fn lock(&self) -> MutexGuard<'_, Counts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }

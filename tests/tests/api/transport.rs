@@ -12,7 +12,8 @@ use quorate_runtime::{
     Config, Error, MessagePriority, NodeId, Restart, RestartMethod, StreamAborted,
 };
 use quorate_smol::SmolRuntime;
-use quorate_tests::cluster::{TIMEOUT, TestCluster, members, with_timeout};
+use quorate_tests::broken_link::BrokenLink;
+use quorate_tests::cluster::{TIMEOUT, TestCluster, leader, members, with_timeout};
 use quorate_tests::pair::{A, B, Pair};
 use quorate_tests::proxy::Proxy;
 use quorate_tokio::ClusterNetworkManager;
@@ -480,6 +481,52 @@ async fn concurrent_sends_share_one_dial_and_its_result() {
         assert_eq!(with_timeout(&runtime, "send", send).await, Ok(()));
     }
     pair.end().await;
+}
+
+/// Only `A` runs on tokio, so all tasks there are its own.
+#[tokio::test]
+async fn node_that_stays_away_is_forgotten_and_can_return() {
+    type Dialer = BrokenLink<SmolRuntime, 0>;
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let a = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
+        config.transport.retry_interval = Duration::from_millis(10);
+    });
+    let b = test_cluster.node::<Dialer>(2, 1);
+    let b = b.advertise(([127, 0, 0, 1], 1).into());
+    let (a, b) = zip(a.build(), b.build()).await;
+    let (a, b) = (a.expect("a node"), b.expect("a node"));
+    assert!(a.start().await.is_ok() && b.start().await.is_ok());
+    leader(&a).await;
+    let metrics = tokio::runtime::Handle::current().metrics();
+    let tasks = metrics.num_alive_tasks();
+    let address = a.local_addr().expect("it listens");
+    let proxy = Proxy::to(address);
+    assert_eq!(b.send_message(A, proxy.address(), "first").await, Ok(()));
+    let messages = a.messages();
+    let next = async || messages.next().await.expect("it runs").payload.to_vec();
+    assert_eq!(next().await, b"first");
+
+    Dialer::cut(address);
+    Dialer::cut(proxy.address());
+    assert!(proxy.cut() > 0);
+    let forgotten = async {
+        while metrics.num_alive_tasks() > tasks {
+            runtime.sleep(Duration::from_millis(20)).await;
+        }
+    };
+    with_timeout(&runtime, "the end of the tasks for B", forgotten).await;
+    assert_eq!(a.get_all_metrics().messages_received, 1);
+
+    // B still has the old session. A send fails if B queues it before it learns of the new one.
+    let proxy = Proxy::to(address);
+    if let Err(error) = b.send_message(A, proxy.address(), "second").await {
+        assert!(!error.may_have_happened(), "{error}");
+        assert_eq!(b.send_message(A, proxy.address(), "second").await, Ok(()));
+    }
+    assert_eq!(next().await, b"second");
+    assert_eq!(a.get_all_metrics().messages_received, 2);
+    zip(a.shutdown(), b.shutdown()).await;
 }
 
 /// Starts the node `B` on a runtime with one thread, which [`pause`] can block.

@@ -328,6 +328,22 @@ fn restart_of_the_peer_ends_the_session() {
 }
 
 #[test]
+fn message_is_not_delivered_again_after_its_session_was_dropped() {
+    let (mut a, mut b) = pair();
+    b.send(Priority::Low, b"once").unwrap();
+    assert_eq!(messages(&a.receive(&b.transmit_all())), ["once"]);
+    // The acknowledgement is lost, and A forgets B.
+    let last = a.session.id();
+    a.session = Session::new(config());
+    a.session.begin_after(last);
+    let (at_a, at_b) = reconnected(&mut a, &mut b);
+    assert_eq!(at_a, [Event::Established(2), Event::Resumed]);
+    assert!(at_b.contains(&Event::Lost([0, 0, 0, 1])), "{at_b:?}");
+    b.send(Priority::Low, b"fresh").unwrap();
+    assert_eq!(messages(&exchange(&mut a, &mut b).0), ["fresh"]);
+}
+
+#[test]
 fn frames_of_an_earlier_boot_are_ignored() {
     let (mut a, mut b) = pair();
     a.session.submit(NOW, Priority::Low, message(b"x")).unwrap();
