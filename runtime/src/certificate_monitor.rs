@@ -7,7 +7,7 @@ use crate::config;
 use crate::error::ReloadError;
 use crate::event::ClusterEvent;
 use crate::health::WARNED_BEFORE;
-use crate::identity::{Identity, Source};
+use crate::identity::Identity;
 use crate::link::Connection;
 use crate::link::external::Operation;
 use crate::node_context::NodeContext;
@@ -94,7 +94,7 @@ fn replace<S: Runtime>(
 /// files are valid.
 pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
     let node = context.name.node;
-    let mut refused = None;
+    let (mut refused, mut is_unreadable) = (None, false);
     let pause = || context.runtime.sleep(FILES_INTERVAL);
     while let Some(()) = context.until_stopped(pause()).await {
         let known = context.settings();
@@ -103,12 +103,27 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
         };
         let name = context.name.clone();
         let look = move || {
-            let has_changed = Source::of(&source.directory) != source;
             let home = &source.directory;
-            has_changed.then(|| (Identity::load(home), config::check(home, &name)))
+            let load = || (Identity::load(home), config::check(home, &name));
+            let has_changed = source.has_changed();
+            has_changed.map(|has_changed| has_changed.then(load))
         };
-        let Ok(Some((loaded, checked))) = context.runtime.blocking(look).await else {
+        let Ok(looked) = context.runtime.blocking(look).await else {
             continue;
+        };
+        let was_unreadable = std::mem::replace(&mut is_unreadable, looked.is_err());
+        let (loaded, checked) = match looked {
+            Ok(Some(changed)) => changed,
+            Err(error) if !was_unreadable => {
+                tracing::warn!(
+                    %node,
+                    %error,
+                    "cannot check the files of the identity: until they can be read, no new \
+                     certificate, revocation or other restriction comes into force"
+                );
+                continue;
+            }
+            Ok(None) | Err(_) => continue,
         };
         let reloaded = match loaded {
             Ok(identity) => {

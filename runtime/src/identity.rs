@@ -48,16 +48,28 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// The files of a directory as they are now. Blocks.
-    pub(crate) fn of(directory: &Path) -> Source {
+    /// The files of a directory as they are now. Fails if one exists and cannot be read, for
+    /// example without a free file descriptor: that says nothing of its contents. Blocks.
+    pub(crate) fn of(directory: &Path) -> Result<Source, IdentityError> {
         let mut contents = DefaultHasher::new();
         for file in [CA_FILE, CERTIFICATE_FILE, KEY_FILE, CONFIG_FILE] {
-            std::fs::read(directory.join(file)).ok().hash(&mut contents);
+            let file = directory.join(file);
+            match std::fs::read(&file) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(IdentityError::Unreadable { file, error });
+                }
+                read => read.ok().hash(&mut contents),
+            }
         }
-        Source {
+        Ok(Source {
             directory: directory.to_owned(),
             contents: contents.finish(),
-        }
+        })
+    }
+
+    /// Whether the files differ now. Fails and blocks like [`Source::of`].
+    pub(crate) fn has_changed(&self) -> Result<bool, IdentityError> {
+        Ok(Source::of(&self.directory)? != *self)
     }
 }
 
@@ -298,13 +310,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn file_that_cannot_be_read_is_not_reported_as_changed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let key = directory.path().join(KEY_FILE);
+        std::fs::write(&key, "key").expect("room");
+        let source = Source::of(directory.path()).expect("readable");
+        std::fs::remove_file(&key).expect("it exists");
+        assert_eq!(source.has_changed().ok(), Some(true), "it is missing");
+        // Reading a directory fails, as any read does without a free file descriptor.
+        std::fs::create_dir(&key).expect("room");
+        let error = source.has_changed().expect_err("it cannot be read");
+        assert!(error.to_string().contains(KEY_FILE), "{error}");
+        std::fs::remove_dir(&key).expect("it exists");
+        std::fs::write(&key, "key").expect("room");
+        assert_eq!(source.has_changed().ok(), Some(false));
+    }
+
+    #[test]
     fn restrictions_made_in_code_are_not_undone_by_changed_files() {
         let directory = tempfile::tempdir().expect("a directory");
         let key = rcgen::KeyPair::generate().expect("a key");
         let mut params = rcgen::CertificateParams::new(["n1.test.quorate".into()]).expect("a name");
         params.is_ca = rcgen::IsCa::NoCa;
         let certificate = params.self_signed(&key).expect("a certificate").pem();
-        let source = Source::of(directory.path());
+        let source = Source::of(directory.path()).expect("readable");
         let identity = |source| Identity {
             subject: Subject {
                 holder: NodeId(1).into(),
