@@ -11,8 +11,9 @@
 //! | question | answer |
 //! |---|---|
 //! | Who splits a message into frames? | `SendQueue::push_message`, called by [`Session::submit`] |
-//! | Where does a frame wait? | in a `SendQueue` |
+//! | Where does a frame wait? | in a `SendQueue`, until it is sent and then acknowledged |
 //! | And while that is full? | its sender in `Peer::when_taken`, a reply in `WaitingReplies` |
+//! | Who wakes those? | `Peer::make_room`, after each write to the socket and at [`Output::Room`] |
 //! | Who picks the next frame? | [`Link::transmit`], by priority and `CongestionWindow` |
 //! | Who puts a message together again? | `frame::reassemble` |
 //! | Who picks the connection? | `Session::attach` when one resumes, [`Link::release`] at its end |
@@ -22,7 +23,7 @@
 //! | Who tells the sender? | `Traffic`, with an [`Outcome`]; then `runtime/src/link/requests.rs` |
 //! | Who slows a sender down? | `SendWindow` and `ReceiveWindow`, per class and per stream |
 //!
-//! `Peer` and `WaitingReplies` are in `runtime/src/link/peer.rs`.
+//! `Peer` and `WaitingReplies` are in `runtime/src/link/peer.rs` and `peer/replies.rs`.
 //!
 //! | who gives up | what | when |
 //! |---|---|---|
