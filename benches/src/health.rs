@@ -41,7 +41,8 @@ fn routes(rounds: u32) -> Vec<Figure> {
     };
     let figure = |(nodes, most)| {
         let (links, table, paths) = published(nodes);
-        let look = |_| drop(black_box(Routes::default().look(NodeId(1), &paths, &table)));
+        let me = NodeId(1);
+        let check = |_| drop(black_box(Routes::default().check(me, &paths, &table)));
         let read = |_| {
             let all = links.iter().flatten();
             black_box(all.map(|link| u64::from(link.latency)).sum::<u64>());
@@ -49,7 +50,7 @@ fn routes(rounds: u32) -> Vec<Figure> {
         let results = run_interleaved(
             rounds,
             vec![
-                contender_of("ours", || timed(2_000, look) / 1_000.0),
+                contender_of("ours", || timed(2_000, check) / 1_000.0),
                 contender_of("a sum", || timed(2_000, read) / 1_000.0),
             ],
         );

@@ -231,7 +231,7 @@ mod list {
         UnreachableNeverWithdrawn => "unreachable-never-withdrawn",
         /// A node does not publish its list of unreachable members.
         UnreachableNeverPublished => "unreachable-never-published",
-        /// The ways of the hosts' messages are compared at each look at the links.
+        /// The routes of the hosts' messages are compared at each check of the links.
         RouteFollowsEachLook => "route-follows-each-look",
         /// A connection acknowledges one message more than it has delivered.
         AcksBeforeDelivery => "acks-before-delivery",

@@ -86,23 +86,23 @@ settings! {
 /// What is missing for a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Shortfall {
-    /// Too few voters live.
+    /// Too few voters are alive.
     Voters {
-        /// How many do.
+        /// The number of live voters.
         live: usize,
         /// How many make a majority.
         needed: usize,
     },
-    /// Too few nodes live.
+    /// Too few nodes are alive.
     Nodes {
-        /// How many do.
+        /// The number of live nodes.
         live: usize,
         /// How many the policy asks for.
         needed: usize,
     },
-    /// They live in too few zones.
+    /// The live nodes are in too few zones.
     Zones {
-        /// In how many they do.
+        /// The number of zones with a live node.
         live: usize,
         /// How many the policy asks for.
         needed: usize,

@@ -206,7 +206,7 @@ pub enum ChangeRefused {
     #[error("the voters are these already")]
     AlreadySo,
     /// Nobody would vote.
-    #[error("nobody would vote any more")]
+    #[error("no voter would be left")]
     NobodyLeft,
     /// More than [`VOTERS_MAX`] would vote.
     #[error("more than {VOTERS_MAX} would vote")]

@@ -1,4 +1,4 @@
-//! One end of a connection and what it was told.
+//! One end of a connection and its outputs.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -10,9 +10,9 @@ use quorate_core::transport::{
     CloseReason, Config, Hello, Link, Outgoing, Output, Priority, Session, VersionRange,
 };
 
-/// What an end was told that a test has to judge.
+/// An output of an end that a test has to judge.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum Observed {
     /// A message, in the order of its class.
     Message(Priority, Vec<u8>),
     /// The other host has everything of a class up to a number.
@@ -30,8 +30,8 @@ pub struct End {
     pub now: Time,
     pub link: Link,
     pub session: Session,
-    /// What was told and not yet judged.
-    pub told: Vec<Told>,
+    /// The outputs that are not judged yet.
+    pub observed: Vec<Observed>,
     /// What this end's host has not taken yet.
     untaken: VecDeque<(Priority, usize)>,
     is_closed: bool,
@@ -75,7 +75,7 @@ impl End {
             now,
             link: link(&config, node, now),
             session: Session::new(config.clone()),
-            told: Vec::new(),
+            observed: Vec::new(),
             untaken: VecDeque::new(),
             is_closed: false,
             config,
@@ -122,12 +122,12 @@ impl End {
         bytes
     }
 
-    /// Takes bytes of the socket. Whatever they are, nothing is told after the end of a connection.
+    /// Takes bytes of the socket. Whatever they are, no output follows the end of a connection.
     pub fn receive(&mut self, bytes: &[u8]) {
-        let (told, untaken) = (&mut self.told, &mut self.untaken);
+        let (observed, untaken) = (&mut self.observed, &mut self.untaken);
         let is_closed = &mut self.is_closed;
         let mut take = |output: Output<'_>| {
-            assert!(!*is_closed, "told after the end: {output:?}");
+            assert!(!*is_closed, "an output after the end: {output:?}");
             match output {
                 Output::Message {
                     priority,
@@ -136,17 +136,19 @@ impl End {
                     ..
                 } => {
                     untaken.push_back((priority, cost));
-                    told.push(Told::Message(priority, body.to_vec()));
+                    observed.push(Observed::Message(priority, body.to_vec()));
                 }
                 Output::Request { priority, cost, .. } => untaken.push_back((priority, cost)),
-                Output::Acked { priority, number } => told.push(Told::Acked(priority, number)),
+                Output::Acked { priority, number } => {
+                    observed.push(Observed::Acked(priority, number))
+                }
                 Output::Lost(_) => {
                     untaken.clear();
-                    told.push(Told::Lost);
+                    observed.push(Observed::Lost);
                 }
                 Output::Closed(reason) => {
                     *is_closed = true;
-                    told.push(Told::Closed(reason));
+                    observed.push(Observed::Closed(reason));
                 }
                 Output::Established(_)
                 | Output::Resumed
@@ -176,12 +178,12 @@ impl End {
 
     /// Lets timers run.
     pub fn tick(&mut self) {
-        let (told, is_closed) = (&mut self.told, &mut self.is_closed);
+        let (observed, is_closed) = (&mut self.observed, &mut self.is_closed);
         self.link.tick(self.now, &mut |output| {
             if let Output::Closed(reason) = output {
                 assert!(!*is_closed, "closed twice");
                 *is_closed = true;
-                told.push(Told::Closed(reason));
+                observed.push(Observed::Closed(reason));
             }
         });
     }

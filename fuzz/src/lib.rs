@@ -2,4 +2,4 @@
 
 mod end;
 
-pub use end::{End, Told, exchange};
+pub use end::{End, Observed, exchange};

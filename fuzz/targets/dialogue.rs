@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
 use quorate_core::transport::{CloseReason, Priority};
-use quorate_fuzz::{End, Told, exchange};
+use quorate_fuzz::{End, Observed, exchange};
 
 #[derive(Arbitrary, Debug)]
 enum Act {
@@ -26,9 +26,9 @@ struct Input {
     acts: Vec<(bool, Act)>,
 }
 
-/// One direction: what its sender handed over and its receiver was told.
+/// One direction: what its sender handed over and its receiver got.
 #[derive(Default)]
-struct Way {
+struct Direction {
     wire: Vec<u8>,
     is_broken: bool,
     due: [VecDeque<(u64, Vec<u8>)>; 4],
@@ -39,35 +39,35 @@ struct Way {
 struct Pair {
     ends: [End; 2],
     /// By the end that sends.
-    ways: [Way; 2],
+    directions: [Direction; 2],
 }
 
 impl Pair {
-    /// Judges what an end was told. Broken bytes are TLS's to find: past it either end may be told
+    /// Judges the outputs of an end. Broken bytes are TLS's to find: past it either end may report
     /// anything, begin its session anew, and say of the other what no honest end says.
     fn judge(&mut self, at: usize) {
         let other = 1 - at;
-        let told = std::mem::take(&mut self.ends[at].told);
-        if self.ways.iter().any(|way| way.is_broken) {
+        let observed = std::mem::take(&mut self.ends[at].observed);
+        if self.directions.iter().any(|direction| direction.is_broken) {
             return;
         }
-        for told in told {
-            match told {
-                Told::Message(class, body) => {
-                    let way = &mut self.ways[other];
-                    let due = way.due[class as usize].pop_front();
+        for output in observed {
+            match output {
+                Observed::Message(class, body) => {
+                    let direction = &mut self.directions[other];
+                    let due = direction.due[class as usize].pop_front();
                     let (number, due) = due.expect("nothing was due");
                     assert!(due == body, "message {number} is not the one that was sent");
-                    way.delivered[class as usize] = number;
+                    direction.delivered[class as usize] = number;
                 }
-                Told::Acked(class, number) => {
-                    let delivered = self.ways[at].delivered[class as usize];
-                    let due = self.ways[at].due[class as usize].front();
+                Observed::Acked(class, number) => {
+                    let delivered = self.directions[at].delivered[class as usize];
+                    let due = self.directions[at].due[class as usize].front();
                     let is_early = due.is_some_and(|(due, _)| *due <= number);
                     assert!(!is_early, "{number} acknowledged, {delivered} delivered");
                 }
-                Told::Lost => panic!("the session began anew"),
-                Told::Closed(reason) => {
+                Observed::Lost => panic!("the session began anew"),
+                Observed::Closed(reason) => {
                     let is_fault = matches!(reason, CloseReason::Fault(_));
                     assert!(!is_fault, "an honest end is accused: {reason:?}");
                 }
@@ -76,27 +76,27 @@ impl Pair {
     }
 
     fn reconnect(&mut self) {
-        for (end, way) in self.ends.iter_mut().zip(&mut self.ways) {
+        for (end, direction) in self.ends.iter_mut().zip(&mut self.directions) {
             end.reconnect();
-            way.wire.clear();
+            direction.wire.clear();
         }
     }
 
     fn act(&mut self, at: usize, act: Act) {
-        let (end, way) = (&mut self.ends[at], &mut self.ways[at]);
+        let (end, direction) = (&mut self.ends[at], &mut self.directions[at]);
         match act {
             Act::Send { class, len } => {
                 let class = Priority::ALL[usize::from(class % 4)];
-                way.sent = way.sent.wrapping_add(1);
-                let body = vec![way.sent; usize::from(len % 20_000)];
+                direction.sent = direction.sent.wrapping_add(1);
+                let body = vec![direction.sent; usize::from(len % 20_000)];
                 if let Some(number) = end.send(class, &body) {
-                    way.due[class as usize].push_back((number, body));
+                    direction.due[class as usize].push_back((number, body));
                 }
             }
-            Act::Record => way.wire.extend(end.record()),
+            Act::Record => direction.wire.extend(end.record()),
             Act::Deliver { len } => {
-                let len = usize::from(len).min(way.wire.len());
-                let bytes: Vec<u8> = way.wire.drain(..len).collect();
+                let len = usize::from(len).min(direction.wire.len());
+                let bytes: Vec<u8> = direction.wire.drain(..len).collect();
                 if !self.ends[1 - at].is_closed() {
                     self.ends[1 - at].receive(&bytes);
                 }
@@ -104,9 +104,9 @@ impl Pair {
             }
             Act::Take => end.take(),
             Act::Corrupt { at, bit } => {
-                if let Some(byte) = way.wire.get_mut(usize::from(at)) {
+                if let Some(byte) = direction.wire.get_mut(usize::from(at)) {
                     *byte ^= 1 << (bit % 8);
-                    way.is_broken = true;
+                    direction.is_broken = true;
                 }
             }
             Act::Reconnect => self.reconnect(),
@@ -124,7 +124,7 @@ impl Pair {
 
     /// Over a good connection everything arrives.
     fn settle(mut self) {
-        if self.ways.iter().any(|way| way.is_broken) {
+        if self.directions.iter().any(|direction| direction.is_broken) {
             return;
         }
         self.reconnect();
@@ -139,9 +139,9 @@ impl Pair {
                 self.judge(1 - at);
             }
         }
-        for way in &self.ways {
+        for direction in &self.directions {
             assert!(
-                way.due.iter().all(VecDeque::is_empty),
+                direction.due.iter().all(VecDeque::is_empty),
                 "something did not arrive"
             );
         }
@@ -151,7 +151,7 @@ impl Pair {
 fuzz_target!(|input: Input| {
     let mut pair = Pair {
         ends: End::pair(),
-        ways: Default::default(),
+        directions: Default::default(),
     };
     for (at, act) in input.acts {
         pair.act(usize::from(at), act);

@@ -70,7 +70,7 @@ enum Message {
     Sessions(sessions::Message),
 }
 
-struct World {
+struct Simulation {
     now: Time,
     nodes: Vec<(Transactions, Sessions)>,
     log: State,
@@ -106,10 +106,10 @@ fn altered<T: serde::Serialize + serde::de::DeserializeOwned>(
     codec::decode(&body).ok()
 }
 
-impl World {
-    fn new() -> World {
+impl Simulation {
+    fn new() -> Simulation {
         let machines = |number| (Transactions::new(peer(number)), Sessions::new(peer(number)));
-        let mut world = World {
+        let mut simulation = Simulation {
             now: Time::ZERO,
             nodes: (0..3).map(machines).collect(),
             log: State::default(),
@@ -118,16 +118,16 @@ impl World {
             ends: BTreeMap::new(),
             lie: None,
         };
-        world.decide(Command::Sessions(SessionCommand::Start));
+        simulation.decide(Command::Sessions(SessionCommand::Start));
         for bucket in 0..BUCKETS {
             let owner = bucket.to_le_bytes()[0];
-            world.place(bucket, owner, owner + 1);
+            simulation.place(bucket, owner, owner + 1);
         }
         for number in 0..3 {
             let recovered = transaction::Input::Recovered(Vec::new());
-            world.transactions(node(number), recovered);
+            simulation.transactions(node(number), recovered);
         }
-        world
+        simulation
     }
 
     /// Appends a command to the log, and tells all nodes what they hear of that.
@@ -348,9 +348,9 @@ impl World {
 }
 
 fuzz_target!(|acts: Vec<Act>| {
-    let mut world = World::new();
+    let mut simulation = Simulation::new();
     for act in acts {
-        world.act(act);
+        simulation.act(act);
     }
-    world.wait(Duration::from_secs(10));
+    simulation.wait(Duration::from_secs(10));
 });

@@ -40,14 +40,14 @@ pub(crate) fn launch<S: Runtime>(
     let refresh = discovery.refresh;
     for (number, name) in (1..).zip(discovery.seeds) {
         let random = seed.part(u64::from(number)).stream(Stream::Discovery);
-        let look = names::Look {
+        let lookup = names::Lookup {
             context: context.clone(),
             resolver: resolver.clone(),
             source: number,
             name,
             refresh,
         };
-        context.spawn(look.run(random));
+        context.spawn(lookup.run(random));
     }
     if let Some(file) = known_members {
         context.spawn(known_members::run(context.clone(), file));

@@ -397,11 +397,11 @@ impl<S: Runtime> NodeContext<S> {
     pub(crate) fn publish_view(&self, view: PublishedView) {
         let mut published = self.view.write().unwrap_or_else(PoisonError::into_inner);
         let before = published.as_ref();
-        let is_news = before.is_none_or(|before| before.has_other_roles(&view));
+        let has_other_roles = before.is_none_or(|before| before.has_other_roles(&view));
         let has_applied = before.is_none_or(|it| it.status.applied != view.status.applied);
         *published = Some(Arc::new(view));
         drop(published);
-        if is_news {
+        if has_other_roles {
             self.roles_changed.notify(usize::MAX);
         }
         if has_applied {

@@ -47,16 +47,16 @@ marks! {
     ChangeBegun => "change-begun",
     /// A change of the voters ended.
     ChangeEnded => "change-ended",
-    /// A leader called another node to take over.
+    /// A leader told its transfer target to campaign.
     TimeoutNowSent => "timeout-now-sent",
-    /// A node that was called campaigned.
+    /// A transfer target campaigned.
     TransferTargetCampaigned => "transfer-target-campaigned",
-    /// A leader whose disk stalled found nobody to take over in time, and resigned.
-    StalledLeaderResigned => "stalled-leader-resigned",
+    /// A leader whose disk stalled found no transfer target in time, and stepped down.
+    StalledLeaderSteppedDown => "stalled-leader-stepped-down",
     /// The failure detector or a broken connection made a node campaign.
-    LeaderDoubted => "leader-doubted",
-    /// A leader said that it had resigned, which made a node campaign.
-    ResignationHeard => "step-down-received",
+    ElectionExpedited => "election-expedited",
+    /// A leader reported that it had stepped down, which made a node campaign.
+    StepDownReceived => "step-down-received",
     /// A node wrote its state down and cut its log short.
     SnapshotTaken => "snapshot-taken",
     /// A leader's state took the place of a follower's log.
@@ -70,7 +70,7 @@ marks! {
     /// A living process was declared dead.
     FalseDeath => "false-death",
     /// A new boot of a node was seen before the old one was declared dead.
-    LifeReplaced => "life-replaced",
+    BootReplaced => "boot-replaced",
     /// A relay's answer saved a member from an accusation.
     RelaySaved => "relay-saved",
     /// Of two connections the older was kept.
@@ -79,9 +79,9 @@ marks! {
     DuplicateKeptNew => "duplicate-kept-new",
     /// A connection was kept as a spare beside a newer one of the same dialler.
     SpareKept => "spare-kept",
-    /// Two nodes without a way between them were connected through a third.
+    /// Two nodes without a direct path between them were connected through a third.
     RelayedConnection => "relayed-connection",
-    /// A way through a third node was faster than the direct one.
+    /// A route through a third node was faster than the direct one.
     Detour => "detour",
     /// A half-open connection was closed for its silence.
     HalfOpenClosed => "half-open-closed",
@@ -117,8 +117,8 @@ marks! {
     ReadTooEarly => "read-too-early",
     /// A read took too long.
     ReadTooLate => "read-too-late",
-    /// A leader turned a proposal away because too much was uncommitted.
-    ProposalCrowdedOut => "proposal-crowded-out",
+    /// A leader rejected a proposal because too much was uncommitted.
+    ProposalRejected => "proposal-rejected",
     /// A write was refused for its epoch.
     StaleEpochRefused => "stale-epoch-refused",
     /// A role moved off a holder that was gone.
@@ -151,7 +151,7 @@ marks! {
     SilentCrash => "silent-crash",
     /// A connection was broken at both ends.
     ConnectionReset => "connection-reset",
-    /// What a stalled way had held arrived at once.
+    /// What a stalled link had held arrived at once.
     Burst => "burst",
     /// A host was told that it is unknown whether a send has arrived.
     SendUnknown => "send-unknown",

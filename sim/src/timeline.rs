@@ -86,10 +86,10 @@ mod tests {
             what: "term 4 Follower→PreCandidate".to_string(),
             why: "no heartbeat 287 ms".to_string(),
         };
-        let told = line(12_431_900_000, Some(NodeId(3)), &change);
+        let text = line(12_431_900_000, Some(NodeId(3)), &change);
         let expected = "t=12.431s n3  term 4 Follower→PreCandidate       (no heartbeat 287 ms)";
-        assert_eq!(told, expected);
+        assert_eq!(text, expected);
         let early = line(31_000_000, None, &change);
-        assert_eq!(early.find('('), told.find('('), "columns");
+        assert_eq!(early.find('('), text.find('('), "columns");
     }
 }

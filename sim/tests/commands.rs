@@ -22,7 +22,7 @@ fn code(args: &[&str]) -> Option<i32> {
 #[test]
 fn usage_errors_exit_with_code_2() {
     assert_eq!(code(&["list"]), Some(0));
-    assert_eq!(code(&["run", "no-such-story"]), Some(2));
+    assert_eq!(code(&["run", "no-such-scenario"]), Some(2));
     assert_eq!(code(&["walk"]), Some(2));
     assert_eq!(
         code(&["soak", "--seeds", "1", "--mutant", "no-such-bug"]),
@@ -401,7 +401,7 @@ fn join_is_valid_whether_a_drawn_fault_of_its_node_comes_before_or_after_it() {
 }
 
 #[test]
-fn story_says_that_a_fault_comes_before_its_node_has_started() {
+fn timeline_says_that_a_fault_comes_before_its_node_has_started() {
     let scenario = "nodes 4\nvoters 3\nabsent n4\n\
                     at 1s pause n4; crash n4 torn; flip bit on n4; clock n4 jump 1s; leave n4\n\
                     at 1s disk n4 stall for 1s; cpu n4 slow 1ms for 1s; hostile n4 for 100ms\n\
@@ -419,7 +419,7 @@ fn story_says_that_a_fault_comes_before_its_node_has_started() {
 }
 
 #[test]
-fn story_tells_a_restart_from_a_leave() {
+fn timeline_tells_a_restart_from_a_leave() {
     let out = printed(
         "nodes 3\nat 1s crash n1 n2\nat 2s restart all\nend at 5s",
         &[],
@@ -442,7 +442,7 @@ fn summary_reports_recovery_only_after_a_heal_and_of_running_nodes() {
 }
 
 #[test]
-fn story_names_commands_and_repairs_and_the_times_of_a_failover() {
+fn timeline_names_commands_and_repairs_and_the_times_of_a_failover() {
     let scenario = "nodes 3\nat 1s ask n2 status\nat 2s crash n1\nat 3s restart n1\nend at 4s";
     let out = printed(scenario, &[]);
     for words in [

@@ -87,7 +87,7 @@ fn a_plan_that_fails_shrinks_to_a_few_faults_and_still_fails() {
         "no-quorum-check",
     ] {
         let mutant = mutants::all().into_iter().find(|(found, _)| *found == name);
-        let hunt = mutants::search(mutant.expect("it is planted"), 2, TIMEOUT);
+        let hunt = mutants::search(mutant.expect("the mutant exists"), 2, TIMEOUT);
         let mut plan = swarm::expand(hunt.seed.expect("it is caught"));
         plan.mutant = Some(name.to_string());
         let config = shrink::ShrinkConfig {

@@ -224,7 +224,9 @@ fn view_command_writes_a_page_and_reports_it() {
         (&4_500_000.into(), &6_500_000.into())
     );
     assert_eq!(
-        sim(&["view", "no-such-story", "-o", &path]).status.code(),
+        sim(&["view", "no-such-scenario", "-o", &path])
+            .status
+            .code(),
         Some(2)
     );
     assert_eq!(

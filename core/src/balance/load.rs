@@ -190,7 +190,7 @@ impl<H> InFlight<H> {
     }
 }
 
-/// Nobody waits for the answer any more. It would have taken at least as long as until the latest
+/// The caller has given up. The answer would have taken at least as long as until the latest
 /// request began there: otherwise a node that hangs would look idle.
 impl<H> Drop for InFlight<H> {
     fn drop(&mut self) {

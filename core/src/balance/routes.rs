@@ -160,13 +160,13 @@ impl<'a, H> Pick<'a, H> {
     #[must_use]
     pub fn explain(&self) -> Choice {
         let [chosen, rival] = self.drawn;
-        let look = |place| self.routes.look(place, &self.asked);
+        let candidate = |place| self.routes.candidate(place, &self.asked);
         Choice {
             version: self.routes.snapshot.version,
             word: self.asked.word,
             strategy: self.routes.strategy,
-            chosen: look(chosen),
-            rival: (rival != chosen && self.routes.margin < i32::MAX).then(|| look(rival)),
+            chosen: candidate(chosen),
+            rival: (rival != chosen && self.routes.margin < i32::MAX).then(|| candidate(rival)),
         }
     }
 }
@@ -783,7 +783,7 @@ impl<H> Routes<H> {
         }
     }
 
-    fn look(&self, place: usize, asked: &Asked) -> Candidate {
+    fn candidate(&self, place: usize, asked: &Asked) -> Candidate {
         let node = &self.nodes[place];
         let own = u32::try_from(node.entry.in_flight()).unwrap_or(u32::MAX);
         let load = node.entry.load();

@@ -18,11 +18,11 @@
 //!
 //! Example: a link has a round trip of 0.5 ms and a deviation of 0.1 ms. Then 5 of 100 round trips
 //! are lost. A repetition takes 200 ms, so that loss costs 10 ms on average: the quality falls from
-//! 1000 to 10.9 ÷ 20.9 = 521. After three looks in a row the link is [`LinkState::Degraded`].
+//! 1000 to 10.9 ÷ 20.9 = 521. After three checks in a row the link is [`LinkState::Degraded`].
 //!
-//! Invariants: I1 the state changes by at most one level a look, except that a member which is dead
-//! or unreachable is bad at once. I2 what was on its way while this node itself stood still says
-//! nothing: neither a paused process nor a clock that jumps accuses a link.
+//! Invariants: I1 the state changes by at most one level a check, except that a member which is
+//! dead or unreachable is bad at once. I2 what was on its way while this node itself stood still
+//! says nothing: neither a paused process nor a clock that jumps accuses a link.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -50,7 +50,7 @@ const LOSS_SAMPLES_MIN: u64 = 50;
 const LATENESS: u64 = 16;
 /// Measurements of connections are this old at most.
 const MEASURED_FOR: Duration = Duration::from_secs(5);
-/// Peers that are probed at one look in a mesh. In a larger one each is probed less often.
+/// Peers that are probed at one check in a mesh. In a larger one each is probed less often.
 pub(super) const PROBES_MAX: usize = 20;
 /// The same beyond a mesh, where a probe would keep up connections that nobody needs.
 pub(super) const PROBES_BEYOND_MESH: usize = 2;
@@ -60,9 +60,9 @@ const BEST_SPAN: Duration = Duration::from_secs(1800);
 /// Below the first value a link falls to the level, from the second on it leaves it again.
 const DEGRADED: (u32, u32) = (700, 800);
 const BAD: (u32, u32) = (400, 500);
-/// Looks in a row that it takes to fall, and to rise.
-const LOOKS_DOWN: u32 = 3;
-const LOOKS_UP: u32 = 5;
+/// Checks in a row that it takes to fall, and to rise.
+const CHECKS_DOWN: u32 = 3;
+const CHECKS_UP: u32 = 5;
 
 /// How a link is, in one word.
 #[derive(
@@ -171,13 +171,13 @@ struct Link {
     /// The best time of this span and of the last one, in microseconds; 0 if there is none.
     best: [u64; 2],
     state: LinkState,
-    /// Looks in a row that speak for another state.
-    looks: u32,
+    /// Checks in a row that speak for another state.
+    checks: u32,
     is_unreachable: bool,
     /// The state before it was unreachable.
     before: LinkState,
     relay: Option<NodeId>,
-    /// What this node's own lateness adds to the time of a message, as of the last look.
+    /// What this node's own lateness adds to the time of a message, as of the last check.
     own_us: u64,
     /// The peer is being drained, so it is no relay.
     is_draining: bool,
@@ -197,7 +197,7 @@ pub(super) struct LinkMonitor {
     pause: (Time, Duration),
 }
 
-/// What a look at the links has found.
+/// What a check of the links has found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Findings {
     /// Peers to probe.
@@ -241,7 +241,7 @@ impl LinkMonitor {
             return None;
         }
         self.changes += 1;
-        (link.state, link.looks) = (link.before, 0);
+        (link.state, link.checks) = (link.before, 0);
         (link.state != LinkState::Bad).then(|| link.health(node))
     }
 
@@ -250,8 +250,7 @@ impl LinkMonitor {
         self.changes += u64::from(self.links.remove(&node).is_some());
     }
 
-    /// Another member forwards the messages of the hosts, or none any more. Returns whether that is
-    /// new.
+    /// Sets or clears the member that forwards the hosts' messages. Returns whether it changed.
     pub(super) fn set_relay(&mut self, node: NodeId, relay: Option<NodeId>) -> bool {
         if self.relay(node) == relay {
             return false;
@@ -335,8 +334,8 @@ impl LinkMonitor {
         }
     }
 
-    /// Looks at all links, and probes up to `probes` silent ones. This is due every `interval`.
-    pub(super) fn look(&mut self, now: Time, interval: Duration, probes: usize) -> Findings {
+    /// Checks all links, and probes up to `probes` silent ones. This is due every `interval`.
+    pub(super) fn check(&mut self, now: Time, interval: Duration, probes: usize) -> Findings {
         let was_late = now.since(self.looked_at) > interval * 2;
         self.looked_at = now;
         self.changes += 1;
@@ -357,7 +356,7 @@ impl LinkMonitor {
             if link.is_connected && now.since(link.measured_at) >= interval / 2 {
                 silent.push((link.measured_at, node));
             }
-            if link.look() {
+            if link.check() {
                 findings.changed.push(link.health(node));
             }
         }
@@ -448,7 +447,7 @@ impl Link {
     }
 
     /// Judges the link. Returns whether its state has changed.
-    fn look(&mut self) -> bool {
+    fn check(&mut self) -> bool {
         if self.window.is_empty() || self.is_unreachable {
             return false;
         }
@@ -461,17 +460,17 @@ impl Link {
         }
         let next = next_state(self.state, self.quality(&delays));
         let needed = match next.cmp(&self.state) {
-            Ordering::Greater => LOOKS_DOWN,
-            Ordering::Less => LOOKS_UP,
+            Ordering::Greater => CHECKS_DOWN,
+            Ordering::Less => CHECKS_UP,
             Ordering::Equal => {
-                self.looks = 0;
+                self.checks = 0;
                 return false;
             }
         };
-        self.looks += 1;
-        let is_due = self.looks >= needed;
+        self.checks += 1;
+        let is_due = self.checks >= needed;
         if is_due {
-            (self.state, self.looks) = (next, 0);
+            (self.state, self.checks) = (next, 0);
         }
         is_due
     }
@@ -496,7 +495,7 @@ mod tests {
     const INTERVAL: Duration = Duration::from_secs(5);
     const PEER: NodeId = NodeId(2);
 
-    /// A link that is measured `per_look` times between two looks.
+    /// A link that is measured `per_check` times between two checks.
     struct Scenario {
         now: Time,
         monitor: LinkMonitor,
@@ -514,12 +513,12 @@ mod tests {
             }
         }
 
-        fn look(&mut self, round_trips: &[Duration]) -> Findings {
+        fn check(&mut self, round_trips: &[Duration]) -> Findings {
             for took in round_trips {
                 self.monitor.on_round_trip(self.now, PEER, *took);
             }
             self.now = self.now + INTERVAL;
-            let findings = self.monitor.look(self.now, INTERVAL, PROBES_MAX);
+            let findings = self.monitor.check(self.now, INTERVAL, PROBES_MAX);
             self.states
                 .extend(findings.changed.iter().map(|link| link.state));
             findings
@@ -535,21 +534,21 @@ mod tests {
     }
 
     #[test]
-    fn link_that_loses_is_degraded_after_three_looks_and_recovers() {
+    fn link_that_loses_is_degraded_after_three_checks_and_recovers() {
         let mut scenario = Scenario::new();
         let well = [millis(1); 10];
-        (0..10).for_each(|_| drop(scenario.look(&well)));
+        (0..10).for_each(|_| drop(scenario.check(&well)));
         assert_eq!(
             (scenario.link().quality, scenario.link().state),
             (1000, LinkState::Good)
         );
         let lossy: Vec<Duration> = [vec_of(millis(1), 9), vec_of(millis(300), 1)].concat();
         for _ in 0..12 {
-            scenario.look(&lossy);
+            scenario.check(&lossy);
         }
         assert_eq!(scenario.states, [LinkState::Degraded, LinkState::Bad]);
         assert_eq!(scenario.link().loss.permille, 100);
-        (0..40).for_each(|_| drop(scenario.look(&well)));
+        (0..40).for_each(|_| drop(scenario.check(&well)));
         let rise = [LinkState::Degraded, LinkState::Good];
         assert_eq!(scenario.states[2..], rise, "one level at a time");
     }
@@ -561,17 +560,17 @@ mod tests {
     #[test]
     fn silent_peer_is_probed_and_its_silence_is_loss() {
         let mut scenario = Scenario::new();
-        assert_eq!(scenario.look(&[]).probe, [PEER]);
+        assert_eq!(scenario.check(&[]).probe, [PEER]);
         assert_eq!(
-            scenario.look(&[millis(1)]).probe,
+            scenario.check(&[millis(1)]).probe,
             [PEER],
             "not measured since"
         );
-        scenario.look(&[]);
+        scenario.check(&[]);
         assert_eq!(scenario.link().loss.permille, 500);
         // This node was paused: nobody is accused of that.
         scenario.now = scenario.now + INTERVAL * 4;
-        scenario.look(&[]);
+        scenario.check(&[]);
         assert_eq!(scenario.link().latency.samples, 2);
     }
 
@@ -581,13 +580,13 @@ mod tests {
         let quality_if_late = |late| {
             let mut random = Seed::from_number(9).stream(Stream::Plan);
             let mut scenario = Scenario::new();
-            (0..10).for_each(|_| drop(scenario.look(&[millis(1); 10])));
+            (0..10).for_each(|_| drop(scenario.check(&[millis(1); 10])));
             for _ in 0..20 {
                 let busy = [(); 10].map(|()| millis(random.within(1..=13)));
                 for _ in 0..20 {
                     scenario.monitor.on_late(scenario.now, late);
                 }
-                scenario.look(&busy);
+                scenario.check(&busy);
             }
             (scenario.link().quality, scenario.link().state)
         };
@@ -599,11 +598,11 @@ mod tests {
     #[test]
     fn round_trip_that_began_before_a_reconnection_is_ignored() {
         let mut scenario = Scenario::new();
-        scenario.look(&[millis(1)]);
+        scenario.check(&[millis(1)]);
         scenario.monitor.on_down(PEER);
         scenario.monitor.on_up(scenario.now, PEER);
         scenario.now = scenario.now + millis(2);
-        scenario.look(&[millis(100), millis(1)]);
+        scenario.check(&[millis(100), millis(1)]);
         let latency = scenario.link().latency;
         assert_eq!((latency.samples, latency.p99), (2, millis(1)));
     }
@@ -611,21 +610,21 @@ mod tests {
     #[test]
     fn round_trip_over_a_pause_or_a_jump_of_the_clock_is_ignored() {
         let mut scenario = Scenario::new();
-        (0..10).for_each(|_| drop(scenario.look(&[millis(1); 10])));
+        (0..10).for_each(|_| drop(scenario.check(&[millis(1); 10])));
         let before = scenario.link();
         scenario.now = scenario.now + millis(2_000);
         scenario.monitor.on_late(scenario.now, millis(1_900));
-        scenario.look(&[millis(2_001)]);
+        scenario.check(&[millis(2_001)]);
         assert_eq!(scenario.link().loss, before.loss);
         assert!(scenario.link().quality >= 990, "{:?}", scenario.link());
-        (0..10).for_each(|_| drop(scenario.look(&[millis(300)])));
+        (0..10).for_each(|_| drop(scenario.check(&[millis(300)])));
         assert!(scenario.link().loss.permille > 0, "later ones count again");
     }
 
     #[test]
     fn unreachable_member_is_bad_at_once() {
         let mut scenario = Scenario::new();
-        scenario.look(&[millis(1); 3]);
+        scenario.check(&[millis(1); 3]);
         let bad = scenario.monitor.on_unreachable(PEER).expect("it changed");
         assert_eq!((bad.state, bad.quality), (LinkState::Bad, 0));
         assert_eq!(scenario.monitor.on_unreachable(PEER), None, "no news");
@@ -635,12 +634,12 @@ mod tests {
     }
 
     #[test]
-    fn each_look_probes_a_bounded_number_of_peers() {
+    fn each_check_probes_a_bounded_number_of_peers() {
         let mut monitor = LinkMonitor::default();
         (1..=100).for_each(|node| monitor.on_up(Time::ZERO, NodeId(node)));
         let mut probed = Vec::new();
-        for look in 1..=5 {
-            let findings = monitor.look(Time::ZERO + INTERVAL * look, INTERVAL, PROBES_MAX);
+        for check in 1..=5 {
+            let findings = monitor.check(Time::ZERO + INTERVAL * check, INTERVAL, PROBES_MAX);
             assert_eq!(findings.probe.len(), PROBES_MAX);
             probed.extend(findings.probe);
         }

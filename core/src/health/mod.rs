@@ -264,7 +264,7 @@ pub struct Health {
     /// The graph has changed since it was last judged.
     is_changed: bool,
     /// When the graph is judged next.
-    look_timer: Timer,
+    graph_timer: Timer,
     announced: PartitionStatus,
     /// What was found last, and since when.
     found: (PartitionStatus, Time),
@@ -308,7 +308,7 @@ impl Health {
             published_links: (Vec::new(), Time::ZERO),
             links,
             is_changed: false,
-            look_timer: Timer::stopped(),
+            graph_timer: Timer::stopped(),
             announced: PartitionStatus::Whole,
             found: (PartitionStatus::Whole, Time::ZERO),
             stats: Stats::default(),
@@ -366,7 +366,7 @@ impl Health {
         );
         let timers = Deadline::earliest(timers, self.dial_timer.deadline(Wake::Reachability));
         let timers = Deadline::earliest(timers, self.monitor_timer.deadline(Wake::Reachability));
-        Deadline::earliest(timers, self.look_timer.deadline(Wake::Reachability))
+        Deadline::earliest(timers, self.graph_timer.deadline(Wake::Reachability))
     }
 
     /// What is known of partitions.
@@ -391,7 +391,7 @@ impl Health {
         self.links.all()
     }
 
-    /// Grows at each look at the links, and whenever the state or the route of one changes.
+    /// Grows at each check of the links, and whenever the state or the route of one changes.
     #[must_use]
     pub fn links_changes(&self) -> u64 {
         self.monitor.changes()
@@ -644,10 +644,10 @@ impl Health {
             self.judge_links(cx.now, cx.out);
             self.compare_routes(cx);
         }
-        if self.is_changed && !self.look_timer.is_set() {
-            self.look_timer.set(cx.now + self.config.settle / 2);
+        if self.is_changed && !self.graph_timer.is_set() {
+            self.graph_timer.set(cx.now + self.config.settle / 2);
         }
-        if self.look_timer.fire(cx.now) {
+        if self.graph_timer.fire(cx.now) {
             self.judge_graph(cx);
         }
     }
@@ -688,7 +688,7 @@ impl Health {
             false => PROBES_BEYOND_MESH,
         };
         let interval = self.config.latency_interval;
-        let findings = self.monitor.look(now, interval, probes);
+        let findings = self.monitor.check(now, interval, probes);
         out.extend(findings.probe.into_iter().map(Output::Probe));
         for link in &findings.changed {
             self.stats.links_degraded += u64::from(link.state != LinkState::Good);
@@ -730,7 +730,7 @@ impl Health {
         }
         self.routes_due = cx.now + self.config.route_interval;
         let paths: Vec<PeerPath> = self.monitor.paths().collect();
-        for (node, relay) in self.routes.look(self.me, &paths, &self.links) {
+        for (node, relay) in self.routes.check(self.me, &paths, &self.links) {
             let detour = relay.map(|relay| dial_through(node, relay, true));
             cx.out.push(detour.unwrap_or(Output::LeaveRelay(node)));
         }
@@ -753,7 +753,7 @@ impl Health {
         }
         let settled = *since + self.config.settle;
         if cx.now < settled {
-            return self.look_timer.set(settled);
+            return self.graph_timer.set(settled);
         }
         // The two differ, so at most one of them is whole.
         self.stats.partition_detections += u64::from(self.announced == PartitionStatus::Whole);

@@ -6,10 +6,10 @@
 //! three times in a row.
 //!
 //! Example: from n1 to n5 and back it takes 80 ms. n1 reaches n3 in 10 ms, and n3 publishes that it
-//! reaches n5 in 12 ms. After three looks n1 opens a connection with n5 that n3 forwards, and the
+//! reaches n5 in 12 ms. After three checks n1 opens a connection with n5 that n3 forwards, and the
 //! hosts' messages take 22 ms. The nodes themselves go on talking directly, so that no election
 //! depends on n3, and the direct route goes on being measured. It serves the hosts again at once
-//! when n3 is gone, and after three looks when it is nearly as fast.
+//! when n3 is gone, and after three checks when it is nearly as fast.
 //!
 //! What one node publishes is a hint, and may be a lie to get at traffic. So a link counts as the
 //! slower of what its two ends publish.
@@ -29,8 +29,8 @@ use crate::id_map::IdMap;
 const FAR: u16 = u16::MAX;
 /// A route that saves less than 1 ms is not worth the work of a relay.
 const SAVED_MIN: u16 = 100;
-/// Looks in a row at which another route must be better.
-const LOOKS: u32 = 3;
+/// Checks in a row at which another route must be better.
+const CHECKS: u32 = 3;
 
 /// When the round trips that two ends publish differ by this and a factor of two, one of them lies
 /// or measures badly.
@@ -228,15 +228,15 @@ impl LinkTable {
 /// The choice of routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Routes {
-    /// Looks in a row that spoke for another route to a member, in the order of the members.
-    looks: Vec<(NodeId, u32)>,
+    /// Checks in a row that spoke for another route to a member, in the order of the members.
+    checks: Vec<(NodeId, u32)>,
 }
 
 impl Routes {
     /// Compares all routes. `paths` are those to the members that `me` reaches directly, in their
     /// order. Returns the members to which another route is to be taken, each with its relay;
     /// `None` is the direct route.
-    pub fn look(
+    pub fn check(
         &mut self,
         me: NodeId,
         paths: &[PeerPath],
@@ -244,7 +244,7 @@ impl Routes {
     ) -> Vec<(NodeId, Option<NodeId>)> {
         let to_relays = table.to_relays(paths);
         let fastest = table.fastest(&to_relays);
-        let mut before = core::mem::take(&mut self.looks).into_iter().peekable();
+        let mut before = core::mem::take(&mut self.checks).into_iter().peekable();
         let mut changes = Vec::new();
         // The lower id chooses (I1).
         let first = paths.partition_point(|path| path.node <= me);
@@ -268,10 +268,10 @@ impl Routes {
                 continue;
             }
             while before.next_if(|(node, _)| *node < path.node).is_some() {}
-            let looks = before.next_if(|(node, _)| *node == path.node);
-            let looks = looks.map_or(1, |(_, looks)| looks + 1);
-            if looks < LOOKS {
-                self.looks.push((path.node, looks));
+            let checks = before.next_if(|(node, _)| *node == path.node);
+            let checks = checks.map_or(1, |(_, checks)| checks + 1);
+            if checks < CHECKS {
+                self.checks.push((path.node, checks));
             } else {
                 let is_detour = is_better(takes, path.latency);
                 changes.push((path.node, is_detour.then(|| table.nodes[relay])));
@@ -387,14 +387,14 @@ mod tests {
         }
         assert_eq!(table.publish(liar, &[link(far, 1)]), 0);
         let paths = [path(far, 8_000), path(liar, 1_000)];
-        let look = |table: &LinkTable| {
+        let check = |table: &LinkTable| {
             let mut routes = Routes::default();
-            let looks = (0..3).flat_map(|_| routes.look(me, &paths, table));
-            looks.collect::<Vec<_>>()
+            let checks = (0..3).flat_map(|_| routes.check(me, &paths, table));
+            checks.collect::<Vec<_>>()
         };
-        assert_eq!(look(&table), [(far, Some(liar))], "nobody knows better");
+        assert_eq!(check(&table), [(far, Some(liar))], "nobody knows better");
         assert_eq!(table.publish(far, &[link(liar, 9_000)]), 1);
         assert_eq!(table.publish(liar, &[link(far, 0)]), 1);
-        assert_eq!(look(&table), []);
+        assert_eq!(check(&table), []);
     }
 }

@@ -426,13 +426,13 @@ fn measure(scenario: &mut Scenario, millis: u64) {
 fn faster_route_is_taken_after_three_checks_and_left_with_its_relay() {
     let interval = Config::LAN.route_interval;
     let mut scenario = with_slow_link(80);
-    let look = |scenario: &mut Scenario, millis| {
+    let check = |scenario: &mut Scenario, millis| {
         measure(scenario, millis);
         scenario.run(interval);
     };
-    (0..2).for_each(|_| look(&mut scenario, 80));
+    (0..2).for_each(|_| check(&mut scenario, 80));
     assert_eq!(scenario.relays, []);
-    look(&mut scenario, 80);
+    check(&mut scenario, 80);
     assert_eq!(scenario.relays, [relayed(3, true)]);
     let node = NodeId(2);
     let relay = Some(NodeId(3));
@@ -442,7 +442,7 @@ fn faster_route_is_taken_after_three_checks_and_left_with_its_relay() {
         links.find(|link| link.node == node).and_then(|it| it.relay)
     };
     assert_eq!(route(&scenario), relay);
-    (0..5).for_each(|_| look(&mut scenario, 80));
+    (0..5).for_each(|_| check(&mut scenario, 80));
     assert_eq!((scenario.relays.len(), &scenario.left[..]), (1, &[][..]));
 
     scenario.input(Input::Down(NodeId(3)));
@@ -450,14 +450,17 @@ fn faster_route_is_taken_after_three_checks_and_left_with_its_relay() {
     scenario.input(Input::Detour { node, relay: None });
     assert_eq!(scenario.routes, [(node, relay), (node, None)]);
     scenario.input(Input::Up(NodeId(3)));
-    (0..2).for_each(|_| look(&mut scenario, 80));
+    (0..2).for_each(|_| check(&mut scenario, 80));
     assert_eq!(scenario.relays.len(), 1);
-    look(&mut scenario, 80);
+    check(&mut scenario, 80);
     assert_eq!(scenario.relays.len(), 2);
 
     scenario.input(Input::Detour { node, relay });
-    (0..3).for_each(|_| look(&mut scenario, 26));
-    assert_eq!(scenario.left, [node; 2], "the direct way is as good again");
+    (0..3).for_each(|_| check(&mut scenario, 26));
+    assert_eq!(
+        scenario.left, [node; 2],
+        "the direct route is as good again"
+    );
 }
 
 #[test]

@@ -92,7 +92,7 @@ pub(super) enum Output {
     Down { peer: Peer },
     /// Nobody listens where a node without a connection was.
     Refused { node: NodeId },
-    /// The messages of the hosts take a detour to a node, or none any more.
+    /// The messages of the hosts start or stop taking a detour to a node.
     Detour { node: NodeId, relay: Option<NodeId> },
     /// Connect.
     Dial {
@@ -753,7 +753,7 @@ mod tests {
             assert_eq!(links.active(NodeId(node)), Some(LinkId(3)));
         }
         let out = step(&mut two, 3, relayed(4, 1, true));
-        assert_eq!(hung_up(&out), [4], "not needed any more");
+        assert_eq!(hung_up(&out), [4], "no longer needed");
     }
 
     #[test]

@@ -239,7 +239,7 @@ pub enum Output {
 /// What a host may want to know about placement.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Notice {
-    /// This node drains, and neither leads nor holds a role any more: it can be stopped. With
+    /// This node drains, and no longer leads or holds a role: it can be stopped. With
     /// `restart` a plan wants it to restart now.
     Drained {
         /// The plan: the entry that began it.

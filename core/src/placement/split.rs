@@ -140,15 +140,15 @@ impl Advisor {
 
     pub(super) fn review(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         let (removed, has_restarted) = (cluster.state.removed(), self.has_restarted);
-        let is_unmet = |node: &NodeId| {
+        let is_unknown = |node: &NodeId| {
             has_restarted && !cluster.membership.knows(*node) && !removed.contains_key(node)
         };
-        let unmet_voters = || cluster.voters.except(cluster.me.node).filter(is_unmet);
+        let unknown_voters = || cluster.voters.except(cluster.me.node).filter(is_unknown);
         // Without a lost member there is nothing to advise, and the sets need not be made.
         let has_suspects = cluster.membership.has_suspects();
         let has_lost = cluster.membership.lost() > 0
             || has_suspects && !cluster.has_quorum
-            || unmet_voters().next().is_some();
+            || unknown_voters().next().is_some();
         // Strategies that count nodes need every member (I1). The quorum depends on voters alone,
         // so no other member can stop everybody by coming and going, or by inventing ones that do.
         let counts_nodes = self.strategy != Strategy::LogBacked;
@@ -169,7 +169,7 @@ impl Advisor {
         if self.poll.is_set() && !self.poll.fire(now) {
             return;
         }
-        let mut all: BTreeSet<NodeId> = unmet_voters().collect();
+        let mut all: BTreeSet<NodeId> = unknown_voters().collect();
         let mut reachable = BTreeSet::new();
         for member in cluster.membership.members() {
             let stays = member.state != State::Left && !removed.contains_key(&member.node);

@@ -3,8 +3,8 @@
 //! A follower is *probed* until an answer shows where its log equals the leader's: one message at a
 //! time. From then on it is *replicated* to: messages follow each other without waiting. In both
 //! states `next - 1` is the `prev_index` of the next message, so a heartbeat asks "do you have
-//! everything I sent?", and the answer reveals a lost message. A follower whose next entry is not
-//! kept any more gets a snapshot, in parts; a heartbeat then asks how much of it has arrived.
+//! everything I sent?", and the answer reveals a lost message. A follower whose next entry is
+//! compacted gets a snapshot, in parts; a heartbeat then asks how much of it has arrived.
 //!
 //! * `matched` counts for commitment, so only the follower's durable answers raise it, whatever
 //!   round they answer.

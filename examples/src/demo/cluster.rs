@@ -170,7 +170,7 @@ impl Cluster {
     /// Sends an order to a running node.
     ///
     /// # Errors
-    /// When it does not run any more.
+    /// When it no longer runs.
     pub(crate) async fn order(&mut self, node: u64, order: &Order) -> io::Result<()> {
         let process = self.processes.get_mut(&node);
         let Some(orders) = process.and_then(|process| process.orders.as_mut()) else {
@@ -236,7 +236,7 @@ impl Cluster {
     /// Does what a supervisor does: starts a process again that has ended because it wants to be.
     async fn supervise(&mut self, node: u64) -> io::Result<()> {
         let process = self.processes.get_mut(&node);
-        // One that was killed is not here any more, and its next process may run already.
+        // One that was killed is no longer here, and its next process may run already.
         let Some(child) = process.and_then(|process| process.child.as_mut()) else {
             return Ok(());
         };

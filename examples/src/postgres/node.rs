@@ -376,7 +376,7 @@ impl Node {
         self.follow_up(&decided).await
     }
 
-    /// Lets the role move at once when nothing of the primary runs any more: its machine refuses
+    /// Lets the role move at once when all of the primary has stopped: its machine refuses
     /// connections to both programs. Should that deceive, for example because of a firewall, the
     /// old primary still gets no acknowledgement of a synchronous standby.
     async fn look_for(&self, primary: &Status) -> Result<(), Failure> {

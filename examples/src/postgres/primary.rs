@@ -66,7 +66,7 @@ impl Node {
             never = self.renew(&held) => match never {},
         };
         let next = end.unwrap_or_else(|error| {
-            eprintln!("is not the primary any more: {error}");
+            eprintln!("is no longer the primary: {error}");
             None
         });
         if self.is_primary.load(Ordering::SeqCst) {

@@ -6,7 +6,7 @@
 //! else be the primary before 10.2 s.
 //!
 //! Orders come as lines on the standard input: `until NANOSECONDS` (0: for ever), `reload`, `hold`
-//! (nobody can connect any more), `stop` and `kill`. When the input ends, the node is gone: a
+//! (no new client can connect), `stop` and `kill`. When the input ends, the node is gone: a
 //! primary goes on until its lease ends, a standby stops. If the watchdog itself is killed, the
 //! kernel has PostgreSQL stop at once.
 

@@ -21,7 +21,7 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 const ADDRESSES_MAX: usize = 256;
 
 /// One name, and what is needed to resolve it.
-pub(super) struct Look<S: Runtime> {
+pub(super) struct Lookup<S: Runtime> {
     pub(super) context: Arc<NodeContext<S>>,
     pub(super) resolver: Resolver,
     pub(super) source: u32,
@@ -29,7 +29,7 @@ pub(super) struct Look<S: Runtime> {
     pub(super) refresh: Duration,
 }
 
-impl<S: Runtime> Look<S> {
+impl<S: Runtime> Lookup<S> {
     /// Resolves the name until the node stops.
     pub(super) async fn run(self, mut random: Random) {
         let mut failures = 0;

@@ -68,7 +68,7 @@ impl<S: Runtime> Endpoints<S> {
         let view = view.as_deref();
         if let Some(check) = check(now, view, &request.path, &request.query) {
             self.context.checks.count(check.is_ok());
-            return self.told(now, view, request, &check);
+            return self.respond_to_check(now, view, request, &check);
         }
         match request.path.as_str() {
             "/" => Response::text("text/html; charset=utf-8", PAGE.as_str()),
@@ -99,7 +99,7 @@ impl<S: Runtime> Endpoints<S> {
         }
     }
 
-    fn told(
+    fn respond_to_check(
         &self,
         now: Time,
         view: Option<&PublishedView>,
@@ -149,7 +149,7 @@ impl<S: Runtime> Endpoints<S> {
         });
         let any = ("any".to_owned(), balance::Request::default());
         let asked = std::iter::once(any).chain(of_tables);
-        let told = asked.map(
+        let previews = asked.map(
             |(what, request)| match self.context.router.preview(&request) {
                 Ok((choice, epoch)) => {
                     let node = choice.chosen.node.0;
@@ -158,7 +158,7 @@ impl<S: Runtime> Endpoints<S> {
                 Err(reason) => json!({ "what": what, "node": null, "why": reason.to_string() }),
             },
         );
-        told.collect()
+        previews.collect()
     }
 
     /// All that the page shows.

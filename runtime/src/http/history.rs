@@ -76,7 +76,7 @@ pub(super) fn lock(history: &Mutex<History>) -> std::sync::MutexGuard<'_, Histor
 /// An event with its cause, in a sentence; `None` for what an operator does not look for.
 #[allow(clippy::wildcard_enum_match_arm)] // Most events are for hosts.
 fn describe(event: &ClusterEvent) -> Option<(&'static str, String)> {
-    let told = match event {
+    let described = match event {
         ClusterEvent::LeaderChanged { term, leader } => match leader {
             Some(leader) => ("good", format!("{leader} leads in term {}", term.0)),
             None => ("warn", format!("nobody leads in term {}", term.0)),
@@ -172,13 +172,13 @@ fn describe(event: &ClusterEvent) -> Option<(&'static str, String)> {
         ClusterEvent::Halted { reason } => ("bad", format!("this node has halted: {reason}")),
         _ => return describe_member(event),
     };
-    Some(told)
+    Some(described)
 }
 
 /// Describes a membership event, like [`describe`].
 #[allow(clippy::wildcard_enum_match_arm)] // `describe` has the others.
 fn describe_member(event: &ClusterEvent) -> Option<(&'static str, String)> {
-    let told = match event {
+    let described = match event {
         ClusterEvent::Joined(member) => {
             let (node, address) = (member.node, member.address);
             ("good", format!("{node} joined from {address}"))
@@ -204,5 +204,5 @@ fn describe_member(event: &ClusterEvent) -> Option<(&'static str, String)> {
         }
         _ => return None,
     };
-    Some(told)
+    Some(described)
 }

@@ -36,7 +36,7 @@ use quorate_core::replicated::checksum_with;
 use quorate_core::transport::Priority;
 use quorate_core::wire::codec;
 
-use self::messages::{Answer, Message, PARTS_IN_FLIGHT, Question, Size, body_of};
+use self::messages::{Answer, Message, PARTS_IN_FLIGHT, Request, Size, body_of};
 use super::slot::{Fetched, Opened, Slot};
 use crate::error::Error;
 use crate::link::connecting;
@@ -73,8 +73,8 @@ pub(crate) fn receive<S: Runtime>(
     body: &[u8],
 ) -> bool {
     let transfers = &context.transfers;
-    let (ticket, question) = match codec::decode(body) {
-        Ok(Message::Ask { ticket, question }) => (ticket, question),
+    let (ticket, request) = match codec::decode(body) {
+        Ok(Message::Ask { ticket, request }) => (ticket, request),
         Ok(Message::Answer { ticket, answer }) => {
             transfers.on_answer(from, ticket, answer);
             return true;
@@ -84,10 +84,10 @@ pub(crate) fn receive<S: Runtime>(
     let Some(peer) = context.directory.connected(from) else {
         return true;
     };
-    let (machine, wanted) = match question {
-        Question::Hold { machine } => (machine, None),
-        Question::Open { machine, index } => (machine, Some(index)),
-        Question::Next => {
+    let (machine, wanted) = match request {
+        Request::Hold { machine } => (machine, None),
+        Request::Open { machine, index } => (machine, Some(index)),
+        Request::Next => {
             if !transfers.on_next(from, ticket) {
                 refuse(&peer, ticket);
             }
@@ -266,14 +266,14 @@ async fn reach<S: Runtime>(context: &Arc<NodeContext<S>>, node: NodeId) -> io::R
 async fn ask<S: Runtime>(
     context: &NodeContext<S>,
     peer: &Arc<Peer>,
-    question: Question,
+    request: Request,
 ) -> io::Result<oneshot::Receiver<Answer>> {
     // No other process of this node has had the same one: a late answer to that finds nobody.
     let mut ticket = [0; 8];
     ticket.copy_from_slice(&context.runtime.entropy()[..8]);
     let ticket = u64::from_le_bytes(ticket);
     let answer = context.transfers.expect(ticket, peer.node());
-    send(context, peer, Message::Ask { ticket, question }).await?;
+    send(context, peer, Message::Ask { ticket, request }).await?;
     Ok(answer)
 }
 
@@ -379,7 +379,7 @@ async fn holds<S: Runtime>(
 ) -> io::Result<()> {
     let machine = slot.name.clone();
     let peer = reach(context, voter.node).await?;
-    let answer = ask(context, &peer, Question::Hold { machine }).await?;
+    let answer = ask(context, &peer, Request::Hold { machine }).await?;
     match wait(context, voter, answer, 2 * APPLY_TIMEOUT).await? {
         Answer::Held => Ok(()),
         Answer::Fetching => Err(io::ErrorKind::WouldBlock.into()),
@@ -434,7 +434,7 @@ async fn fetch_from<S: Runtime>(
 ) -> io::Result<Fetched> {
     let machine = slot.name.clone();
     let peer = reach(context, voter.node).await?;
-    let opened = ask(context, &peer, Question::Open { machine, index }).await?;
+    let opened = ask(context, &peer, Request::Open { machine, index }).await?;
     let Answer::Opened(size) = wait(context, voter, opened, COPY_TIMEOUT).await? else {
         return Err(refused());
     };
@@ -448,7 +448,7 @@ async fn fetch_from<S: Runtime>(
     let mut parts = VecDeque::new();
     loop {
         while parts.len() < PARTS_IN_FLIGHT {
-            parts.push_back(ask(context, &peer, Question::Next).await?);
+            parts.push_back(ask(context, &peer, Request::Next).await?);
         }
         let Some(part) = parts.pop_front() else {
             return Err(refused());

@@ -55,10 +55,10 @@ impl Checker {
             ));
         }
         let voters = self.voters.range(..=index).next_back();
-        let told = Voters::of(snapshot.voters.clone());
-        if voters.is_none_or(|(_, voters)| *voters != told) {
+        let named = Voters::of(snapshot.voters.clone());
+        if voters.is_none_or(|(_, voters)| *voters != named) {
             return Err(format!(
-                "{node} has a snapshot of {index} with the voters {told}, the log says otherwise"
+                "{node} has a snapshot of {index} with the voters {named}, the log says otherwise"
             ));
         }
         let first = self.snapshots.entry(index);

@@ -1,6 +1,6 @@
-//! Nobody but its owner writes a node's state: whoever holds a copy at some version holds exactly
-//! what the owner had at that version, and a copy never goes back to an earlier one. So nothing is
-//! made up, nothing is left out, and nothing deleted comes back.
+//! Nobody but its owner writes a node's state: a copy at some version holds exactly what the owner
+//! had at that version, and a copy never goes back to an earlier one. So nothing is made up,
+//! nothing is left out, and nothing deleted comes back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use crate::report::Report;
 use crate::scenario::Seeds;
 use crate::scenarios;
 
-/// What shall be run, and how.
+/// What to run, and how.
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
     /// A scenario's name, a scenario or plan file (`-`: the standard input), or `swarm` for what

@@ -10,7 +10,7 @@ use crate::recording_import::is_recording_path;
 use crate::replay;
 use crate::view::{Caption, Page, Window, build_model, render};
 
-/// What shall be drawn, and where to.
+/// What to draw, and where to write it.
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
     /// A scenario's name, a scenario or plan file, or `swarm` for what the seed draws; or a

@@ -217,7 +217,7 @@ fn of_raft_notice(notice: &raft::Notice) -> Change {
             format!("attempt {attempts}: {granted} for, {refused} against, the others silent"),
         ),
         raft::Notice::Removed { term } => change(
-            format!("term {term} resigns"),
+            format!("term {term} steps down"),
             "it is no longer a voter".to_string(),
         ),
         raft::Notice::TransferBegun { to, why } => {
@@ -312,7 +312,7 @@ fn cause(cause: Cause) -> String {
     match cause {
         Cause::Silence(span) => format!("no heartbeat {} ms", span.as_millis()),
         Cause::LeaderDown => "the leader's connection broke, or it is dead".to_string(),
-        Cause::LeaderSteppedDown => "the leader resigned".to_string(),
+        Cause::LeaderSteppedDown => "the leader stepped down".to_string(),
         Cause::PreVotesWon => "a majority would vote".to_string(),
         Cause::VotesWon => "a majority voted".to_string(),
         Cause::ElectionLost => "a majority refused, or time was over".to_string(),

@@ -114,7 +114,7 @@ impl Simulation {
                 outcome: Err(_), ..
             }) => AttemptOutcome::Done,
             Err(Refusal::Busy) => {
-                self.marks.hit(Mark::ProposalCrowdedOut);
+                self.marks.hit(Mark::ProposalRejected);
                 AttemptOutcome::Again
             }
             Err(Refusal::Unknown | Refusal::Stopping | Refusal::Pending) => AttemptOutcome::Again,

@@ -102,8 +102,8 @@ impl Simulation {
                 let Some(state) = self.conns[conn].as_ref() else {
                     break;
                 };
-                let ways = state.hops(1 - end);
-                let is_cut = ways.any(|(from, to)| self.links.is_cut(from, to));
+                let path = state.hops(1 - end);
+                let is_cut = path.any(|(from, to)| self.links.is_cut(from, to));
                 if state.pipes[1 - end].segments.is_empty() || is_cut {
                     continue;
                 }

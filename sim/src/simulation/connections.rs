@@ -39,8 +39,10 @@ impl Simulation {
         let PendingDial { address, relay, .. } = pending;
         let boot = self.hosts[from].boot;
         let to = host_at(address).filter(|to| *to < self.hosts.len());
-        let way = hops(from, relay.map(|(relay, _)| relay), to.unwrap_or(from));
-        let at = self.links.arrival_over(self.now, way, 0, &mut self.network);
+        let path = hops(from, relay.map(|(relay, _)| relay), to.unwrap_or(from));
+        let at = self
+            .links
+            .arrival_over(self.now, path, 0, &mut self.network);
         if let Some(process) = &mut self.hosts[from].process {
             let until = self.now + nanos(CONNECT_TIMEOUT);
             process.dials.push((pending, until));
@@ -295,7 +297,7 @@ impl Simulation {
         let Some(state) = state.filter(|it| !it.pipes[end].is_dead) else {
             return;
         };
-        let ways = state.hops(end);
+        let path = state.hops(end);
         let bytes = match &segment {
             Segment::Bytes(bytes) => bytes.len(),
             Segment::Close => 0,
@@ -303,7 +305,7 @@ impl Simulation {
         self.totals.bytes += bytes as u64;
         let at = self
             .links
-            .arrival_over(self.now, ways, bytes, &mut self.network);
+            .arrival_over(self.now, path, bytes, &mut self.network);
         let at = state.pipes[end].push(at, segment);
         self.queue.push(at, Due::Arrived { conn, end: 1 - end });
     }
@@ -311,10 +313,10 @@ impl Simulation {
     /// Delivers the next segment that has arrived at an end, unless the link is cut or stalled.
     pub(super) fn take_segment(&mut self, conn: usize, end: usize) -> Option<()> {
         let state = self.conns[conn].as_mut()?;
-        let ways = state.hops(1 - end);
+        let path = state.hops(1 - end);
         let pipe = &mut state.pipes[1 - end];
         let has_arrived = pipe.segments.front().is_some_and(|(at, _)| *at <= self.now);
-        if !has_arrived || self.links.is_blocked(ways) {
+        if !has_arrived || self.links.is_blocked(path) {
             return None;
         }
         let (_, segment) = pipe.segments.pop_front()?;

@@ -42,7 +42,7 @@ impl Simulation {
             }
             MemberEvent::Left { peer } => {
                 self.observe_gone(id, peer);
-                self.marks.hit(Mark::LifeReplaced);
+                self.marks.hit(Mark::BootReplaced);
             }
             MemberEvent::Joined(_) | MemberEvent::Refuted { .. } | MemberEvent::Moved { .. } => {}
         }

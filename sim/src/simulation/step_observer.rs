@@ -263,12 +263,12 @@ impl Simulation {
             (Role::PreCandidate, Cause::ElectionLost) => self.marks.hit(Mark::PreVoteRefused),
             (Role::Leader, Cause::HigherTerm(_)) => self.marks.hit(Mark::LeaderDeposed),
             (Role::Leader, Cause::QuorumLost) => self.marks.hit(Mark::QuorumLost),
-            (Role::Leader, Cause::DiskStalled) => self.marks.hit(Mark::StalledLeaderResigned),
+            (Role::Leader, Cause::DiskStalled) => self.marks.hit(Mark::StalledLeaderSteppedDown),
             (Role::Follower, Cause::LeadershipTransferred) => {
                 self.marks.hit(Mark::TransferTargetCampaigned)
             }
-            (Role::Follower, Cause::LeaderDown) => self.marks.hit(Mark::LeaderDoubted),
-            (Role::Follower, Cause::LeaderSteppedDown) => self.marks.hit(Mark::ResignationHeard),
+            (Role::Follower, Cause::LeaderDown) => self.marks.hit(Mark::ElectionExpedited),
+            (Role::Follower, Cause::LeaderSteppedDown) => self.marks.hit(Mark::StepDownReceived),
             _ => {}
         }
     }

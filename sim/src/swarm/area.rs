@@ -90,7 +90,7 @@ words! {
     /// A part of the system.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
     pub enum Area {
-        /// Failure detection, dissemination, healing: lost ways, pauses, sometimes many nodes.
+        /// Failure detection, dissemination, healing: cut links, pauses, sometimes many nodes.
         Membership = "membership",
         /// Elections and the log: crashes at every moment, leaders cut off, slow disks.
         Raft = "raft",

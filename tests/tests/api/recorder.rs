@@ -227,10 +227,7 @@ async fn full_recording_ends_and_the_node_keeps_running() {
     let replayed = replay(&file);
     assert_eq!(replayed.tail, Tail::Ended(End::Full));
     assert_eq!(replayed.values, [value]);
-    assert!(
-        !replayed.statuses.contains(&status),
-        "not recorded any more"
-    );
+    assert!(!replayed.statuses.contains(&status), "no longer recorded");
 }
 
 #[tokio::test(flavor = "multi_thread")]

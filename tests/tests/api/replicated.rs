@@ -871,7 +871,7 @@ impl StateOnDisk for KeptApart {
 }
 
 /// One of three voters with a [`KeptApart`].
-struct Keeper {
+struct StateNode {
     manager: ClusterNetworkManager<TokioRuntime>,
     state: Replicated<TokioRuntime, KeptApart>,
     address: SocketAddr,
@@ -879,13 +879,13 @@ struct Keeper {
     gate: async_channel::Sender<()>,
 }
 
-impl Keeper {
+impl StateNode {
     async fn start(
         test_cluster: &TestCluster,
         node: u64,
         is_witness: bool,
-        seed: Option<&Keeper>,
-    ) -> Keeper {
+        seed: Option<&StateNode>,
+    ) -> StateNode {
         let builder = test_cluster.node::<TokioRuntime>(node, 3);
         let builder = builder.configure(move |config| {
             config.raft.snapshot_bytes = 1024;
@@ -908,7 +908,7 @@ impl Keeper {
         let state = manager.replicated_on_disk("large", state).await;
         let state = state.expect("it runs");
         state.answer(|state, (): ()| state.count);
-        Keeper {
+        StateNode {
             address: manager.local_addr().expect("it listens"),
             manager,
             state,
@@ -933,12 +933,12 @@ impl Keeper {
 
     /// Stops this node once it is in the cluster, and applies commands until the others have
     /// dropped entries that it lacks. Returns the count.
-    async fn fall_behind(self, others: [&Keeper; 2]) -> u64 {
+    async fn fall_behind(self, others: [&StateNode; 2]) -> u64 {
         for node in [&self, others[0], others[1]] {
             node.count().await;
         }
         self.manager.shutdown().await;
-        let taken = |it: &Keeper| it.manager.get_all_metrics().node.raft.snapshots_taken;
+        let taken = |it: &StateNode| it.manager.get_all_metrics().node.raft.snapshots_taken;
         // The first snapshot may have been under way.
         let enough = others.map(|it| (it, taken(it) + 2));
         let compacted = async {
@@ -955,15 +955,15 @@ impl Keeper {
 async fn voter_gets_a_large_state_from_a_witness() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let one = Keeper::start(&test_cluster, 1, false, None).await;
-    let two = Keeper::start(&test_cluster, 2, false, Some(&one)).await;
-    let witness = Keeper::start(&test_cluster, 3, true, Some(&one)).await;
+    let one = StateNode::start(&test_cluster, 1, false, None).await;
+    let two = StateNode::start(&test_cluster, 2, false, Some(&one)).await;
+    let witness = StateNode::start(&test_cluster, 3, true, Some(&one)).await;
     one.gate.close();
     witness.gate.close();
     let count = two.fall_behind([&one, &witness]).await;
     one.manager.shutdown().await;
 
-    let two = Keeper::start(&test_cluster, 2, false, Some(&witness)).await;
+    let two = StateNode::start(&test_cluster, 2, false, Some(&witness)).await;
     two.gate.close();
     assert_eq!(two.count().await, count);
     assert!(!two.has_fetched.is_empty());
@@ -973,13 +973,13 @@ async fn voter_gets_a_large_state_from_a_witness() {
 async fn client_uses_another_node_while_the_leader_fetches_a_large_state() {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
-    let one = Keeper::start(&test_cluster, 1, false, None).await;
-    let two = Keeper::start(&test_cluster, 2, false, Some(&one)).await;
-    let three = Keeper::start(&test_cluster, 3, false, Some(&one)).await;
+    let one = StateNode::start(&test_cluster, 1, false, None).await;
+    let two = StateNode::start(&test_cluster, 2, false, Some(&one)).await;
+    let three = StateNode::start(&test_cluster, 3, false, Some(&one)).await;
     one.gate.close();
     two.gate.close();
     let count = three.fall_behind([&one, &two]).await;
-    let three = Keeper::start(&test_cluster, 3, false, Some(&one)).await;
+    let three = StateNode::start(&test_cluster, 3, false, Some(&one)).await;
     let fetched = with_timeout(&runtime, "the state", three.has_fetched.recv()).await;
     fetched.expect("the state lives");
     let leads = async {

@@ -76,7 +76,7 @@ async fn state_is_shared<S: Runtime>(runtime: S) {
     assert!(one.delete_state(&key).await.expect("it runs"));
     assert!(
         !one.delete_state(&key).await.expect("it runs"),
-        "there is none any more"
+        "none is left"
     );
     let change = with_timeout(&runtime, "the deletion is seen", watch.next())
         .await

@@ -6,7 +6,7 @@ use super::helpers::{MS, config, data, n};
 use super::replication::others;
 use crate::voters::{ChangeRefused, VoterChange};
 
-/// A node is to leave, and no answer from before counts any more.
+/// A node is to leave, and earlier answers no longer count.
 fn leave(cluster: &mut Cluster, node: NodeId) {
     cluster.step(node, Input::Leaving(true));
     cluster.run(config().election_timeout_max);

@@ -73,7 +73,7 @@ fn replaced_leader_confirms_no_read() {
     assert_eq!(
         cluster.nodes[&old].reads,
         [Err(Ticket(7))],
-        "refused when it resigns"
+        "refused when it steps down"
     );
 }
 

@@ -224,7 +224,7 @@ fn learner_replicates_without_a_vote() {
     cluster.run(60 * MS);
     assert!(cluster.has_committed(learner, 1));
     assert!(cluster.raft(learner).has_quorum(cluster.now));
-    // It counts for nothing: with one voter left the leader resigns, and the learner never
+    // It counts for nothing: with one voter left the leader steps down, and the learner never
     // campaigns.
     for voter in others(&cluster, leader)
         .into_iter()

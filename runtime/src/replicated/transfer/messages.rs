@@ -22,12 +22,12 @@ const GIVEN_MAX: usize = 4;
 /// What nodes tell each other about large states.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Message {
-    Ask { ticket: u64, question: Question },
+    Ask { ticket: u64, request: Request },
     Answer { ticket: u64, answer: Answer },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Question {
+pub(super) enum Request {
     /// Hold everything that was acknowledged before this, durably.
     Hold { machine: MachineName },
     /// Give me the state as of this entry or later.
@@ -113,7 +113,7 @@ impl Transfers {
         Some(questions)
     }
 
-    /// Whether somebody serves this question for a part.
+    /// Whether somebody serves this request for a part.
     pub(super) fn on_next(&self, from: NodeId, ticket: u64) -> bool {
         let served = lock(&self.served);
         let served = served.get(&from);

@@ -90,7 +90,7 @@ const stretches = run.lanes.map((lane) => {
   return { parts, commits };
 });
 
-// Eras of the network: which ways are cut, and who can hear each other.
+// Eras of the network: which links are cut, and who can hear each other.
 const eras = (() => {
   const n = run.nodes;
   const list = [];
