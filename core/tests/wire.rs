@@ -11,14 +11,17 @@ mod samples;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use quorate_core::control::{Command, PlacementCommand};
 use quorate_core::id::{ClusterId, Generation, NodeId, Peer};
 use quorate_core::node;
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
 use quorate_core::transport::{Hello, Link, Outgoing, Priority, Session, Unnumbered, VersionRange};
 use quorate_core::wire::{DecodeError, MESSAGES, Message, codec};
+use serde::de::{self, DeserializeOwned, Visitor};
+use serde::{Deserializer, Serialize};
 
-use self::samples::messages;
+use self::samples::{log_commands, messages};
 
 /// Compares `bytes` with the file of that name, or writes the file when blessing.
 fn check_golden(name: &str, bytes: &[u8]) {
@@ -70,6 +73,75 @@ fn every_message_has_a_sample() {
         let has_sample = samples.iter().any(|(_, sampled, _)| sampled == code);
         assert!(has_sample, "add a sample of {name} to wire/samples.rs");
     }
+}
+
+/// Decodes nothing, but notes the variants that an enum's derived `Deserialize` names.
+struct VariantNames(&'static [&'static str]);
+
+impl<'de> Deserializer<'de> for &mut VariantNames {
+    type Error = de::value::Error;
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        self.0 = variants;
+        self.deserialize_any(visitor)
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {
+        Err(de::Error::custom("there is no value"))
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+        unit_struct newtype_struct seq tuple tuple_struct map struct identifier ignored_any
+    }
+}
+
+/// The variants of the enum `T` that none of `samples` has.
+fn unsampled<T: Serialize + DeserializeOwned>(samples: &[&T]) -> Vec<String> {
+    let (mut names, of) = (VariantNames(&[]), std::any::type_name::<T>());
+    let is_enum = T::deserialize(&mut names).is_err() && !names.0.is_empty();
+    assert!(is_enum, "{of} names no variants");
+    let has_sample = |position: u32| {
+        samples.iter().any(|sample| {
+            let mut bytes = Vec::new();
+            codec::encode(sample, &mut bytes);
+            bytes.starts_with(&position.to_le_bytes())
+        })
+    };
+    let missing = (0..).zip(names.0).filter(|(at, _)| !has_sample(*at));
+    missing.map(|(_, name)| format!("{of}::{name}")).collect()
+}
+
+/// The log encodes a variant by its position, so only a frozen sample shows that one has moved.
+#[test]
+fn every_command_of_the_log_has_a_sample() {
+    let samples = log_commands();
+    let commands: Vec<&Command> = samples.iter().map(|(_, command)| command).collect();
+    let mut missing = unsampled(&commands);
+    macro_rules! check_inner_enum {
+        ($command:pat => $inner:expr) => {
+            let mut inner = Vec::new();
+            for command in &commands {
+                if let $command = command {
+                    inner.push($inner);
+                }
+            }
+            missing.extend(unsampled(&inner));
+        };
+    }
+    check_inner_enum!(Command::Machine(it) => &it.operation);
+    check_inner_enum!(Command::SetStrategy(it) => it);
+    check_inner_enum!(Command::Transactions(it) => it);
+    check_inner_enum!(Command::Sessions(it) => it);
+    check_inner_enum!(Command::Placement(it) => it);
+    check_inner_enum!(Command::Placement(PlacementCommand::CreateRole(it)) => &it.placement);
+    check_inner_enum!(Command::Placement(PlacementCommand::EndRestart { end, .. }) => end);
+    assert!(missing.is_empty(), "add to wire/samples.rs: {missing:#?}");
 }
 
 #[test]

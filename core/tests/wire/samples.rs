@@ -436,6 +436,47 @@ fn service_commands() -> Vec<(&'static str, Command)> {
     transactions.into_iter().chain(sessions).collect()
 }
 
+/// The variants of the enums inside commands that [`commands`] leaves out.
+fn command_variants() -> Vec<(&'static str, Command)> {
+    let role = RoleName::new("primary").unwrap();
+    let (node, boot, index) = (NodeId(3), 2, LogIndex(21));
+    let (peer, expected) = (Peer { node, boot }, Epoch(17));
+    let (from, sum) = (index, 0x0102_0304);
+    let check = MachineCommand {
+        operation: MachineOperation::Check { from, sum },
+        ..machine_command()
+    };
+    let strategies = [
+        ("set-strategy-round-robin", Strategy::RoundRobin),
+        ("set-strategy-weighted", Strategy::WeightedRoundRobin),
+        ("set-strategy-connections", Strategy::LeastConnections),
+        ("set-strategy-locality", Strategy::LocalityAware),
+    ];
+    let spec = RoleSpec::new(role.clone(), control::Placement::Leader);
+    let expire = PlacementCommand::ExpireRole { role, expected };
+    let end = |end| PlacementCommand::EndRestart { plan: index, end };
+    let (well, needed) = (1, 2);
+    let too_few = RestartEnd::TooFewVoters { node, well, needed };
+    let placements = [
+        ("create-role-on-leader", PlacementCommand::CreateRole(spec)),
+        ("expire-role", expire),
+        ("resume", PlacementCommand::Resume { pause: index }),
+        ("end-drain", PlacementCommand::EndDrain { peer }),
+        ("end-restart-too-few-voters", end(too_few)),
+        ("end-restart-not-back", end(RestartEnd::NotBack { node })),
+        ("end-restart-cancelled", end(RestartEnd::Cancelled)),
+    ];
+    let mut all = vec![("machine-check", Command::Machine(check))];
+    all.extend(strategies.map(|(name, it)| (name, Command::SetStrategy(it))));
+    all.extend(placements.map(|(name, it)| (name, Command::Placement(it))));
+    all
+}
+
+/// A sample of every command of the log, with its name.
+pub(crate) fn log_commands() -> Vec<(&'static str, Command)> {
+    [commands(), service_commands(), command_variants()].concat()
+}
+
 fn outcomes() -> Vec<(&'static str, Outcome)> {
     let stale = Refused::StaleEpoch {
         current: Epoch(18),
@@ -526,8 +567,7 @@ fn control_messages() -> Vec<(String, u8, control::Message)> {
         });
         (format!("answer-{name}"), 0x31, message)
     };
-    let forwards = commands().into_iter().chain(service_commands());
-    let forwards = forwards.map(forward);
+    let forwards = log_commands().into_iter().map(forward);
     let (applied, voters) = (index, vec![NodeId(1), NodeId(5)]);
     let query = control::Message::AdmissionQuery(control::AdmissionQuery { applied });
     let info = control::Message::AdmissionInfo(control::AdmissionInfo { applied, voters });
