@@ -1,8 +1,10 @@
-//! Mutants: deliberate bugs, one line each, that the simulator's checkers must catch. A checker
-//! that catches none proves nothing.
+//! Mutants: deliberate bugs that the simulator's checkers must catch. A checker that catches none
+//! proves nothing.
 //!
-//! The whole of a mutant in production code is one `mutant!(Name)`, which is true while that mutant
-//! is active. One at a time is, in the thread that runs the simulation. Without the feature
+//! In production code a mutant is only a `mutant!(Name)`, which is true while that mutant is
+//! active. Most have one call. A few have two, because two places uphold the rule that they break.
+//!
+//! One mutant at a time is active, in the thread that runs the simulation. Without the feature
 //! `mutants` the macro is the constant `false`, and the rest of this file is not compiled.
 
 /// Whether the mutant of that name is active.

@@ -8,6 +8,37 @@
 //! ```
 //!
 //! A seed's meaning changes with the code, a plan's does not: a regression is stored as a plan.
+//!
+//! # Example
+//!
+//! ```
+//! use quorate_sim::engine::des::{self, Options};
+//! use quorate_sim::plan::Plan;
+//!
+//! let text = "
+//!     nodes 3
+//!     at 3s crash leader, restart after 1s
+//!     expect new leader within 2s
+//!     end at 15s
+//! ";
+//! let plan = Plan::from_text("example", text)?;
+//! let report = des::run(&plan, Options::default());
+//! assert_eq!(report.violation, None);
+//! assert_eq!(report.unmet().count(), 0);
+//! # Ok::<(), quorate_sim::scenario::Problems>(())
+//! ```
+//!
+//! # Map
+//!
+//! * **Describe a run:** a [`plan`] comes from a text in the [`scenario`] language, from the named
+//!   [`scenarios`], or from a seed ([`swarm`]).
+//! * **Run it:** an [`engine`] steps the [`simulation`] with its [`network`], [`disk`] and
+//!   [`workload`]. [`host_state`] adds your own replicated state. [`soak`] runs many seeds.
+//! * **Judge it:** the [`checkers`] hold for every run, and [`mod@expect`] for one scenario. The
+//!   [`report`] has their results. [`marks`] and [`mutants`] show what the search reaches.
+//! * **Understand a failure:** [`shrink`] makes the plan small. [`replay`], [`why`], [`diff`] and
+//!   [`view`] read the [`record`] of a run, or one of real nodes ([`recording_import`]).
+//! * **The command `sim`** is [`cli`].
 
 pub mod bench;
 pub mod checkers;

@@ -12,6 +12,13 @@
 //!                                                        replies, failures ──▶ Load ──┘
 //! ```
 //!
+//! Example: n1, n2 and n3 offer the table `orders`, and n2 holds the role that owns it, under
+//! epoch 17. A write goes to n2 and names that epoch. A read may go to any of the three. It is
+//! n1's turn, with 3 requests in flight that take 8 ms each; the rival n3 has 1 that takes 10 ms.
+//! If all else is equal, n1 costs (3 + 1) × 8 = 32 and n3 costs (1 + 1) × 10 = 20, so n3 gets the
+//! read. Then membership declares n2 dead, and the next snapshot lacks it. Reads go on, and writes
+//! fail with [`NoTarget::NoHolder`] until the control log grants the role to n3 under epoch 21.
+//!
 //! The router has two more small state machines: [`Affinity`] keeps what belongs together on one
 //! node, [`HotSpots`] finds tables and keys that too many ask for.
 
