@@ -148,6 +148,7 @@ impl<S: Runtime> Client<S> {
             authorizer: Arc::new(|_, _| false),
             transport,
             proposal_timeout: ANSWER_TIMEOUT,
+            leave_timeout: Duration::ZERO,
             mailbox,
             inbox,
             event_bus: EventBus::new(),

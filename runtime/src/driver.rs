@@ -28,6 +28,7 @@ use quorate_core::transport::{Priority, Unnumbered};
 use quorate_core::wire::Message;
 
 use crate::certificate_monitor;
+use crate::drain;
 use crate::event::{self, ClusterEvent};
 use crate::http::{self, HttpListeners};
 use crate::link::resettable_timer::ResettableTimer;
@@ -526,7 +527,7 @@ impl<S: Runtime> Driver<S> {
                 context.runtime.spawn(restart);
             } else {
                 self.parts.context.spawn(async move {
-                    let _is_done = service_task::hand_over_to_stop(&context).await;
+                    let _is_done = drain::hand_over_to_stop(&context).await;
                 });
             }
         }

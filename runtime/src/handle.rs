@@ -20,7 +20,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use quorate_core::control::{self, Outcome, Register, outside_client};
@@ -103,8 +102,6 @@ struct Running<S: Runtime> {
     context: Arc<NodeContext<S>>,
     listens_on: SocketAddr,
     http: HttpConfig,
-    /// `membership.leave_timeout`.
-    leave_timeout: Duration,
     /// Closes when the node has stopped.
     finished: Receiver<Infallible>,
     /// Its closing tells the driver that no handle is left.

@@ -34,6 +34,7 @@ mod client;
 mod config;
 mod discovery;
 mod disk;
+mod drain;
 mod driver;
 mod duration;
 mod error;

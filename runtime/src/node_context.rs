@@ -51,6 +51,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) transport: Config,
     /// `control.proposal_timeout`.
     pub(crate) proposal_timeout: Duration,
+    /// `membership.leave_timeout`.
+    pub(crate) leave_timeout: Duration,
     pub(crate) mailbox: Sender<DriverEvent>,
     pub(crate) inbox: Inbox,
     pub(crate) event_bus: EventBus,
@@ -107,6 +109,8 @@ pub(crate) struct NodeContextParts<S: Runtime> {
     pub(crate) transport: Config,
     /// `control.proposal_timeout`.
     pub(crate) proposal_timeout: Duration,
+    /// `membership.leave_timeout`.
+    pub(crate) leave_timeout: Duration,
     pub(crate) mailbox: Sender<DriverEvent>,
     pub(crate) inbox: Inbox,
     pub(crate) event_bus: EventBus,
@@ -134,6 +138,7 @@ impl<S: Runtime> NodeContext<S> {
             authorizer: parts.authorizer,
             transport: parts.transport,
             proposal_timeout: parts.proposal_timeout,
+            leave_timeout: parts.leave_timeout,
             mailbox: parts.mailbox,
             inbox: parts.inbox,
             event_bus: parts.event_bus,

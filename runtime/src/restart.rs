@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use quorate_core::id::LogIndex;
 
+use crate::drain;
 use crate::mailbox::DriverEvent;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
-use crate::services::service_task;
 
 /// The exit code with which a process asks to be restarted: `EX_TEMPFAIL`. It is nonzero, so
 /// supervisors that restart only failed processes restart this one, too.
@@ -66,7 +66,7 @@ pub(crate) async fn run<S: Runtime>(
         let view = context.view();
         !context.mailbox.is_closed() && view.is_some_and(|view| view.restart == Some(plan))
     };
-    if !service_task::hand_over_to_stop(&context).await {
+    if !drain::hand_over_to_stop(&context).await {
         return;
     }
     let _late = context.runtime.within(DRAIN, serving.all_answered()).await;

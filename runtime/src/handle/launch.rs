@@ -175,7 +175,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let (finished_token, finished) = async_channel::bounded::<Infallible>(1);
         let (started, has_started) = async_channel::bounded(1);
         let known = setup.known_members;
-        let leave_timeout = config.membership.leave_timeout;
         // Bounded by what the core lets wait for the disk.
         let (wal_writer, records) = async_channel::unbounded();
         let runtime = &self.inner.runtime;
@@ -186,6 +185,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             authorizer: setup.authorizer,
             transport: config.transport.clone(),
             proposal_timeout: config.control.proposal_timeout,
+            leave_timeout: config.membership.leave_timeout,
             mailbox: mailbox.clone(),
             inbox: self.inner.inbox.clone(),
             event_bus: self.inner.event_bus.clone(),
@@ -234,7 +234,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             context,
             listens_on,
             http: http_addresses,
-            leave_timeout,
             finished,
             _handles: handles_token,
         };

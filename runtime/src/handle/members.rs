@@ -5,19 +5,18 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use futures_lite::future::or;
-use quorate_core::control::{self, Effect, PlacementCommand};
+use quorate_core::control::{self, Effect};
 use quorate_core::id::{LogIndex, NodeId};
 use quorate_core::membership::{Member, Reason, State};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::raft::Waiting;
 
 use super::ClusterNetworkManager;
-use crate::discovery::known_members;
+use crate::drain;
 use crate::error::Error;
 use crate::event::ClusterEvent;
 use crate::replicated::transfer;
 use crate::runtime::Runtime;
-use crate::services::service_task;
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Joins a cluster through `seeds`, the addresses of some of its members. Returns when one of
@@ -161,56 +160,15 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     pub async fn leave(&self) -> Result<(), Error> {
         let context = self.context()?;
         transfer::until_others_hold(context).await?;
-        let (runtime, timeout) = (&context.runtime, self.running()?.leave_timeout);
-        let (drains, was_draining) = (self.can_hand_over_sessions(), self.is_draining());
-        if drains {
-            let _left_to_backups = runtime.within(timeout, self.drain_sessions()).await;
-        }
-        let answer = self.ask(Command::Leave).await;
-        let stays = matches!(answer, Err(Error::Refused(Refusal::StillVotes { .. })));
-        if stays && drains && !was_draining {
-            let _no_quorum = runtime.within(timeout, self.end_drain()).await;
-        }
-        let Answer::Left = answer? else {
+        let answer = drain::leave(context).await;
+        let Answer::Left = answer.ok_or_else(|| self.stop_reason())?? else {
             return Err(Error::WrongAnswer);
         };
-        known_members::forget(context);
         Ok(())
     }
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Whether the cluster has sessions, and the leader could move them to another member. It does
-    /// not matter whether this node has any now: it could get those of another node that leaves.
-    fn can_hand_over_sessions(&self) -> bool {
-        let Some((context, view)) = self.context().ok().and_then(|it| Some((it, it.view()?)))
-        else {
-            return false;
-        };
-        let me = context.name.node;
-        let live = || view.members.iter().filter(|it| it.state.is_live());
-        let drains = |it: &Member| view.draining.get(&it.node) == Some(&it.peer().boot);
-        context.services.stats().sessions.is_started
-            && view.pause.is_none()
-            && live().any(|it| it.node == me)
-            && live().any(|it| it.node != me && !it.is_witness && !drains(it))
-    }
-
-    /// Drains until this node holds no sessions, or nobody is left to take them. Unlike `drain`, it
-    /// does not wait for the host to give back roles or to answer requests.
-    async fn drain_sessions(&self) -> Result<(), Error> {
-        let drain = PlacementCommand::Drain { peer: self.me() };
-        self.decide(control::Command::Placement(drain)).await?;
-        let context = self.context()?;
-        let nobody_is_left = async {
-            while self.can_hand_over_sessions() {
-                context.runtime.sleep(service_task::HAND_OVER_AGAIN).await;
-            }
-        };
-        or(service_task::hand_over(context, |_| {}), nobody_is_left).await;
-        Ok(())
-    }
-
     /// Runs a command that dials other nodes. If it fails, reports why their connections were
     /// refused.
     async fn reach(&self, command: Command) -> Result<Answer, Error> {

@@ -8,11 +8,11 @@ use quorate_core::membership::Member;
 use quorate_core::raft::Role;
 
 use super::ClusterNetworkManager;
+use crate::drain;
 use crate::error::Error;
 use crate::event::ClusterEvent;
 use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
-use crate::services::service_task;
 
 /// The options of a rolling restart. `Restart::default()` restarts every live member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         };
         let left = |end: quorate_core::time::Time| end.since(self.now());
         let has_handed_over = runtime.within(left(end), handed_over).await == Some(true);
-        let sessions = service_task::hand_over(context, |_| {});
+        let sessions = drain::hand_over(context, |_| {});
         let has_handed_over =
             runtime.within(left(end), sessions).await.is_some() && has_handed_over;
         let answered = runtime.within(left(end), serving.all_answered()).await;

@@ -10,9 +10,10 @@ use quorate_core::sessions::{
 };
 
 use super::ClusterNetworkManager;
+use crate::drain;
 use crate::error::Error;
 use crate::runtime::Runtime;
-use crate::services::{ServiceEvent, Services, service_task};
+use crate::services::{ServiceEvent, Services};
 
 /// Opens and resumes client sessions on this node. See [`ClusterNetworkManager::sessions`].
 pub struct Sessions<S: Runtime> {
@@ -162,14 +163,14 @@ impl<S: Runtime> Sessions<S> {
     ) -> Result<(), Error> {
         let context = &self.manager.running()?.context;
         let handed_over = async {
-            service_task::hand_over(context, progress).await;
+            drain::hand_over(context, progress).await;
             match context.mailbox.is_closed() {
                 true => Err(self.manager.stop_reason()),
                 false => Ok(()),
             }
         };
         let has_no_backup = async {
-            service_task::until_without_backup(context).await;
+            drain::until_without_backup(context).await;
             Err(Error::NoSessionBackup)
         };
         or(handed_over, has_no_backup).await

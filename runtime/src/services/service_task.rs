@@ -34,8 +34,6 @@ use crate::runtime::Runtime;
 const ROUND: usize = 256;
 /// A node without a connection is dialled at most this often.
 const DIAL_AGAIN: Duration = Duration::from_secs(1);
-/// How often sessions that are left are handed over again.
-pub(crate) const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 /// A host that failed to answer about transactions, or to finish one, is asked again after this
 /// long.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
@@ -91,55 +89,6 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
             yield_now().await;
         }
     }
-}
-
-/// Moves the sessions that this node owns to other nodes. A draining node also moves its backup
-/// copies. `progress` is called with the status before each round. Ends early when the node stops.
-pub(crate) async fn hand_over<S: Runtime>(
-    context: &NodeContext<S>,
-    mut progress: impl FnMut(&sessions::Status) + Send,
-) {
-    while !context.mailbox.is_closed() {
-        let status = context.services.stats().sessions;
-        let is_draining = context.view().is_some_and(|view| view.is_draining);
-        if status.buckets == 0 && (status.backups == 0 || !is_draining) {
-            return;
-        }
-        progress(&status);
-        let input = sessions::Input::Switchover;
-        context.services.tell(ServiceEvent::Sessions(input));
-        context.runtime.sleep(HAND_OVER_AGAIN).await;
-    }
-}
-
-/// Completes when this node owns buckets and none of them has had a backup for
-/// `control.proposal_timeout`. The leader has had time to name backups then, so it has found none.
-pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
-    let mut since = context.runtime.now();
-    while context.runtime.now().since(since) < context.proposal_timeout {
-        context.runtime.sleep(HAND_OVER_AGAIN).await;
-        let status = context.services.stats().sessions;
-        if status.buckets == 0 || status.without_backup < status.buckets {
-            since = context.runtime.now();
-        }
-    }
-}
-
-/// Hands sessions over while this node drains. Returns false if the drain ends first.
-pub(crate) async fn hand_over_to_stop<S: Runtime>(context: &NodeContext<S>) -> bool {
-    let done = async {
-        hand_over(context, |_| {}).await;
-        true
-    };
-    let ended = async {
-        loop {
-            context.runtime.sleep(HAND_OVER_AGAIN).await;
-            if !context.view().is_some_and(|view| view.is_draining) {
-                return false;
-            }
-        }
-    };
-    or(done, ended).await
 }
 
 /// Asks the host what it had prepared when its last process ended.

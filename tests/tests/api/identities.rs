@@ -27,7 +27,7 @@ fn identity(test_cluster: &TestCluster, holder: &str) -> Identity {
     test_cluster.authority.certificates_for(&names).identity()
 }
 
-async fn connect<S: Runtime>(
+pub(super) async fn connect<S: Runtime>(
     test_cluster: &TestCluster,
     holder: &str,
     node: &ClusterNetworkManager<S>,

@@ -3,9 +3,12 @@
 
 use std::time::Duration;
 
+use quorate_runtime::core::node::{Answer, Command};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Error, Session, SessionId, Turn};
 use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status, with_timeout};
+
+use crate::identities::connect;
 
 on_both_runtimes!(
     session_goes_on_when_the_node_that_holds_it_stops,
@@ -13,6 +16,7 @@ on_both_runtimes!(
     hand_over_fails_when_no_other_node_can_take_the_sessions,
     no_session_is_lost_when_its_owner_and_its_backup_leave_at_once,
     leave_during_a_pause_does_not_drain,
+    leave_of_an_operator_hands_over_the_sessions,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -211,4 +215,25 @@ async fn no_session_is_lost_when_its_owner_and_its_backup_leave_at_once<S: Runti
     let left = with_timeout(&S::default(), "leave", all[0].leave()).await;
     assert_eq!((left, all[0].is_draining()), (Ok(()), false));
     all[0].shutdown().await;
+}
+
+async fn leave_of_an_operator_hands_over_the_sessions<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let all = three::<S>(&test_cluster).await;
+    let mut ids = Vec::new();
+    for _ in 0..60 {
+        ids.push(open(&all[0]).await.id());
+    }
+    let second = connect(&test_cluster, "operator-anna", &all[1]).await;
+    let third = connect(&test_cluster, "operator-anna", &all[2]).await;
+    let leaves = futures_lite::future::zip(second.ask(Command::Leave), third.ask(Command::Leave));
+    let left = with_timeout(&S::default(), "leave", leaves).await;
+    assert_eq!(left, (Ok(Answer::Left), Ok(Answer::Left)));
+    for id in ids {
+        resume(&all[0], id).await.expect("none is lost");
+    }
+    for manager in &all {
+        manager.shutdown().await;
+    }
 }

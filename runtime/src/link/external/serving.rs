@@ -10,6 +10,7 @@ use quorate_core::payload::Payload;
 use quorate_core::wire::codec;
 
 use super::{Operation, TO_NODE, TO_PAGE, TO_STATE};
+use crate::drain;
 use crate::holder::Holder;
 use crate::http;
 use crate::inbox::usage::{Charge, Quota};
@@ -113,8 +114,9 @@ impl Asked {
         context: Arc<NodeContext<S>>,
         holder: Holder,
     ) -> Option<Vec<u8>> {
-        let command = match self {
-            Asked::Command(command) => command,
+        let result = match self {
+            Asked::Command(Command::Leave) => drain::leave(&context).await?,
+            Asked::Command(command) => context.command(command).await?,
             Asked::State(request) => return Some(request.serve(context, holder).await),
             Asked::Page(path) => {
                 let page = http::page(&context, &path).await;
@@ -123,7 +125,6 @@ impl Asked {
                 return Some(body);
             }
         };
-        let result = context.command(command).await?;
         let mut body = Vec::new();
         codec::encode(&result, &mut body);
         Some(body)

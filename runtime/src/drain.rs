@@ -1,0 +1,122 @@
+//! A node hands over its sessions before it stops, or before it leaves the cluster.
+
+use std::time::Duration;
+
+use futures_lite::future::or;
+use quorate_core::control::{self, PlacementCommand};
+use quorate_core::membership::Member;
+use quorate_core::node::{Answer, Command, Refusal};
+use quorate_core::sessions;
+
+use crate::discovery::known_members;
+use crate::node_context::NodeContext;
+use crate::runtime::Runtime;
+use crate::services::ServiceEvent;
+
+/// How often sessions that are left are handed over again.
+const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
+
+/// Hands over the sessions and leaves, for the host or an operator; `None` when the node is over.
+/// It does not wait for the host to give back roles or to answer requests.
+pub(crate) async fn leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<Answer, Refusal>> {
+    let (runtime, timeout) = (&context.runtime, context.leave_timeout);
+    let before_drain = context.view().filter(|_| can_hand_over(context));
+    if let Some(peer) = before_drain.as_ref().map(|view| view.status.me) {
+        let nobody_is_left = async {
+            while can_hand_over(context) {
+                runtime.sleep(HAND_OVER_AGAIN).await;
+            }
+        };
+        let handed_over = async {
+            if decide(context, PlacementCommand::Drain { peer }).await {
+                or(hand_over(context, |_| {}), nobody_is_left).await;
+            }
+        };
+        let _left_to_backups = runtime.within(timeout, handed_over).await;
+    }
+    let answer = context.command(Command::Leave).await?;
+    if answer.is_ok() {
+        known_members::forget(context);
+    } else if matches!(answer, Err(Refusal::StillVotes { .. }))
+        && let Some(view) = before_drain.filter(|view| !view.is_draining)
+    {
+        let peer = view.status.me;
+        let ended = decide(context, PlacementCommand::EndDrain { peer });
+        let _no_quorum = runtime.within(timeout, ended).await;
+    }
+    Some(answer)
+}
+
+/// Whether the cluster has sessions, and the leader could move them to another member. It does not
+/// matter whether this node has any now: it could get those of another node that leaves.
+fn can_hand_over<S: Runtime>(context: &NodeContext<S>) -> bool {
+    context.view().is_some_and(|view| {
+        let me = context.name.node;
+        let live = || view.members.iter().filter(|it| it.state.is_live());
+        let drains = |it: &Member| view.draining.get(&it.node) == Some(&it.peer().boot);
+        context.services.stats().sessions.is_started
+            && view.pause.is_none()
+            && live().any(|it| it.node == me)
+            && live().any(|it| it.node != me && !it.is_witness && !drains(it))
+    })
+}
+
+/// Proposes a command, and waits until the view shows it. Returns whether it took effect.
+async fn decide<S: Runtime>(context: &NodeContext<S>, command: PlacementCommand) -> bool {
+    let (request, command) = (None, control::Command::Placement(command));
+    let answer = context.command(Command::Propose { request, command }).await;
+    let Some(Ok(Answer::Applied { index, outcome })) = answer else {
+        return false;
+    };
+    context.until_applied(index).await;
+    outcome.is_ok()
+}
+
+/// Moves the sessions that this node owns to other nodes. A draining node also moves its backup
+/// copies. `progress` is called with the status before each round. Ends early when the node stops.
+pub(crate) async fn hand_over<S: Runtime>(
+    context: &NodeContext<S>,
+    mut progress: impl FnMut(&sessions::Status) + Send,
+) {
+    while !context.mailbox.is_closed() {
+        let status = context.services.stats().sessions;
+        let is_draining = context.view().is_some_and(|view| view.is_draining);
+        if status.buckets == 0 && (status.backups == 0 || !is_draining) {
+            return;
+        }
+        progress(&status);
+        let input = sessions::Input::Switchover;
+        context.services.tell(ServiceEvent::Sessions(input));
+        context.runtime.sleep(HAND_OVER_AGAIN).await;
+    }
+}
+
+/// Completes when this node owns buckets and none of them has had a backup for
+/// `control.proposal_timeout`. The leader has had time to name backups then, so it has found none.
+pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
+    let mut since = context.runtime.now();
+    while context.runtime.now().since(since) < context.proposal_timeout {
+        context.runtime.sleep(HAND_OVER_AGAIN).await;
+        let status = context.services.stats().sessions;
+        if status.buckets == 0 || status.without_backup < status.buckets {
+            since = context.runtime.now();
+        }
+    }
+}
+
+/// Hands sessions over while this node drains. Returns false if the drain ends first.
+pub(crate) async fn hand_over_to_stop<S: Runtime>(context: &NodeContext<S>) -> bool {
+    let done = async {
+        hand_over(context, |_| {}).await;
+        true
+    };
+    let ended = async {
+        loop {
+            context.runtime.sleep(HAND_OVER_AGAIN).await;
+            if !context.view().is_some_and(|view| view.is_draining) {
+                return false;
+            }
+        }
+    };
+    or(done, ended).await
+}
