@@ -1,5 +1,6 @@
 //! A node hands over its sessions before it stops, or before it leaves the cluster.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -17,8 +18,21 @@ use crate::services::ServiceEvent;
 const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 
 /// Hands over the sessions and leaves, for the host or an operator; `None` when the node is over.
-/// It does not wait for the host to give back roles or to answer requests.
-pub(crate) async fn leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<Answer, Refusal>> {
+///
+/// A task does the work, so that a refused leave ends its drain even if the caller has given up.
+/// Callers share that task: a second one would take the drain of the first for the host's own.
+pub(crate) async fn leave<S: Runtime>(
+    context: &Arc<NodeContext<S>>,
+) -> Option<Result<Answer, Refusal>> {
+    let attempt = context.leaving.join((), |completer| {
+        let shared = context.clone();
+        context.spawn(async move { completer.complete(drain_and_leave(&shared).await) });
+    });
+    attempt.result().await.flatten()
+}
+
+/// Does not wait for the host to give back roles or to answer requests.
+async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<Answer, Refusal>> {
     let (runtime, timeout) = (&context.runtime, context.leave_timeout);
     let before_drain = context.view().filter(|_| can_hand_over(context));
     if let Some(peer) = before_drain.as_ref().map(|view| view.status.me) {

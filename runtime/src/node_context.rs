@@ -60,6 +60,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) directory: Directory,
     /// The dials that the host's sends wait for. Each says whether the node was at the address.
     pub(crate) dials: SingleFlight<(NodeId, SocketAddr), bool>,
+    /// The leave that the host or an operator waits for.
+    pub(crate) leaving: SingleFlight<(), Option<Result<Answer, Refusal>>>,
     /// The state machines of the host.
     pub(crate) machines: Slots,
     /// Large states on their way between nodes.
@@ -145,6 +147,7 @@ impl<S: Runtime> NodeContext<S> {
             services: parts.services,
             directory: Directory::default(),
             dials: SingleFlight::new(),
+            leaving: SingleFlight::new(),
             machines: Slots::default(),
             transfers: Transfers::default(),
             view: RwLock::default(),

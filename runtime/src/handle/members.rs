@@ -148,15 +148,15 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// A node with a [state on disk](crate::StateOnDisk) first waits until all other members have
     /// that state on their disks.
     ///
-    /// Once the leave has begun, it continues even if the future is dropped. If it is dropped while
-    /// sessions are handed over or before a refusal, the node stays and drains until
-    /// [`end_drain`](Self::end_drain). So it may if the leave fails without a quorum.
+    /// After that wait, the leave continues even if the future is dropped, and another call waits
+    /// for the same leave. If it fails without a quorum, the node may drain until
+    /// [`end_drain`](Self::end_drain).
     ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::StillVotes` when no node could replace this voter within
     /// `membership.leave_timeout`. The node then stays a member, and counts as dead if you stop it
     /// anyway. [`Error::StateMissing`] when another member cannot get a state on disk. [`Error`]
-    /// when the node is not running or is already leaving.
+    /// when the node is not running.
     pub async fn leave(&self) -> Result<(), Error> {
         let context = self.context()?;
         transfer::until_others_hold(context).await?;

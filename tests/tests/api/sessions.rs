@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_lite::future::or;
 use quorate_runtime::core::node::{Answer, Command};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Error, Session, SessionId, Turn};
@@ -17,6 +18,7 @@ on_both_runtimes!(
     no_session_is_lost_when_its_owner_and_its_backup_leave_at_once,
     leave_during_a_pause_does_not_drain,
     leave_of_an_operator_hands_over_the_sessions,
+    refused_leave_ends_its_drain_after_its_future_is_dropped,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -233,6 +235,26 @@ async fn leave_of_an_operator_hands_over_the_sessions<S: Runtime>() {
     for id in ids {
         resume(&all[0], id).await.expect("none is lost");
     }
+    for manager in &all {
+        manager.shutdown().await;
+    }
+}
+
+async fn refused_leave_ends_its_drain_after_its_future_is_dropped<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut all = three::<S>(&TestCluster::new(directory.path())).await;
+    open(&all[0]).await;
+    // With one voter down, the cluster needs the votes of both others.
+    let first = leader(&all[0]).await;
+    all.sort_by_key(|it| it.me().node == first);
+    all[0].shutdown().await;
+    let node = &all[1];
+    let leave = async { panic!("it ended before it drained: {:?}", node.leave().await) };
+    let drains = wait_for_status(node, |_| node.is_draining().then_some(()));
+    or(drains, leave).await;
+    wait_for_status(node, |_| (!node.is_draining()).then_some(())).await;
+    let voters = node.status().await.expect("it runs").voters;
+    assert!(voters.contains(node.me().node), "the leave was refused");
     for manager in &all {
         manager.shutdown().await;
     }
