@@ -361,13 +361,9 @@ impl Node {
                 Some(_) => Work::Placement(placement::Input::RolesConfirmed(false)),
                 None => Work::Raft(raft::Input::Read { ticket: OWN_ROLES }),
             }),
-            placement::Output::Drain(is_draining) => {
-                let node = self.me.node;
-                next.push(Work::Raft(raft::Input::Draining { node, is_draining }));
-            }
             placement::Output::Avoid { peer, is_draining } => {
                 let node = peer.node;
-                if node != self.me.node {
+                if node != self.me.node || peer == self.me {
                     next.push(Work::Raft(raft::Input::Draining { node, is_draining }));
                 }
                 next.push(Work::Health(health::Input::Draining { peer, is_draining }));

@@ -26,7 +26,6 @@ const AGAIN: Duration = Duration::from_millis(100);
 /// What this node does about its own roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct OwnRoles {
-    is_draining: bool,
     is_drained: bool,
     /// When the pending read began.
     asked: Option<Time>,
@@ -68,11 +67,7 @@ impl OwnRoles {
     fn drain(&mut self, holds_any: bool, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         let placement = cluster.state.placement();
         let is_draining = placement.is_draining(cluster.me);
-        if is_draining != self.is_draining {
-            self.is_draining = is_draining;
-            self.is_drained = false;
-            out.push(Output::Drain(is_draining));
-        }
+        self.is_drained &= is_draining;
         let is_leader = cluster.leader == Some(cluster.me.node);
         if is_draining && !self.is_drained && !holds_any && !is_leader {
             self.is_drained = true;

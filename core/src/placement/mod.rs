@@ -223,8 +223,6 @@ pub enum Output {
     Propose(Command),
     /// Ask the leader which entries this node must have applied to know who holds its roles.
     ConfirmRoles,
-    /// Lead only where nobody else can, or as any other again.
-    Drain(bool),
     /// Give requests and leadership to another node while one is left, or to this one again.
     Avoid {
         /// The node that drains, or did.
@@ -416,8 +414,8 @@ impl Placer {
         let draining = placement.draining.iter();
         let draining = draining.map(|(&node, &boot)| Peer { node, boot });
         // The log also names boots that have ended, and Raft does not tell boots apart.
-        let live = draining.chain(turn).filter(|peer| cluster.is_live(*peer));
-        let avoided: BTreeSet<Peer> = live.collect();
+        let is_live = |peer: &Peer| *peer == cluster.me || cluster.is_live(*peer);
+        let avoided: BTreeSet<Peer> = draining.chain(turn).filter(is_live).collect();
         for &peer in avoided.symmetric_difference(&self.avoided) {
             let is_draining = avoided.contains(&peer);
             out.push(Output::Avoid { peer, is_draining });

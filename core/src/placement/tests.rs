@@ -128,7 +128,7 @@ fn step(
     let proposed = outputs(fixture, millis, change).into_iter();
     let proposed = proposed.filter_map(|output| match output {
         Output::Propose(command) => Some(command),
-        Output::ConfirmRoles | Output::Drain(_) | Output::Avoid { .. } | Output::Notify(_) => None,
+        Output::ConfirmRoles | Output::Avoid { .. } | Output::Notify(_) => None,
     });
     proposed.collect()
 }
@@ -958,10 +958,7 @@ mod leases_and_drains {
             peer: peer(1, 1),
             is_draining: true,
         };
-        assert_eq!(
-            outputs(&mut fixture, 1, drain),
-            [Output::Drain(true), avoid]
-        );
+        assert_eq!(outputs(&mut fixture, 1, drain), [avoid]);
         let moved = |fixture: &mut Fixture| {
             let role = RoleName::new("primary").unwrap();
             let (holder, expected) = (peer(2, 1), Epoch(5));
