@@ -35,7 +35,7 @@ use serde::de::DeserializeOwned;
 
 use self::changes::Changes;
 use self::commands::{COMMANDS_MAX, Reply, parts};
-use self::depth::{DEPTH_MAX, Shallow};
+use self::depth::{DEPTH_MAX, Shallow, is_too_deep};
 use self::driving::Call;
 use self::slot::{SharedReplica, Slot, Unanswered};
 use self::task::{Storage, Task};
@@ -326,7 +326,10 @@ fn encoded<C: Serialize + DeserializeOwned>(command: &C) -> Result<Vec<u8>, Erro
         return Err(Error::CommandTooLarge { len, max });
     }
     if let Err(error) = codec::decode::<Shallow<C>>(&data) {
-        let reason = format!("{error}, or nested more than {DEPTH_MAX} levels deep");
+        let reason = match is_too_deep::<C>(&data) {
+            true => format!("nested more than {DEPTH_MAX} levels deep"),
+            false => error.to_string(),
+        };
         return Err(Error::NotEncodable { reason });
     }
     Ok(data)

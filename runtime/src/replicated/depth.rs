@@ -8,14 +8,17 @@
 //! commands, whatever their build.
 
 use core::fmt;
+use core::marker::PhantomData;
 
+use quorate_core::wire::codec::{self, DecodeError};
 use serde::de::{
-    self, Deserialize, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess,
-    VariantAccess, Visitor,
+    self, Deserialize, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess,
+    SeqAccess, VariantAccess, Visitor,
 };
 
 /// How many structs, tuples, enums, collections and `Some`s may enclose each other.
 pub(super) const DEPTH_MAX: u8 = 128;
+const TOO_DEEP: &str = "nested too deeply";
 
 /// A `T` that was decoded with at most [`DEPTH_MAX`] levels.
 pub(super) struct Shallow<T>(pub(super) T);
@@ -25,6 +28,24 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Shallow<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Shallow<T>, D::Error> {
         T::deserialize(Counted(from, DEPTH_MAX)).map(Shallow)
     }
+}
+
+/// Whether bytes fail as a [`Shallow<T>`] because of their depth. The codec drops serde's message,
+/// and a decoding without the bound could overflow the stack, so this looks from inside a decoding.
+pub(super) fn is_too_deep<T: DeserializeOwned>(bytes: &[u8]) -> bool {
+    struct TooDeep<T>(PhantomData<T>);
+
+    impl<'de, T: Deserialize<'de>> Deserialize<'de> for TooDeep<T> {
+        fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+            match Shallow::<T>::deserialize(from) {
+                Err(error) if error.to_string().contains(TOO_DEEP) => Ok(TooDeep(PhantomData)),
+                Ok(_) | Err(_) => Err(de::Error::custom("not too deep")),
+            }
+        }
+    }
+
+    let decoded = codec::decode::<TooDeep<T>>(bytes);
+    matches!(decoded, Ok(_) | Err(DecodeError::Trailing { .. }))
 }
 
 /// One of serde's decoders, visitors or accessors, and how many levels are left. It wraps all of
@@ -61,7 +82,7 @@ macro_rules! descend {
         fn $method<P: $parts<'de>>(self, parts: P) -> Result<Self::Value, P::Error> {
             match self.1.checked_sub(1) {
                 Some(left) => self.0.$method(Counted(parts, left)),
-                None => Err(de::Error::custom("nested too deeply")),
+                None => Err(de::Error::custom(TOO_DEEP)),
             }
         }
     )*};

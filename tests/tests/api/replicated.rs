@@ -1156,3 +1156,24 @@ async fn state_on_disk_commits_its_backlog_together() {
     }
     assert!(counts.len() < 10, "{counts:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn error_of_an_unreadable_command_names_nesting_only_when_that_is_the_cause() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct List(Option<Box<List>>);
+    type Both = (List, Option<Tagged>);
+
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let manager = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let tally = manager.replicated::<Tally<Both>>("tally").await;
+    let tally = tally.expect("it runs");
+    let deep = (0..200).fold(List(None), |list, _| List(Some(list.into())));
+    let tagged = Some(Tagged::Text { text: "a".into() });
+    for (command, is_deep) in [((deep, None), true), ((List(None), tagged), false)] {
+        let Err(Error::NotEncodable { reason }) = tally.apply(command).await else {
+            panic!("no node could read it");
+        };
+        assert_eq!(reason.contains("nested more than 128"), is_deep, "{reason}");
+    }
+}
