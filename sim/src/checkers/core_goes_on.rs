@@ -14,6 +14,8 @@ pub struct Checker {
     /// The nodes that were repaired.
     pub core: LivenessCore,
     since: Option<u64>,
+    /// What the timers of this run add to the bound.
+    pub(super) extra_ns: u64,
 }
 
 impl Checker {
@@ -44,7 +46,7 @@ impl Checker {
     /// The core has a quorum and has decided no write within the bound.
     pub fn check(&self, now: u64) -> Verdict {
         let since = self.since.filter(|_| self.core.has_quorum());
-        match since.filter(|since| now - since > BOUND_NS) {
+        match since.filter(|since| now - since > BOUND_NS + self.extra_ns) {
             None => Ok(()),
             Some(since) => Err(format!(
                 "no write decided {} ms after a majority of the voters was mended",

@@ -15,6 +15,8 @@ pub const BOUND_NS: u64 = 20_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<(NodeId, NodeId), (u64, u32)>,
+    /// What the timers and clocks of this run add to the bound.
+    pub(super) extra_ns: u64,
 }
 
 impl Checker {
@@ -47,7 +49,7 @@ impl Checker {
         *worst = health.max(*worst);
         let held_for = now - *since;
         must!(
-            held_for <= BOUND_NS * u64::from(*worst + 1),
+            held_for <= (BOUND_NS + self.extra_ns).saturating_mul(u64::from(*worst + 1)),
             "{observer} has held {gone} live for {} ms after its process ended",
             held_for / 1_000_000
         )

@@ -6,13 +6,15 @@ use quorate_core::id_map::IdMap;
 
 use super::Verdict;
 
-/// The shortest election timeout of the simulated configuration.
+/// The shortest election timeout of the preset `lan`.
 pub const FRESH_NS: u64 = 150_000_000;
 
 /// The leader that each node last heard from, and when, by the node's own clock.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     heard: IdMap<NodeId, (NodeId, u64)>,
+    /// How much shorter the shortest election timeout of this run is.
+    pub(super) less_ns: u64,
 }
 
 impl Checker {
@@ -36,7 +38,7 @@ impl Checker {
     pub fn granted_vote(&self, node: NodeId, to: NodeId, now: u64, leads: bool) -> Verdict {
         must!(!leads, "{node} leads and yet helps to elect {to}")?;
         match self.heard.get(&node) {
-            Some((leader, at)) if now - at < FRESH_NS => Err(format!(
+            Some((leader, at)) if now - at < FRESH_NS - self.less_ns => Err(format!(
                 "{node} heard {leader} {} ms ago and yet helps to elect {to}",
                 (now - at) / 1_000_000
             )),

@@ -14,6 +14,8 @@ pub const BOUND_NS: u64 = 2_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<NodeId, u64>,
+    /// What the timers and clocks of this run add to the bound.
+    pub(super) extra_ns: u64,
 }
 
 impl Checker {
@@ -29,7 +31,7 @@ impl Checker {
         let since = *self.since.entry(node).or_insert(now);
         let silence = now - contact.max(since);
         must!(
-            silence <= BOUND_NS,
+            silence <= BOUND_NS + self.extra_ns,
             "{node} has led without a majority for {} ms",
             silence / 1_000_000
         )

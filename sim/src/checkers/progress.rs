@@ -19,12 +19,20 @@ pub struct Checker {
     pub core: LivenessCore,
     /// When each node first acknowledged one, in nanoseconds after the heal.
     acknowledged_after: BTreeMap<NodeId, u64>,
+    /// What the timers of this run add to the bound.
+    pub(super) extra_ns: u64,
 }
 
 impl Checker {
     /// A node acknowledged a write that began after the heal, `since_heal` ns after it.
     pub fn acknowledged(&mut self, by: NodeId, since_heal: u64) {
         self.acknowledged_after.entry(by).or_insert(since_heal);
+    }
+
+    /// How long the first write may take in this run.
+    #[must_use]
+    pub fn bound_ns(&self) -> u64 {
+        BOUND_NS + self.extra_ns
     }
 
     /// Checks the deadline.
@@ -34,7 +42,7 @@ impl Checker {
     pub fn check(&self, since_heal: u64) -> Verdict {
         let is_done = !self.acknowledged_after.is_empty() || !self.core.has_quorum();
         must!(
-            is_done || since_heal <= BOUND_NS,
+            is_done || since_heal <= self.bound_ns(),
             "no write acknowledged {} ms after the heal",
             since_heal / 1_000_000
         )

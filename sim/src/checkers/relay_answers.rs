@@ -14,6 +14,8 @@ pub const BOUND_NS: u64 = 2_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     open: BTreeMap<(NodeId, NodeId), (u64, u64)>,
+    /// What the timers and clocks of this run add to the bound.
+    pub(super) extra_ns: u64,
 }
 
 impl Checker {
@@ -51,7 +53,7 @@ impl Checker {
     /// # Errors
     /// A request has been unanswered for too long.
     pub fn check(&self, now: u64) -> Verdict {
-        let late = |(_, since): &&(u64, u64)| now - since > BOUND_NS;
+        let late = |(_, since): &&(u64, u64)| now - since > BOUND_NS + self.extra_ns;
         match self.open.iter().find(|(_, open)| late(open)) {
             None => Ok(()),
             Some(((relay, requester), (probe, _))) => Err(format!(

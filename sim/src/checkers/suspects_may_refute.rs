@@ -23,6 +23,8 @@ pub struct Checker {
     jumped: Option<u64>,
     /// Processes that have ended; their machine may refuse connections, which proves it.
     ended: BTreeSet<Peer>,
+    /// How much shorter the shortest probe period of this run is.
+    pub(super) less_ns: u64,
 }
 
 impl Checker {
@@ -51,7 +53,7 @@ impl Checker {
     /// # Errors
     /// It had no time to refute.
     pub fn died(&self, by: NodeId, peer: Peer, now: u64) -> Verdict {
-        let least = TIMEOUT_NS / (MILLION + self.fast_ppm) * MILLION;
+        let least = (TIMEOUT_NS - self.less_ns) / (MILLION + self.fast_ppm) * MILLION;
         match self.since.get(&peer) {
             _ if self.ended.contains(&peer) => Ok(()),
             Some(since) if now - since >= least || self.jumped >= Some(*since) => Ok(()),

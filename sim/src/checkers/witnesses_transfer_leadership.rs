@@ -15,6 +15,8 @@ pub const BOUND_NS: u64 = 10_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<NodeId, (NodeId, u64)>,
+    /// What the timers and clocks of this run add to the bound.
+    pub(super) extra_ns: u64,
 }
 
 impl Checker {
@@ -41,7 +43,7 @@ impl Checker {
         self.since.insert(witness, (target, since));
         let led_for = now - since;
         must!(
-            led_for <= BOUND_NS,
+            led_for <= BOUND_NS + self.extra_ns,
             "{witness} is a witness and has led for {} ms beside {target}, which could",
             led_for / 1_000_000
         )

@@ -51,7 +51,7 @@ mod step_observer;
 mod traffic;
 
 use std::hash::Hasher;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use quorate_core::id::{LinkId, NodeId, RoleName};
 use quorate_core::membership::MemberEvent;
@@ -70,7 +70,7 @@ pub(crate) use self::plan_commands::{RESTART_MS, is_plan_ticket};
 use self::raft_observer::vote_sent;
 use self::services::Services;
 pub(crate) use self::traffic::Direction;
-use crate::checkers::{Checkers, Violation, answered_once, cut_is_seen};
+use crate::checkers::{Checkers, Violation};
 use crate::engine::Queue;
 use crate::engine::des::{Due, ProcessDue};
 use crate::engine::memory;
@@ -172,20 +172,8 @@ impl Simulation {
         let hosts: Vec<Host> = (1..=plan.nodes)
             .map(|node| host(plan, &seed, node))
             .collect();
-        let longest = |of: fn(&ValidConfig) -> Duration| {
-            let all = hosts.iter().map(|host| of(&host.config));
-            all.max().unwrap_or_default()
-        };
-        let cut_timeout = longest(|it| {
-            it.transport.idle_timeout + it.health.unreachable_after + it.health.settle
-        });
-        let checkers = Checkers {
-            answered_once: answered_once::Checker::with_timeout(longest(|it| {
-                it.control.proposal_timeout
-            })),
-            cut_is_seen: cut_is_seen::Checker::with_report_delay(cut_timeout),
-            ..Checkers::default()
-        };
+        let configs: Vec<&ValidConfig> = hosts.iter().map(|host| &host.config).collect();
+        let checkers = Checkers::new(plan, &configs);
         let mut queue = Queue::new(&seed);
         start_all(&mut queue, plan, &hosts);
         for (index, scheduled) in plan.faults.iter().enumerate() {

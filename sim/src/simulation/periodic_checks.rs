@@ -227,8 +227,10 @@ impl Simulation {
     /// is left and the cluster had time to heal, every node must have all of them.
     fn check_acknowledged(&mut self) {
         let heal = self.plan.heal;
+        // With long election timeouts there may be no leader to catch up with before.
+        let wait = SETTLED.ns().max(self.checkers.progress.bound_ns());
         let settled = self.checkers.progress.core.has_quorum()
-            && heal.is_some_and(|heal| heal.plus(SETTLED) <= self.plan.end);
+            && heal.is_some_and(|heal| heal.ns().saturating_add(wait) <= self.plan.end.ns());
         for index in 0..self.hosts.len() {
             let missing = self.missing(index, |at, commit| settled || at <= commit);
             let verdict = match missing.first() {
