@@ -128,6 +128,9 @@ mod tests {
              at 1.505s half-open n2 <-> n1\nat 2.005s leave leader\nend at 9s",
             "at 2s clock all drift -15%\nat 3s partition n1 | n2 | n3\nend at 19s",
             "at 2s clock leader drift -90%\nat 2100ms isolate leader\nend at 8s",
+            "config membership.lifeguard.dogpile false\nnodes 4\nvoters 3\n\
+             at 2s isolate leader for 3s\nend at 8s",
+            "config membership.lifeguard.nacks false\nat 2s crash n3 silently\nend at 8s",
         ];
         let mut alarms = Vec::new();
         for case in cases {

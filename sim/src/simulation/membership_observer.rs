@@ -23,7 +23,8 @@ impl Simulation {
         match *event {
             MemberEvent::Suspected { peer, ref evidence } => {
                 let config = &self.hosts[index].config.membership;
-                if config.lifeguard.nacks && config.indirect_relays > 0 {
+                if config.lifeguard.dogpile && config.lifeguard.nacks && config.indirect_relays > 0
+                {
                     verify!(self: accusations_are_confirmed::check(id, peer, evidence));
                 }
                 let belief = (self.now, id, peer.node, State::Suspect);

@@ -85,7 +85,10 @@ impl Simulation {
     fn observe_input(&mut self, index: usize, input: StepInput) {
         let id = self.hosts[index].id;
         match input {
-            StepInput::PingReq(from, probe) => {
+            // Without nacks, a relay says nothing about a silent target.
+            StepInput::PingReq(from, probe)
+                if self.hosts[index].config.membership.lifeguard.nacks =>
+            {
                 self.checkers.relay_answers.asked(id, from, probe, self.now);
             }
             StepInput::Up {
