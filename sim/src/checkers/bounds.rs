@@ -131,6 +131,7 @@ mod tests {
             "config membership.lifeguard.dogpile false\nnodes 4\nvoters 3\n\
              at 2s isolate leader for 3s\nend at 8s",
             "config membership.lifeguard.nacks false\nat 2s crash n3 silently\nend at 8s",
+            "clients none\nsessions 3 every 1s\nat 3s clock all jump 61min\nend at 10s",
         ];
         let mut alarms = Vec::new();
         for case in cases {

@@ -1,11 +1,12 @@
 //! Sessions: a client request takes effect once and has one reply, a session resumed on another
 //! node has every acknowledged change, its former holder can save no more, and no node reports a
-//! session as lost that it holds itself.
+//! session as lost that it holds itself, unless it has expired.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_core::control::sessions::{Bucket, Replica};
-use quorate_core::sessions::Holder;
+use quorate_core::sessions::{Holder, IDLE};
 
 use super::Verdict;
 
@@ -18,12 +19,17 @@ struct Client {
     replicas: Vec<Replica>,
     /// Who opened or resumed the session last.
     holder: Option<Holder>,
+    /// When it sent its latest request, and the latest one that was saved. Both include the jumps.
+    asked_at: u64,
+    used_at: u64,
 }
 
 /// All clients.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     clients: BTreeMap<usize, Client>,
+    /// The sum of all clock jumps, since a session may move to each host that jumps.
+    jumped_ns: u64,
 }
 
 impl Checker {
@@ -32,12 +38,31 @@ impl Checker {
         self.clients.insert(client, Client::default());
     }
 
+    /// Some clock jumps ahead.
+    pub fn jumps(&mut self, ahead_ns: u64) {
+        self.jumped_ns = self.jumped_ns.saturating_add(ahead_ns);
+    }
+
+    /// A client sends a request.
+    pub fn asked(&mut self, client: usize, now: u64) {
+        self.clients.entry(client).or_default().asked_at = now.saturating_add(self.jumped_ns);
+    }
+
+    /// Whether a client's session may have been unused for [`IDLE`] by some clock.
+    #[must_use]
+    pub fn may_have_expired(&self, client: usize, now: u64) -> bool {
+        let now = now.saturating_add(self.jumped_ns);
+        let known = self.clients.get(&client);
+        known.is_some_and(|it| Duration::from_nanos(now - it.used_at) >= IDLE)
+    }
+
     /// A bucket's owner reports a change as saved. From now on only the owner and the backup are
     /// certain to hold the session.
     pub fn saved(&mut self, client: usize, bucket: &Bucket) {
         let replicas = [Some(bucket.owner), bucket.backup];
         let client = self.clients.entry(client).or_default();
         client.replicas = replicas.into_iter().flatten().collect();
+        client.used_at = client.asked_at;
     }
 
     /// A client is told the reply to a request.
@@ -158,5 +183,13 @@ mod tests {
         assert!(checker.lost(0, replica(2, 9)).is_err());
         assert_eq!(checker.lost(0, replica(3, 12)), Ok(()));
         assert_eq!(checker.lost(0, replica(2, 15)), Ok(()), "it began anew");
+
+        let hour = 3_600_000_000_000;
+        checker.jumps(hour);
+        checker.asked(0, 5);
+        assert!(checker.may_have_expired(0, 5));
+        checker.saved(0, &bucket);
+        assert!(!checker.may_have_expired(0, hour + 4));
+        assert!(checker.may_have_expired(0, hour + 5));
     }
 }

@@ -76,6 +76,7 @@ impl Simulation {
         }
         self.checkers.suspects_may_refute.jumps(now);
         self.checkers.exclusive_roles_wait.jumped(now);
+        self.checkers.sessions_go_on.jumps(ahead_ns);
         self.rearm(index);
     }
 

@@ -655,7 +655,13 @@ impl Simulation {
             self.checkers.sessions_go_on.saved(client, &bucket);
         }
         // For an open, the asking node cannot know if it took effect before the bucket moved.
-        if *answer == sessions::Answer::Lost && !self.services.clients[client].opens {
+        if *answer == sessions::Answer::Lost
+            && !self.services.clients[client].opens
+            && !self
+                .checkers
+                .sessions_go_on
+                .may_have_expired(client, self.now)
+        {
             verify!(self: sessions_go_on.lost(client, bucket.owner));
         }
         Some(())
@@ -753,6 +759,7 @@ impl Simulation {
         state.opens = request == Request::Open;
         state.answers.clear();
         let session = state.session?;
+        self.checkers.sessions_go_on.asked(client, self.now);
         let ask = sessions::Input::Ask {
             ticket,
             session,
