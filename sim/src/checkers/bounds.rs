@@ -132,6 +132,8 @@ mod tests {
              at 2s isolate leader for 3s\nend at 8s",
             "config membership.lifeguard.nacks false\nat 2s crash n3 silently\nend at 8s",
             "clients none\nsessions 3 every 1s\nat 3s clock all jump 61min\nend at 10s",
+            "at 1s disk n1 slow 40s for 1s\nheal at 3s\nend at 28s",
+            "at 1s disk n2 slow 60s\nheal at 3s\nend at 28s",
         ];
         let mut alarms = Vec::new();
         for case in cases {

@@ -109,7 +109,10 @@ pub enum ProcessDue {
     /// The node's deadline expires.
     Wake,
     /// A disk sync completes.
-    Synced,
+    Synced {
+        /// The number of that sync. The event is dropped if it has completed already.
+        sync: u64,
+    },
     /// A disk sync has taken long enough to be reported as stalled.
     Stalled {
         /// The number of that sync. The event is dropped if another one has begun.

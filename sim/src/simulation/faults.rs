@@ -80,11 +80,7 @@ impl Simulation {
             Fault::SlowCpu(who, step) => self.slow_cpu(self.resolve(who)?, step.ns(), index),
             Fault::Drift(who, ppm) => self.drift(self.resolve(who)?, ppm, index),
             Fault::Jump(who, span) => self.jump(self.resolve(who)?, span.ns()),
-            Fault::SlowDisk(who, sync) => {
-                let host = self.resolve(who)?;
-                let host = &mut self.hosts[host];
-                (host.slow_sync_ns, host.slowed_by) = (sync.ns(), index);
-            }
+            Fault::SlowDisk(who, sync) => self.slow_disk(self.resolve(who)?, sync.ns(), index),
             Fault::StallDisk(who) => {
                 self.stall_disk(self.resolve(who)?, lasts.map(Span::ns), index);
             }
@@ -166,7 +162,7 @@ impl Simulation {
     fn heal_host(&mut self, host: usize) {
         self.hosts[host].pending_crash = None;
         self.hosts[host].is_disk_failing = false;
-        self.hosts[host].slow_sync_ns = 0;
+        self.slow_disk(host, 0, 0);
         self.slow_cpu(host, 0, 0);
         if self.hosts[host].ppm != 0 {
             self.drift(host, 0, 0);
@@ -179,11 +175,10 @@ impl Simulation {
     pub(super) fn on_fault_end(&mut self, fault: usize) {
         self.end_hostile(Some(fault));
         for host in 0..self.hosts.len() {
-            let state = &mut self.hosts[host];
-            if state.slowed_by == fault {
-                state.slow_sync_ns = 0;
+            if self.hosts[host].slowed_by == fault {
+                self.slow_disk(host, 0, fault);
             }
-            if state.paused_by == fault {
+            if self.hosts[host].paused_by == fault {
                 self.resume(host);
             }
             if self.hosts[host].cpu_slowed_by == fault {

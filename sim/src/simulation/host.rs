@@ -165,6 +165,11 @@ impl Host {
         self.process.as_ref().is_some_and(|process| process.started)
     }
 
+    /// Whether the sync with this number is in progress.
+    pub(super) fn is_syncing(&self, sync: u64) -> bool {
+        self.disk.is_syncing() && self.syncs == sync
+    }
+
     /// Its node, if its process runs.
     pub(super) fn view(&self) -> Option<View<'_>> {
         Some(self.process.as_ref()?.node.view())

@@ -90,6 +90,18 @@ impl Simulation {
         }
     }
 
+    /// Sets the delay of a disk's syncs. The end of a delay completes the sync in progress, which
+    /// would otherwise outlast the fault.
+    pub(super) fn slow_disk(&mut self, index: usize, delay_ns: u64, fault: usize) {
+        let host = &mut self.hosts[index];
+        let ends = host.slow_sync_ns > 0 && delay_ns == 0;
+        (host.slow_sync_ns, host.slowed_by) = (delay_ns, fault);
+        if ends && host.disk.is_syncing() {
+            let sync = host.syncs;
+            self.push_for(index, self.now, ProcessDue::Synced { sync });
+        }
+    }
+
     pub(super) fn stall_disk(&mut self, index: usize, lasts_ns: Option<u64>, fault: usize) {
         let (now, host) = (self.now, &mut self.hosts[index]);
         let until = lasts_ns.map_or(u64::MAX, |lasts| now.saturating_add(lasts));
@@ -105,7 +117,8 @@ impl Simulation {
         let host = &mut self.hosts[index];
         host.stalled_until = 0;
         if std::mem::take(&mut host.is_sync_held) {
-            self.push_for(index, self.now, ProcessDue::Synced);
+            let sync = host.syncs;
+            self.push_for(index, self.now, ProcessDue::Synced { sync });
         }
     }
 
@@ -149,7 +162,7 @@ impl Simulation {
     pub(super) fn on_stalled(&mut self, index: usize, sync: u64) {
         /// As the runtime's WAL writer does.
         const AGAIN_NS: u64 = 2_000_000_000;
-        if self.hosts[index].disk.is_syncing() && self.hosts[index].syncs == sync {
+        if self.hosts[index].is_syncing(sync) {
             self.push_for(index, self.now + AGAIN_NS, ProcessDue::Stalled { sync });
             self.step(index, Event::DiskStalled);
         }

@@ -311,7 +311,7 @@ impl Simulation {
     fn on_process_due(&mut self, host: usize, what: ProcessDue) {
         match what {
             ProcessDue::Wake => self.on_wake(host),
-            ProcessDue::Synced => self.on_synced(host),
+            ProcessDue::Synced { sync } => self.on_synced(host, sync),
             ProcessDue::Stalled { sync } => self.on_stalled(host, sync),
             ProcessDue::Workload => self.on_workload_turn(host),
             ProcessDue::ServiceWake => self.on_service_wake(host),

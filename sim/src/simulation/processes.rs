@@ -139,8 +139,8 @@ impl Simulation {
         }
     }
 
-    pub(super) fn on_synced(&mut self, index: usize) {
-        if !self.is_sync_done(index) {
+    pub(super) fn on_synced(&mut self, index: usize, sync: u64) {
+        if !self.hosts[index].is_syncing(sync) || !self.is_sync_done(index) {
             return;
         }
         let Some((lsn, votes)) = self.hosts[index].disk.end_sync() else {
@@ -174,7 +174,7 @@ impl Simulation {
         if takes.max(host.stalled_until.saturating_sub(now)) > STALL_NS {
             self.push_for(index, now + STALL_NS, ProcessDue::Stalled { sync });
         }
-        self.push_for(index, now + takes, ProcessDue::Synced);
+        self.push_for(index, now + takes, ProcessDue::Synced { sync });
     }
 
     /// Stops the process of a node that is out of the cluster, without a restart.
