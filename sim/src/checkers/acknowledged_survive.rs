@@ -46,9 +46,16 @@ impl Checker {
         all.filter_map(move |(it, index)| (request(*index) != Some(*it)).then_some(*index))
     }
 
-    /// The violation message for an acknowledged request that a node lacks.
+    /// The violation message for an acknowledged request that a node lacks. It is lost only if the
+    /// node has committed past it.
     #[must_use]
-    pub fn describe_loss(&self, node: NodeId, at: LogIndex) -> String {
+    pub fn describe_missing(&self, node: NodeId, at: LogIndex, commit: LogIndex) -> String {
+        if commit < at {
+            return format!(
+                "{node} has not caught up: it has committed up to {commit}, and a write was \
+                 acknowledged at {at}"
+            );
+        }
         let mut all = self.acknowledged.iter();
         match all.find(|(_, index)| **index == at) {
             Some(((client, request), _)) => {
@@ -70,11 +77,9 @@ mod tests {
         assert_eq!(checker.acknowledged(client, request, LogIndex(7)), Ok(()));
         assert_eq!(checker.missing(|_| Some((client, request))).count(), 0);
         assert_eq!(checker.missing(|_| None).next(), Some(LogIndex(7)));
-        assert!(
-            checker
-                .describe_loss(NodeId(1), LogIndex(7))
-                .contains("n1 lost")
-        );
+        let describe = |commit| checker.describe_missing(NodeId(1), LogIndex(7), LogIndex(commit));
+        assert!(describe(7).contains("n1 lost"));
+        assert!(describe(6).contains("n1 has not caught up"));
         let other = Some((client, RequestId(3)));
         assert_eq!(checker.missing(|_| other).count(), 1);
         assert!(checker.acknowledged(client, request, LogIndex(8)).is_err());

@@ -233,14 +233,12 @@ impl Simulation {
             && heal.is_some_and(|heal| heal.ns().saturating_add(wait) <= self.plan.end.ns());
         for index in 0..self.hosts.len() {
             let missing = self.missing(index, |at, commit| settled || at <= commit);
-            let verdict = match missing.first() {
-                None => Ok(()),
-                Some(at) => {
-                    let id = self.hosts[index].id;
-                    Err(self.checkers.acknowledged_survive.describe_loss(id, *at))
-                }
-            };
-            self.verify("acknowledged_survive", verdict);
+            // The lowest index, so that a node's lag does not hide a loss.
+            if let (Some(at), Some(view)) = (missing.iter().min(), self.hosts[index].view()) {
+                let checker = &self.checkers.acknowledged_survive;
+                let what = checker.describe_missing(view.me().node, *at, view.raft().commit());
+                self.verify("acknowledged_survive", Err(what));
+            }
         }
     }
 
