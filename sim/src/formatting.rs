@@ -50,12 +50,12 @@ pub fn trace_event(this: &TraceEvent) -> String {
         What::FaultInjected {
             scheduled,
             hits,
-            is_before_start,
+            remark,
             ..
         } => {
             let words = format!("{}: {}", kind(&scheduled.fault), fault(scheduled, hits));
-            match hits.first().filter(|_| *is_before_start) {
-                Some(node) => format!("{words} ({node} has not started)"),
+            match remark {
+                Some(remark) => format!("{words} ({remark})"),
                 None => words,
             }
         }

@@ -55,8 +55,8 @@ pub enum What {
         /// The nodes that it named, with roles resolved. Empty if it concerns all nodes, or if no
         /// node had the role.
         hits: Vec<NodeId>,
-        /// It concerns the process or the machine of a node that waits for its first join.
-        is_before_start: bool,
+        /// Why it does not have its usual effect: its node has not started, or the host refuses.
+        remark: Option<String>,
     },
     /// A process was started.
     Started {

@@ -472,3 +472,14 @@ fn failover_in_the_readme_is_what_its_command_prints() {
         );
     }
 }
+
+#[test]
+fn exclusive_role_moves_only_as_the_runtime_allows() {
+    let scenario = "nodes 3\nat 1s ask n1 grant device to n2\nexpect answered within 400ms\n\
+                    at 1.5s ask n1 grant device to n3\nexpect refused exclusive within 400ms\n\
+                    at 2s ask n2 grant device to n3\nexpect answered within 400ms\n\
+                    at 2.5s isolate n3; ask n2 release device\nexpect answered within 400ms\n\
+                    end at 3s";
+    let out = printed(scenario, &[]);
+    assert!(out.contains("to n3 (refused: device is exclusive"), "{out}");
+}

@@ -12,8 +12,8 @@ use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::payload::Payload;
 use quorate_core::voters::VoterChange;
 
-use super::Simulation;
 use super::host::Condition;
+use super::{EXCLUSIVE, Simulation};
 use crate::marks::Mark;
 use crate::plan::NodeCommand;
 
@@ -43,8 +43,15 @@ impl Simulation {
             let answer = Err("the process does not run".to_string());
             return self.record_result(fault, answer);
         }
-        if let NodeCommand::Grant(role, ..) | NodeCommand::Release(role, _) = question {
-            self.checkers.roles_stay.asked(&self.role_of(role));
+        if let Some(why) = self.refusal_of_host(index, question) {
+            return self.record_result(fault, Err(why));
+        }
+        if let NodeCommand::Grant(role, _, epoch) | NodeCommand::Release(role, epoch) = question {
+            let role = self.role_of(role);
+            self.checkers.roles_stay.asked(&role);
+            if role.as_str() == EXCLUSIVE {
+                self.end_work(&role, self.expected_epoch(index, &role, *epoch));
+            }
         }
         if let (NodeCommand::Leave, Some(process)) = (question, &mut self.hosts[index].process) {
             process.is_leaving = true;
@@ -52,6 +59,41 @@ impl Simulation {
         let ticket = Ticket(TICKETS | fault as u64);
         let command = self.command_of(index, question);
         self.command(index, ticket, command);
+    }
+
+    /// Why the runtime would refuse a command before its node gets it. Like `switch_over`, it does
+    /// not move an exclusive role on which another node may still act; the holder hands it over.
+    pub(super) fn refusal_of_host(&self, index: usize, question: &NodeCommand) -> Option<String> {
+        let NodeCommand::Grant(role, _, named) = question else {
+            return None;
+        };
+        let (role, view) = (self.role_of(role), self.hosts[index].view()?);
+        let state = view.control().state();
+        let known = state.role(&role).unwrap_or_default();
+        let may_work = known.holder.is_some_and(|holder| holder != view.me())
+            || state.placement().expired.contains(&role)
+            || named.is_some_and(|named| Epoch(named) > known.epoch);
+        (role.as_str() == EXCLUSIVE && may_work)
+            .then(|| format!("{role} is exclusive: let its holder release it or hand it over"))
+    }
+
+    /// Ends all work on an exclusive role, if `epoch` is in force. The callers of `hand_over` and
+    /// `confirm_stopped` promise that it has ended, and the simulated hosts keep their word.
+    fn end_work(&mut self, role: &RoleName, epoch: Epoch) {
+        let (current, holder) = self.checkers.no_stale_epoch_write.role(role);
+        if current != epoch {
+            return;
+        }
+        for process in self.hosts.iter_mut().filter_map(|it| it.process.as_mut()) {
+            let view = process.node.view();
+            let known = view.control().state().role(role).unwrap_or_default();
+            // The holder may not have applied its grant yet, nor a former one the end of its own.
+            process.released = if holder == Some(view.me()) {
+                epoch
+            } else {
+                known.epoch
+            };
+        }
     }
 
     fn command_of(&self, index: usize, question: &NodeCommand) -> Command {

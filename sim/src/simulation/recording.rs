@@ -75,14 +75,23 @@ impl Simulation {
         let found = scheduled.fault.names().into_iter();
         let found: Vec<usize> = found.filter_map(|who| self.resolve(who)).collect();
         let hits = found.iter().map(|index| self.hosts[*index].id).collect();
-        let is_before_start = !scheduled.fault.is_of_network()
-            && !matches!(scheduled.fault, Fault::Join(_))
-            && matches!(found[..], [host] if self.hosts[host].condition == Condition::Absent);
+        let needs_start =
+            !scheduled.fault.is_of_network() && !matches!(scheduled.fault, Fault::Join(_));
+        let remark = match (&scheduled.fault, &found[..]) {
+            (_, &[host]) if needs_start && self.hosts[host].condition == Condition::Absent => {
+                Some(format!("{} has not started", self.hosts[host].id))
+            }
+            (Fault::Ask(_, question), &[host]) => {
+                let refusal = self.refusal_of_host(host, question);
+                refusal.map(|why| format!("refused: {why}"))
+            }
+            _ => None,
+        };
         let struck = What::FaultInjected {
             index,
             scheduled,
             hits,
-            is_before_start,
+            remark,
         };
         self.note(None, struck);
     }
