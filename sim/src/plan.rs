@@ -403,12 +403,11 @@ impl Plan {
 
     /// Whether a node runs from the beginning, that is, unless the first fault that names it is a
     /// join. Network faults do not count: they need no process, and their random times may fall
-    /// before or after the join. For a node in `absent`, only joins count.
+    /// before or after the join. A node in `absent` never does.
     #[must_use]
     pub fn is_there(&self, node: u64) -> bool {
         if self.absent.contains(&node) {
-            let join = Fault::Join(Who::Node(node));
-            return self.faults.iter().all(|it| it.fault != join);
+            return false;
         }
         let mut faults: Vec<&ScheduledFault> = self.faults.iter().collect();
         faults.sort_by_key(|scheduled| scheduled.at);

@@ -17,6 +17,7 @@
 
 mod simpler;
 
+use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
@@ -26,7 +27,7 @@ use serde::Serialize;
 use crate::checkers::Violation;
 use crate::engine::des::{self, Options};
 use crate::expect::{Claim, Expectation};
-use crate::plan::{Plan, ScheduledFault};
+use crate::plan::{Fault, Plan, ScheduledFault, Who};
 use crate::report::Report;
 use crate::span::Span;
 
@@ -102,8 +103,7 @@ pub fn shrink(plan: &Plan, config: ShrinkConfig) -> Option<Shrunk> {
         needed: None,
     };
     if search.violation.checker == UNMET {
-        let mut calm = search.best.clone();
-        calm.faults.clear();
+        let mut calm = without(&search.best, 0..plan.faults.len(), |_| false);
         search.runs += 1;
         let needs_faults = !des::run(&calm, Options::default()).is_ok();
         search.needed = calm.expect.pop().filter(|_| needs_faults);
@@ -217,14 +217,9 @@ impl Search {
             let stays =
                 |it: &ScheduledFault| self.needed.as_ref().is_some_and(|of| is_about(of, it));
             let faults = self.best.faults.len();
-            let chunks = (0..faults).step_by(size).map(|from| {
-                let mut plan = self.best.clone();
-                let chunk = from..(from + size).min(faults);
-                plan.faults
-                    .extract_if(chunk, |it| !stays(it))
-                    .for_each(drop);
-                plan
-            });
+            let chunks = (0..faults)
+                .step_by(size)
+                .map(|from| without(&self.best, from..(from + size).min(faults), stays));
             let chunks = chunks.filter(|plan| plan.faults.len() < faults);
             let chunks: Vec<Plan> = chunks.collect();
             if self.accept_first(&chunks) {
@@ -311,6 +306,25 @@ impl Search {
     }
 }
 
+/// The plan without a chunk of its faults, except those that stay. A node that loses its join runs
+/// from the start: if it never ran, the plan could fail for that reason alone.
+fn without(plan: &Plan, chunk: Range<usize>, stays: impl Fn(&ScheduledFault) -> bool) -> Plan {
+    let mut smaller = plan.clone();
+    smaller
+        .faults
+        .extract_if(chunk, |it| !stays(it))
+        .for_each(drop);
+    let joins = |faults: &[ScheduledFault], node| {
+        faults
+            .iter()
+            .any(|it| it.fault == Fault::Join(Who::Node(node)))
+    };
+    smaller
+        .absent
+        .retain(|node| joins(&smaller.faults, *node) || !joins(&plan.faults, *node));
+    smaller
+}
+
 /// The plan without the faults after its violation, ending `tail` after it or its last deadline.
 fn trimmed(plan: &Plan, violation: &Violation, tail: Span) -> Plan {
     let last = Span::from_ms(violation.at_ns / 1_000_000);
@@ -324,7 +338,7 @@ fn trimmed(plan: &Plan, violation: &Violation, tail: Span) -> Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Fault, RaftRole, Who};
+    use crate::plan::RaftRole;
     use crate::scenario::Scenario;
 
     const CONFIG: ShrinkConfig = ShrinkConfig {
@@ -373,6 +387,12 @@ mod tests {
             shrunk.faults_after == 1 && text.contains("crash leader"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn absent_is_dropped_only_with_the_join_of_its_node() {
+        let plan = Plan::from_text("t", "absent n3 n4 n5\nat 1s join n3 n4").unwrap();
+        assert_eq!(without(&plan, 0..1, |_| false).absent, [4, 5].into());
     }
 
     #[test]

@@ -111,6 +111,9 @@ fn head(plan: &Plan) -> Vec<(&'static str, &'static str)> {
     if !plan.settings.is_empty() {
         found.push(("config", "its nodes have the preset `lan`"));
     }
+    if !plan.absent.is_empty() {
+        found.push(("absent", "its nodes all join"));
+    }
     if !plan.zones.is_empty() {
         found.push(("zones", "its nodes have no zones"));
     }

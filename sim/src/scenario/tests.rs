@@ -566,3 +566,8 @@ fn plan_built_in_code_round_trips_through_its_text() {
     );
     assert_eq!(Plan::from_text("t", &plan.to_text()), Ok(plan));
 }
+
+#[test]
+fn absent_node_without_a_join_never_starts() {
+    assert_passes("nodes 3\nabsent n3\nat 1s restart all\nheal at 2s\nexpect down n3\nend at 28s");
+}
