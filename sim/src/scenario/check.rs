@@ -72,7 +72,7 @@ impl Draft {
         let (end, at) = (self.plan.end, self.place_of("end"));
         if end == Span::ZERO || end > END_MAX {
             let what = format!("a run ends between 0s and {END_MAX}, not at {end}");
-            self.problems.push(at.problem(what));
+            self.problems.push(at.conflict(what));
         }
         let default_to_end = |it: &mut crate::expect::Expectation| match &mut it.when {
             When::By(at) | When::Until(at) if at.ns() == u64::MAX => *at = end,
@@ -86,21 +86,21 @@ impl Draft {
         let (heal_at, problems) = (self.place_of("heal"), &mut self.problems);
         if let Some(heal) = heal.filter(|heal| *heal > end) {
             let what = format!("the heal at {heal} lies after the end at {end}");
-            problems.push(heal_at.problem(what));
+            problems.push(heal_at.conflict(what));
         }
         for ((place, at), scheduled) in self.scheduled_faults.iter().zip(&self.plan.faults) {
             let at = at.high;
             if at > end {
-                problems.push(place.problem(format!("{at} lies after the end at {end}")));
+                problems.push(place.conflict(format!("{at} lies after the end at {end}")));
             } else if let Some(heal) = heal.filter(|heal| at > *heal && !scheduled.fault.mends()) {
                 let what = format!("{at} lies after the heal at {heal}, when nothing may be wrong");
-                problems.push(place.problem(what));
+                problems.push(place.conflict(what));
             }
         }
         for (place, expectation) in self.expects.iter().zip(&self.plan.expect) {
             let at = expectation.deadline();
             if at > end {
-                problems.push(place.problem(format!("{at} lies after the end at {end}")));
+                problems.push(place.conflict(format!("{at} lies after the end at {end}")));
             }
         }
     }
@@ -121,12 +121,12 @@ impl Draft {
             if let Fault::Restart(Some(who @ Who::Node(n)), _) = fault
                 && !was_injected(|it| matches!(it, Fault::Crash(..)), who, at)
             {
-                problems.push(place.problem(format!("n{n} never crashed before {}", at.high)));
+                problems.push(place.conflict(format!("n{n} never crashed before {}", at.high)));
             }
             if let Fault::Resume(who @ Who::Node(n)) = fault
                 && !was_injected(|it| matches!(it, Fault::Pause(_)), who, at)
             {
-                problems.push(place.problem(format!("n{n} was never paused before {}", at.high)));
+                problems.push(place.conflict(format!("n{n} was never paused before {}", at.high)));
             }
             if let Fault::Join(who @ Who::Node(n)) = fault
                 && self.plan.is_there(*n)
@@ -138,7 +138,7 @@ impl Draft {
             {
                 if self.is_there_under_all_seeds(*n) {
                     let what = format!("n{n} is in the cluster already and never left");
-                    problems.push(place.problem(what));
+                    problems.push(place.conflict(what));
                 } else {
                     // Only this seed puts another fault first. The plan has no windows left to
                     // show that, so it names the node.
@@ -176,7 +176,7 @@ impl Draft {
             has_hostile_nodes |= is_node;
             if is_node && matches!(who, Who::Node(node) if *node <= self.plan.voters) {
                 let what = "a hostile node may not vote: choose a learner, as in `voters 3`";
-                self.problems.push(place.problem(what));
+                self.problems.push(place.conflict(what));
             }
         }
         let key = "voter_management.target";

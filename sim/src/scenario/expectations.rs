@@ -49,7 +49,7 @@ impl Draft {
         let expectation = Expectation { claim, since, when };
         if expectation.deadline() < since {
             let what = format!("this is over before the event it follows, at {since}");
-            return Err(word.problem(what));
+            return Err(word.conflict(what));
         }
         self.expect(place, expectation);
         Ok(())

@@ -176,7 +176,7 @@ impl Draft {
         clause.next();
         let to = self.side(clause)?;
         if from.len() == 1 && from == to {
-            return Err(place.problem("a node always reaches itself"));
+            return Err(place.conflict("a node always reaches itself"));
         }
         Ok(NetworkLinks { from, to, both })
     }
@@ -217,7 +217,7 @@ impl Draft {
                     "`rest` is in two places".to_string()
                 }
             };
-            return Err(place.problem(what));
+            return Err(place.conflict(what));
         }
         Ok(groups)
     }

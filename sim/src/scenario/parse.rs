@@ -28,6 +28,8 @@ const CHECK_INTERVAL: Span = Span::from_ms(100);
 const SERVICE_INTERVAL_MIN: Span = Span::from_ms(1);
 /// These decide what other lines mean, so they are read first, in this order.
 const FIRST: [&str; 3] = ["nodes", "voters", "zones"];
+/// A seed whose draws conflict tries those of the seeds below this.
+const SPARE_SEEDS: u64 = 256;
 
 /// Parses a text with `seed`, or else with its own first seed. The draft holds the problems.
 pub(super) fn parse(text: &str, seed: Option<u64>) -> Draft {
@@ -41,11 +43,29 @@ pub(super) fn parse(text: &str, seed: Option<u64>) -> Draft {
         }
     }
     let (seeds, seed_place) = seeds(&lines, &mut problems);
-    let mut draft = Draft::new(seeds, seed.unwrap_or(seeds.first));
-    draft.problems = problems;
-    draft
-        .declared
-        .extend(seed_place.map(|place| ("seed", place)));
+    let seed = seed.unwrap_or(seeds.first);
+    let draw = |from: u64| {
+        let mut draft = Draft::new(seeds, from);
+        draft.plan.seed = seed;
+        draft.problems.clone_from(&problems);
+        draft
+            .declared
+            .extend(seed_place.map(|place| ("seed", place)));
+        read_lines(draft, &lines)
+    };
+    let own = draw(seed);
+    let has_drawn = || own.random.clone().word() != Draft::new(seeds, seed).random.word();
+    if own.problems.is_empty() || own.problems.iter().any(|it| !it.is_conflict) || !has_drawn() {
+        return own;
+    }
+    // All seeds try the same spare ones, so a text that one of these makes valid is valid under
+    // all. Neighbouring seeds begin far apart, so that their plans differ.
+    let first = seed % SPARE_SEEDS * 97;
+    let mut spare = (first..first + SPARE_SEEDS).map(|it| draw(it % SPARE_SEEDS));
+    spare.find(|it| it.problems.is_empty()).unwrap_or(own)
+}
+
+fn read_lines(mut draft: Draft, lines: &[Vec<Token<'_>>]) -> Draft {
     let first = |word: &str| FIRST.iter().position(|it| *it == word);
     let begins = |line: &[Token<'_>]| first(line[0].text).unwrap_or(FIRST.len());
     let mut header: Vec<&Vec<Token<'_>>> = lines.iter().filter(|line| is_header(line)).collect();
@@ -54,7 +74,7 @@ pub(super) fn parse(text: &str, seed: Option<u64>) -> Draft {
         draft.read(line, Draft::header);
     }
     draft.default_voters();
-    for line in &lines {
+    for line in lines {
         draft.read(line, Draft::event);
     }
     draft.check();
@@ -212,7 +232,7 @@ impl Draft {
         let place = clause.last_place();
         if every < CHECK_INTERVAL || !every.ns().is_multiple_of(CHECK_INTERVAL.ns()) {
             let what = format!("messages are sent at multiples of {CHECK_INTERVAL}, or `none`");
-            return Err(place.problem(what));
+            return Err(place.conflict(what));
         }
         self.plan.workload.messages = Some(every);
         Ok(())

@@ -29,8 +29,19 @@ impl Place {
     /// Creates a problem at this place.
     #[must_use]
     pub fn problem(self, what: impl Into<String>) -> Problem {
-        let (place, what) = (self, what.into());
-        Problem { place, what }
+        Problem {
+            place: self,
+            what: what.into(),
+            is_conflict: false,
+        }
+    }
+
+    /// Creates a problem that other drawn times or nodes may not have.
+    pub(super) fn conflict(self, what: impl Into<String>) -> Problem {
+        Problem {
+            is_conflict: true,
+            ..self.problem(what)
+        }
     }
 }
 
@@ -41,6 +52,8 @@ pub struct Problem {
     pub place: Place,
     /// What is wrong, and what to write instead.
     pub what: String,
+    /// It is about times or nodes that the seed may have drawn.
+    pub(super) is_conflict: bool,
 }
 
 /// Everything that is wrong with one text.
@@ -142,6 +155,7 @@ mod tests {
     #[test]
     fn problems_come_in_order_with_their_line_and_a_caret() {
         let problem = |line, column, what: &str| Problem {
+            is_conflict: false,
             place: Place {
                 line,
                 column,

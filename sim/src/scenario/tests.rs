@@ -571,3 +571,23 @@ fn plan_built_in_code_round_trips_through_its_text() {
 fn absent_node_without_a_join_never_starts() {
     assert_passes("nodes 3\nabsent n3\nat 1s restart all\nheal at 2s\nexpect down n3\nend at 28s");
 }
+
+#[test]
+fn draws_that_conflict_with_the_text_are_replaced() {
+    for events in [
+        "between 2s and 9s crash n2\nexpect down n2 within 2s\nend at 10s",
+        "between 2s and 9s crash n2\nexpect down n2 by 5s",
+        "at 2s hostile random",
+        "at 3s crash random\nat 5s restart n2",
+        "at 3s cut random -> n1; partition random | n2",
+        "at 5s crash n1\nheal at 2s..9s",
+    ] {
+        let scenario = Scenario::parse("t", &format!("nodes 4\nvoters 3\n{events}")).expect(events);
+        for seed in 1..=20 {
+            let plan = scenario.plan(seed).expect(events);
+            assert_eq!(plan.seed, seed);
+            assert_eq!(Plan::from_text("t", &plan.to_text()), Ok(plan));
+        }
+    }
+    refused("at 2s hostile random voter", "1:7", "may not vote");
+}
