@@ -79,12 +79,3 @@ impl ResolvedInput {
         Ok(plan?)
     }
 }
-
-/// Resolves an argument to its plan under `seed`, or under the scenario's first seed.
-///
-/// # Errors
-/// It is neither a scenario nor a readable file of one.
-pub fn find(what: &str, seed: Option<u64>) -> Result<Plan, ScenarioError> {
-    let input = ResolvedInput::find(what)?;
-    input.plan(seed.unwrap_or(input.seeds().first))
-}

@@ -483,3 +483,17 @@ fn exclusive_role_moves_only_as_the_runtime_allows() {
     let out = printed(scenario, &[]);
     assert!(out.contains("to n3 (refused: device is exclusive"), "{out}");
 }
+
+#[test]
+fn shrink_replay_and_why_take_a_seed_and_a_name() {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("range.scenario");
+    std::fs::write(&path, "nodes 1\nseeds 1..9\nend at 1s").expect("written");
+    let file = path.display().to_string();
+    let errors = |args: &[&str]| String::from_utf8_lossy(&sim(args).stderr).into_owned();
+    let of = |verb| text(&sim(&[verb, &file, "--seed", "3"]));
+    assert_eq!(of("replay"), of("run"));
+    assert!(errors(&["replay", &file]).contains("seed 1 of 1..9"));
+    assert!(errors(&["shrink", &file, "--seed", "3"]).contains("under seed 3"));
+    let unknown = ["why", "leader-crash", "n1", "left", "--seed", "3"];
+    assert_eq!(code(&unknown), Some(1));
+}

@@ -11,10 +11,12 @@ use super::{
 };
 use crate::diff::{self, Row};
 use crate::engine::des::{self, Options};
+use crate::input_resolution::ResolvedInput;
 use crate::plan::Plan;
 use crate::record::Record;
 use crate::recording_import::is_recording_path;
 use crate::replay::{self, Window};
+use crate::scenario::Seeds;
 use crate::shrink;
 use crate::why::{self, Fact};
 
@@ -22,8 +24,11 @@ use crate::why::{self, Fact};
 pub(super) enum Verb {
     /// Find a small plan that fails the same checker or expectation as this one.
     Shrink {
-        /// The failing plan's file.
+        /// A scenario's name, a scenario or plan file, or `swarm`.
         plan: PathBuf,
+        /// The seed; without it the one that the file names, or 1.
+        #[arg(long)]
+        seed: Option<u64>,
         /// Timings under which each smaller plan is tried.
         #[arg(long, default_value_t = 32)]
         retime: usize,
@@ -54,9 +59,13 @@ pub(super) enum Verb {
     },
     /// Show the recorded events that led to a fact about a node.
     Why {
-        /// The plan file, or a recording, or a directory of recordings.
+        /// A scenario's name, a scenario or plan file, or `swarm`; or a recording, or a directory
+        /// of recordings.
         #[arg(value_name = "PLAN|RECORDING")]
         what: PathBuf,
+        /// The seed; without it the one that the file names, or 1.
+        #[arg(long)]
+        seed: Option<u64>,
         /// The node.
         #[arg(value_parser = replay::node)]
         node: NodeId,
@@ -71,9 +80,13 @@ pub(super) enum Verb {
 
 #[derive(Args, Debug)]
 pub(super) struct Replay {
-    /// A plan file; or recordings, and directories of them.
+    /// A scenario's name, a scenario or plan file, or `swarm`; or recordings, and directories of
+    /// them.
     #[arg(required = true, value_name = "PLAN|RECORDING")]
     what: Vec<PathBuf>,
+    /// The seed; without it the one that the file names, or 1.
+    #[arg(long)]
+    seed: Option<u64>,
     /// No events, only how it ended.
     #[arg(long)]
     quiet: bool,
@@ -99,6 +112,7 @@ impl Verb {
         match self {
             Verb::Shrink {
                 plan,
+                seed,
                 retime,
                 runs,
                 jobs,
@@ -110,7 +124,7 @@ impl Verb {
                     runs_max: runs,
                 };
                 let output = output.unwrap_or_else(|| default_output(&plan));
-                shrink_plan(&read(&plan)?, config, &output, json)
+                shrink_plan(&find(&plan.to_string_lossy(), seed)?, config, &output, json)
             }
             Verb::Replay(verb) => verb.run(json),
             Verb::Diff {
@@ -132,6 +146,7 @@ impl Verb {
             }
             Verb::Why {
                 what,
+                seed,
                 node,
                 fact,
                 at,
@@ -139,7 +154,7 @@ impl Verb {
                 if is_recording_path(&what) {
                     return recordings::why(&what, node, fact, at, json);
                 }
-                let (_, record) = des::record(&read(&what)?);
+                let (_, record) = des::record(&find(&what.to_string_lossy(), seed)?);
                 Ok(explain(&record, node, fact, at, json))
             }
         }
@@ -158,12 +173,19 @@ fn read_trace(path: &Path) -> Result<Vec<Row>, String> {
     diff::from_text(&text).map_err(|problem| format!("trace {name}: {problem}"))
 }
 
+/// The one plan that a name or a file has under a seed.
 pub(super) fn find(what: &str, seed: Option<u64>) -> Result<Plan, Failure> {
-    runnable(crate::input_resolution::find(what, seed)?)
-}
-
-fn read(path: &Path) -> Result<Plan, Failure> {
-    runnable(Plan::read(path)?)
+    let input = ResolvedInput::find(what)?;
+    let Seeds { first, last } = input.seeds();
+    if seed.is_none() && first < last {
+        complain(&format!(
+            "seed {first} of {first}..{last}; --seed names another"
+        ));
+    }
+    let mut plan = input.plan(seed.unwrap_or(first))?;
+    // The fingerprint in a file is that of its own seed.
+    plan.fingerprint.take_if(|_| plan.seed != first);
+    runnable(plan)
 }
 
 /// Rejects a plan whose mutant is not in this build.
@@ -232,7 +254,7 @@ impl Replay {
         if is_recording_path(plan) {
             return recordings::replay(&self.what, self, json);
         }
-        self.run_plan(&read(plan)?, json)
+        self.run_plan(&find(&plan.to_string_lossy(), self.seed)?, json)
     }
 
     /// The fingerprint that the replay must have.

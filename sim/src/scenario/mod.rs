@@ -213,15 +213,6 @@ impl Plan {
         finish(file, text, parse::parse(text, None)).map(|(plan, _)| plan)
     }
 
-    /// Reads a plan file.
-    ///
-    /// # Errors
-    /// [`ScenarioError`] says which file and why.
-    pub fn read(path: &Path) -> Result<Plan, ScenarioError> {
-        let scenario = Scenario::read(path)?;
-        Ok(scenario.plan(scenario.seeds.first)?)
-    }
-
     /// Writes a plan file.
     ///
     /// # Errors
