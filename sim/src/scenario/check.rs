@@ -1,6 +1,8 @@
 //! Validates a parsed plan as a whole: impossible times, contradictions, and configurations that
 //! the nodes would reject.
 
+use std::collections::BTreeMap;
+
 use super::Limits;
 use super::draft::Draft;
 use super::problem::Place;
@@ -16,12 +18,16 @@ const AFTER_HEAL: Span = Span::from_ms(30_000);
 const AFTER_LAST_EVENT: Span = Span::from_ms(10_000);
 /// The longest run: a simulated day.
 const END_MAX: Span = Span::from_ms(24 * 3_600_000);
+/// How far all jumps may move one clock: 100 years. It overflows after 584, and a node may jump
+/// under its number, as `leader` and as `follower`.
+const JUMPS_MAX: Span = Span::from_ms(36_500 * 24 * 3_600_000);
 
 impl Draft {
     /// Sets the default end and runs all checks on the whole plan.
     pub(super) fn check(&mut self) {
         self.resolve_end();
         self.check_times();
+        self.check_jumps();
         self.check_restarts();
         self.check_hostile();
         self.check_settings();
@@ -101,6 +107,20 @@ impl Draft {
             let at = expectation.deadline();
             if at > end {
                 problems.push(place.conflict(format!("{at} lies after the end at {end}")));
+            }
+        }
+    }
+
+    fn check_jumps(&mut self) {
+        let mut sums = BTreeMap::new();
+        for ((place, _), scheduled) in self.scheduled_faults.iter().zip(&self.plan.faults) {
+            if let Fault::Jump(who, span) = scheduled.fault {
+                let sum = sums.entry(who).or_insert(Span::ZERO);
+                *sum = sum.plus(span);
+                if *sum > JUMPS_MAX {
+                    let what = format!("the clock of {who} jumps more than 100 years in all");
+                    return self.problems.push(place.conflict(what));
+                }
             }
         }
     }

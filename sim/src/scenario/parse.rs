@@ -26,6 +26,9 @@ const EVENTS: &str = "at between after every expect";
 const CHECK_INTERVAL: Span = Span::from_ms(100);
 /// The shortest interval between transactions, session requests or attacks.
 const SERVICE_INTERVAL_MIN: Span = Span::from_ms(1);
+/// The shortest pause of a client or a reader. An answer can take no time, so without a pause the
+/// simulated time would stand still.
+const PAUSE_MIN: Span = Span::from_us(100);
 /// These decide what other lines mean, so they are read first, in this order.
 const FIRST: [&str; 3] = ["nodes", "voters", "zones"];
 /// A seed whose draws conflict tries those of the seeds below this.
@@ -296,7 +299,8 @@ impl Draft {
         self.plan.workload.clients = clients(clause)?;
         while clause.peek().is_some() {
             if clause.eat("every") {
-                self.plan.workload.interval = values::drawn(clause, &mut self.random)?.value;
+                let pause = values::drawn(clause, &mut self.random)?.value;
+                self.plan.workload.interval = pause.max(PAUSE_MIN);
             } else if clause.eat("from") {
                 self.plan.workload.begin = values::drawn(clause, &mut self.random)?.value;
             } else {
@@ -312,7 +316,8 @@ impl Draft {
     fn readers(&mut self, clause: &mut Clause<'_>) -> Parsed<()> {
         self.plan.readers.readers = clients(clause)?;
         if clause.eat("every") {
-            self.plan.readers.interval = values::drawn(clause, &mut self.random)?.value;
+            let pause = values::drawn(clause, &mut self.random)?.value;
+            self.plan.readers.interval = pause.max(PAUSE_MIN);
         }
         Ok(())
     }

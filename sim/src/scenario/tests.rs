@@ -591,3 +591,13 @@ fn draws_that_conflict_with_the_text_are_replaced() {
     }
     refused("at 2s hostile random voter", "1:7", "may not vote");
 }
+
+#[test]
+fn simulated_time_cannot_stand_still() {
+    let jumps = "every 10ms from 1s to 4s clock n1 jump 1440000min";
+    refused(jumps, "1:", "more than 100 years");
+    let text = "nodes 1\ndisk sync 0s\nclients 1 every 0s\nreaders 1 every 0s\nend at 4.1s";
+    let plan = Plan::from_text("t", text).unwrap();
+    assert!(plan.workload.interval.min(plan.readers.interval) > Span::ZERO);
+    assert_passes(text);
+}
