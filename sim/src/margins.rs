@@ -17,8 +17,8 @@ pub(crate) const CLIENTS_MARGIN: Span = Span::from_ms(3_000);
 /// No transaction begins during this final part of a run.
 pub(crate) const TRANSACTIONS_MARGIN: Span = Span::from_ms(15_000);
 
-/// One sentence for each workload that has no time to run, and one for the first fault that the
-/// expectations about writes cannot notice.
+/// One sentence for each workload that has no time to run, and one if the expectations about
+/// writes have no clients, or cannot notice a fault.
 pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
     let (workload, end) = (&plan.workload, plan.end);
     let has_clients = workload.clients + workload.zombies > 0;
@@ -45,6 +45,10 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
     }
     if has_clients {
         warnings.extend(fault_without_writes(plan));
+    } else if let Some(it) = plan.expect.iter().find(|it| is_about_writes(&it.claim)) {
+        warnings.push(format!(
+            "`expect {it}` meets no write: there are no clients"
+        ));
     }
     warnings
 }

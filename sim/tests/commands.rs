@@ -497,3 +497,15 @@ fn shrink_replay_and_why_take_a_seed_and_a_name() {
     let unknown = ["why", "leader-crash", "n1", "left", "--seed", "3"];
     assert_eq!(code(&unknown), Some(1));
 }
+
+#[test]
+fn run_warns_of_an_expectation_about_writes_without_clients() {
+    let out = printed(
+        "nodes 1\nclients none\nzombies none\nexpect gap <= 1s",
+        &["--quiet"],
+    );
+    assert!(
+        out.contains("meets no write: there are no clients"),
+        "{out}"
+    );
+}
