@@ -236,13 +236,17 @@ fn with_settings(plan: &Plan, node: u64) -> Config {
         .filter(applies)
         .partition(|it| it.node.is_none());
     let mut config = apply(of_all.into_iter().chain(of_one), &config).unwrap_or(config);
-    // Unless the scenario sets the election timeouts, they grow with the heartbeat interval.
-    let is_timeout = |it: &Setting| it.key.starts_with("raft.election_timeout");
+    // An election timeout that the scenario does not set follows the heartbeat and the other one.
+    let is_set = |key| plan.settings.iter().filter(applies).any(|it| it.key == key);
     let raft = &mut config.raft;
-    let least = raft.heartbeat_interval.saturating_mul(3);
-    if raft.election_timeout_min < least && !plan.settings.iter().filter(applies).any(is_timeout) {
-        raft.election_timeout_min = least;
-        raft.election_timeout_max = least.saturating_mul(2);
+    let (min, max) = (raft.election_timeout_min, raft.election_timeout_max);
+    let is_narrow = max < min.saturating_mul(5) / 4;
+    if !is_set("raft.election_timeout_min") {
+        let least = raft.heartbeat_interval.saturating_mul(3);
+        raft.election_timeout_min = least.max(if is_narrow { max / 2 } else { min });
+    }
+    if !is_set("raft.election_timeout_max") && (is_narrow || raft.election_timeout_min > min) {
+        raft.election_timeout_max = raft.election_timeout_min.saturating_mul(2);
     }
     config
 }

@@ -601,3 +601,22 @@ fn simulated_time_cannot_stand_still() {
     assert!(plan.workload.interval.min(plan.readers.interval) > Span::ZERO);
     assert_passes(text);
 }
+
+#[test]
+fn election_timeout_that_is_not_set_follows_the_other() {
+    for (heartbeat, set, expected) in [
+        ("100ms", "max 2s", [300, 2_000]),
+        ("200ms", "min 1s", [1_000, 2_000]),
+        ("10ms", "max 100ms", [50, 100]),
+        ("10ms", "min 200ms", [200, 300]),
+    ] {
+        let text = format!("config raft.heartbeat_interval {heartbeat}\n");
+        let text = format!("{text}config raft.election_timeout_{set}");
+        let config = config(&Plan::from_text("t", &text).unwrap(), 1, 0).unwrap();
+        let found = [
+            config.raft.election_timeout_min,
+            config.raft.election_timeout_max,
+        ];
+        assert_eq!(found.map(|it| it.as_millis()), expected, "{text}");
+    }
+}
