@@ -509,3 +509,10 @@ fn run_warns_of_an_expectation_about_writes_without_clients() {
         "{out}"
     );
 }
+
+#[test]
+fn why_and_replay_refuse_an_unknown_node() {
+    let plan = crash_file("unknown-node.plan");
+    assert_eq!(code(&["why", &plan, "n9", "dead"]), Some(2));
+    assert_eq!(code(&["replay", &plan, "--node", "n9"]), Some(2));
+}

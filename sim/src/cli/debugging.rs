@@ -154,7 +154,9 @@ impl Verb {
                 if is_recording_path(&what) {
                     return recordings::why(&what, node, fact, at, json);
                 }
-                let (_, record) = des::record(&find(&what.to_string_lossy(), seed)?);
+                let plan = find(&what.to_string_lossy(), seed)?;
+                check_node(&plan, node)?;
+                let (_, record) = des::record(&plan);
                 Ok(explain(&record, node, fact, at, json))
             }
         }
@@ -193,6 +195,16 @@ pub(super) fn runnable(plan: Plan) -> Result<Plan, Failure> {
     match plan.mutant.as_deref().and_then(mutant_problem) {
         Some(problem) => Err(problem.into()),
         None => Ok(plan),
+    }
+}
+
+fn check_node(plan: &Plan, node: NodeId) -> Result<(), String> {
+    match (1..=plan.nodes).contains(&node.0) {
+        true => Ok(()),
+        false => Err(format!(
+            "{node} is not in the cluster, whose last node is n{}",
+            plan.nodes
+        )),
     }
 }
 
@@ -286,6 +298,7 @@ impl Replay {
     }
 
     fn run_plan(&self, plan: &Plan, json: bool) -> VerbResult {
+        self.node.map_or(Ok(()), |node| check_node(plan, node))?;
         let (report, record) = des::record(plan);
         let second = des::run(plan, Options::default()).fingerprint;
         let events = self.lines(&record, json)?;
