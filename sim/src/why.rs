@@ -97,6 +97,18 @@ pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec
         .collect()
 }
 
+/// When the process of a node ended, if the node is down at that moment.
+#[must_use]
+pub fn down_since(record: &Record, node: NodeId, at_ns: u64) -> Option<u64> {
+    let ends = |it: &&TraceEvent| matches!(it.what, What::Crashed { .. } | What::Stopped(_));
+    let mut own = record
+        .all
+        .iter()
+        .filter(|it| it.node == Some(node) && it.at_ns <= at_ns);
+    let last = own.rfind(|it| ends(it) || matches!(it.what, What::Started { .. }));
+    last.filter(ends).map(|it| it.at_ns)
+}
+
 /// Evidence as a line.
 #[must_use]
 pub fn line(evidence: &Evidence) -> String {

@@ -516,3 +516,11 @@ fn why_and_replay_refuse_an_unknown_node() {
     assert_eq!(code(&["why", &plan, "n9", "dead"]), Some(2));
     assert_eq!(code(&["replay", &plan, "--node", "n9"]), Some(2));
 }
+
+#[test]
+fn why_says_that_a_node_without_a_leader_is_down() {
+    let plan = crash_file("down.plan");
+    let at = |moment| text(&sim(&["why", &plan, "n1", "no-leader", "--at", moment]));
+    assert!(at("5s").contains("n1 is down at that moment: its process ended at 4s"));
+    assert!(!at("9.2s").contains("n1 is down"));
+}

@@ -18,6 +18,7 @@ use crate::recording_import::is_recording_path;
 use crate::replay::{self, Window};
 use crate::scenario::Seeds;
 use crate::shrink;
+use crate::span::Span;
 use crate::why::{self, Fact};
 
 #[derive(Subcommand, Debug)]
@@ -354,9 +355,19 @@ pub(super) fn explain(
     json: bool,
 ) -> u8 {
     let evidence = why::why(record, node, fact, at);
+    // A node that is down knows no leader, but no event says so.
+    let moment = at.filter(|_| fact == Fact::NoLeader);
+    let down = moment.and_then(|at| why::down_since(record, node, at));
+    if let Some(since) = down.filter(|_| !json) {
+        let since = Span::from_ms(since / 1_000_000);
+        say(&format!(
+            "{node} is down at that moment: its process ended at {since}"
+        ));
+    }
     if json {
-        say(&json!({ "ok": !evidence.is_empty(), "evidence": evidence }).to_string());
-    } else if evidence.is_empty() {
+        let ok = !evidence.is_empty();
+        say(&json!({ "ok": ok, "evidence": evidence, "down_since_ns": down }).to_string());
+    } else if evidence.is_empty() && down.is_none() {
         let when = if at.is_some() { " from then on" } else { "" };
         say(&format!("that never happened to {node}{when}"));
     } else {
