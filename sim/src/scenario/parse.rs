@@ -174,6 +174,7 @@ impl Draft {
             "readers" => self.readers(&mut clause)?,
             "messages" => self.messages(&mut clause)?,
             "senders" => self.plan.workload.senders = senders::read(&mut clause)?,
+            "transactions" if clause.eat("none") => {}
             "transactions" => {
                 clause.require("every")?;
                 let every = values::drawn(&mut clause, &mut self.random)?.value;

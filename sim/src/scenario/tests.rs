@@ -472,7 +472,9 @@ fn join_is_valid_whether_a_drawn_cut_comes_before_or_after_it() {
 
 #[test]
 fn none_means_no_clients() {
-    let plan = Plan::from_text("t", "clients none\nzombies none\nreaders none").unwrap();
+    let text = "clients none\nzombies none\nreaders none\ntransactions none";
+    let plan = Plan::from_text("t", text).unwrap();
+    assert_eq!(plan.workload.transactions, None);
     let (workload, readers) = (plan.workload, plan.readers.readers);
     assert_eq!((workload.clients, workload.zombies, readers), (0, 0, 0));
 }
