@@ -127,6 +127,9 @@ impl Draft {
             "converged" => Claim::Converged,
             "route" => {
                 let (from, to) = (self.one_node(clause)?, self.one_node(clause)?);
+                if from == to {
+                    return Err(clause.last_place().conflict("a node always reaches itself"));
+                }
                 let kinds = "direct relayed through";
                 let kind = match clause.one_of("a route", kinds)? {
                     "direct" => RouteKind::Direct,

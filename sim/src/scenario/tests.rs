@@ -178,6 +178,7 @@ fn invalid_scenario_is_refused_with_line_and_column() {
     refused("at 5s crash n1\nat 4s restart n1", "2:7", "never crashed");
     refused("at 5s partition n1 n2 | n2 n3", "1:17", "two places");
     refused("at 5s cut n1 -> n1", "1:11", "reaches itself");
+    refused("expect route n1 n1 direct", "1:17", "reaches itself");
     refused(
         "at 5s crash n1\nexpect leader by 4s",
         "2:15",
