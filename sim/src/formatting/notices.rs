@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quorate_core::gossip;
-use quorate_core::health::LinkHealth;
+use quorate_core::health::{LinkHealth, PartitionStatus, Unreachable};
 use quorate_core::id::{Epoch, NodeId, Peer};
 use quorate_core::membership::{self, MemberEvent};
 use quorate_core::node::Action;
@@ -75,7 +75,7 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
         },
         Notice::Voters(voters) => change(format!("voters {voters}"), none()),
         Notice::Raft(notice) => of_raft_notice(notice),
-        Notice::Partition(status) => change("partition status".to_string(), format!("{status:?}")),
+        Notice::Partition(status) => change("partition status".to_string(), partition(status)),
         Notice::State(event) => of_state(event),
         Notice::GossipFault { from, fault } => {
             change(format!("gossip: {from} broke a rule"), format!("{fault:?}"))
@@ -127,6 +127,27 @@ pub fn notice_among(actions: &[Action], told: &Notice, from: Option<NodeId>) -> 
         }
     }
     change
+}
+
+fn partition(status: &PartitionStatus) -> String {
+    match status {
+        PartitionStatus::Whole => "all reach each other".to_string(),
+        PartitionStatus::Split { groups } => {
+            let names = |group: &Vec<NodeId>| {
+                group
+                    .iter()
+                    .map(NodeId::to_string)
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            };
+            let groups: Vec<String> = groups.iter().map(names).collect();
+            format!("split into {}", groups.join(" | "))
+        }
+        PartitionStatus::OneWay { pairs } | PartitionStatus::Bridged { pairs, .. } => {
+            let words = |it: &Unreachable| format!("{} cannot reach {}", it.observer, it.subject);
+            pairs.iter().map(words).collect::<Vec<_>>().join(", ")
+        }
+    }
 }
 
 fn of_link(link: &LinkHealth) -> Change {
