@@ -193,6 +193,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// most once. A follower may return before it has applied the entry itself. If the future is
     /// dropped, the command may still take effect.
     ///
+    /// Do not move an exclusive role with this: `GrantRole` and `ReleaseRole` do not wait for its
+    /// holder to stop. [`role`](Self::role) has calls that do.
+    ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::Unknown` when no answer came in time: the command may or
     /// may not take effect. Use [`propose_as`](Self::propose_as) if you need to retry safely.

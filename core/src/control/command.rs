@@ -124,7 +124,8 @@ impl Envelope {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Command {
     /// Grant a role to a boot of a node, if the role's epoch is still `expected` (0: never
-    /// granted).
+    /// granted). This waits for no lease: if you propose it for an exclusive role, you vouch that
+    /// the holder has stopped. So you do with [`Command::ReleaseRole`].
     GrantRole {
         /// The role to grant.
         role: RoleName,
