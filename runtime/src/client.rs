@@ -307,7 +307,8 @@ impl<S: Runtime> Client<S> {
     ///
     /// # Errors
     /// [`Error::Forbidden`] names the rule that forbids the command; [`Error::Refused`] when the
-    /// node cannot execute it.
+    /// node cannot execute it. [`Error::Timeout`] after 30 s. A `Command::Leave` can take longer
+    /// than that and goes on: ask again to wait for it.
     pub async fn ask(&self, command: Command) -> Result<Answer, Error> {
         let mut body = Vec::new();
         codec::encode(&command, &mut body);

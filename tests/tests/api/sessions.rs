@@ -244,6 +244,11 @@ async fn refused_leave_ends_its_drain_after_its_future_is_dropped<S: Runtime>() 
     let directory = tempfile::tempdir().expect("a directory");
     let mut all = three::<S>(&TestCluster::new(directory.path())).await;
     open(&all[0]).await;
+    // A node that knows of no sessions leaves without a drain.
+    for node in &all {
+        let status = || node.sessions().status().expect("it runs");
+        wait_for_status(node, |_| status().is_started.then_some(())).await;
+    }
     // With one voter down, the cluster needs the votes of both others.
     let first = leader(&all[0]).await;
     all.sort_by_key(|it| it.me().node == first);
