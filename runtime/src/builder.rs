@@ -19,7 +19,7 @@ use crate::discovery::sources::{self, Discovery, Resolver};
 use crate::disk::{Disk, FileDisk};
 use crate::error::StartError;
 use crate::handle::{ClusterNetworkManager, Setup};
-use crate::holder::Holder;
+use crate::holder::{Holder, Name};
 use crate::identity::{Identity, IdentityError};
 use crate::link::external::{Authorizer, Operation};
 use crate::participant::{AnyParticipant, Participant};
@@ -319,8 +319,8 @@ impl<S: Runtime> Builder<S> {
     /// # Errors
     /// [`StartError`].
     pub async fn examine(self) -> Result<Survivor, StartError> {
-        let (node, mut log) = self.stopped().await?;
-        Ok(recovery::examine(log.as_mut(), node).await?)
+        let (name, mut log) = self.stopped().await?;
+        Ok(recovery::examine(log.as_mut(), &name).await?)
     }
 
     /// Makes this node the only voter of a new generation of its cluster, which starts with
@@ -336,8 +336,8 @@ impl<S: Runtime> Builder<S> {
     /// [`StartError`]. The recovery has not happened then, unless a write failed partway: check
     /// with [`examine`](Self::examine).
     pub async fn recover(self) -> Result<Survivor, StartError> {
-        let (node, mut log) = self.stopped().await?;
-        Ok(recovery::recover(log.as_mut(), node).await?)
+        let (name, mut log) = self.stopped().await?;
+        Ok(recovery::recover(log.as_mut(), &name).await?)
     }
 
     /// Restores a backup: this node becomes the only voter of a new generation of the cluster,
@@ -348,12 +348,12 @@ impl<S: Runtime> Builder<S> {
     /// [`StartError`]; [`DiskError::InTheWay`](crate::DiskError::InTheWay) when the node already
     /// has a log.
     pub async fn restore(self, backup: &Backup) -> Result<(), StartError> {
-        let (node, mut log) = self.stopped().await?;
-        Ok(recovery::restore(log.as_mut(), node, backup).await?)
+        let (name, mut log) = self.stopped().await?;
+        Ok(recovery::restore(log.as_mut(), &name, backup).await?)
     }
 
-    /// Returns the id and the log of the stopped node.
-    async fn stopped(self) -> Result<(NodeId, Box<dyn Disk>), StartError> {
+    /// Returns the name and the log of the stopped node.
+    async fn stopped(self) -> Result<(Name, Box<dyn Disk>), StartError> {
         let home = self.home.unwrap_or_else(default_home);
         let data = self.data.unwrap_or_else(|| home.join(DATA_DIRECTORY));
         let read = read_home(&self.runtime, home, self.identity, self.listen).await?;
@@ -362,7 +362,7 @@ impl<S: Runtime> Builder<S> {
         };
         let log = self.disk;
         let log = log.unwrap_or_else(|| Box::new(FileDisk::new(self.runtime, data)));
-        Ok((name.node, log))
+        Ok((name, log))
     }
 
     /// Reads and checks the identity and the configuration, and returns a node that has not

@@ -8,6 +8,9 @@
 //!   unknowable (fsyncgate), so there is no retry.
 //! * I3: a file that cannot be opened is no failure of `write`, since nothing was written: it is
 //!   opened again until that succeeds.
+//! * I4: a log is used only by the node that began it. Its records name neither the node nor the
+//!   cluster, and Raft takes entries with equal index and term for equal. So another cluster's log
+//!   would pass for ours, and with another node's log this node could vote twice in a term.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -24,6 +27,7 @@ use quorate_core::durable::snapshot_encoding::SnapshotError;
 use quorate_core::durable::wal::Corrupt;
 use quorate_core::id::Lsn;
 
+use crate::holder::Name;
 use crate::private;
 use crate::runtime::Runtime;
 
@@ -34,6 +38,10 @@ pub const LOCK_FILE: &str = "quorate.lock";
 /// in the data directory, and a number follows the prefix.
 pub const QUARANTINE_PREFIX: &str = "quarantine-";
 
+/// The file that names the owner of the log, in the data directory.
+const OWNER_FILE: &str = "quorate.owner";
+/// The same file until it is durable.
+const NEXT_OWNER_FILE: &str = "quorate.owner-next";
 /// The file of the next segment, in the data directory, until it gets the segment's name.
 const NEXT_FILE: &str = "quorate-next";
 /// Pause before a file that could not be opened is tried again.
@@ -53,6 +61,18 @@ pub trait Disk: Send + 'static {
 
     /// Reads all segments, in the order of their first records.
     fn load(&mut self) -> Pending<'_, Vec<Segment>>;
+
+    /// Returns what [`set_owner`](Self::set_owner) has stored. It is called after `load`. The
+    /// default implementation returns `None`, so nothing keeps a node from using another one's log.
+    fn owner(&mut self) -> Pending<'_, Option<String>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Durably stores the name of the node that the log belongs to, such as `n1.prod.quorate`. A
+    /// crash must leave the old name or the new one. The default implementation does nothing.
+    fn set_owner(&mut self, _owner: String) -> Pending<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
 
     /// Durably truncates the last segment to `len` bytes. Later appends continue from there.
     fn resume(&mut self, len: u64) -> Pending<'_, ()>;
@@ -112,6 +132,20 @@ pub enum DiskError {
         /// The location of the log.
         file: PathBuf,
     },
+    /// The log belongs to another node, or to a node of another cluster. It is left as it is.
+    #[error(
+        "{} holds the log of {owner}, but this node is {ours}: give the node its own data \
+         directory and certificate, or move this directory away to start with an empty one",
+        file.display()
+    )]
+    WrongOwner {
+        /// The location of the log.
+        file: PathBuf,
+        /// The name that is stored with the log.
+        owner: String,
+        /// The name in this node's certificate.
+        ours: Name,
+    },
     /// Another process is using the log.
     #[error("{} is in use by another process", file.display())]
     InUse {
@@ -137,12 +171,32 @@ pub(crate) fn boot_by_clock() -> u64 {
     u64::try_from(since).unwrap_or(0)
 }
 
-/// Loads, validates and replays a log without changing it.
-pub(crate) async fn read(disk: &mut dyn Disk) -> Result<Loaded, DiskError> {
-    let file = disk.name();
+/// Loads, validates and replays the log of the node `ours` without changing it.
+pub(crate) async fn read(disk: &mut dyn Disk, ours: &Name) -> Result<Loaded, DiskError> {
+    let all = load(disk).await?;
+    // Without segments there is no log that could belong to anybody.
+    if !all.is_empty()
+        && let Some(owner) = owner(disk).await?
+        && owner != ours.to_string()
+    {
+        let (file, ours) = (disk.name(), ours.clone());
+        return Err(DiskError::WrongOwner { file, owner, ours });
+    }
+    replay(disk.name(), &all)
+}
+
+async fn load(disk: &mut dyn Disk) -> Result<Vec<Segment>, DiskError> {
     let all = disk.load().await;
-    let all = all.map_err(|error| failed(disk, error))?;
-    let loaded = segments::load(&all).map_err(|corrupt| DiskError::Corrupt {
+    all.map_err(|error| failed(disk, error))
+}
+
+async fn owner(disk: &mut dyn Disk) -> Result<Option<String>, DiskError> {
+    let owner = disk.owner().await;
+    owner.map_err(|error| failed(disk, error))
+}
+
+fn replay(file: PathBuf, all: &[Segment]) -> Result<Loaded, DiskError> {
+    let loaded = segments::load(all).map_err(|corrupt| DiskError::Corrupt {
         file: file.clone(),
         corrupt,
     })?;
@@ -152,9 +206,18 @@ pub(crate) async fn read(disk: &mut dyn Disk) -> Result<Loaded, DiskError> {
     }
 }
 
-/// Loads a log like [`read`], and truncates a torn tail so that appends can continue.
-pub(crate) async fn recover(disk: &mut dyn Disk) -> Result<Loaded, DiskError> {
-    let mut loaded = read(disk).await?;
+/// Loads a log like [`read`], makes `ours` its owner, and truncates a torn tail so that appends can
+/// continue.
+pub(crate) async fn recover(disk: &mut dyn Disk, ours: &Name) -> Result<Loaded, DiskError> {
+    let loaded = read(disk, ours).await?;
+    if owner(disk).await? != Some(ours.to_string()) {
+        let stored = disk.set_owner(ours.to_string()).await;
+        stored.map_err(|error| failed(disk, error))?;
+    }
+    resume(disk, loaded).await
+}
+
+async fn resume(disk: &mut dyn Disk, mut loaded: Loaded) -> Result<Loaded, DiskError> {
     loaded.count_boots_from(boot_by_clock());
     if let Some(open) = loaded.open {
         let resumed = disk.resume(open as u64).await;
@@ -181,18 +244,19 @@ fn failed(disk: &dyn Disk, error: io::Error) -> DiskError {
 }
 
 /// Replaces a damaged or lost log with one that makes the node rebuild from its peers. An intact
-/// log is left alone.
+/// log is left alone, and so is the owner, which the next start checks.
 pub(crate) async fn rebuild(disk: &mut dyn Disk, token: u64) -> Result<(), DiskError> {
     let (file, boot) = (disk.name(), boot_by_clock());
-    match recover(disk).await {
+    let replayed = replay(file.clone(), &load(disk).await?);
+    match replayed {
         Ok(loaded) if loaded.last > Lsn(0) && !loaded.durable.raft.is_new => {
             return Err(DiskError::Whole { file });
         }
-        Ok(_) | Err(DiskError::Corrupt { .. }) => {}
+        Ok(loaded) => drop(resume(disk, loaded).await?),
+        Err(DiskError::Corrupt { .. }) => {}
         Err(other) => return Err(other),
     }
-    let all = disk.load().await;
-    let all = all.map_err(|error| failed(disk, error))?;
+    let all = load(disk).await?;
     for write in segments::rebuild(&all, boot, token) {
         let written = match write {
             Write::Forget { before } => disk.quarantine(before).await,
@@ -273,6 +337,14 @@ impl<S: Runtime> Disk for FileDisk<S> {
             };
             self.runtime.blocking(work).await?
         })
+    }
+
+    fn owner(&mut self) -> Pending<'_, Option<String>> {
+        self.with_files(|files| files.owner())
+    }
+
+    fn set_owner(&mut self, owner: String) -> Pending<'_, ()> {
+        self.with_files(move |files| files.set_owner(&owner))
     }
 
     fn resume(&mut self, len: u64) -> Pending<'_, ()> {
@@ -367,6 +439,23 @@ impl Files {
             all.push(Segment { first, bytes });
         }
         Ok(all)
+    }
+
+    fn owner(&self) -> io::Result<Option<String>> {
+        match std::fs::read(self.directory.join(OWNER_FILE)) {
+            Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).trim().to_owned())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn set_owner(&self, owner: &str) -> io::Result<()> {
+        let next = self.directory.join(NEXT_OWNER_FILE);
+        let mut file = options().truncate(true).open(&next)?;
+        writeln!(file, "{owner}")?;
+        file.sync_all()?;
+        std::fs::rename(next, self.directory.join(OWNER_FILE))?;
+        sync(self.entries.as_ref())
     }
 
     fn resume(&mut self, len: u64) -> io::Result<()> {

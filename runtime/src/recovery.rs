@@ -11,6 +11,7 @@ use quorate_core::id::{Generation, LogIndex, Lsn, NodeId, Term};
 use quorate_core::voters::Voters;
 
 use crate::disk::{self, Disk, DiskError, boot_by_clock};
+use crate::holder::Name;
 
 /// A summary of a stopped node's log, for disaster recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +37,7 @@ impl Survivor {
         (self.generation, self.term, self.index)
     }
 
-    fn of(node: NodeId, loaded: &Loaded, log: &dyn Disk) -> Result<Survivor, DiskError> {
+    fn of(name: &Name, loaded: &Loaded, log: &dyn Disk) -> Result<Survivor, DiskError> {
         let (file, raft) = (log.name(), &loaded.durable.raft);
         let state = match loaded.durable.state() {
             Ok(state) => state,
@@ -47,7 +48,7 @@ impl Survivor {
             return Err(DiskError::Incomplete { file });
         }
         Ok(Survivor {
-            node,
+            node: name.node,
             generation: recovery::generation(&state, raft),
             term,
             index,
@@ -64,27 +65,27 @@ fn next_generation(last: Generation) -> Generation {
 }
 
 /// Reads a log, and changes nothing.
-pub(crate) async fn examine(log: &mut dyn Disk, node: NodeId) -> Result<Survivor, DiskError> {
-    let loaded = disk::read(log).await?;
-    Survivor::of(node, &loaded, log)
+pub(crate) async fn examine(log: &mut dyn Disk, name: &Name) -> Result<Survivor, DiskError> {
+    let loaded = disk::read(log, name).await?;
+    Survivor::of(name, &loaded, log)
 }
 
 /// Makes a node the only voter of another generation, with everything that its log holds.
-pub(crate) async fn recover(log: &mut dyn Disk, node: NodeId) -> Result<Survivor, DiskError> {
-    let loaded = disk::recover(log).await?;
-    let survivor = Survivor::of(node, &loaded, log)?;
+pub(crate) async fn recover(log: &mut dyn Disk, name: &Name) -> Result<Survivor, DiskError> {
+    let loaded = disk::recover(log, name).await?;
+    let survivor = Survivor::of(name, &loaded, log)?;
     let generation = next_generation(survivor.generation);
-    disk::write(log, recovery::recover(&loaded, node, generation)).await?;
+    disk::write(log, recovery::recover(&loaded, name.node, generation)).await?;
     Ok(survivor)
 }
 
 /// Starts a new generation from a backup, on a node without a log.
 pub(crate) async fn restore(
     log: &mut dyn Disk,
-    node: NodeId,
+    name: &Name,
     backup: &Backup,
 ) -> Result<(), DiskError> {
-    if disk::recover(log).await?.last != Lsn(0) {
+    if disk::read(log, name).await?.last != Lsn(0) {
         return Err(DiskError::InTheWay { file: log.name() });
     }
     let state = quorate_core::durable::read(&backup.snapshot);
@@ -93,6 +94,7 @@ pub(crate) async fn restore(
         error,
     })?;
     let generation = next_generation(state.state.generation());
-    let writes = recovery::restore(&backup.snapshot, boot_by_clock(), node, generation);
+    disk::recover(log, name).await?;
+    let writes = recovery::restore(&backup.snapshot, boot_by_clock(), name.node, generation);
     disk::write(log, writes).await
 }

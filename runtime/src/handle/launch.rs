@@ -108,7 +108,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             })?,
         };
         let config = config.validate()?;
-        let loaded = match disk::recover(setup.disk.as_mut()).await {
+        let loaded = match disk::recover(setup.disk.as_mut(), &self.inner.name).await {
             Ok(loaded) => loaded,
             Err(error) => {
                 setup.disk.release();

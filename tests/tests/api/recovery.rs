@@ -183,6 +183,10 @@ async fn cluster_is_restored_from_a_backup<S: Runtime>() {
 
     let other = cluster.node::<S>(7, 1).restore(&backup).await;
     other.expect("it has no log");
+    let eight = cluster.node::<S>(8, 1);
+    let refused = eight.data_dir(cluster.home(7).join("data")).examine().await;
+    let is_of_seven = matches!(refused, Err(StartError::Disk(DiskError::WrongOwner { .. })));
+    assert!(is_of_seven, "{refused:?}");
     let seven = started::<S>(&cluster, 7, 1, None).await;
     let voters = wait_for_status(&seven, |status| {
         status.leader.map(|_| status.voters.clone())

@@ -446,8 +446,9 @@ async fn join_refusals(
     protected_node: &ProtectedNode,
     certificates: &Certificates,
 ) -> Vec<(SocketAddr, PeerRefusal)> {
+    let home = tempfile::tempdir().expect("a directory");
     let joiner = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into())
-        .home(protected_node.test_cluster.home(3))
+        .home(home.path())
         .identity(certificates.identity())
         .configure(|config| {
             config.voters = vec![NodeId(3)];

@@ -134,6 +134,57 @@ async fn torn_log_is_truncated_and_a_damaged_one_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn log_of_another_node_or_cluster_is_refused_and_left_unchanged() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let data = test_cluster.home(1).join("data");
+    let node = single_node(&test_cluster).await.expect("it starts");
+    write(&node, b"kept").await;
+    node.shutdown().await;
+    let contents = || {
+        let files = fs::read_dir(&data).expect("it is there");
+        let files = files.map(|file| file.expect("listed").path());
+        let mut all: Vec<_> = files.map(|file| (fs::read(&file).ok(), file)).collect();
+        all.sort();
+        all
+    };
+    let before = contents();
+    let builder = |node, cluster| {
+        let identity = test_cluster.authority.certificates(node, cluster);
+        let builder = test_cluster.node::<TokioRuntime>(node, 1);
+        builder.identity(identity.identity()).data_dir(&data)
+    };
+    for (node, cluster) in [(2, CLUSTER), (1, "staging")] {
+        let other = builder(node, cluster).build().await.expect("a node");
+        for refused in [
+            other.start().await,
+            builder(node, cluster).examine().await.map(drop),
+            builder(node, cluster).recover().await.map(drop),
+        ] {
+            let error = refused.expect_err("the log is not its own");
+            assert!(
+                matches!(error, StartError::Disk(DiskError::WrongOwner { .. })),
+                "{error}"
+            );
+            let names = format!("n1.{CLUSTER}.quorate, but this node is n{node}.{cluster}.quorate");
+            assert!(error.to_string().contains(&names), "{error}");
+        }
+    }
+    assert!(contents() == before, "a refusal changes nothing");
+    let node = single_node(&test_cluster).await.expect("it is the owner");
+    assert_eq!(read(&node).await, b"kept");
+    node.shutdown().await;
+
+    // A directory without a log goes to the next node that starts in it.
+    fs::remove_file(data.join(Segment::name(Lsn(1)))).expect("it was there");
+    let two = builder(2, CLUSTER).build().await.expect("a node");
+    two.start().await.expect("there is no log");
+    two.shutdown().await;
+    let error = single_node(&test_cluster).await.expect_err("n2 owns it");
+    assert!(error.to_string().contains("the log of n2."), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn log_is_locked_by_one_process() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
