@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_core::durable::backup::Backup;
 use quorate_core::durable::recovery;
 use quorate_core::durable::segments::Loaded;
-use quorate_core::id::{Generation, LogIndex, Lsn, NodeId, Term};
+use quorate_core::id::{ClusterId, Generation, LogIndex, Lsn, NodeId, Term};
 use quorate_core::voters::Voters;
 
 use crate::disk::{self, Disk, DiskError, boot_by_clock};
@@ -19,6 +19,8 @@ use crate::holder::Name;
 pub struct Survivor {
     /// The node that owns the log.
     pub node: NodeId,
+    /// The cluster of that node.
+    pub cluster: ClusterId,
     /// The generation of the cluster that its log belongs to.
     pub generation: Generation,
     /// The term of its last entry.
@@ -49,6 +51,7 @@ impl Survivor {
         }
         Ok(Survivor {
             node: name.node,
+            cluster: name.cluster.clone(),
             generation: recovery::generation(&state, raft),
             term,
             index,

@@ -86,6 +86,7 @@ pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
         return Err("no directory was named".into());
     };
     let survivors: Vec<&Survivor> = found.iter().map(|(survivor, _)| survivor).collect();
+    refuse_mixed(&survivors, best)?;
     let mut text = prospects(&survivors, best)?;
     if !options.yes {
         text += "Nothing is changed yet. Make sure that no other node of this cluster runs, then \
@@ -99,6 +100,32 @@ pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
         "Done. Start {node}, then the others with empty data directories, and let them join it."
     )?;
     Ok(text)
+}
+
+/// Refuses survivors of different clusters or generations. They reject each other, so they form no
+/// majority together, and their logs cannot be compared.
+fn refuse_mixed(survivors: &[&Survivor], best: &Survivor) -> Result<()> {
+    if let Some(other) = survivors.iter().find(|it| it.cluster != best.cluster) {
+        return Err(format!(
+            "{} is a node of the cluster {}, and {} of the cluster {}: name only the directories \
+             of one cluster",
+            best.node, best.cluster, other.node, other.cluster
+        )
+        .into());
+    }
+    let is_newest = |it: &&Survivor| it.generation == best.generation;
+    let (newest, older): (Vec<&Survivor>, Vec<_>) = survivors.iter().copied().partition(is_newest);
+    if older.is_empty() {
+        return Ok(());
+    }
+    let [newest, older] = [newest, older].map(|all| list(all.iter().map(|it| &it.node)));
+    Err(format!(
+        "the cluster was already recovered or restored: its newest generation is on {newest}, an \
+         older one on {older}. Start {newest}, then {older} with the data directory moved away; \
+         what only an older generation has is LOST. If the newest generation has lost its \
+         majority too, name only its nodes"
+    )
+    .into())
 }
 
 /// What recovering from the best survivor means.

@@ -1,0 +1,63 @@
+//! The command `quorate recover`, run as a process on the directories of stopped nodes.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use quorate_tests::cluster::wait_for_status;
+use quorate_tokio::ClusterNetworkManager;
+
+/// Returns what the command prints: its output, or its error if it fails.
+fn quorate(words: &str, paths: &[impl AsRef<OsStr>]) -> Result<String, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let output = command.args(words.split(' ')).args(paths).output();
+    let output = output.expect("it runs");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    match output.status.success() {
+        true => Ok(text(output.stdout)),
+        false => Err(text(output.stderr)),
+    }
+}
+
+/// Runs three voters until each has a log, stops them, and returns their home directories.
+async fn stopped_cluster(directory: &Path, name: &str) -> [PathBuf; 3] {
+    let out = directory.join(name);
+    let words = format!("certs new --cluster {name} --nodes 3 --out");
+    quorate(&words, &[&out]).expect("certificates");
+    let homes = ["n1", "n2", "n3"].map(|node| out.join(node));
+    let mut nodes = Vec::new();
+    for home in &homes {
+        let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
+        let node = builder.build().await.expect("a node");
+        node.start().await.expect("it starts");
+        nodes.push(node);
+    }
+    let seed = nodes[0].local_addr().expect("it listens");
+    for node in &nodes[1..] {
+        node.join_cluster(vec![seed]).await.expect("it joins");
+    }
+    for node in &nodes {
+        wait_for_status(node, |status| (status.applied.0 > 0).then_some(())).await;
+    }
+    for node in &nodes {
+        node.shutdown().await;
+    }
+    homes
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recover_refuses_directories_of_different_clusters_or_generations() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [one, two, _] = stopped_cluster(directory.path(), "prod").await;
+    let [_, foreign, _] = stopped_cluster(directory.path(), "staging").await;
+    let refused = |homes: [&PathBuf; 2], says: &[&str]| {
+        let error = quorate("recover --yes", &homes).expect_err("it is refused");
+        assert!(says.iter().all(|it| error.contains(it)), "{error}");
+    };
+    refused([&one, &two], &["n1, n2 are a majority"]);
+    refused([&one, &foreign], &["cluster prod", "cluster staging"]);
+    quorate("recover --yes", &[&one]).expect("n1 is no majority");
+    let advice = ["already recovered", "Start n1, then n2 with"];
+    refused([&one, &two], &advice);
+    refused([&two, &one], &advice);
+}
