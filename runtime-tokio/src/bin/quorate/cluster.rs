@@ -160,6 +160,10 @@ pub(crate) async fn cluster(client: &Client) -> Result<Value> {
     Ok(serde_json::from_slice(&client.page("/cluster").await?)?)
 }
 
+fn members_of(cluster: &Value) -> impl Iterator<Item = &Value> {
+    cluster["members"].as_array().into_iter().flatten()
+}
+
 pub(crate) async fn status(target: &Target) -> Result<Report> {
     let client = target.connect().await?;
     let (status, value) = (client.status().await?, cluster(&client).await?);
@@ -178,6 +182,13 @@ pub(crate) async fn status(target: &Target) -> Result<Report> {
         "applied  {} of {} entries",
         status.applied, status.commit
     )?;
+    if let Some(pause) = value["pause"].as_u64() {
+        let end = format!("`quorate pause --end {pause}` ends that");
+        writeln!(text, "paused   no role, vote or session moves; {end}")?;
+    }
+    for member in members_of(&value).filter(|it| it["drains"] == true) {
+        writeln!(text, "drains   n{}", member["node"])?;
+    }
     for problem in value["problems"].as_array().into_iter().flatten() {
         writeln!(text, "problem  {}", problem.as_str().unwrap_or_default())?;
     }

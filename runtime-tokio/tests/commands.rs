@@ -1,0 +1,87 @@
+//! The commands of an operator, run as processes against nodes of the test.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use quorate_tests::cluster::{leader, members};
+use quorate_tokio::{CONFIG_FILE, ClusterNetworkManager};
+use tempfile::TempDir;
+use tokio::process::Command;
+
+/// Voters from n1 on, which know each other and a leader.
+struct Cluster {
+    directory: TempDir,
+    nodes: Vec<ClusterNetworkManager>,
+}
+
+impl Cluster {
+    async fn new(count: usize) -> Cluster {
+        let directory = tempfile::tempdir().expect("a directory");
+        let new = format!("certs new --cluster demo --nodes {count} --out .");
+        for certs in [&new, "certs add operator-anna --out ."] {
+            quorate(directory.path(), certs).await.expect("room");
+        }
+        let mut nodes: Vec<ClusterNetworkManager> = Vec::new();
+        for node in 1..=count {
+            let home = directory.path().join(format!("n{node}"));
+            let voters = Vec::from_iter(1..=count);
+            // No lease ends on a slow machine.
+            let config = format!("voters = {voters:?}\ncontrol.role_lease = '5m'\n");
+            fs::write(home.join(CONFIG_FILE), config).expect("room");
+            let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
+            let node = builder.build().await.expect("all it needs is there");
+            node.start().await.expect("it starts");
+            if let Some(seed) = nodes.first().map(address) {
+                node.join_cluster(vec![seed]).await.expect("it joins");
+            }
+            nodes.push(node);
+        }
+        for node in &nodes {
+            members(node, count).await;
+            leader(node).await;
+        }
+        Cluster { directory, nodes }
+    }
+
+    /// Runs a command through n1.
+    async fn ask(&self, command: &str, options: &str) -> Result<String, String> {
+        let line = format!("{command} {} {options}", address(&self.nodes[0]));
+        quorate(self.directory.path(), &line).await
+    }
+}
+
+fn address(node: &ClusterNetworkManager) -> SocketAddr {
+    node.local_addr().expect("it listens")
+}
+
+/// All that the command prints, as an error if it fails.
+async fn quorate(directory: &Path, line: &str) -> Result<String, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    command.args(line.split_whitespace()).current_dir(directory);
+    command.env("QUORATE_HOME", "operator-anna");
+    let output = command.output().await.expect("it runs");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    match output.status.success() {
+        true => Ok(text),
+        false => Err(text),
+    }
+}
+
+#[tokio::test]
+async fn status_shows_a_pause_and_drains() {
+    let cluster = Cluster::new(2).await;
+    cluster.ask("drain", "n2").await.expect("n1 takes over");
+    let text = cluster.ask("status", "").await.expect("it answers");
+    assert!(
+        text.contains("drains   n2") && !text.contains("paused"),
+        "{text}"
+    );
+    // n1 leads now, so it answers when it has applied the entry.
+    cluster.ask("pause", "").await.expect("a quorum");
+    let text = cluster.ask("status", "").await.expect("it answers");
+    assert!(
+        text.contains("paused ") && !text.contains("drains   n1"),
+        "{text}"
+    );
+}
