@@ -4,8 +4,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use quorate_tests::cluster::{leader, members};
-use quorate_tokio::{CONFIG_FILE, ClusterNetworkManager};
+use quorate_tests::cluster::{event, leader, members, wait_for_status};
+use quorate_tokio::{CONFIG_FILE, ClusterEvent, ClusterNetworkManager, NodeId, TokioRuntime};
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -42,6 +42,21 @@ impl Cluster {
             leader(node).await;
         }
         Cluster { directory, nodes }
+    }
+
+    /// Three voters, of which n3 is dead.
+    async fn with_dead_voter() -> Cluster {
+        let cluster = Cluster::new(3).await;
+        let (first, third) = (&cluster.nodes[0], &cluster.nodes[2]);
+        let mut events = first.subscribe_to_events();
+        third.shutdown().await;
+        event::<TokioRuntime, _>(&mut events, "its death", |event| {
+            matches!(event, ClusterEvent::Died { peer, .. } if peer == third.me()).then_some(())
+        })
+        .await;
+        let leads = |leader: &NodeId| *leader != third.me().node;
+        wait_for_status(first, |it| it.leader.filter(leads)).await;
+        cluster
     }
 
     /// Runs a command through n1.
@@ -84,4 +99,17 @@ async fn status_shows_a_pause_and_drains() {
         text.contains("paused ") && !text.contains("drains   n1"),
         "{text}"
     );
+}
+
+#[tokio::test]
+async fn drain_fails_if_the_quorum_needs_the_node() {
+    let cluster = Cluster::with_dead_voter().await;
+    let text = cluster.ask("drain", "n2").await.expect_err("n3 is dead");
+    assert!(text.contains("do not stop it"), "{text}");
+
+    let cluster = Cluster::new(3).await;
+    let text = cluster.ask("drain", "n3").await.expect("two are left");
+    assert!(text.ends_with(": stop it\n"), "{text}");
+    let text = cluster.ask("drain", "n2").await.expect_err("n3 drains");
+    assert!(text.contains("do not stop it"), "{text}");
 }

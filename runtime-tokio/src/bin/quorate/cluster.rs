@@ -285,15 +285,14 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             // This question is one of them.
             let has_requests = own["unanswered"].as_u64() > Some(1);
             let cluster = cluster(&client).await?;
-            let mut members = cluster["members"].as_array().into_iter().flatten();
             let is_busy = |it: &Value| {
                 let holds_roles = it["roles"]
                     .as_array()
                     .is_some_and(|roles| !roles.is_empty());
                 it["node"] == drained.0 && (it["leads"] == true || holds_roles)
             };
-            if !has_sessions && !has_requests && !members.any(is_busy) {
-                return Ok::<_, Box<dyn std::error::Error>>(());
+            if !has_sessions && !has_requests && !members_of(&cluster).any(is_busy) {
+                return Ok::<_, Box<dyn std::error::Error>>(cluster);
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -304,12 +303,31 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
              on draining"
         )
     };
-    timeout(options.timeout, handed_over)
+    let cluster = timeout(options.timeout, handed_over)
         .await
         .map_err(late)??;
+    let stays = |voter: NodeId| {
+        let is_well = |it: &Value| it["state"] == "alive" && it["drains"] != true;
+        let is_well = members_of(&cluster).any(|it| it["node"] == voter.0 && is_well(it));
+        is_well && voter != drained && cluster["restart"]["current"] != voter.0
+    };
+    let voters = client.status().await?.voters;
+    let advice = if !voters.contains(drained) || voters.reached(stays) {
+        "stop it"
+    } else if voters.iter().count() < 3 {
+        // No repair lets such a cluster spare a voter, so a failure would help nobody.
+        "the cluster has no quorum while it is stopped"
+    } else {
+        return Err(format!(
+            "{drained} is drained, but do not stop it: the cluster would lose its quorum, because \
+             other voters are dead, suspected or draining. See `quorate status`; `--end` ends the \
+             drain"
+        )
+        .into());
+    };
     Ok(Report::of_text(format!(
         "{drained} leads nothing, holds no role and no session, and has answered all requests: \
-         stop it\n"
+         {advice}\n"
     )))
 }
 
