@@ -3,9 +3,12 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
-use quorate_tests::cluster::{event, leader, members, wait_for_status};
-use quorate_tokio::{CONFIG_FILE, ClusterEvent, ClusterNetworkManager, NodeId, TokioRuntime};
+use quorate_tests::cluster::{event, leader, members, wait_for_status, with_timeout};
+use quorate_tokio::{
+    CONFIG_FILE, ClusterEvent, ClusterNetworkManager, NodeId, Placement, TokioRuntime,
+};
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -112,4 +115,29 @@ async fn drain_fails_if_the_quorum_needs_the_node() {
     assert!(text.ends_with(": stop it\n"), "{text}");
     let text = cluster.ask("drain", "n2").await.expect_err("n3 drains");
     assert!(text.contains("do not stop it"), "{text}");
+}
+
+#[tokio::test]
+async fn drain_of_a_holder_during_a_pause_needs_force() {
+    let cluster = Cluster::new(2).await;
+    let (first, role) = (&cluster.nodes[0], cluster.nodes[0].role("writer"));
+    cluster.ask("drain", "n2").await.expect("n1 takes over");
+    let created = role.create_with(Placement::Voter, |it| it.exclusive = true);
+    created.await.expect("a quorum");
+    let held = with_timeout(&TokioRuntime::default(), "the role", role.acquired()).await;
+    let held = held.expect("it runs");
+    cluster.ask("drain", "n2 --end").await.expect("a quorum");
+    let paused = first.pause_placement(Duration::from_secs(600)).await;
+    paused.expect("a quorum");
+    let refused = cluster.ask("drain", "n1 --timeout 1s").await;
+    let text = refused.expect_err("it holds the role");
+    assert!(text.contains("--force") && !first.is_draining(), "{text}");
+    let release = async {
+        held.lost().await;
+        held.release().await
+    };
+    let both = async { tokio::join!(cluster.ask("drain", "n1 --force"), release) };
+    let (drained, released) = with_timeout(&TokioRuntime::default(), "the drain", both).await;
+    drained.expect("it is forced");
+    released.expect("a quorum");
 }

@@ -44,6 +44,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// drain. If the future is dropped, the node keeps draining but may keep its sessions: call it
     /// again.
     ///
+    /// During a [pause](Self::pause_placement) no other node gets its roles. An exclusive role that
+    /// it releases has no holder until the pause ends.
+    ///
     /// # Errors
     /// [`Error::NotDrained`] reports what was left when `timeout` expired; the node keeps draining.
     /// [`Error::NoDecision`] without a quorum.

@@ -77,6 +77,9 @@ pub(crate) struct Drain {
     /// Let it lead and hold roles again. A restart does that, too.
     #[arg(long)]
     end: bool,
+    /// Drain it even during a pause, in which no other node gets its roles.
+    #[arg(long)]
+    force: bool,
     /// How long it may take.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1m")]
     timeout: Duration,
@@ -162,6 +165,10 @@ pub(crate) async fn cluster(client: &Client) -> Result<Value> {
 
 fn members_of(cluster: &Value) -> impl Iterator<Item = &Value> {
     cluster["members"].as_array().into_iter().flatten()
+}
+
+fn holds_roles(member: &Value) -> bool {
+    member["roles"].as_array().is_some_and(|it| !it.is_empty())
 }
 
 pub(crate) async fn status(target: &Target) -> Result<Report> {
@@ -271,6 +278,18 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             "{drained} may lead and hold roles again\n"
         )));
     }
+    let before = cluster(&client).await?;
+    let is_holder = members_of(&before).any(|it| it["node"] == drained.0 && holds_roles(it));
+    if let Some(pause) = before["pause"]
+        .as_u64()
+        .filter(|_| is_holder && !options.force)
+    {
+        return Err(format!(
+            "{drained} holds roles, and no other node gets them during a pause: end that with \
+             `quorate pause --end {pause}`, or add --force"
+        )
+        .into());
+    }
     decide(
         &client,
         control::Command::Placement(PlacementCommand::Drain { peer }),
@@ -285,12 +304,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             // This question is one of them.
             let has_requests = own["unanswered"].as_u64() > Some(1);
             let cluster = cluster(&client).await?;
-            let is_busy = |it: &Value| {
-                let holds_roles = it["roles"]
-                    .as_array()
-                    .is_some_and(|roles| !roles.is_empty());
-                it["node"] == drained.0 && (it["leads"] == true || holds_roles)
-            };
+            let is_busy =
+                |it: &Value| it["node"] == drained.0 && (it["leads"] == true || holds_roles(it));
             if !has_sessions && !has_requests && !members_of(&cluster).any(is_busy) {
                 return Ok::<_, Box<dyn std::error::Error>>(cluster);
             }
