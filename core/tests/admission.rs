@@ -321,6 +321,16 @@ fn removing_dead_members_ends_the_split() {
     cluster.run_until(10_000, "it ends", |c| (1..=3).all(|it| is_whole(c, it)));
 }
 
+#[test]
+fn add_node_reports_the_removal_of_a_node_that_still_votes() {
+    let mut cluster = formed_cluster(1, 0);
+    let (node, address) = (NodeId(1), address(1));
+    apply(&mut cluster, control::Command::RemoveNode { node });
+    let added = ask(&mut cluster, 1, Command::AddNode { node, address });
+    assert!(matches!(added, Err(Refusal::Removed { .. })), "{added:?}");
+    add_again(&mut cluster, 1);
+}
+
 fn add_again(cluster: &mut Cluster, id: u64) {
     let (node, address) = (NodeId(id), address(id));
     apply(cluster, control::Command::AdmitNode { node });

@@ -107,10 +107,11 @@ impl Node {
         actions: &mut Vec<Action>,
     ) {
         let member = self.membership.member(node);
-        let answer = if let Some(member) = member.filter(|member| member.state.is_live()) {
-            Ok(Answer::Added(member))
-        } else if let Some(at) = self.control.state().removed().get(&node) {
+        // The removal comes first: a removed voter is a live member until it has lost its vote.
+        let answer = if let Some(at) = self.control.state().removed().get(&node) {
             Err(Refusal::Removed { node, at: *at })
+        } else if let Some(member) = member.filter(|member| member.state.is_live()) {
+            Ok(Answer::Added(member))
         } else if self.admission.adding.contains_key(&node) {
             Err(Refusal::Pending)
         } else if self.admission.adding.len() >= ADDING_MAX {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use quorate_tokio::control::{self, PlacementCommand};
@@ -12,7 +12,7 @@ use quorate_tokio::core::voters::VoterChange;
 use quorate_tokio::id::LogIndex;
 use quorate_tokio::{
     Client, Error as CallError, HOME_DEFAULT, HOME_VARIABLE, Holder, Identity, Level, Member,
-    NodeId, Refusal, State, parse_duration,
+    NodeId, Refusal, State, Status, parse_duration,
 };
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -41,6 +41,9 @@ pub(crate) struct Members {
     /// Remove a node, alive or dead, such as n3. It stays out until it is added again.
     #[arg(long, value_name = "NODE", value_parser = node)]
     remove: Option<NodeId>,
+    /// How long to wait for a change to take effect.
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10s")]
+    timeout: Duration,
 }
 
 #[derive(Args)]
@@ -208,7 +211,9 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
         let add = Command::AddNode { node, address };
         let mut added = client.ask(add.clone()).await;
         if let Err(CallError::Refused(Refusal::Removed { .. })) = added {
-            decide(&client, control::Command::AdmitNode { node }).await?;
+            let index = decide(&client, control::Command::AdmitNode { node }).await?;
+            // The leader's answer can reach a follower before the commit index does.
+            until(&client, options.timeout, |it| it.applied >= index).await?;
             added = client.ask(add).await;
         }
         added?;
@@ -413,6 +418,18 @@ pub(crate) async fn decide(client: &Client, command: control::Command) -> Result
     let applied = client.propose(command).await?;
     applied.outcome.map_err(CallError::NotDecided)?;
     Ok(applied.index)
+}
+
+/// Whether the status of the node is as wanted within `limit`.
+async fn until(client: &Client, limit: Duration, is_so: impl Fn(&Status) -> bool) -> Result<bool> {
+    let end = Instant::now() + limit;
+    while !is_so(&client.status().await?) {
+        if Instant::now() >= end {
+            return Ok(false);
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(true)
 }
 
 pub(crate) fn duration(text: &str) -> std::result::Result<Duration, String> {
