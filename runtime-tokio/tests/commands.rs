@@ -141,3 +141,36 @@ async fn drain_of_a_holder_during_a_pause_needs_force() {
     drained.expect("it is forced");
     released.expect("a quorum");
 }
+
+#[tokio::test]
+async fn removal_fails_while_the_node_votes_and_add_undoes_it() {
+    let cluster = Cluster::with_dead_voter().await;
+    let removed = cluster.ask("members", "--remove n2 --timeout 1s").await;
+    let text = removed.expect_err("n1 alone is no majority of n1 and n3");
+    assert!(text.contains("n2 still votes"), "{text}");
+    let add = format!("--add n2@{}", address(&cluster.nodes[1]));
+    cluster.ask("members", &add).await.expect("a quorum");
+    // This would let the removal of n2 take effect.
+    cluster
+        .ask("members", "--remove n3")
+        .await
+        .expect("it is dead");
+    let voters = cluster.nodes[0].status().await.expect("it runs").voters;
+    assert_eq!(Vec::from_iter(voters.iter()), [NodeId(1), NodeId(2)]);
+}
+
+#[tokio::test]
+async fn removal_waits_for_its_effect_and_remarks_on_an_unknown_node() {
+    let cluster = Cluster::new(3).await;
+    let text = cluster
+        .ask("members", "--remove n9")
+        .await
+        .expect("a quorum");
+    assert!(text.contains("n9 is no known member"), "{text}");
+    let text = cluster
+        .ask("members", "--remove n1")
+        .await
+        .expect("two are left");
+    let has_left = |line: &str| line.starts_with("n1 ") && line.ends_with("Left");
+    assert!(text.lines().any(has_left), "{text}");
+}

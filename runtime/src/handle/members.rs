@@ -76,6 +76,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// is demoted first (see `voter_management`); then every node marks it as left, closes its
     /// connections and rejects it until `add_node`.
     ///
+    /// This does not wait for the demotion, which cannot happen during a pause, for the last voter,
+    /// or while too few of the other voters live. Stop a voter only when [`status`](Self::status)
+    /// on another node no longer lists it: until then the quorum may need it.
+    ///
     /// The removed node keeps running on its own, and learns the reason from
     /// [`ClusterEvent::JoinRejected`](crate::ClusterEvent::JoinRejected). If the future is dropped,
     /// the node may still be removed.

@@ -206,7 +206,7 @@ pub(crate) async fn status(target: &Target) -> Result<Report> {
 }
 
 pub(crate) async fn members(options: &Members) -> Result<Report> {
-    let client = options.target.connect().await?;
+    let mut client = options.target.connect().await?;
     if let Some((node, address)) = options.add {
         let add = Command::AddNode { node, address };
         let mut added = client.ask(add.clone()).await;
@@ -219,7 +219,25 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
         added?;
     }
     if let Some(node) = options.remove {
-        decide(&client, control::Command::RemoveNode { node }).await?;
+        let members = client.members().await?;
+        if members.iter().all(|it| it.node != node) {
+            eprintln!("quorate: {node} is no known member; check the name");
+        }
+        let is_other = |it: &&Member| it.node != node && it.state == State::Alive;
+        let others = Vec::from_iter(members.iter().filter(is_other).map(|it| it.address));
+        if client.status().await?.me.node == node && !others.is_empty() {
+            // The others cut it off, so it may never learn that its vote is gone.
+            client = options.target.connect_to(others).await?;
+        }
+        let index = decide(&client, control::Command::RemoveNode { node }).await?;
+        let is_out = |it: &Status| it.applied >= index && !it.voters.contains(node);
+        if !until(&client, options.timeout, is_out).await? {
+            return Err(format!(
+                "{node} still votes, so do not stop it. It is removed as soon as the other voters \
+                 can do without it and no pause is in force; `--add` undoes that"
+            )
+            .into());
+        }
     }
     let row = |member: Member| {
         json!({
