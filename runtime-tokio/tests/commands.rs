@@ -174,3 +174,11 @@ async fn removal_waits_for_its_effect_and_remarks_on_an_unknown_node() {
     let has_left = |line: &str| line.starts_with("n1 ") && line.ends_with("Left");
     assert!(text.lines().any(has_left), "{text}");
 }
+
+#[tokio::test]
+async fn restart_names_the_dead_members_that_it_skips() {
+    let cluster = Cluster::with_dead_voter().await;
+    let restarted = cluster.ask("restart", "--verify 0s --timeout 1s").await;
+    let text = restarted.expect_err("no voter can be spared");
+    assert!(text.contains("n3 is dead and is skipped"), "{text}");
+}

@@ -122,6 +122,8 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
     if let Some(suspect) = suspect {
         return Err(format!("{} does not answer: see to it first", suspect.node).into());
     }
+    let is_skipped = |it: &&Member| it.state == State::Dead && is_meant(it.node);
+    let skipped = Vec::from_iter(members.iter().filter(is_skipped).map(|it| it.node.0));
     members.retain(|it| it.state == State::Alive);
     // The node that is asked restarts, too; another node then reports the progress.
     let addresses: Vec<SocketAddr> = members.iter().map(|it| it.address).collect();
@@ -140,7 +142,10 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
     let mut shown = Value::Null;
     loop {
         // A node that has just restarted knows nothing of the plan until its next step.
-        let progress = progress(&client, plan.0).await.unwrap_or_default();
+        let mut progress = progress(&client, plan.0).await.unwrap_or_default();
+        if let Some(progress) = progress.as_object_mut() {
+            progress.insert("skipped".into(), skipped.clone().into());
+        }
         if !progress.is_null() && progress != shown {
             match format {
                 Format::Text => writeln!(std::io::stdout(), "{}", bar(&progress))?,
@@ -181,5 +186,8 @@ fn bar(progress: &Value) -> String {
         (None, None) => "waiting until the cluster can spare the next node".to_owned(),
     };
     let (full, empty) = ("#".repeat(done), "-".repeat(all - done));
-    format!("[{full}{empty}] {done} of {all}, {what}")
+    let skipped = progress["skipped"].as_array().into_iter().flatten();
+    let skipped = skipped.map(|node| format!("; n{node} is dead and is skipped"));
+    let line = format!("[{full}{empty}] {done} of {all}, {what}");
+    std::iter::once(line).chain(skipped).collect()
 }
