@@ -14,7 +14,9 @@ use quorate_tests::cluster::wait_for_status;
 use quorate_tokio::control::{self, PlacementCommand};
 use quorate_tokio::core::voters::VoterChange;
 use quorate_tokio::{CONFIG_FILE, Candidate, ClusterNetworkManager, NodeId, RoleHandle};
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+use tokio::signal::unix::{SignalKind, signal};
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 const AGENT: NodeId = NodeId(2);
@@ -251,4 +253,19 @@ async fn reload_warns_of_a_key_that_it_does_not_know() {
     fs::write(cluster.file("n2").join(CONFIG_FILE), "revok = ['0a']").expect("room");
     let warns = async || cluster.read("log").contains("unknown key `revok`");
     cluster.until("it warns", warns).await;
+}
+
+#[tokio::test]
+async fn sighup_stops_the_program() {
+    // Otherwise the agent would inherit it if the tests run under `nohup`.
+    let _is_not_ignored = signal(SignalKind::hangup()).expect("a handler");
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let _writer = cluster.role("writer").await;
+    let roles = WRITER.replace("['true']", "['rm', '-f', 'started']");
+    cluster.start_agent(&roles, Stdio::null());
+    let runs = async || cluster.file("started").exists();
+    cluster.until("it starts", runs).await;
+    let agent = Pid::from_child(cluster.agent.as_ref().expect("it runs"));
+    kill_process(agent, Signal::HUP).expect("it runs");
+    cluster.until("it stops", async || !runs().await).await;
 }

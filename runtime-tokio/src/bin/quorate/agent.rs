@@ -114,6 +114,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
 
     let manager = builder().build().await?;
     let mut end = signal(SignalKind::terminate())?;
+    let hangup = hangup().await?;
     let events = manager.subscribe_to_events();
     manager.start().await?;
     let (joining, seeds) = (manager.clone(), settings.join);
@@ -133,6 +134,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     tell_supervisor("READY=1");
     tokio::select! {
         _ = end.recv() => {}
+        () = hangup => {}
         _ = tokio::signal::ctrl_c() => {}
         reason = halted => {
             programs.join_all().await;
@@ -149,6 +151,26 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         say(Log::Stderr, &format!("not drained: {error}"));
     }
     Ok(Report::silent())
+}
+
+/// Returns a future that waits for SIGHUP, which would kill the agent and leave its programs
+/// running. If the signal is ignored, as under `nohup`, it stays so.
+async fn hangup() -> io::Result<impl Future<Output = ()>> {
+    // A child inherits an ignored signal. Asking the system would need unsafe code.
+    let probe = Command::new("sh")
+        .args(["-c", "kill -HUP $$"])
+        .status()
+        .await;
+    let is_ignored = probe.is_ok_and(|status| status.success());
+    let hangup = (!is_ignored)
+        .then(|| signal(SignalKind::hangup()))
+        .transpose()?;
+    Ok(async move {
+        match hangup {
+            Some(mut hangup) => _ = hangup.recv().await,
+            None => pending().await,
+        }
+    })
 }
 
 /// Starts and stops the program of a role for as long as the agent runs.
