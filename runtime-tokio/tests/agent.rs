@@ -269,3 +269,19 @@ async fn sighup_stops_the_program() {
     kill_process(agent, Signal::HUP).expect("it runs");
     cluster.until("it stops", async || !runs().await).await;
 }
+
+#[tokio::test]
+async fn agent_whose_address_is_in_use_stops_no_program() {
+    let cluster = Cluster::new("[1, 2]").await;
+    let taken = cluster.node.local_addr().expect("it listens");
+    let roles = WRITER.replace("['true']", "['touch', 'stopped']");
+    let settings = format!("listen = '{taken}'\n{roles}");
+    fs::write(cluster.file("n2/agent.toml"), settings).expect("room");
+    let mut agent = Command::new(QUORATE);
+    agent
+        .args(["agent", "--home", "n2"])
+        .current_dir(&cluster.directory);
+    let printed = String::from_utf8(agent.output().expect("it runs").stderr).expect("text");
+    assert!(printed.contains("cannot listen"), "{printed}");
+    assert!(!cluster.file("stopped").exists());
+}

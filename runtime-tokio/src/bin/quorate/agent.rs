@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -101,6 +101,13 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     if let Err(error @ StartError::Disk(DiskError::InUse { .. })) = builder().examine().await {
         // Its programs are not ours to stop.
         return Err(error.into());
+    }
+    if let Err(error) = TcpListener::bind(settings.listen)
+        && error.kind() == io::ErrorKind::AddrInUse
+    {
+        // Nor are those of an agent that runs on a copy of this home.
+        let address = settings.listen;
+        return Err(StartError::Listen { address, error }.into());
     }
     // An agent before this one may have left programs, which another node may start soon.
     let left = settings
