@@ -280,6 +280,16 @@ impl PlacementState {
         Ok(())
     }
 
+    /// Ends the pause, the drains and the rolling restart when a new generation begins. They were
+    /// meant for processes that have ended, and a pause would keep it from getting voters.
+    pub(super) fn end_maintenance(&mut self) {
+        self.pause = None;
+        self.draining.clear();
+        if let Some(plan) = self.restart.as_mut().filter(|plan| plan.end.is_none()) {
+            (plan.current, plan.end) = (None, Some(RestartEnd::Cancelled));
+        }
+    }
+
     fn begin_restart(
         &mut self,
         index: LogIndex,

@@ -316,6 +316,7 @@ impl State {
             Command::Sessions(command) => Ok(Effect::Sessions(self.buckets.apply(epoch, command))),
             Command::Recover { generation } => {
                 self.generation = self.generation.max(*generation);
+                self.placement.end_maintenance();
                 Ok(Effect::Passed)
             }
         }
@@ -541,6 +542,26 @@ mod tests {
         assert!(log.append(grant(peer(1, 1), 0)).is_ok());
         assert_eq!(log.append(grant(peer(2, 1), u64::MAX)), Err(Refused::Full));
         assert_eq!(log.state.role(&role()).unwrap().holder, Some(peer(1, 1)));
+    }
+
+    #[test]
+    fn recovery_ends_a_pause_drains_and_a_rolling_restart() {
+        let mut log = Log::new();
+        let (lasts, peer) = (core::time::Duration::from_secs(60), peer(1, 1));
+        let restart = PlacementCommand::BeginRestart(crate::control::RestartSchedule {
+            nodes: [peer].into(),
+            verify: lasts,
+            timeout: lasts,
+        });
+        let pause = PlacementCommand::Pause { lasts };
+        for command in [pause, PlacementCommand::Drain { peer }, restart] {
+            assert!(log.append(Command::Placement(command)).is_ok());
+        }
+        let generation = Generation(1);
+        assert!(log.append(Command::Recover { generation }).is_ok());
+        let placement = log.state.placement();
+        assert_eq!((placement.pause, placement.running_restart()), (None, None));
+        assert!(!placement.is_draining(peer));
     }
 
     #[test]
