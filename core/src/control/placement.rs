@@ -3,7 +3,7 @@
 //!
 //! Apply reads no clock. Whatever takes time (a pause, the lease of an exclusive role, a node that
 //! restarts) ends by an entry of its own, which the leader proposes by its timer. A new leader
-//! waits from the start again.
+//! waits from the start again, except in a pause: it counts that from when it applied the entry.
 //!
 //! Example: the plan of a restart holds n1 to n3, each with its boot. `RestartNode(n2#4)` takes n2
 //! out of the list, and the process that is the fourth boot of n2 restarts. Its fifth boot reads

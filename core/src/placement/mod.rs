@@ -444,14 +444,15 @@ impl Placer {
 
     /// Ends a pause whose time is over. True while this node leads and a pause is in force.
     fn review_pause(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) -> bool {
-        let pause = cluster.state.placement().pause;
-        let Some((at, lasts)) = pause.filter(|_| self.leading.is_some()) else {
-            self.pause = None;
+        // Followers count too, or each change of leader would begin the pause again.
+        self.pause = cluster.state.placement().pause.map(|(at, lasts)| {
+            let known = self.pause.filter(|(known, _)| *known == at);
+            known.unwrap_or((at, now + lasts))
+        });
+        let Some((at, end)) = self.pause.filter(|_| self.leading.is_some()) else {
             self.resume.stop();
             return false;
         };
-        let known = self.pause.filter(|(known, _)| *known == at);
-        let (_, end) = *self.pause.insert(known.unwrap_or((at, now + lasts)));
         if now < end {
             self.resume.set(end);
         } else if !self.resume.is_set() || self.resume.fire(now) {

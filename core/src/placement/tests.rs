@@ -1000,10 +1000,11 @@ mod leases_and_drains {
         };
         assert_eq!(step(&mut fixture, 0, pause), []);
         assert_eq!(step(&mut fixture, 1_000, leading), [], "it grants no role");
-        assert_eq!(step(&mut fixture, 10_999, tick), []);
+        // It counts from when it applied the entry, not from when it leads.
+        assert_eq!(step(&mut fixture, 9_999, tick), []);
         let pause = LogIndex(5);
         let resume = Command::Placement(PlacementCommand::Resume { pause });
-        let out = step(&mut fixture, 11_000, tick);
+        let out = step(&mut fixture, 10_000, tick);
         assert_eq!(out, core::slice::from_ref(&resume));
         let resumed = |fixture: &mut Fixture| {
             fixture.apply(6, resume);
