@@ -95,8 +95,8 @@ async fn status_shows_a_pause_and_drains() {
         text.contains("drains   n2") && !text.contains("paused"),
         "{text}"
     );
-    // n1 leads now, so it answers when it has applied the entry.
-    cluster.ask("pause", "").await.expect("a quorum");
+    let paused = cluster.nodes[0].pause_placement(Duration::from_secs(600));
+    paused.await.expect("a quorum");
     let text = cluster.ask("status", "").await.expect("it answers");
     assert!(
         text.contains("paused ") && !text.contains("drains   n1"),

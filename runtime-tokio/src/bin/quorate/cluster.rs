@@ -313,7 +313,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         )
         .into());
     }
-    decide(
+    let LogIndex(index) = decide(
         &client,
         control::Command::Placement(PlacementCommand::Drain { peer }),
     )
@@ -329,7 +329,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             let cluster = cluster(&client).await?;
             let is_busy =
                 |it: &Value| it["node"] == drained.0 && (it["leads"] == true || holds_roles(it));
-            if !has_sessions && !has_requests && !members_of(&cluster).any(is_busy) {
+            let is_current = cluster["applied"].as_u64() >= Some(index);
+            if is_current && !has_sessions && !has_requests && !members_of(&cluster).any(is_busy) {
                 return Ok::<_, Box<dyn std::error::Error>>(cluster);
             }
             sleep(Duration::from_millis(100)).await;
