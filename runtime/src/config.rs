@@ -193,6 +193,9 @@ pub(crate) struct IdentityTable {
     /// Rights that clients keep; all that they have if it is absent.
     #[serde(deserialize_with = "rights")]
     pub(crate) clients_may: Option<BTreeSet<Right>>,
+    /// The file exists, and has a key or a header, of this table or any other.
+    #[serde(skip)]
+    pub(crate) has_file: bool,
 }
 
 fn holders<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<Holder>>, D::Error> {
@@ -241,15 +244,14 @@ pub(crate) fn identity_table(home: &Path) -> Result<IdentityTable, ConfigFileErr
     };
     let stated = text.parse::<Table>().map_err(|error| error.to_string());
     let table = stated.and_then(|mut stated| {
-        let table = section(&mut stated, "identity")?;
+        let has_file = !stated.is_empty();
+        let table = section(&mut stated, "identity")?.unwrap_or_default();
         match find_restriction(&Value::Table(stated)) {
             Some(key) => Err(format!("unknown key `{key}`; it belongs under [identity]")),
-            None => Ok(table),
+            None => Ok(IdentityTable { has_file, ..table }),
         }
     });
-    table
-        .map(Option::unwrap_or_default)
-        .map_err(|what| ConfigFileError::Malformed { file, what })
+    table.map_err(|what| ConfigFileError::Malformed { file, what })
 }
 
 /// The path of a key in `value` that is one of the [`RESTRICTIONS`].

@@ -83,6 +83,10 @@ pub(crate) struct Admission {
     /// All that the table of rights gives them, if there is no list.
     operators_may: Option<BTreeSet<Right>>,
     clients_may: Option<BTreeSet<Right>>,
+    /// A configuration file was read, and was not empty.
+    pub(crate) has_file: bool,
+    /// That file restricts something.
+    pub(crate) is_restricted_by_file: bool,
 }
 
 impl Admission {
@@ -123,6 +127,11 @@ impl Admission {
 
     /// Obeys the table `[identity]` of a configuration file, too.
     pub(crate) fn restricted(mut self, table: IdentityTable) -> Admission {
+        self.has_file |= table.has_file;
+        self.is_restricted_by_file |= table.allow_only.is_some()
+            || table.operators_may.is_some()
+            || table.clients_may.is_some()
+            || !table.revoke.is_empty();
         self.allowed = in_both(self.allowed, table.allow_only.map(BTreeSet::from_iter));
         self.operators_may = in_both(self.operators_may, table.operators_may);
         self.clients_may = in_both(self.clients_may, table.clients_may);

@@ -155,8 +155,19 @@ impl Settings {
     }
 
     /// Creates settings for a new identity, with the same provider and home directory.
+    ///
+    /// Fails if the file whose restrictions are in force is missing or empty now. That is what a
+    /// full disk or an unfinished copy leaves, and it must not admit a revoked certificate.
     pub(crate) fn renewed(&self, identity: &Identity) -> Result<Settings, Error> {
-        Settings::restricted(identity, self.provider.clone(), self.home.clone())
+        let renewed = Settings::restricted(identity, self.provider.clone(), self.home.clone())?;
+        if self.verifier.admission.is_restricted_by_file && !renewed.verifier.admission.has_file {
+            return Err(Error::General(format!(
+                "{} is missing or empty, so its restrictions stay in force; to lift them, write \
+                 a file with an empty [identity]",
+                config::CONFIG_FILE
+            )));
+        }
+        Ok(renewed)
     }
 
     /// Whether these are the very same settings, and no later ones.
@@ -543,6 +554,32 @@ mod tests {
         clients_may("");
         let renewed = renewed.renewed(&identity).expect("usable");
         assert_eq!(withheld(&renewed), [true, true], "the file is read anew");
+    }
+
+    #[test]
+    fn missing_or_empty_configuration_file_lifts_no_restriction() {
+        let identity = identity(&issuer(), "n1.test.quorate");
+        let home = tempfile::tempdir().expect("a directory");
+        let file = home.path().join(config::CONFIG_FILE);
+        let write = |text: &str| std::fs::write(&file, text).expect("written");
+        for key in [
+            "revoke = ['0a']",
+            "allow_only = ['n1']",
+            "operators_may = []",
+            "clients_may = []",
+        ] {
+            write(&format!("[identity]\n{key}"));
+            let settings = Settings::restricted(&identity, provider(), Some(home.path().into()));
+            let settings = settings.expect("usable");
+            std::fs::remove_file(&file).expect("it exists");
+            assert!(settings.renewed(&identity).is_err(), "{key}");
+            write("\n");
+            assert!(settings.renewed(&identity).is_err(), "{key}");
+            write("[identity]");
+            let lifted = settings.renewed(&identity).expect("it is meant");
+            std::fs::remove_file(&file).expect("it exists");
+            assert!(lifted.renewed(&identity).is_ok(), "nothing is at stake");
+        }
     }
 
     /// A session and the bytes it has not taken yet.
