@@ -89,13 +89,16 @@ impl HealthCheckResult {
     }
 
     /// Derives the result from a view. The node's certificate expires in `certificate_left`.
+    /// `state_problems` are those of its replicated states.
     pub(crate) fn of(
         view: &PublishedView,
         certificate_left: Option<Duration>,
+        state_problems: &[String],
     ) -> HealthCheckResult {
         let (status, quorum, members) = (&view.status, &view.quorum, &view.members);
         let mut problems = Vec::from_iter(view.rejection());
         problems.extend(problems_of_voters(status, quorum, members));
+        problems.extend_from_slice(state_problems);
         problems.extend(problems_of_members(members));
         problems.extend(problem_of_partition(&view.partition));
         let mut worst_links: Vec<LinkHealth> = view.links.to_vec();
@@ -258,7 +261,7 @@ mod tests {
 
     /// What n1 says of such a cluster.
     fn health(voters: &[u64], states: &[State], missing: &[Shortfall]) -> HealthCheckResult {
-        HealthCheckResult::of(&view(voters, states, missing), None)
+        HealthCheckResult::of(&view(voters, states, missing), None, &[])
     }
 
     #[test]
@@ -295,5 +298,12 @@ mod tests {
                 assert!(text.contains(part), "{part} not in {text}");
             }
         }
+    }
+
+    #[test]
+    fn problem_of_a_replicated_state_degrades_the_health() {
+        let (view, problems) = (view(&[1, 2], &[State::Alive; 2], &[]), ["halted".into()]);
+        let health = HealthCheckResult::of(&view, None, &problems);
+        assert_eq!(health.to_string(), "degraded, n2 leads\n  halted");
     }
 }

@@ -111,7 +111,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let looked = async {
             let view = self.view().await?;
             let context = &self.running()?.context;
-            let result = HealthCheckResult::of(&view, context.settings().validity_left());
+            let left = context.settings().validity_left();
+            let result = HealthCheckResult::of(&view, left, &context.machines.problems());
             context.checks.count(result.status == HealthStatus::Healthy);
             Ok(result)
         };

@@ -9,12 +9,12 @@ use super::endpoints::readiness;
 use crate::published_view::PublishedView;
 
 /// Returns the agent-check line for a view.
-pub(super) fn line(now: Time, view: Option<&PublishedView>) -> String {
+pub(super) fn line(now: Time, view: Option<&PublishedView>, state_problems: &[String]) -> String {
     match view {
         Some(view) if view.is_leaving || view.is_draining => "drain\n".to_owned(),
-        view => match readiness(now, view) {
+        view => match readiness(now, view, state_problems) {
             Ok(_) => "up ready 100%\n".to_owned(),
-            Err(reason) => format!("down #{reason}\n"),
+            Err(reason) => format!("down #{}\n", reason.replace('\n', " ")),
         },
     }
 }

@@ -9,6 +9,9 @@
 //! | `/health/quorum` | the cluster can decide |
 //! | `/health/role/NAME` | it holds that role |
 //!
+//! `/readyz`, `/health/leader` and `/health/replica` also need the node's replicated states: none
+//! has halted, and none is still being fetched.
+//!
 //! Anything else is 503, with the reason. A view that is older than [`VIEW_AGE_MAX`] answers 503,
 //! since nobody knows what has happened since.
 
@@ -66,7 +69,8 @@ impl<S: Runtime> Endpoints<S> {
     pub(super) fn respond(&self, request: &Request) -> Response {
         let (now, view) = (self.context.runtime.now(), self.context.view());
         let view = view.as_deref();
-        if let Some(check) = check(now, view, &request.path, &request.query) {
+        let states = self.context.machines.problems();
+        if let Some(check) = check(now, view, &states, &request.path, &request.query) {
             self.context.checks.count(check.is_ok());
             return self.respond_to_check(now, view, request, &check);
         }
@@ -119,8 +123,9 @@ impl<S: Runtime> Endpoints<S> {
         });
         let is_verbose = request.query.split('&').any(|part| part == "verbose");
         if let (true, Some(view)) = (is_verbose, view) {
+            let states = self.context.machines.problems();
             let checks = ["/livez", "/readyz", "/health/quorum", "/health/leader"].map(|path| {
-                let check = self::check(now, Some(view), path, "");
+                let check = self::check(now, Some(view), &states, path, "");
                 let (ok, reason) = match check.unwrap_or(Err(String::new())) {
                     Ok(reason) => (true, reason),
                     Err(reason) => (false, reason),
@@ -164,7 +169,7 @@ impl<S: Runtime> Endpoints<S> {
     /// All that the page shows.
     fn cluster(&self, now: Time, view: &PublishedView) -> Value {
         let left = self.context.settings().validity_left();
-        let health = HealthCheckResult::of(view, left);
+        let health = HealthCheckResult::of(view, left, &self.context.machines.problems());
         let status = &view.status;
         let members: Vec<Value> = view.members.iter().map(|it| member(view, it)).collect();
         let roles = view.roles.iter().map(|(role, state)| {
@@ -322,15 +327,22 @@ fn fresh(now: Time, view: Option<&PublishedView>) -> Result<&PublishedView, Stri
 }
 
 /// What a path checks, and its result; `None` for a path that checks nothing.
-fn check(now: Time, view: Option<&PublishedView>, path: &str, query: &str) -> Option<Check> {
+fn check(
+    now: Time,
+    view: Option<&PublishedView>,
+    state_problems: &[String],
+    path: &str,
+    query: &str,
+) -> Option<Check> {
     let of_view = |check: fn(&PublishedView) -> Check| fresh(now, view).and_then(check);
+    let with_states = |check: Check| has_states(state_problems).and(check);
     Some(match path {
         "/livez" => of_view(|_| Ok("the event loop turns".to_owned())),
-        "/readyz" => readiness(now, view),
-        "/health/leader" => of_view(leads),
+        "/readyz" => readiness(now, view, state_problems),
+        "/health/leader" => with_states(of_view(leads)),
         "/health/quorum" => of_view(has_quorum),
         "/health/replica" => match max_lag(query) {
-            Ok(max_lag) => fresh(now, view).and_then(|view| follows(view, max_lag)),
+            Ok(max_lag) => with_states(fresh(now, view).and_then(|view| follows(view, max_lag))),
             Err(reason) => Err(reason),
         },
         path => {
@@ -342,7 +354,11 @@ fn check(now: Time, view: Option<&PublishedView>, path: &str, query: &str) -> Op
 
 /// Whether the node is a member that takes work. It does not depend on a quorum: reads go on
 /// without one, and a load balancer that takes every node away makes an outage complete.
-pub(super) fn readiness(now: Time, view: Option<&PublishedView>) -> Check {
+pub(super) fn readiness(
+    now: Time,
+    view: Option<&PublishedView>,
+    state_problems: &[String],
+) -> Check {
     let view = fresh(now, view)?;
     let (status, me) = (&view.status, view.status.me.node);
     if let Some(waiting) = &status.waiting {
@@ -363,7 +379,14 @@ pub(super) fn readiness(now: Time, view: Option<&PublishedView>) -> Check {
             "{me} has not joined a cluster yet: call `join_cluster`"
         ));
     }
+    has_states(state_problems)?;
     Ok(format!("{me} is a member"))
+}
+
+/// Fails if the node cannot serve one of its replicated states. `/health/quorum` must not ask this:
+/// it is the startup probe, and is about the cluster.
+fn has_states(state_problems: &[String]) -> Result<(), String> {
+    state_problems.first().cloned().map_or(Ok(()), Err)
 }
 
 fn leader(view: &PublishedView) -> String {
@@ -383,7 +406,7 @@ fn has_quorum(view: &PublishedView) -> Check {
     if view.quorum.has_quorum {
         return Ok(leader(view));
     }
-    let health = HealthCheckResult::of(view, None);
+    let health = HealthCheckResult::of(view, None, &[]);
     Err(health.problems.join(" "))
 }
 
@@ -444,6 +467,10 @@ mod tests {
 
     /// The paths that answer 200, of those that check something.
     fn well(now: Time, view: &PublishedView) -> Vec<&'static str> {
+        well_with(now, view, &[])
+    }
+
+    fn well_with(now: Time, view: &PublishedView, state_problems: &[String]) -> Vec<&'static str> {
         let paths = [
             "/livez",
             "/readyz",
@@ -453,7 +480,8 @@ mod tests {
             "/health/role/primary",
         ];
         let is_well = |path: &&str| {
-            let check = check(now, Some(view), path, "").expect("it checks something");
+            let check =
+                check(now, Some(view), state_problems, path, "").expect("it checks something");
             let (Ok(reason) | Err(reason)) = &check;
             assert!(!reason.is_empty(), "{path}");
             check.is_ok()
@@ -507,9 +535,9 @@ mod tests {
     fn rejected_node_stays_ready_while_it_has_a_leader() {
         let mut view = view(&[1, 2, 3], &ALIVE, &[]);
         view.is_rejected = true;
-        assert!(readiness(Time::ZERO, Some(&view)).is_ok());
+        assert!(readiness(Time::ZERO, Some(&view), &[]).is_ok());
         view.status.has_quorum = false;
-        assert!(readiness(Time::ZERO, Some(&view)).is_err());
+        assert!(readiness(Time::ZERO, Some(&view), &[]).is_err());
     }
 
     #[test]
@@ -517,14 +545,14 @@ mod tests {
         let view = view(&[1, 2, 3], &ALIVE, &[]);
         let late = Time::ZERO + VIEW_AGE_MAX + Duration::from_millis(1);
         assert_eq!(well(late, &view), [""; 0]);
-        assert_eq!(check(late, Some(&view), "/nowhere", ""), None);
+        assert_eq!(check(late, Some(&view), &[], "/nowhere", ""), None);
     }
 
     #[test]
     fn replica_check_honours_max_lag() {
         let mut view = view(&[1, 2, 3], &ALIVE, &[]);
         (view.status.commit, view.status.applied) = (LogIndex(9), LogIndex(5));
-        let replica = |query| check(Time::ZERO, Some(&view), "/health/replica", query);
+        let replica = |query| check(Time::ZERO, Some(&view), &[], "/health/replica", query);
         assert!(replica("max_lag=4").expect("a check").is_ok());
         assert!(replica("verbose&max_lag=3").expect("a check").is_err());
         let wrong = replica("max_lag=few").expect("a check");
@@ -533,7 +561,7 @@ mod tests {
 
     #[test]
     fn leaving_node_is_drained_by_the_agent_check() {
-        let line = |view: &PublishedView| super::super::agent::line(Time::ZERO, Some(view));
+        let line = |view: &PublishedView| super::super::agent::line(Time::ZERO, Some(view), &[]);
         let mut view = view(&[1, 2, 3], &ALIVE, &[]);
         assert_eq!(line(&view), "up ready 100%\n");
         view.is_draining = true;
@@ -541,5 +569,17 @@ mod tests {
         view.is_draining = false;
         view.status.voters = quorate_core::voters::Voters::default();
         assert!(line(&view).starts_with("down #n1 has not joined"));
+    }
+
+    #[test]
+    fn node_that_cannot_serve_a_replicated_state_gets_no_traffic() {
+        let (mut view, problems) = (view(&[1, 2, 3], &ALIVE, &[]), ["it has\nhalted".into()]);
+        for role in [Role::Follower, Role::Leader] {
+            view.status.role = role;
+            let well = well_with(Time::ZERO, &view, &problems);
+            assert_eq!(well, ["/livez", "/health/quorum"]);
+        }
+        let line = super::super::agent::line(Time::ZERO, Some(&view), &problems);
+        assert_eq!(line, "down #it has halted\n");
     }
 }

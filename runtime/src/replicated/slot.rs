@@ -161,6 +161,20 @@ impl Slot {
         }
     }
 
+    /// Why this node cannot serve the state, if it cannot, and what to do.
+    fn problem(&self) -> Option<String> {
+        if let Some(error) = self.error() {
+            return Some(format!("{error}. Remove the cause, and restart this node"));
+        }
+        self.is_missing.load(Ordering::Relaxed).then(|| {
+            format!(
+                "this node lacks the replicated state `{}`, and fetches it from a voter: if this \
+                 lasts, look whether a voter that has it runs",
+                self.name
+            )
+        })
+    }
+
     fn new(name: MachineName) -> Arc<Slot> {
         // What other nodes write comes in any case; this one stops at `UNAPPLIED_MAX`.
         let (queue, work) = async_channel::unbounded();
@@ -342,6 +356,11 @@ impl Slots {
         lock(&self.all).values().cloned().collect()
     }
 
+    /// Describes each state that has halted at this node, or that it still lacks.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        self.all().iter().filter_map(|it| it.problem()).collect()
+    }
+
     pub(crate) fn close(&self) {
         self.all().iter().for_each(|slot| slot.close());
     }
@@ -352,5 +371,21 @@ impl Slots {
         for slot in self.all() {
             drop(slot.turn_to_read().await);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_or_halted_state_is_a_problem() {
+        let slots = Slots::default();
+        let slot = slots.get(&MachineName::new("accounts").expect("a name"));
+        assert_eq!(slots.problems(), [""; 0]);
+        slot.is_missing.store(true, Ordering::Relaxed);
+        assert!(slots.problems()[0].contains("lacks the replicated state `accounts`"));
+        slot.halt("the disk is full");
+        assert!(slots.problems()[0].contains("halted at this node: the disk is full"));
     }
 }
