@@ -10,7 +10,7 @@
 //! | `/health/role/NAME` | it holds that role |
 //!
 //! `/readyz`, `/health/leader` and `/health/replica` also need the node's replicated states: none
-//! has halted, and none is still being fetched.
+//! has halted, and none is still being fetched. A witness fails the last two.
 //!
 //! Anything else is 503, with the reason. A view that is older than [`VIEW_AGE_MAX`] answers 503,
 //! since nobody knows what has happened since.
@@ -394,7 +394,17 @@ fn leader(view: &PublishedView) -> String {
     leader.map_or("nobody leads".into(), |leader| format!("{leader} leads"))
 }
 
+/// Load balancers send writes to the leader and reads to the replicas. A witness can serve neither.
+fn is_no_witness(view: &PublishedView) -> Result<(), String> {
+    let me = view.status.me.node;
+    match view.members.iter().any(|it| it.node == me && it.is_witness) {
+        true => Err(format!("{me} is a witness, and has no data to serve")),
+        false => Ok(()),
+    }
+}
+
 fn leads(view: &PublishedView) -> Check {
+    is_no_witness(view)?;
     match (view.status.role, view.status.has_quorum) {
         (Role::Leader, true) => Ok(leader(view)),
         (Role::Leader, false) => Err("it leads, and no majority answers".to_owned()),
@@ -420,6 +430,7 @@ fn max_lag(query: &str) -> Result<u64, String> {
 }
 
 fn follows(view: &PublishedView, max_lag: u64) -> Check {
+    is_no_witness(view)?;
     let status = &view.status;
     let lag = status.commit.0.saturating_sub(status.applied.0);
     if status.role == Role::Leader {
@@ -581,5 +592,18 @@ mod tests {
         }
         let line = super::super::agent::line(Time::ZERO, Some(&view), &problems);
         assert_eq!(line, "down #it has halted\n");
+    }
+
+    #[test]
+    fn witness_is_ready_but_neither_leader_nor_replica() {
+        let mut view = view(&[1, 2, 3], &ALIVE, &[]);
+        Arc::make_mut(&mut view.members)[0].is_witness = true;
+        for role in [Role::Follower, Role::Leader] {
+            view.status.role = role;
+            assert_eq!(
+                well(Time::ZERO, &view),
+                ["/livez", "/readyz", "/health/quorum"]
+            );
+        }
     }
 }
