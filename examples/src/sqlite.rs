@@ -18,6 +18,7 @@ use quorate_tokio::sql::SQLITE_VOLATILE;
 use quorate_tokio::{ClusterNetworkManager, Entry, StateMachine, StateOnDisk};
 use rusqlite::Connection;
 use rusqlite::backup::Backup;
+use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{ErrorCode, Statement};
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
@@ -139,6 +140,12 @@ fn is_within(action: AuthAction<'_>) -> bool {
     )
 }
 
+/// Whether a table differs from node to node. `pragma_database_list`, for one, names the file.
+fn is_of_this_node(table: &str) -> bool {
+    let table = table.to_lowercase();
+    table == OWN_TABLE || table == "dbstat" || table.starts_with("pragma_")
+}
+
 /// Whether a change gives the same on every node, and leaves the log's own table alone.
 #[expect(clippy::wildcard_enum_match_arm, reason = "there are forty")]
 fn is_the_same_everywhere(action: AuthAction<'_>) -> bool {
@@ -152,7 +159,9 @@ fn is_the_same_everywhere(action: AuthAction<'_>) -> bool {
         | AuthAction::Delete { table_name }
         | AuthAction::DropTable { table_name }
         | AuthAction::AlterTable { table_name, .. }
-        | AuthAction::CreateTrigger { table_name, .. } => table_name != OWN_TABLE,
+        | AuthAction::CreateIndex { table_name, .. }
+        | AuthAction::CreateTrigger { table_name, .. } => !is_of_this_node(table_name),
+        AuthAction::CreateVtable { module_name, .. } => !is_of_this_node(module_name),
         // A node that restarts has lost them.
         AuthAction::CreateTempIndex { .. }
         | AuthAction::CreateTempTable { .. }
@@ -262,7 +271,11 @@ impl StateOnDisk for Sqlite {
     fn commit(&mut self, applied: LogIndex) -> io::Result<()> {
         let database = own(&mut self.database);
         let applied = i64::try_from(applied.0).map_err(io::Error::other)?;
+        // A user's table may refer to this one. Its foreign key must not fail the update.
+        let check_keys = |on| database.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, on);
+        check_keys(false).map_err(failed)?;
         let noted = database.execute("UPDATE quorate SET applied = ?1", [applied]);
+        check_keys(true).map_err(failed)?;
         noted.map_err(failed)?;
         database.execute_batch("COMMIT; BEGIN").map_err(failed)?;
         self.uncommitted.clear();

@@ -89,6 +89,37 @@ fn oversized_row_does_not_roll_back_earlier_rows() {
 }
 
 #[test]
+fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut database = Sqlite::open(&directory.path().join("n1.db")).expect("a database");
+    let statements = [
+        ("CREATE TABLE c (x REFERENCES quorate (applied))", true),
+        ("CREATE UNIQUE INDEX i ON quorate (applied)", false),
+        ("INSERT INTO c VALUES (3)", false),
+        ("CREATE TABLE u (a PRIMARY KEY)", true),
+        ("CREATE TABLE v (a REFERENCES u)", true),
+        ("INSERT INTO v VALUES (1)", false),
+        ("INSERT INTO u SELECT file FROM PRAGMA_database_list", false),
+        (
+            "INSERT INTO u SELECT count(*) FROM pragma_database_list()",
+            false,
+        ),
+        ("INSERT INTO u SELECT sum(unused) FROM dbstat", false),
+        ("CREATE VIRTUAL TABLE pages USING dbstat", false),
+    ];
+    for (index, (sql, is_taken)) in (1..).map(LogIndex).zip(statements) {
+        let (number, command) = (0, sql.to_owned());
+        let done = database.apply(Entry {
+            index,
+            number,
+            command,
+        });
+        assert_eq!(done.is_ok(), is_taken, "{sql}: {done:?}");
+        database.commit(index).expect(sql);
+    }
+}
+
+#[test]
 fn restore_ignores_the_journal_that_a_crash_left_beside_a_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = |name: &str| directory.path().join(name);
