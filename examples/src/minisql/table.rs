@@ -13,6 +13,7 @@ use quorate_tokio::id::Epoch;
 use quorate_tokio::{NodeId, TransactionId};
 use rusqlite::backup::Backup;
 use rusqlite::config::DbConfig;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OptionalExtension, params};
 use tokio::sync::watch;
@@ -60,7 +61,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Table {
     /// Opens a copy, or begins an empty one. What was prepared has it locked.
     pub(crate) fn open(file: &Path) -> Result<Table, SqlError> {
-        let database = Connection::open(file)?;
+        let mut database = Connection::open(file)?;
+        database.authorizer(Some(authorize))?;
         database.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
              PRAGMA case_sensitive_like = ON;
@@ -298,7 +300,23 @@ fn run_all(database: &Connection, part: &Part) -> Result<(), SqlError> {
 
 /// Runs one statement in an empty database.
 pub(crate) fn run_alone(statement: &Statement) -> Result<Answer, SqlError> {
-    block_in_place(|| limited(&mut Connection::open_in_memory()?, |it| run(it, statement)))
+    let mut database = Connection::open_in_memory()?;
+    database.authorizer(Some(authorize))?;
+    block_in_place(|| limited(&mut database, |it| run(it, statement)))
+}
+
+/// Refuses the tables in which SQLite describes the file, such as `pragma_database_list()`: they
+/// differ from copy to copy.
+fn authorize(context: AuthContext<'_>) -> Authorization {
+    if let AuthAction::Read { table_name, .. } | AuthAction::CreateTable { table_name } =
+        context.action
+    {
+        let name = table_name.to_lowercase();
+        if name.starts_with("pragma_") || name == "dbstat" {
+            return Authorization::Deny;
+        }
+    }
+    Authorization::Allow
 }
 
 /// Runs one statement.
@@ -377,5 +395,20 @@ mod tests {
         // `finish` runs like this, and the limit that has just passed must not hold for it.
         let answer = table.atomically(|it| run(it, &count(10_000))).unwrap();
         assert_eq!(answer.rows, [[Value::Integer(10_000)]]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn what_differs_between_copies_cannot_be_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let table = Table::open(&directory.path().join("1.db")).unwrap();
+        table.create("t", "CREATE TABLE t (a)").unwrap();
+        let look = |from: &str| {
+            let (sql, parameters) = (format!("INSERT INTO t SELECT {from}"), Vec::new());
+            table.look(&[Statement { sql, parameters }])
+        };
+        look("value FROM json_each('[1]')").unwrap();
+        for from in ["file FROM PRAGMA_database_list()", "unused FROM dbstat()"] {
+            assert!(!look(from).unwrap_err().is_transient(), "{from}");
+        }
     }
 }
