@@ -62,7 +62,7 @@ impl StateMachine for Catalog {
             }
             Change::Create { name, sql } => {
                 let role = RoleName::new(&format!("table/{}", name.replace('_', "-")));
-                let role = role.map_err(|error| SqlError::new("42602", error))?;
+                let role = role.map_err(|_| bad_name(&name))?;
                 if self.tables.values().any(|it| it.role == role) {
                     let message =
                         format!("`{name}` differs from another table in `-` and `_` only");
@@ -120,6 +120,14 @@ impl Catalog {
     }
 }
 
+fn bad_name(name: &str) -> SqlError {
+    let message = format!(
+        "`{name}` cannot name a table: use at most 57 lowercase letters, digits and `_`, and end \
+         with a letter or digit"
+    );
+    SqlError::new("42602", message)
+}
+
 pub(crate) fn no_table(name: &str) -> SqlError {
     SqlError::new("42P01", format!("there is no table `{name}`"))
 }
@@ -167,5 +175,14 @@ mod tests {
         }
         assert_eq!(create(&mut catalog, "new".into()), Err("54000".into()));
         create(&mut catalog, "t0".into()).unwrap();
+    }
+
+    #[test]
+    fn name_is_refused_by_the_rule_that_the_error_states() {
+        let mut catalog = Catalog::default();
+        for name in ["Users".into(), "t_".into(), "t".repeat(58)] {
+            assert_eq!(create(&mut catalog, name), Err("42602".into()));
+        }
+        create(&mut catalog, "t".repeat(57)).unwrap();
     }
 }

@@ -501,6 +501,11 @@ fn check_table(sql: &str) -> Result<(), SqlError> {
     if sql.contains("INITIALLY DEFERRED") {
         return Err(SqlError::unsupported("constraints cannot be deferred"));
     }
+    // Each copy has tables of its own with this prefix. A table of such a name would replace one of
+    // them, and a foreign key to one would fail its changes.
+    if sql.to_lowercase().contains("minisql_") {
+        return Err(SqlError::new("42939", "names with `minisql_` are reserved"));
+    }
     // SQLite must understand it, too.
     let (sql, parameters) = (sql.to_owned(), Vec::new());
     run_alone(&Statement { sql, parameters }).map(drop)
@@ -572,5 +577,16 @@ mod tests {
     fn rows_of_an_insert_are_no_chain() {
         let rows = vec!["(-1, 'a', NULL)"; 5000].join(", ");
         assert!(parse(&format!("INSERT INTO t VALUES {rows}")).is_ok());
+    }
+
+    #[test]
+    fn table_cannot_replace_or_refer_to_those_of_minisql() {
+        for table in [
+            "minisql_prepared (a int)",
+            "t (a int references MINISQL_epoch (seen))",
+        ] {
+            let refusal = refusal_of_table(&format!("create table {table}"));
+            assert_eq!(refusal.as_deref(), Some("42939"), "{table}");
+        }
     }
 }
