@@ -34,6 +34,8 @@ const COPIES: usize = 2;
 const ASK: Duration = Duration::from_secs(3);
 /// The longest pause before something is tried again.
 const PAUSE_MAX_MS: u64 = 64;
+/// The code with which a node says that it has no file of a table.
+const NO_FILE: &str = "58P01";
 
 pub(crate) struct Database {
     pub(crate) manager: ClusterNetworkManager,
@@ -97,6 +99,10 @@ impl Database {
                 copy.settled().await;
                 copy.look(&statements)
             }
+            Ask::Check { table } => match self.copies.get(table) {
+                Ok(_) => Ok(Answer::default()),
+                Err(_) => Err(SqlError::new(NO_FILE, "this node has no file of the table")),
+            },
             Ask::Adopt { table } => {
                 // Held until the end: two copies of a table may arrive one after the other.
                 let mut arrived = self.arrived.lock().await;
@@ -163,7 +169,8 @@ impl Database {
 
     /// Who has a copy gets statements about the table, and the role when its holder is lost.
     async fn announce(&self, name: &str, table: &Table) -> Result<(), Error> {
-        let has_copy = table.copies.contains(&self.me());
+        // The catalog still lists a node that has lost its disk.
+        let has_copy = table.copies.contains(&self.me()) && self.copies.get(table.id).is_ok();
         let names: &[&str] = if has_copy { &[name] } else { &[] };
         self.manager.serve_tables(Some(&table.role), names).await?;
         let candidate = Candidate {
@@ -225,10 +232,9 @@ impl Database {
             copy.create(name, &table.sql)?;
             copies = self.place(table, held.epoch(), vec![self.me()]).await?;
         }
-        if !copies.contains(&self.me()) {
+        let (true, Ok(copy)) = (copies.contains(&self.me()), self.copies.get(table.id)) else {
             return Ok(());
-        }
-        let copy = self.copies.get(table.id)?;
+        };
         copy.fence(held.epoch())?;
         let mut events = self.manager.subscribe_to_events();
         loop {
@@ -243,8 +249,10 @@ impl Database {
             let load = |it: &Catalog| nodes.min_by_key(|node| (it.load(node.node), node.node));
             let new = self.catalog.read_local(load)?;
             if next == copies && (copies.len() >= COPIES || new.is_none()) {
-                let _whatever_happened = events.next().await;
-                continue;
+                tokio::select! {
+                    _whatever_happened = events.next() => continue,
+                    lost = self.lost_copy(table.id, &copies) => next.retain(|it| *it != lost),
+                }
             }
             let new = new.filter(|_| next == copies);
             // There are no writes until it is certain who has copies.
@@ -260,6 +268,20 @@ impl Database {
             }
             copies = self.place(table, held.epoch(), next).await?;
         }
+    }
+
+    /// Finds another node among `copies` that has lost its file; never returns if each has it.
+    /// Such a node refuses all writes, and may have restarted before anybody saw it dead.
+    async fn lost_copy(&self, table: u64, copies: &[NodeId]) -> NodeId {
+        for &node in copies.iter().filter(|it| **it != self.me()) {
+            while let Err(error) = self.ask(node, &Ask::Check { table }, ASK).await {
+                if error.code == NO_FILE {
+                    return node;
+                }
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Writes down which nodes have a table, as its owner.

@@ -47,6 +47,8 @@ pub(crate) enum Ask {
     },
     /// Use the copy of a table that was streamed to you.
     Adopt { table: u64 },
+    /// Whether the node has a file of the table.
+    Check { table: u64 },
 }
 
 /// What a transaction does with one table. Each node that has a copy gets it.
