@@ -139,7 +139,11 @@ impl Participant for Copies {
     }
 
     async fn commit(&self, transaction: TransactionId) -> Result<(), String> {
-        self.finish(transaction, true).map_err(|it| it.to_string())
+        self.finish(transaction, true).map_err(|error| {
+            // The table stays locked until a later try works, so the operator must learn why.
+            eprintln!("{}: cannot commit {transaction}: {error}", self.me);
+            error.to_string()
+        })
     }
 
     async fn abort(&self, transaction: TransactionId) -> Result<(), String> {
