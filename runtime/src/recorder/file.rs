@@ -81,6 +81,14 @@ pub(super) struct RecordingFile {
     next: u64,
 }
 
+/// Removes the file if its start cannot be written: without one it is no recording, and a replay of
+/// the directory would stop at it.
+pub(super) fn write_start(file: &mut impl Write, path: &Path, start: &[u8]) -> io::Result<()> {
+    file.write_all(start).inspect_err(|_| {
+        let _the_first_error_counts = std::fs::remove_file(path);
+    })
+}
+
 impl RecordingFile {
     /// Deletes old recordings as needed and begins a new file. Blocks.
     pub(super) fn begin(
@@ -110,7 +118,7 @@ impl RecordingFile {
             .write(true)
             .create_new(true)
             .open(&path)?;
-        file.write_all(&bytes)?;
+        write_start(&mut file, &path, &bytes)?;
         Ok(RecordingFile {
             file,
             path,

@@ -317,3 +317,13 @@ fn bounds_are_checked() {
     let keys: Vec<_> = recording.problems().iter().map(|p| p.key).collect();
     assert_eq!(keys, ["recorder.bytes_max", "recorder.recordings_max"]);
 }
+
+#[test]
+fn file_is_removed_if_the_disk_has_no_room_for_its_start() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("n1-000001.recording");
+    std::fs::write(&path, "").expect("room");
+    let mut room: &mut [u8] = &mut [0; 2];
+    assert!(super::file::write_start(&mut room, &path, b"start").is_err());
+    assert!(!path.exists());
+}
