@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::config;
 use crate::error::ReloadError;
 use crate::event::ClusterEvent;
-use crate::health::WARNED_BEFORE;
+use crate::health::{WARNED_BEFORE, describe_expiry};
 use crate::identity::Identity;
 use crate::link::Connection;
 use crate::link::external::Operation;
@@ -168,8 +168,8 @@ fn announce_own<S: Runtime>(context: &NodeContext<S>) {
         return;
     };
     if left < WARNED_BEFORE {
-        let days = left.as_secs() / (24 * 3600);
-        tracing::warn!(node = %context.name.node, days, "our certificate ends soon");
+        let ends = describe_expiry(left);
+        tracing::warn!(node = %context.name.node, "our certificate {ends}");
         let event = ClusterEvent::CertificateEnds { left };
         context.event_bus.publish(context.runtime.now(), event);
     }

@@ -108,10 +108,10 @@ impl HealthCheckResult {
         problems.extend(worst_links.iter().filter_map(problem_of_link));
         let left = certificate_left.filter(|left| *left < WARNED_BEFORE);
         problems.extend(left.map(|left| {
-            let (node, days) = (status.me.node, left.as_secs() / (24 * 3600));
+            let (node, ends) = (status.me.node, describe_expiry(left));
             format!(
-                "the certificate of {node} ends in {days} days: `quorate certs renew {node}` makes \
-                 another; copy its node.pem over the old one, without a restart"
+                "the certificate of {node} {ends}: `quorate certs renew {node}` makes another; \
+                 copy its node.pem over the old one, without a restart"
             )
         }));
         let mut by_state: BTreeMap<State, Vec<NodeId>> = BTreeMap::new();
@@ -248,6 +248,16 @@ pub(crate) fn problem_of_partition(partition: &PartitionStatus) -> Option<String
     ))
 }
 
+/// What a certificate with this much time left does, for a sentence.
+pub(crate) fn describe_expiry(left: Duration) -> String {
+    match left.as_secs() / (24 * 3600) {
+        0 if left.is_zero() => "has expired".to_owned(),
+        0 => "ends in less than a day".to_owned(),
+        1 => "ends in 1 day".to_owned(),
+        days => format!("ends in {days} days"),
+    }
+}
+
 /// Items for a sentence; `None` if there are none.
 fn list(items: impl Iterator<Item = impl fmt::Display>) -> Option<String> {
     let items: Vec<String> = items.map(|item| item.to_string()).collect();
@@ -305,5 +315,19 @@ mod tests {
         let (view, problems) = (view(&[1, 2], &[State::Alive; 2], &[]), ["halted".into()]);
         let health = HealthCheckResult::of(&view, None, &problems);
         assert_eq!(health.to_string(), "degraded, n2 leads\n  halted");
+    }
+
+    #[test]
+    fn expired_certificate_is_called_expired() {
+        let view = view(&[1, 2], &[State::Alive; 2], &[]);
+        for (hours, words) in [
+            (0, "has expired"),
+            (5, "less than a day"),
+            (50, "in 2 days"),
+        ] {
+            let left = Some(Duration::from_secs(hours * 3600));
+            let text = HealthCheckResult::of(&view, left, &[]).to_string();
+            assert!(text.contains(words), "{text}");
+        }
     }
 }

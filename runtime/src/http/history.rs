@@ -125,11 +125,8 @@ fn describe(event: &ClusterEvent) -> Option<(&'static str, String)> {
             address, reason, ..
         } => ("warn", format!("{address} was refused: {reason}")),
         ClusterEvent::CertificateEnds { left } => {
-            let days = left.as_secs() / (24 * 3600);
-            (
-                "warn",
-                format!("the certificate of this node ends in {days} days"),
-            )
+            let ends = crate::health::describe_expiry(*left);
+            ("warn", format!("the certificate of this node {ends}"))
         }
         ClusterEvent::Restart(plan) => match (plan.end, plan.current) {
             (Some(end), _) => ("info", format!("the rolling restart is over: {end}")),
