@@ -167,10 +167,9 @@ fn describe(event: &ClusterEvent) -> Option<(&'static str, String)> {
         }
         ClusterEvent::DiskStalled => ("bad", "the disk does not confirm writes".to_owned()),
         ClusterEvent::Halted { reason } => ("bad", format!("this node has halted: {reason}")),
-        ClusterEvent::StateHalted { name, reason } => (
-            "bad",
-            format!("the replicated state `{name}` has halted: {reason}"),
-        ),
+        ClusterEvent::StateHalted { name, .. } => {
+            ("bad", format!("the replicated state `{name}` has halted"))
+        }
         _ => return describe_member(event),
     };
     Some(described)

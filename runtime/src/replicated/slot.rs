@@ -163,8 +163,13 @@ impl Slot {
 
     /// Why this node cannot serve the state, if it cannot, and what to do.
     fn problem(&self) -> Option<String> {
-        if let Some(error) = self.error() {
-            return Some(format!("{error}. Remove the cause, and restart this node"));
+        // Without the reason: a panic may quote the host's data, and anybody can read the checks.
+        if self.halted.get().is_some() {
+            return Some(format!(
+                "the replicated state `{}` has halted at this node: its log says why. Remove the \
+                 cause, and restart this node",
+                self.name
+            ));
         }
         self.is_missing.load(Ordering::Relaxed).then(|| {
             format!(
@@ -386,6 +391,7 @@ mod tests {
         slot.is_missing.store(true, Ordering::Relaxed);
         assert!(slots.problems()[0].contains("lacks the replicated state `accounts`"));
         slot.halt("the disk is full");
-        assert!(slots.problems()[0].contains("halted at this node: the disk is full"));
+        let problem = &slots.problems()[0];
+        assert!(problem.contains("has halted") && !problem.contains("disk"));
     }
 }
