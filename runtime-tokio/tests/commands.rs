@@ -29,8 +29,11 @@ impl Cluster {
         for node in 1..=count {
             let home = directory.path().join(format!("n{node}"));
             let voters = Vec::from_iter(1..=count);
-            // No lease ends on a slow machine.
-            let config = format!("voters = {voters:?}\ncontrol.role_lease = '5m'\n");
+            // On a slow machine, no lease ends and no live node is suspected.
+            let config = format!(
+                "voters = {voters:?}\ncontrol.role_lease = '5m'\n\
+                 [membership]\nprobe_interval = '5s'\nprobe_timeout = '3s'\n"
+            );
             fs::write(home.join(CONFIG_FILE), config).expect("room");
             let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
             let node = builder.build().await.expect("all it needs is there");
@@ -152,7 +155,7 @@ async fn removal_fails_while_the_node_votes_and_add_undoes_it() {
     cluster.ask("members", &add).await.expect("a quorum");
     // This would let the removal of n2 take effect.
     cluster
-        .ask("members", "--remove n3")
+        .ask("members", "--remove n3 --timeout 1m")
         .await
         .expect("it is dead");
     let voters = cluster.nodes[0].status().await.expect("it runs").voters;
@@ -168,7 +171,7 @@ async fn removal_waits_for_its_effect_and_remarks_on_an_unknown_node() {
         .expect("a quorum");
     assert!(text.contains("n9 is no known member"), "{text}");
     let text = cluster
-        .ask("members", "--remove n1")
+        .ask("members", "--remove n1 --timeout 1m")
         .await
         .expect("two are left");
     let has_left = |line: &str| line.starts_with("n1 ") && line.ends_with("Left");

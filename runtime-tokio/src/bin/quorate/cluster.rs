@@ -225,12 +225,16 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
         }
         let is_other = |it: &&Member| it.node != node && it.state == State::Alive;
         let others = Vec::from_iter(members.iter().filter(is_other).map(|it| it.address));
-        if client.status().await?.me.node == node && !others.is_empty() {
-            // The others cut it off, so it may never learn that its vote is gone.
-            client = options.target.connect_to(others).await?;
+        // The others cut it off, so it may never learn that its vote is gone. But it may be the
+        // only node that can be reached, as through a tunnel.
+        if client.status().await?.me.node == node
+            && let Ok(other) = options.target.connect_to(others).await
+        {
+            client = other;
         }
         let index = decide(&client, control::Command::RemoveNode { node }).await?;
-        let is_out = |it: &Status| it.applied >= index && !it.voters.contains(node);
+        let is_current = |it: &Status| it.applied >= index || it.me.node == node;
+        let is_out = |it: &Status| is_current(it) && !it.voters.contains(node);
         if !until(&client, options.timeout, is_out).await? {
             return Err(format!(
                 "{node} still votes, so do not stop it. It is removed as soon as the other voters \
