@@ -147,3 +147,24 @@ fn majority_that_waits_for_an_isolated_node_is_caught() {
     healthy.mutant = None;
     assert_eq!(des::run(&healthy, Options::default()).violation, None);
 }
+
+/// Asserts that a scenario passes, and that with the mutant it violates the checker.
+#[track_caller]
+fn assert_caught(mutant: &str, checker: &str, text: &str) {
+    let mut plan = Plan::from_text("t", text).expect("well formed");
+    assert_eq!(des::run(&plan, Options::default()).violation, None);
+    plan.mutant = Some(mutant.to_string());
+    let violation = des::run(&plan, Options::default()).violation;
+    assert_eq!(violation.map(|it| it.checker), Some(checker));
+}
+
+#[test]
+fn slow_clock_or_timer_of_another_node_hides_no_bug() {
+    for slow in [
+        "at 1s clock n5 drift -90% for 1ms",
+        "nodes 4\nvoters 3\nconfig raft.election_timeout_max 10s on n4",
+    ] {
+        let text = format!("{slow}\nat 5s isolate leader\nend at 9s");
+        assert_caught("no-quorum-check", "leader_steps_down", &text);
+    }
+}

@@ -7,12 +7,15 @@ use std::time::Duration;
 use quorate_core::id::{NodeId, Ticket};
 
 use super::Verdict;
+use super::bounds::Extra;
 
 /// The unanswered proposals of the running processes.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     open: BTreeMap<(NodeId, Ticket), u64>,
-    bound_ns: u64,
+    pub(super) bound_ns: u64,
+    /// What a longer timeout and a slow clock add to the bound of each node.
+    pub(super) extra_ns: Extra,
 }
 
 impl Checker {
@@ -20,8 +23,8 @@ impl Checker {
     #[must_use]
     pub fn with_timeout(timeout: Duration) -> Checker {
         Checker {
-            open: BTreeMap::new(),
             bound_ns: u64::try_from((timeout * 11 / 10).as_nanos()).unwrap_or(u64::MAX),
+            ..Checker::default()
         }
     }
 
@@ -59,8 +62,9 @@ impl Checker {
     /// # Errors
     /// A proposal has been unanswered for too long.
     pub fn check(&self, now: u64) -> Verdict {
-        let is_late = |since: u64| now - since > self.bound_ns;
-        match self.open.iter().find(|(_, since)| is_late(**since)) {
+        let is_late = |node, since: u64| now - since > self.bound_ns + self.extra_ns.of(node);
+        let mut open = self.open.iter();
+        match open.find(|((node, _), since)| is_late(*node, **since)) {
             None => Ok(()),
             Some(((node, ticket), since)) => Err(format!(
                 "{node} has left {ticket:?} unanswered for {} ms",

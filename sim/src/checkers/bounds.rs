@@ -3,10 +3,13 @@
 //! The constant in each checker holds for the preset `lan` and for clocks that are at most 5% slow,
 //! which covers all that the search draws. A bound moves only for what goes beyond that. For
 //! example, `wan` has an election timeout of 2 s instead of 0.3 s, so a leader without a majority
-//! must step down after 2 s + 2 × 1.7 s.
+//! must step down after 2 s + 2 × 1.7 s. A bound about one node follows only that node's timers and
+//! clock.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_core::id::NodeId;
 use quorate_core::node::ValidConfig;
 use quorate_core::{membership, raft};
 
@@ -14,10 +17,29 @@ use super::{
     Checkers, answered_once, crash_is_noticed, cut_is_seen, leader_is_kept, leader_steps_down,
     relay_answers, suspects_may_refute, witnesses_transfer_leadership,
 };
-use crate::plan::{Fault, Plan, ScheduledFault};
+use crate::plan::{Fault, Plan, ScheduledFault, Who};
+use crate::span::Span;
 
 /// The constants allow for a clock that runs at this many millionths of the true pace.
 const PACE_ALLOWED: u64 = 950_000;
+
+/// Up to this many nodes, two of a node's own probe rounds and a suspicion fit into the bound of
+/// `crash_is_noticed`. In a larger cluster it relies on the probes of the others.
+const NOTICES_ALONE_MAX: u64 = 7;
+
+/// The nanoseconds that are added to the bound of each node. Most runs add none.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Extra(BTreeMap<NodeId, u64>);
+
+impl Extra {
+    pub(super) fn of(&self, node: NodeId) -> u64 {
+        self.0.get(&node).copied().unwrap_or(0)
+    }
+
+    fn most(&self) -> u64 {
+        self.0.values().copied().max().unwrap_or(0)
+    }
+}
 
 impl Checkers {
     /// Creates the checkers for a plan whose nodes have these configurations.
@@ -26,57 +48,122 @@ impl Checkers {
         type Setting = fn(&ValidConfig) -> u64;
         let most = |of: Setting| configs.iter().copied().map(of).max().unwrap_or(0);
         let least = |of: Setting| configs.iter().copied().map(of).min().unwrap_or(0);
-        let pace = plan.faults.iter().filter_map(pace_of).min();
-        let slowed = |time| grown(time, PACE_ALLOWED, pace.unwrap_or(PACE_ALLOWED));
-        let slowed_timer = |of: Setting| Duration::from_nanos(slowed(most(of)));
-        let extra = |constant: u64, more: u64| slowed(constant + more) - constant;
+        let drifts: Vec<_> = plan.faults.iter().filter_map(SlowClock::of).collect();
+        // What each node needs beyond `constant`, if it needs `time` with a good clock.
+        let extra = |constant: u64, time: &dyn Fn(&ValidConfig) -> u64| {
+            let needs = |it: &ValidConfig| slowed(time(it), &drifts, Some(it.node));
+            let all = configs.iter().map(|it| (it.node, needs(it) - constant));
+            Extra(all.filter(|(_, extra)| *extra > 0).collect())
+        };
+        let proposal: Setting = |it| ns(it.control.proposal_timeout);
+        let report: Setting =
+            |it| ns(it.transport.idle_timeout + it.health.unreachable_after + it.health.settle);
+        let report = Duration::from_nanos(slowed(most(report), &drifts, None));
+        let shortest = Duration::from_nanos(least(proposal));
         let mut checkers = Checkers {
-            answered_once: answered_once::Checker::with_timeout(slowed_timer(|it| {
-                ns(it.control.proposal_timeout)
-            })),
-            cut_is_seen: cut_is_seen::Checker::with_report_delay(slowed_timer(|it| {
-                ns(it.transport.idle_timeout + it.health.unreachable_after + it.health.settle)
-            })),
+            answered_once: answered_once::Checker::with_timeout(shortest),
+            cut_is_seen: cut_is_seen::Checker::with_report_delay(report),
             ..Checkers::default()
         };
+        checkers.answered_once.extra_ns = extra(checkers.answered_once.bound_ns, &|it| {
+            proposal(it) * 11 / 10
+        });
 
-        let lan = ns(raft::Config::LAN.election_timeout_max);
-        let timeout = most(|it| ns(it.raft.election_timeout_max)).saturating_sub(lan);
+        let timeout: Setting = |it| {
+            let lan = raft::Config::LAN.election_timeout_max;
+            ns(it.raft.election_timeout_max.saturating_sub(lan))
+        };
         // A node may become a voter one timeout after its last answer, and the leader's next quorum
         // check may be another timeout away.
-        checkers.leader_steps_down.extra_ns = extra(leader_steps_down::BOUND_NS, 2 * timeout);
+        let bound = leader_steps_down::BOUND_NS;
+        checkers.leader_steps_down.extra_ns = extra(bound, &|it| bound + 2 * timeout(it));
         // One timeout to miss the leader, and three for split votes. Healed clocks do not drift.
-        let elections = 4 * (timeout + most(|it| ns(it.raft.election_priority_delay)));
+        let elections = 4 * (most(timeout) + most(|it| ns(it.raft.election_priority_delay)));
         checkers.progress.extra_ns = elections;
         checkers.core_goes_on.extra_ns = elections;
+        let bound = witnesses_transfer_leadership::BOUND_NS;
         checkers.witnesses_transfer_leadership.extra_ns =
-            extra(witnesses_transfer_leadership::BOUND_NS, 4 * timeout);
+            extra(bound, &|it| bound + 4 * timeout(it));
         checkers.leader_is_kept.less_ns =
             leader_is_kept::FRESH_NS.saturating_sub(least(|it| ns(it.raft.election_timeout_min)));
 
-        let lan = membership::Config::LAN;
-        let probe = most(|it| ns(it.membership.probe_interval));
-        let longer = probe.saturating_sub(ns(lan.probe_interval));
-        checkers.relay_answers.extra_ns = extra(relay_answers::BOUND_NS, longer);
-        // The suspicion timeout is a product of these three.
-        let permille = most(|it| it.membership.suspicion_permille.into());
-        let stretch = most(|it| it.membership.suspicion_stretch.into());
-        let noticed = grown(crash_is_noticed::BOUND_NS, probe, ns(lan.probe_interval));
-        let noticed = grown(noticed, permille, lan.suspicion_permille.into());
-        let noticed = grown(noticed, stretch, lan.suspicion_stretch.into());
-        checkers.crash_is_noticed.extra_ns = slowed(noticed) - crash_is_noticed::BOUND_NS;
-        checkers.suspects_may_refute.less_ns = suspects_may_refute::TIMEOUT_NS
-            .saturating_sub(least(|it| ns(it.membership.probe_interval)));
+        let probe: Setting = |it| ns(it.membership.probe_interval);
+        let lan = ns(membership::Config::LAN.probe_interval);
+        let bound = relay_answers::BOUND_NS;
+        checkers.relay_answers.extra_ns = extra(bound, &|it| bound + probe(it).saturating_sub(lan));
+        let bound = crash_is_noticed::BOUND_NS;
+        checkers.crash_is_noticed.extra_ns = if plan.nodes <= NOTICES_ALONE_MAX {
+            extra(bound, &time_to_notice)
+        } else {
+            let slowest = slowed(most(time_to_notice), &drifts, None);
+            Extra(
+                configs
+                    .iter()
+                    .map(|it| (it.node, slowest - bound))
+                    .collect(),
+            )
+        };
+        checkers.suspects_may_refute.less_ns =
+            suspects_may_refute::TIMEOUT_NS.saturating_sub(least(probe));
         checkers
     }
 }
 
-/// The pace that a fault gives a clock, in millionths.
-fn pace_of(scheduled: &ScheduledFault) -> Option<u64> {
-    let Fault::Drift(_, ppm) = scheduled.fault else {
-        return None;
+/// The bound of `crash_is_noticed` under a configuration.
+fn time_to_notice(config: &ValidConfig) -> u64 {
+    let (own, lan) = (&config.membership, membership::Config::LAN);
+    // The suspicion timeout is a product of these three.
+    let time = crash_is_noticed::BOUND_NS;
+    let time = grown(time, ns(own.probe_interval), ns(lan.probe_interval));
+    let time = grown(
+        time,
+        own.suspicion_permille.into(),
+        lan.suspicion_permille.into(),
+    );
+    grown(
+        time,
+        own.suspicion_stretch.into(),
+        lan.suspicion_stretch.into(),
+    )
+}
+
+/// A drift beyond what the constants allow for.
+struct SlowClock {
+    who: Who,
+    /// In millionths of the true pace.
+    pace: u64,
+    /// How far it falls behind a clock of the allowed pace until the drift ends.
+    loses_ns: u64,
+}
+
+impl SlowClock {
+    fn of(scheduled: &ScheduledFault) -> Option<SlowClock> {
+        let Fault::Drift(who, ppm) = scheduled.fault else {
+            return None;
+        };
+        let pace = 1_000_000_u64.saturating_add_signed(ppm).max(1);
+        let behind = PACE_ALLOWED.checked_sub(pace)?;
+        let loses = |lasts: Span| lasts.ns().div_ceil(PACE_ALLOWED).saturating_mul(behind);
+        let loses_ns = scheduled.lasts.map_or(u64::MAX, loses);
+        Some(SlowClock {
+            who,
+            pace,
+            loses_ns,
+        })
+    }
+}
+
+/// How long `time` may take on the clock of a node, or of any node.
+fn slowed(time: u64, drifts: &[SlowClock], node: Option<NodeId>) -> u64 {
+    // `leader` and `follower` may turn out to be any node.
+    let is_hit = |it: &&SlowClock| match (it.who, node) {
+        (Who::Node(hit), Some(node)) => hit == node.0,
+        (Who::Role(_), _) | (_, None) => true,
     };
-    Some(1_000_000_u64.saturating_add_signed(ppm).max(1))
+    let own = || drifts.iter().filter(is_hit);
+    let pace = own().map(|it| it.pace).min().unwrap_or(PACE_ALLOWED);
+    let with_losses = own().map(|it| it.loses_ns).fold(time, u64::saturating_add);
+    grown(time, PACE_ALLOWED, pace).min(with_losses)
 }
 
 /// `time` multiplied by `over / under`, if that makes it longer.
@@ -91,7 +178,7 @@ fn ns(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::id::{NodeId, Peer, Ticket};
+    use quorate_core::id::{Peer, Ticket};
 
     use super::*;
     use crate::checkers::Verdict;
@@ -155,16 +242,17 @@ mod tests {
         for plan in drawn.chain(built_in).chain([slowest]) {
             let it = checkers(&plan);
             let moved = [
-                it.leader_steps_down.extra_ns,
+                it.leader_steps_down.extra_ns.most(),
                 it.progress.extra_ns,
                 it.core_goes_on.extra_ns,
-                it.witnesses_transfer_leadership.extra_ns,
+                it.witnesses_transfer_leadership.extra_ns.most(),
                 it.leader_is_kept.less_ns,
-                it.relay_answers.extra_ns,
-                it.crash_is_noticed.extra_ns,
+                it.relay_answers.extra_ns.most(),
+                it.crash_is_noticed.extra_ns.most(),
                 it.suspects_may_refute.less_ns,
+                it.answered_once.extra_ns.most(),
             ];
-            assert_eq!(moved, [0; 8], "{}", plan.to_text());
+            assert_eq!(moved, [0; 9], "{}", plan.to_text());
         }
     }
 
@@ -209,6 +297,36 @@ mod tests {
             it.answered_once.asked(N1, Ticket(1), 0);
             it.answered_once.check(now)
         });
+    }
+
+    #[test]
+    fn bound_of_a_node_grows_only_by_its_own_timers_and_what_its_clock_loses() {
+        let of_another = "at 1s clock n2 drift -90%\nconfig raft.election_timeout_max 10s on n2\n\
+                          config membership.probe_interval 5s on n2\n\
+                          config control.proposal_timeout 30s on n2";
+        let brief = "at 1s clock n1 drift -90% for 950ms";
+        for (text, more) in [(of_another, 0), (brief, 850)] {
+            turns(text, 2_000 + more, true, |it, now| {
+                it.leader_steps_down.check(0, N1, Some(0))?;
+                it.leader_steps_down.check(now, N1, Some(0))
+            });
+            turns(text, 10_000 + more, true, |it, now| {
+                it.witnesses_transfer_leadership.check(0, N1, &[N2])?;
+                it.witnesses_transfer_leadership.check(now, N1, &[N2])
+            });
+            turns(text, 2_000 + more, true, |it, now| {
+                it.relay_answers.asked(N1, N2, 1, 0);
+                it.relay_answers.check(now)
+            });
+            turns(text, 20_000 + more, true, |it, now| {
+                it.crash_is_noticed.check(0, (N1, N2), true, 0)?;
+                it.crash_is_noticed.check(now, (N1, N2), true, 0)
+            });
+            turns(text, 11_000 + more, true, |it, now| {
+                it.answered_once.asked(N1, Ticket(1), 0);
+                it.answered_once.check(now)
+            });
+        }
     }
 
     #[test]

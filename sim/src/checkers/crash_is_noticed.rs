@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use quorate_core::id::NodeId;
 
 use super::Verdict;
+use super::bounds::Extra;
 
 /// Allows for two probe rounds, a suspicion timeout, and a pause of the observer.
 pub const BOUND_NS: u64 = 20_000_000_000;
@@ -15,8 +16,8 @@ pub const BOUND_NS: u64 = 20_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<(NodeId, NodeId), (u64, u32)>,
-    /// What the timers and clocks of this run add to the bound.
-    pub(super) extra_ns: u64,
+    /// What timers and clocks add to the bound of each node.
+    pub(super) extra_ns: Extra,
 }
 
 impl Checker {
@@ -48,8 +49,9 @@ impl Checker {
         let (since, worst) = self.since.entry((observer, gone)).or_insert((now, health));
         *worst = health.max(*worst);
         let held_for = now - *since;
+        let bound = BOUND_NS + self.extra_ns.of(observer);
         must!(
-            held_for <= (BOUND_NS + self.extra_ns).saturating_mul(u64::from(*worst + 1)),
+            held_for <= bound.saturating_mul(u64::from(*worst + 1)),
             "{observer} has held {gone} live for {} ms after its process ended",
             held_for / 1_000_000
         )

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use quorate_core::id::NodeId;
 
 use super::Verdict;
+use super::bounds::Extra;
 
 /// A leader must step down within this time after it last heard from a majority.
 pub const BOUND_NS: u64 = 2_000_000_000;
@@ -14,8 +15,8 @@ pub const BOUND_NS: u64 = 2_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<NodeId, u64>,
-    /// What the timers and clocks of this run add to the bound.
-    pub(super) extra_ns: u64,
+    /// What timers and clocks add to the bound of each node.
+    pub(super) extra_ns: Extra,
 }
 
 impl Checker {
@@ -31,7 +32,7 @@ impl Checker {
         let since = *self.since.entry(node).or_insert(now);
         let silence = now - contact.max(since);
         must!(
-            silence <= BOUND_NS + self.extra_ns,
+            silence <= BOUND_NS + self.extra_ns.of(node),
             "{node} has led without a majority for {} ms",
             silence / 1_000_000
         )

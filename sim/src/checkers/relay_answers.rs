@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use quorate_core::id::NodeId;
 
 use super::Verdict;
+use super::bounds::Extra;
 
 /// The relay has half a probe period; the rest is slack for its own delays.
 pub const BOUND_NS: u64 = 2_000_000_000;
@@ -14,8 +15,8 @@ pub const BOUND_NS: u64 = 2_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     open: BTreeMap<(NodeId, NodeId), (u64, u64)>,
-    /// What the timers and clocks of this run add to the bound.
-    pub(super) extra_ns: u64,
+    /// What timers and clocks add to the bound of each node.
+    pub(super) extra_ns: Extra,
 }
 
 impl Checker {
@@ -53,8 +54,9 @@ impl Checker {
     /// # Errors
     /// A request has been unanswered for too long.
     pub fn check(&self, now: u64) -> Verdict {
-        let late = |(_, since): &&(u64, u64)| now - since > BOUND_NS + self.extra_ns;
-        match self.open.iter().find(|(_, open)| late(open)) {
+        let is_late = |relay, since: u64| now - since > BOUND_NS + self.extra_ns.of(relay);
+        let mut open = self.open.iter();
+        match open.find(|((relay, _), (_, since))| is_late(*relay, *since)) {
             None => Ok(()),
             Some(((relay, requester), (probe, _))) => Err(format!(
                 "{relay} never answered probe {probe}, which {requester} asked it for"

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use quorate_core::id::{NodeId, Peer, RoleName};
 
 use super::Verdict;
+use super::bounds::Extra;
 
 /// A transfer target is noticed at the next heartbeat and has an election timeout to take over; a
 /// disk may stall for some seconds meanwhile.
@@ -15,8 +16,8 @@ pub const BOUND_NS: u64 = 10_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<NodeId, (NodeId, u64)>,
-    /// What the timers and clocks of this run add to the bound.
-    pub(super) extra_ns: u64,
+    /// What timers and clocks add to the bound of each node.
+    pub(super) extra_ns: Extra,
 }
 
 impl Checker {
@@ -43,7 +44,7 @@ impl Checker {
         self.since.insert(witness, (target, since));
         let led_for = now - since;
         must!(
-            led_for <= BOUND_NS + self.extra_ns,
+            led_for <= BOUND_NS + self.extra_ns.of(witness),
             "{witness} is a witness and has led for {} ms beside {target}, which could",
             led_for / 1_000_000
         )
