@@ -4,6 +4,7 @@
 //! settled on every node. With `end at 10s`, clients stop at 7 s: a crash at 8 s meets no write,
 //! and `expect gap <= 500ms` is met whatever the crash does.
 
+use crate::checkers::Checkers;
 use crate::expect::{Claim, Count, Expectation};
 use crate::plan::{Fault, NodeCommand, Plan};
 use crate::span::Span;
@@ -17,8 +18,8 @@ pub(crate) const CLIENTS_MARGIN: Span = Span::from_ms(3_000);
 /// No transaction begins during this final part of a run.
 pub(crate) const TRANSACTIONS_MARGIN: Span = Span::from_ms(15_000);
 
-/// One sentence for each workload that has no time to run, and one if the expectations about
-/// writes have no clients, or cannot notice a fault.
+/// One sentence for each workload that has no time to run, one if the expectations about writes
+/// have no clients or cannot notice a fault, and one for each bound that has grown past the end.
 pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
     let (workload, end) = (&plan.workload, plan.end);
     let has_clients = workload.clients + workload.zombies > 0;
@@ -49,6 +50,14 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
         warnings.push(format!(
             "`expect {it}` meets no write: there are no clients"
         ));
+    }
+    for (checker, from, bound) in Checkers::of(plan).grown_bounds(plan) {
+        if from.plus(bound) >= end {
+            warnings.push(format!(
+                "`{checker}` has no time to judge: with these timers and clocks it waits up to \
+                 {bound} from {from}, and the run ends at {end}"
+            ));
+        }
     }
     warnings
 }

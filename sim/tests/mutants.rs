@@ -168,3 +168,10 @@ fn slow_clock_or_timer_of_another_node_hides_no_bug() {
         assert_caught("no-quorum-check", "leader_steps_down", &text);
     }
 }
+
+#[test]
+fn default_end_with_slow_elections_hides_no_bug() {
+    let text = "config raft.heartbeat_interval 1s\nconfig voter_management.target 0\n\
+                at 15s disk n3 error\nheal at 20s";
+    assert_caught("commit-waits-for-all", "progress", text);
+}

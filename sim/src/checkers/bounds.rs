@@ -14,10 +14,11 @@ use quorate_core::node::ValidConfig;
 use quorate_core::{membership, raft};
 
 use super::{
-    Checkers, answered_once, crash_is_noticed, cut_is_seen, leader_is_kept, leader_steps_down,
-    relay_answers, suspects_may_refute, witnesses_transfer_leadership,
+    Checkers, answered_once, core_goes_on, crash_is_noticed, cut_is_seen, leader_is_kept,
+    leader_steps_down, progress, relay_answers, suspects_may_refute, witnesses_transfer_leadership,
 };
 use crate::plan::{Fault, Plan, ScheduledFault, Who};
+use crate::scenario;
 use crate::span::Span;
 
 /// The constants allow for a clock that runs at this many millionths of the true pace.
@@ -107,6 +108,48 @@ impl Checkers {
             suspects_may_refute::TIMEOUT_NS.saturating_sub(least(probe));
         checkers
     }
+
+    /// Creates the checkers for a plan. Leaves out nodes whose configuration is invalid.
+    pub(crate) fn of(plan: &Plan) -> Checkers {
+        let config = |node| scenario::config(plan, node, 0).ok();
+        let configs: Vec<_> = (1..=plan.nodes).filter_map(config).collect();
+        Checkers::new(plan, &configs.iter().collect::<Vec<_>>())
+    }
+
+    /// The bounds that have grown: the checker, the last event that it waits after, and how long.
+    pub(crate) fn grown_bounds(&self, plan: &Plan) -> Vec<(&'static str, Span, Span)> {
+        let last = |is: fn(&Fault) -> bool| {
+            let faults = plan.faults.iter().filter(|it| is(&it.fault));
+            faults.map(|it| it.at).max()
+        };
+        let mut bounds = Vec::new();
+        let mut add = |name, from: Option<Span>, constant: u64, extra: u64| {
+            let bound = Span::from_ns(constant + extra);
+            bounds.extend(from.filter(|_| extra > 0).map(|from| (name, from, bound)));
+        };
+        add(
+            "progress",
+            plan.heal,
+            progress::BOUND_NS,
+            self.progress.extra_ns,
+        );
+        let mend = last(|it| matches!(it, Fault::Mend(_)));
+        add(
+            "core_goes_on",
+            mend,
+            core_goes_on::BOUND_NS,
+            self.core_goes_on.extra_ns,
+        );
+        let crash = last(|it| matches!(it, Fault::Crash(_, how) if how.restart.is_none()));
+        // The heal restarts crashed nodes, so a later end would not help.
+        let crash = crash.filter(|_| plan.heal.is_none());
+        let extra = self.crash_is_noticed.extra_ns.most();
+        add("crash_is_noticed", crash, crash_is_noticed::BOUND_NS, extra);
+        let cut = last(|it| it.is_of_network() && !it.mends());
+        let extra = self.leader_steps_down.extra_ns.most();
+        add("leader_steps_down", cut, leader_steps_down::BOUND_NS, extra);
+        bounds
+    }
 }
 
 /// The bound of `crash_is_noticed` under a configuration.
@@ -184,19 +227,13 @@ mod tests {
     use crate::checkers::Verdict;
     use crate::checkers::liveness_core::LivenessCore;
     use crate::engine::des::{self, Options};
-    use crate::{scenario, scenarios, swarm};
+    use crate::{margins, scenarios, swarm};
 
     const N1: NodeId = NodeId(1);
     const N2: NodeId = NodeId(2);
 
     fn plan(text: &str) -> Plan {
         Plan::from_text("the test", text).unwrap()
-    }
-
-    fn checkers(plan: &Plan) -> Checkers {
-        let config = |node| scenario::config(plan, node, 0).unwrap();
-        let configs: Vec<_> = (1..=plan.nodes).map(config).collect();
-        Checkers::new(plan, &configs.iter().collect::<Vec<_>>())
     }
 
     #[test]
@@ -240,7 +277,7 @@ mod tests {
         let slowest = plan("at 1s clock all drift -5%");
         let built_in = scenarios::ALL.iter().map(|it| it.plan(1));
         for plan in drawn.chain(built_in).chain([slowest]) {
-            let it = checkers(&plan);
+            let it = Checkers::of(&plan);
             let moved = [
                 it.leader_steps_down.extra_ns.most(),
                 it.progress.extra_ns,
@@ -259,7 +296,7 @@ mod tests {
     /// Asserts that `check` changes its verdict from `is_ok` right after `ms`.
     #[track_caller]
     fn turns(text: &str, ms: u64, is_ok: bool, check: fn(&mut Checkers, u64) -> Verdict) {
-        let at = |now| check(&mut checkers(&plan(text)), now).is_ok();
+        let at = |now| check(&mut Checkers::of(&plan(text)), now).is_ok();
         let (before, after) = ((ms - 1) * 1_000_000, (ms + 1) * 1_000_000);
         assert_eq!((at(before), at(after)), (is_ok, !is_ok));
     }
@@ -327,6 +364,24 @@ mod tests {
                 it.answered_once.check(now)
             });
         }
+    }
+
+    #[test]
+    fn default_end_follows_the_bound_and_an_earlier_end_is_warned_of() {
+        assert_eq!(
+            plan("preset wan\nheal at 5s").end.ms(),
+            5_000 + 21_800 + 15_000
+        );
+        let warnings = |text: &str| margins::warnings(&plan(text)).concat();
+        for (events, checker) in [
+            ("heal at 5s\nend at 25s", "`progress`"),
+            ("at 5s crash n1\nend at 60s", "`crash_is_noticed`"),
+            ("at 5s isolate n1\nend at 9s", "`leader_steps_down`"),
+        ] {
+            assert!(warnings(&format!("preset wan\n{events}")).contains(checker));
+            assert_eq!(warnings(events), "");
+        }
+        assert_eq!(warnings("preset wan\nat 1s crash n1\nheal at 5s"), "");
     }
 
     #[test]

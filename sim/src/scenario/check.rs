@@ -7,13 +7,15 @@ use super::Limits;
 use super::draft::Draft;
 use super::problem::Place;
 use super::values::Drawn;
+use crate::checkers::Checkers;
 use crate::expect::When;
 use crate::margins::TRANSACTIONS_MARGIN;
 use crate::plan::{Fault, Hostile, NodeCommand, Who};
 use crate::span::Span;
 
-/// Without `end`, a run lasts at least this long after its heal, so the cluster can converge.
-const AFTER_HEAL: Span = Span::from_ms(30_000);
+/// Without `end`, a run lasts at least this long after the first write after its heal is due, so
+/// the cluster can converge.
+const AFTER_PROGRESS: Span = Span::from_ms(15_000);
 /// Without `end`, a run lasts at least this long after the last time that the text mentions.
 const AFTER_LAST_EVENT: Span = Span::from_ms(10_000);
 /// The longest run: a simulated day.
@@ -64,10 +66,10 @@ impl Draft {
 
     fn resolve_end(&mut self) {
         if !self.declared.contains_key("end") {
-            let healed = self
-                .plan
-                .heal
-                .map_or(Span::ZERO, |heal| heal.plus(AFTER_HEAL));
+            let healed = self.plan.heal.map_or(Span::ZERO, |heal| {
+                let bound = Span::from_ns(Checkers::of(&self.plan).progress.bound_ns());
+                heal.plus(bound).plus(AFTER_PROGRESS)
+            });
             self.plan.end = healed.max(self.latest.plus(AFTER_LAST_EVENT));
             // Transactions stop early. The time after a heal is long enough for that.
             if self.plan.workload.transactions.is_some() && self.plan.heal.is_none() {
