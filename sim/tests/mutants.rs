@@ -175,3 +175,9 @@ fn default_end_with_slow_elections_hides_no_bug() {
                 at 15s disk n3 error\nheal at 20s";
     assert_caught("commit-waits-for-all", "progress", text);
 }
+
+#[test]
+fn turning_nacks_off_hides_no_bug() {
+    let text = "config membership.lifeguard.nacks false\nat 2s cut n1 <-> n2\nend at 20s";
+    assert_caught("relay-never-answers", "relay_answers", text);
+}

@@ -1,5 +1,6 @@
 //! A relay answers every indirect probe request with an ack or a nack (SWIM §3.1, Lifeguard §IV-A),
-//! unless a newer request from the same node replaces it.
+//! unless a newer request from the same node replaces it. Without nacks, only a relay that did not
+//! ping a target that it can reach is held to that.
 
 use std::collections::BTreeMap;
 

@@ -25,7 +25,11 @@ pub(super) enum StepInput {
     Vote(NodeId, End),
     /// A vote request from the target of a leadership transfer.
     TransferVote(NodeId, End),
-    PingReq(NodeId, u64),
+    PingReq {
+        from: NodeId,
+        probe: u64,
+        target: NodeId,
+    },
     RelayedAck,
     Up {
         link: LinkId,
@@ -175,9 +179,11 @@ fn read_message(from: NodeId, message: &Message) -> StepInput {
                 false => StepInput::Vote(from, end),
             }
         }
-        Message::Membership(membership::Message::PingReq(ask)) => {
-            StepInput::PingReq(from, ask.probe)
-        }
+        Message::Membership(membership::Message::PingReq(ask)) => StepInput::PingReq {
+            from,
+            probe: ask.probe,
+            target: ask.target,
+        },
         Message::Membership(membership::Message::Ack(ack)) if ack.alive != from => {
             StepInput::RelayedAck
         }

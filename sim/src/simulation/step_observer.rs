@@ -30,7 +30,7 @@ impl Simulation {
     pub(super) fn observe_step(&mut self, index: usize, before: &Before, actions: &[Action]) {
         let input = before.input;
         self.observe_incarnation(index, before);
-        self.observe_input(index, input);
+        self.observe_input(index, input, actions);
         let view = self.hosts[index].view();
         if let Some(soft_state) = view.map(|it| it.raft().soft_state())
             && (before.soft_state.role, soft_state.role) == (Role::Leader, Role::Candidate)
@@ -82,14 +82,21 @@ impl Simulation {
     }
 
     /// Tells the checkers about requests that the node must answer, and about link changes.
-    fn observe_input(&mut self, index: usize, input: StepInput) {
+    fn observe_input(&mut self, index: usize, input: StepInput, actions: &[Action]) {
         let id = self.hosts[index].id;
         match input {
-            // Without nacks, a relay says nothing about a silent target.
-            StepInput::PingReq(from, probe)
-                if self.hosts[index].config.membership.lifeguard.nacks =>
-            {
-                self.checkers.relay_answers.asked(id, from, probe, self.now);
+            StepInput::PingReq {
+                from,
+                probe,
+                target,
+            } => {
+                // Without nacks, a relay says nothing about a silent target, but it must ask.
+                let has_nacks = self.hosts[index].config.membership.lifeguard.nacks;
+                if has_nacks || self.omits_ping(index, target, actions) {
+                    self.checkers.relay_answers.asked(id, from, probe, self.now);
+                } else {
+                    self.checkers.relay_answers.excused(id, Some(from));
+                }
             }
             StepInput::Up {
                 link,
@@ -109,6 +116,26 @@ impl Simulation {
             StepInput::RelayedAck => self.marks.hit(Mark::RelaySaved),
             _ => {}
         }
+    }
+
+    /// Whether a relay sends no ping to a running target that it sees alive and is connected to.
+    fn omits_ping(&self, index: usize, target: NodeId, actions: &[Action]) -> bool {
+        let host = self.hosts.iter().find(|it| it.id == target);
+        let running = host.and_then(|it| it.view()).map(|it| it.me());
+        let can_ping = self.hosts[index].view().is_some_and(|view| {
+            let member = view.membership().member(target);
+            let is_alive = member.is_some_and(|it| {
+                it.state == membership::State::Alive && Some(it.peer()) == running
+            });
+            is_alive && view.link(target).is_some() && view.outboxes().all(|(to, _)| to != target)
+        });
+        let is_ping = |action: &Action| match action {
+            Action::Send { to, message, .. } if *to == target => {
+                matches!(message, Message::Membership(membership::Message::Ping(_)))
+            }
+            _ => false,
+        };
+        can_ping && !actions.iter().any(is_ping)
     }
 
     fn observe_record(
