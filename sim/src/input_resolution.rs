@@ -63,6 +63,14 @@ impl ResolvedInput {
         }
     }
 
+    /// A warning if the seed drew again.
+    pub(crate) fn warning(&self, seed: u64) -> Option<String> {
+        match self {
+            ResolvedInput::Swarm => None,
+            ResolvedInput::Text(scenario) => scenario.warning(seed),
+        }
+    }
+
     /// Its plan under a seed, or under its first, for an engine that cannot do everything.
     ///
     /// # Errors

@@ -530,3 +530,14 @@ fn story_names_the_groups_of_a_partition() {
     let out = printed("nodes 3\nat 2s isolate n3\nend at 15s", &[]);
     assert!(out.contains("(split into n3 | n1 n2)"), "{out}");
 }
+
+#[test]
+fn run_warns_of_a_seed_that_drew_again() {
+    let scenario = "nodes 2\nbetween 1s and 90s crash n2\nexpect down n2 by 4s\n";
+    for seeds in ["seed 1", "seeds 1..2"] {
+        let text = format!("{scenario}{seeds}");
+        let out = printed(&text, &["--quiet"]);
+        let warning = "warning: seed 1 drew again because of line 3: ";
+        assert!(out.contains(warning), "{out}");
+    }
+}

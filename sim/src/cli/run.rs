@@ -84,30 +84,34 @@ impl Args {
         if let Some(path) = &self.trace_out {
             debugging::write_trace(&plan, path)?;
         }
-        run(&plan, self.check, self.quiet, json)
+        let warning = input.warning(seeds.first);
+        run(&plan, warning, self.check, self.quiet, json)
     }
 
     /// Runs a range of seeds and prints one line for each, without events.
     fn run_all(&self, input: &ResolvedInput, seeds: Seeds, json: bool) -> VerbResult {
         let (mut rows, mut code) = (Vec::new(), OK);
         // Most warnings are alike under all seeds, so only one seed shows them.
-        let mut warnings = Vec::new();
+        let (mut warnings, mut drew_again) = (Vec::new(), Vec::new());
         for seed in seeds.first..=seeds.last {
             let plan = runnable(input.plan(seed)?)?;
-            let report = des::run(&plan, Options::default());
+            let mut report = des::run(&plan, Options::default());
             if self.check && des::run(&plan, Options::default()).trace != report.trace {
                 let what = format!("nondeterminism: seed {seed} has two traces");
                 return Err(Failure::nondeterminism(what));
             }
             code = code.max(if report.is_ok() { OK } else { VIOLATED });
+            if warnings.is_empty() {
+                let line = |it| format!("warning: under seed {seed}, {it}");
+                warnings.extend(report.warnings.iter().map(line));
+            }
+            let warning = input.warning(seed);
+            report.warnings.extend(warning.clone());
+            drew_again.extend(warning);
             if json {
                 rows.push(as_json(&report));
             } else if !self.quiet || !report.is_ok() {
                 say(&row(&report));
-            }
-            if warnings.is_empty() {
-                let line = |it| format!("warning: under seed {seed}, {it}");
-                warnings.extend(report.warnings.iter().map(line));
             }
         }
         if json {
@@ -115,6 +119,12 @@ impl Args {
             say(&object.to_string());
         } else {
             warnings.iter().for_each(|line| say(line));
+            if let Some(first) = drew_again.first() {
+                let count = drew_again.len();
+                say(&format!(
+                    "warning: {first} ({count} of the seeds drew again)"
+                ));
+            }
             let verdict = if code == OK {
                 "all passed"
             } else {
@@ -147,13 +157,14 @@ fn as_json(report: &Report) -> serde_json::Value {
     object
 }
 
-fn run(plan: &Plan, check: bool, quiet: bool, json: bool) -> VerbResult {
-    let report = des::run(
+fn run(plan: &Plan, warning: Option<String>, check: bool, quiet: bool, json: bool) -> VerbResult {
+    let mut report = des::run(
         plan,
         Options {
             timeline: !quiet && !json,
         },
     );
+    report.warnings.extend(warning);
     let second = check.then(|| des::run(plan, Options::default()).trace);
     let differs = second.as_ref().filter(|second| **second != report.trace);
     if json {

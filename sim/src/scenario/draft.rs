@@ -19,6 +19,8 @@ pub(super) struct Draft {
     /// Splits the voters into `minority` and `majority`. Drawn on first use in each event.
     pub(super) minority_seed: Option<u64>,
     pub(super) problems: Vec<Problem>,
+    /// What was wrong with the first draws of the seed, if it drew again.
+    pub(super) conflict: Option<Problem>,
     /// The place of each keyword that may appear only once.
     pub(super) declared: BTreeMap<&'static str, Place>,
     pub(super) seeds: Seeds,
@@ -45,6 +47,7 @@ impl Draft {
             random: Seed::from_number(seed).part(1).stream(Stream::Plan),
             minority_seed: None,
             problems: Vec::new(),
+            conflict: None,
             declared: BTreeMap::new(),
             seeds,
             last_event: Drawn::default(),

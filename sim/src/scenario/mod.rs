@@ -185,6 +185,15 @@ impl Scenario {
         finish(&self.file, &self.text, draft).map(|(plan, _)| plan)
     }
 
+    /// A warning if the seed drew again, because the text then allows less than it seems to.
+    pub(crate) fn warning(&self, seed: u64) -> Option<String> {
+        let Problem { place, what, .. } = parse::parse(&self.text, Some(seed)).conflict?;
+        let line = place.line;
+        Some(format!(
+            "seed {seed} drew again because of line {line}: {what}"
+        ))
+    }
+
     /// Makes the plan for a seed, and checks that the engine supports all of it.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 
 use quorate_core::id::Zone;
 use quorate_core::node::VOTERS_MAX;
+use quorate_core::seed::{Seed, Stream};
 
 use super::clause::{Clause, Parsed, known};
 use super::draft::Draft;
@@ -31,7 +32,9 @@ const SERVICE_INTERVAL_MIN: Span = Span::from_ms(1);
 const PAUSE_MIN: Span = Span::from_us(100);
 /// These decide what other lines mean, so they are read first, in this order.
 const FIRST: [&str; 3] = ["nodes", "voters", "zones"];
-/// A seed whose draws conflict tries those of the seeds below this.
+/// A seed whose draws conflict draws again this often.
+const OWN_SPARES: usize = 128;
+/// After that it tries the draws of the seeds below this.
 const SPARE_SEEDS: u64 = 256;
 
 /// Parses a text with `seed`, or else with its own first seed. The draft holds the problems.
@@ -61,11 +64,20 @@ pub(super) fn parse(text: &str, seed: Option<u64>) -> Draft {
     if own.problems.is_empty() || own.problems.iter().any(|it| !it.is_conflict) || !has_drawn() {
         return own;
     }
-    // All seeds try the same spare ones, so a text that one of these makes valid is valid under
+    let mut random = Seed::from_number(seed).part(2).stream(Stream::Plan);
+    let own_spares = std::iter::repeat_with(|| random.word()).take(OWN_SPARES);
+    // All seeds end with the same ones, so a text that one of these makes valid is valid under
     // all. Neighbouring seeds begin far apart, so that their plans differ.
     let first = seed % SPARE_SEEDS * 97;
-    let mut spare = (first..first + SPARE_SEEDS).map(|it| draw(it % SPARE_SEEDS));
-    spare.find(|it| it.problems.is_empty()).unwrap_or(own)
+    let shared = (first..first + SPARE_SEEDS).map(|it| it % SPARE_SEEDS);
+    let mut spares = own_spares.chain(shared).map(draw);
+    match spares.find(|it| it.problems.is_empty()) {
+        Some(spare) => Draft {
+            conflict: own.problems.into_iter().next(),
+            ..spare
+        },
+        None => own,
+    }
 }
 
 fn read_lines(mut draft: Draft, lines: &[Vec<Token<'_>>]) -> Draft {
@@ -236,7 +248,7 @@ impl Draft {
         let place = clause.last_place();
         if every < CHECK_INTERVAL || !every.ns().is_multiple_of(CHECK_INTERVAL.ns()) {
             let what = format!("messages are sent at multiples of {CHECK_INTERVAL}, or `none`");
-            return Err(place.conflict(what));
+            return Err(place.problem(what));
         }
         self.plan.workload.messages = Some(every);
         Ok(())

@@ -623,3 +623,13 @@ fn election_timeout_that_is_not_set_follows_the_other() {
         assert_eq!(found.map(|it| it.as_millis()), expected, "{text}");
     }
 }
+
+#[test]
+fn seeds_that_draw_again_get_schedules_of_their_own() {
+    let text = "nodes 3\nbetween 100ms and 9s crash random\nexpect leader by 500ms\nend at 9s";
+    let scenario = Scenario::parse("t", text).unwrap();
+    let at = |seed| scenario.plan(seed).unwrap().faults[0].at;
+    let times: std::collections::BTreeSet<Span> = (1..=40).map(at).collect();
+    assert!(times.len() > 30, "{times:?}");
+    refused("messages every 100ms..2s", "1:", "multiples of");
+}
