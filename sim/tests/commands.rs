@@ -541,3 +541,16 @@ fn run_warns_of_a_seed_that_drew_again() {
         assert!(out.contains(warning), "{out}");
     }
 }
+
+#[test]
+fn shrink_replay_and_why_prefer_a_file_to_a_built_in_scenario() {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("same-name");
+    std::fs::create_dir_all(&directory).expect("created");
+    std::fs::write(directory.join("upgrade"), "nonsense").expect("written");
+    for line in ["replay upgrade", "shrink upgrade", "why upgrade n1 dead"] {
+        let mut sim = Command::new(env!("CARGO_BIN_EXE_sim"));
+        let output = sim.current_dir(&directory).args(line.split(' ')).output();
+        let errors = String::from_utf8(output.expect("it starts").stderr).expect("text");
+        assert!(errors.contains("upgrade:1:1"), "{line}: {errors}");
+    }
+}

@@ -11,12 +11,13 @@ use super::{
 };
 use crate::diff::{self, Row};
 use crate::engine::des::{self, Options};
-use crate::input_resolution::ResolvedInput;
+use crate::input_resolution::{ResolvedInput, SWARM};
 use crate::plan::Plan;
 use crate::record::Record;
 use crate::recording_import::is_recording_path;
 use crate::replay::{self, Window};
 use crate::scenario::Seeds;
+use crate::scenarios;
 use crate::shrink;
 use crate::span::Span;
 use crate::why::{self, Fact};
@@ -125,7 +126,7 @@ impl Verb {
                     runs_max: runs,
                 };
                 let output = output.unwrap_or_else(|| default_output(&plan));
-                shrink_plan(&find(&plan.to_string_lossy(), seed)?, config, &output, json)
+                shrink_plan(&find_file_first(&plan, seed)?, config, &output, json)
             }
             Verb::Replay(verb) => verb.run(json),
             Verb::Diff {
@@ -155,7 +156,7 @@ impl Verb {
                 if is_recording_path(&what) {
                     return recordings::why(&what, node, fact, at, json);
                 }
-                let plan = find(&what.to_string_lossy(), seed)?;
+                let plan = find_file_first(&what, seed)?;
                 check_node(&plan, node)?;
                 let (_, record) = des::record(&plan);
                 Ok(explain(&record, node, fact, at, json))
@@ -189,6 +190,15 @@ pub(super) fn find(what: &str, seed: Option<u64>) -> Result<Plan, Failure> {
     // The fingerprint in a file is that of its own seed.
     plan.fingerprint.take_if(|_| plan.seed != first);
     runnable(plan)
+}
+
+/// Like [`find`], but a file wins over a built-in scenario of the same name.
+fn find_file_first(path: &Path, seed: Option<u64>) -> Result<Plan, Failure> {
+    let what = path.to_string_lossy();
+    match (what == SWARM || scenarios::find(&what).is_some()) && path.is_file() {
+        true => find(&format!("./{what}"), seed),
+        false => find(&what, seed),
+    }
 }
 
 /// Rejects a plan whose mutant is not in this build.
@@ -267,7 +277,7 @@ impl Replay {
         if is_recording_path(plan) {
             return recordings::replay(&self.what, self, json);
         }
-        self.run_plan(&find(&plan.to_string_lossy(), self.seed)?, json)
+        self.run_plan(&find_file_first(plan, self.seed)?, json)
     }
 
     /// The fingerprint that the replay must have.
