@@ -169,7 +169,7 @@ async fn removal_waits_for_its_effect_and_remarks_on_an_unknown_node() {
         .ask("members", "--remove n9")
         .await
         .expect("a quorum");
-    assert!(text.contains("n9 is no known member"), "{text}");
+    assert!(text.contains("n9 is not a known member"), "{text}");
     let text = cluster
         .ask("members", "--remove n1 --timeout 1m")
         .await

@@ -102,17 +102,17 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
             continue;
         };
         let name = context.name.clone();
-        let look = move || {
+        let reload = move || {
             let home = &source.directory;
             let load = || (Identity::load(home), config::check(home, &name));
             let has_changed = source.has_changed();
             has_changed.map(|has_changed| has_changed.then(load))
         };
-        let Ok(looked) = context.runtime.blocking(look).await else {
+        let Ok(reloaded) = context.runtime.blocking(reload).await else {
             continue;
         };
-        let was_unreadable = std::mem::replace(&mut is_unreadable, looked.is_err());
-        let (loaded, checked) = match looked {
+        let was_unreadable = std::mem::replace(&mut is_unreadable, reloaded.is_err());
+        let (loaded, checked) = match reloaded {
             Ok(Some(changed)) => changed,
             Err(error) if !was_unreadable => {
                 tracing::warn!(

@@ -124,8 +124,8 @@ impl Envelope {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Command {
     /// Grant a role to a boot of a node, if the role's epoch is still `expected` (0: never
-    /// granted). This waits for no lease: if you propose it for an exclusive role, you vouch that
-    /// the holder has stopped. So you do with [`Command::ReleaseRole`].
+    /// granted). Neither this nor [`Command::ReleaseRole`] waits for a lease. For an exclusive
+    /// role, propose them only after the holder has stopped its work.
     GrantRole {
         /// The role to grant.
         role: RoleName,

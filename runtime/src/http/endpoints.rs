@@ -335,7 +335,7 @@ fn check(
     query: &str,
 ) -> Option<Check> {
     let of_view = |check: fn(&PublishedView) -> Check| fresh(now, view).and_then(check);
-    let with_states = |check: Check| has_states(state_problems).and(check);
+    let with_states = |check: Check| require_states(state_problems).and(check);
     Some(match path {
         "/livez" => of_view(|_| Ok("the event loop turns".to_owned())),
         "/readyz" => readiness(now, view, state_problems),
@@ -379,13 +379,13 @@ pub(super) fn readiness(
             "{me} has not joined a cluster yet: call `join_cluster`"
         ));
     }
-    has_states(state_problems)?;
+    require_states(state_problems)?;
     Ok(format!("{me} is a member"))
 }
 
 /// Fails if the node cannot serve one of its replicated states. `/health/quorum` must not ask this:
 /// it is the startup probe, and is about the cluster.
-fn has_states(state_problems: &[String]) -> Result<(), String> {
+fn require_states(state_problems: &[String]) -> Result<(), String> {
     state_problems.first().cloned().map_or(Ok(()), Err)
 }
 
@@ -395,7 +395,7 @@ fn leader(view: &PublishedView) -> String {
 }
 
 /// Load balancers send writes to the leader and reads to the replicas. A witness can serve neither.
-fn is_no_witness(view: &PublishedView) -> Result<(), String> {
+fn refuse_witness(view: &PublishedView) -> Result<(), String> {
     let me = view.status.me.node;
     match view.members.iter().any(|it| it.node == me && it.is_witness) {
         true => Err(format!("{me} is a witness, and has no data to serve")),
@@ -404,7 +404,7 @@ fn is_no_witness(view: &PublishedView) -> Result<(), String> {
 }
 
 fn leads(view: &PublishedView) -> Check {
-    is_no_witness(view)?;
+    refuse_witness(view)?;
     match (view.status.role, view.status.has_quorum) {
         (Role::Leader, true) => Ok(leader(view)),
         (Role::Leader, false) => Err("it leads, and no majority answers".to_owned()),
@@ -430,7 +430,7 @@ fn max_lag(query: &str) -> Result<u64, String> {
 }
 
 fn follows(view: &PublishedView, max_lag: u64) -> Check {
-    is_no_witness(view)?;
+    refuse_witness(view)?;
     let status = &view.status;
     let lag = status.commit.0.saturating_sub(status.applied.0);
     if status.role == Role::Leader {

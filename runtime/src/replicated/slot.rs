@@ -174,7 +174,7 @@ impl Slot {
         self.is_missing.load(Ordering::Relaxed).then(|| {
             format!(
                 "this node lacks the replicated state `{}`, and fetches it from a voter: if this \
-                 lasts, look whether a voter that has it runs",
+                 lasts, check that a voter with the state is running",
                 self.name
             )
         })

@@ -1,6 +1,6 @@
 //! A relay answers every indirect probe request with an ack or a nack (SWIM §3.1, Lifeguard §IV-A),
-//! unless a newer request from the same node replaces it. Without nacks, only a relay that did not
-//! ping a target that it can reach is held to that.
+//! unless a newer request from the same node replaces it. Without nacks, this checks only that a
+//! relay pings a target that it can reach.
 
 use std::collections::BTreeMap;
 

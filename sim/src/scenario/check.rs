@@ -13,15 +13,15 @@ use crate::margins::TRANSACTIONS_MARGIN;
 use crate::plan::{Fault, Hostile, NodeCommand, Who};
 use crate::span::Span;
 
-/// Without `end`, a run lasts at least this long after the first write after its heal is due, so
-/// the cluster can converge.
+/// Without `end`, a run with a heal lasts at least this long beyond the bound of the checker
+/// `progress`, so the cluster can converge.
 const AFTER_PROGRESS: Span = Span::from_ms(15_000);
 /// Without `end`, a run lasts at least this long after the last time that the text mentions.
 const AFTER_LAST_EVENT: Span = Span::from_ms(10_000);
 /// The longest run: a simulated day.
 const END_MAX: Span = Span::from_ms(24 * 3_600_000);
-/// How far all jumps may move one clock: 100 years. It overflows after 584, and a node may jump
-/// under its number, as `leader` and as `follower`.
+/// How far all jumps may move one clock: 100 years. A clock overflows after 584 years, and jumps
+/// by node id, of `leader` and of `follower` are summed separately.
 const JUMPS_MAX: Span = Span::from_ms(36_500 * 24 * 3_600_000);
 
 impl Draft {

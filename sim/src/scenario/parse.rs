@@ -66,7 +66,7 @@ pub(super) fn parse(text: &str, seed: Option<u64>) -> Draft {
     }
     let mut random = Seed::from_number(seed).part(2).stream(Stream::Plan);
     let own_spares = std::iter::repeat_with(|| random.word()).take(OWN_SPARES);
-    // All seeds end with the same ones, so a text that one of these makes valid is valid under
+    // All seeds try the same spares last, so a text that one of these makes valid is valid under
     // all. Neighbouring seeds begin far apart, so that their plans differ.
     let first = seed % SPARE_SEEDS * 97;
     let shared = (first..first + SPARE_SEEDS).map(|it| it % SPARE_SEEDS);

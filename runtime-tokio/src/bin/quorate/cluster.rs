@@ -221,7 +221,7 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
     if let Some(node) = options.remove {
         let members = client.members().await?;
         if members.iter().all(|it| it.node != node) {
-            eprintln!("quorate: {node} is no known member; check the name");
+            eprintln!("quorate: {node} is not a known member; check the name");
         }
         let is_other = |it: &&Member| it.node != node && it.state == State::Alive;
         let others = Vec::from_iter(members.iter().filter(is_other).map(|it| it.address));
@@ -358,7 +358,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     let advice = if !voters.contains(drained) || voters.reached(stays) {
         "stop it"
     } else if voters.iter().count() < 3 {
-        // No repair lets such a cluster spare a voter, so a failure would help nobody.
+        // Such a cluster always needs all its voters, so an error would block every drain.
         "the cluster has no quorum while it is stopped"
     } else {
         return Err(format!(
