@@ -62,6 +62,11 @@ number!(
     Epoch, "e"
 );
 number!(
+    /// Tells apart clusters that were bootstrapped under the same name. The first leader draws it
+    /// at random and writes it into the first entry of the log.
+    BootstrapId, "b"
+);
+number!(
     /// Which generation of its cluster a log belongs to: 0 since the cluster was bootstrapped. Each
     /// recovery from a lost majority or from a backup begins another one, numbered by the time in
     /// microseconds since 1970. Nodes of different generations refuse each other.

@@ -12,11 +12,13 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use quorate_core::control::{Command, PlacementCommand};
-use quorate_core::id::{ClusterId, Generation, NodeId, Peer};
+use quorate_core::id::{BootstrapId, ClusterId, Generation, NodeId, Peer};
 use quorate_core::node;
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
-use quorate_core::transport::{Hello, Link, Outgoing, Priority, Session, Unnumbered, VersionRange};
+use quorate_core::transport::{
+    Hello, Link, LogOrigin, Outgoing, Priority, Session, Unnumbered, VersionRange,
+};
 use quorate_core::wire::{DecodeError, MESSAGES, Message, codec};
 use serde::de::{self, DeserializeOwned, Visitor};
 use serde::{Deserializer, Serialize};
@@ -164,7 +166,10 @@ fn hello(node: u64, address: &str) -> Hello {
         },
         process: 0x1112_1314_1516_1718,
         address: address.parse().unwrap(),
-        generation: address.starts_with('[').then_some(Generation(9)),
+        origin: LogOrigin {
+            bootstrap_id: address.starts_with('[').then_some(BootstrapId(7)),
+            generation: address.starts_with('[').then_some(Generation(9)),
+        },
     }
 }
 

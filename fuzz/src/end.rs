@@ -61,7 +61,7 @@ fn link(config: &Config, node: u64, now: Time) -> Link {
         },
         process: 1,
         address,
-        generation: None,
+        origin: Default::default(),
     };
     Link::new(config.clone(), hello, None, now)
 }

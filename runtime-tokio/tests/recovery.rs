@@ -46,16 +46,19 @@ async fn stopped_cluster(directory: &Path, name: &str) -> [PathBuf; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recover_refuses_directories_of_different_clusters_or_generations() {
+async fn recover_refuses_directories_of_different_clusters_bootstraps_or_generations() {
     let directory = tempfile::tempdir().expect("a directory");
     let [one, two, _] = stopped_cluster(directory.path(), "prod").await;
     let [_, foreign, _] = stopped_cluster(directory.path(), "staging").await;
+    let elsewhere = tempfile::tempdir().expect("a directory");
+    let [_, same_name, _] = stopped_cluster(elsewhere.path(), "prod").await;
     let refused = |homes: [&PathBuf; 2], says: &[&str]| {
         let error = quorate("recover --yes", &homes).expect_err("it is refused");
         assert!(says.iter().all(|it| error.contains(it)), "{error}");
     };
     refused([&one, &two], &["n1, n2 are a majority"]);
     refused([&one, &foreign], &["cluster prod", "cluster staging"]);
+    refused([&one, &same_name], &["bootstrapped twice"]);
     quorate("recover --yes", &[&one]).expect("n1 is no majority");
     let advice = ["already recovered", "Start n1, then n2 with"];
     refused([&one, &two], &advice);

@@ -16,7 +16,7 @@ use async_channel::{Receiver, Sender};
 use futures_lite::future::{or, yield_now};
 use quorate_core::control::{self, Refused};
 use quorate_core::durable::segments::Writer;
-use quorate_core::id::{Generation, LinkId, Lsn, NodeId, Peer, Ticket};
+use quorate_core::id::{LinkId, Lsn, NodeId, Peer, Ticket};
 use quorate_core::membership::MemberEvent;
 use quorate_core::node::{Action, Answer, Command, Event, Node, Refusal};
 use quorate_core::notice::Notice;
@@ -24,7 +24,7 @@ use quorate_core::placement;
 use quorate_core::raft::Role;
 use quorate_core::recording::End;
 use quorate_core::time::Time;
-use quorate_core::transport::{Priority, Unnumbered};
+use quorate_core::transport::{LogOrigin, Priority, Unnumbered};
 use quorate_core::wire::Message;
 
 use crate::certificate_monitor;
@@ -266,9 +266,9 @@ impl<S: Runtime> Driver<S> {
                 relay,
             } => {
                 let link = connection.id();
-                // The node may have learned its generation since the other end said hello.
-                if let Some(ours) = self.parts.context.view().and_then(|view| view.generation) {
-                    self.refuse_other_generation(ours, &connection);
+                // The node may have learned the origin of its log since the other end said hello.
+                if let Some(view) = self.parts.context.view() {
+                    self.refuse_other_origin(view.origin, &connection);
                 }
                 self.connections.insert(link, connection);
                 self.unadmitted.insert(link, address);
@@ -405,21 +405,21 @@ impl<S: Runtime> Driver<S> {
         let (now, node) = (self.parts.context.runtime.now(), self.parts.node.view());
         let before = self.parts.context.view();
         let view = PublishedView::new(now, &node, before.as_deref());
-        let is_known = before.is_some_and(|before| before.generation == view.generation);
-        let learned = view.generation.filter(|_| !is_known);
+        let is_known = before.is_some_and(|before| before.origin == view.origin);
+        let learned = (!is_known).then_some(view.origin);
         self.parts.context.publish_view(view);
         if let Some(ours) = learned {
             let connections = self.connections.values();
-            connections.for_each(|connection| self.refuse_other_generation(ours, connection));
+            connections.for_each(|connection| self.refuse_other_origin(ours, connection));
         }
         self.view_due = now + VIEW_INTERVAL_MAX;
     }
 
-    /// Ends a connection that was made before the node's log belonged to a generation, if the other
-    /// end belongs to another one.
-    fn refuse_other_generation(&self, ours: Generation, connection: &Connection) {
-        if let Some(theirs) = connection.generation().filter(|theirs| *theirs != ours) {
-            let reason = PeerRefusal::WrongGeneration { ours, theirs };
+    /// Ends a connection that was made before the node knew the origin of its log, if the other end
+    /// has another one.
+    fn refuse_other_origin(&self, ours: LogOrigin, connection: &Connection) {
+        if let Some(Err(reason)) = connection.origin().map(|theirs| ours.check(theirs)) {
+            let reason = PeerRefusal::of_close(reason);
             self.parts.context.refuse(connection.address(), reason);
             connection.cut();
         }

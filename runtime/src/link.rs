@@ -29,8 +29,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_core::health::Relay;
-use quorate_core::id::{Generation, LinkId, NodeId};
-use quorate_core::transport::{Link, Output, Priority, SubmitError, Unnumbered};
+use quorate_core::id::{LinkId, NodeId};
+use quorate_core::transport::{Link, LogOrigin, Output, Priority, SubmitError, Unnumbered};
 use rustls_pki_types::CertificateDer;
 
 use self::inbound::{ConnectionEnd, ConnectionEvent, Received, connection_end};
@@ -104,9 +104,9 @@ impl Connection {
         &self.certificates
     }
 
-    /// The generation of the cluster that the other end's log belonged to when it connected.
-    pub(crate) fn generation(&self) -> Option<Generation> {
-        self.link.lock().link.peer()?.generation
+    /// The origin of the other end's log, as far as it was known when it connected.
+    pub(crate) fn origin(&self) -> Option<LogOrigin> {
+        Some(self.link.lock().link.peer()?.origin)
     }
 
     /// Queues a frame that is not acknowledged; the writer is woken by [`Peer::flush`], once for

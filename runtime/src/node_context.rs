@@ -82,7 +82,7 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) recordings: Option<PathBuf>,
     /// The data directory, unless the log lives elsewhere.
     pub(crate) data: Option<PathBuf>,
-    /// The hello of this boot, without the generation and the number of the process; known once the
+    /// The hello of this boot, without the log origin and the number of the process; known once the
     /// node has started.
     pub(crate) hello: OnceLock<Hello>,
     /// The keys of the numbers that each peer knows this process by.
@@ -184,7 +184,7 @@ impl<S: Runtime> NodeContext<S> {
             },
             process: 0,
             address,
-            generation: None,
+            origin: Default::default(),
         });
     }
 
@@ -197,7 +197,7 @@ impl<S: Runtime> NodeContext<S> {
     pub(crate) fn hello_to(&self, peer: &Holder) -> Option<Hello> {
         let mut hello = self.hello.get()?.clone();
         hello.process = self.process.hash_one(peer);
-        hello.generation = self.view().and_then(|view| view.generation);
+        hello.origin = self.view().map(|view| view.origin).unwrap_or_default();
         Some(hello)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::id::{ClusterId, Generation, NodeId};
+use quorate_core::id::{BootstrapId, ClusterId, Generation, NodeId};
 use quorate_core::node::access::Right;
 use quorate_core::transport::CloseReason;
 use quorate_core::wire::DecodeError;
@@ -85,6 +85,14 @@ pub enum PeerRefusal {
     OurOwnId {
         /// The id of this node.
         node: NodeId,
+    },
+    /// The logs of the two come from separate bootstraps under one cluster name.
+    #[error("{}", CloseReason::WrongBootstrap { ours: *ours, theirs: *theirs })]
+    WrongBootstrap {
+        /// The bootstrap that began this node's log.
+        ours: BootstrapId,
+        /// The bootstrap that began the peer's log.
+        theirs: BootstrapId,
     },
     /// The cluster was recovered, and one of the two still has a log from before.
     #[error("{}", CloseReason::WrongGeneration { ours: *ours, theirs: *theirs })]
@@ -191,6 +199,9 @@ impl PeerRefusal {
             }
             CloseReason::WrongNode { expected, found } => {
                 PeerRefusal::WrongNode { expected, found }
+            }
+            CloseReason::WrongBootstrap { ours, theirs } => {
+                PeerRefusal::WrongBootstrap { ours, theirs }
             }
             CloseReason::WrongGeneration { ours, theirs } => {
                 PeerRefusal::WrongGeneration { ours, theirs }

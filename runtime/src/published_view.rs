@@ -11,11 +11,12 @@ use std::sync::Arc;
 
 use quorate_core::control::{RoleSpec, RoleState};
 use quorate_core::health::{LinkHealth, PartitionStatus, PublishedLink};
-use quorate_core::id::{Epoch, Generation, LogIndex, NodeId, Peer, RoleName};
+use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName};
 use quorate_core::membership::Member;
 use quorate_core::metrics::Metrics;
 use quorate_core::node::{Quorum, Status, View};
 use quorate_core::time::Time;
+use quorate_core::transport::LogOrigin;
 
 /// What a node knew after its last round of steps.
 #[derive(Clone, Debug)]
@@ -24,8 +25,7 @@ pub(crate) struct PublishedView {
     /// [`VIEW_INTERVAL_MAX`](crate::driver::VIEW_INTERVAL_MAX).
     pub(crate) at: Time,
     pub(crate) status: Status,
-    /// The generation of the cluster that the node's log belongs to, if it has one.
-    pub(crate) generation: Option<Generation>,
+    pub(crate) origin: LogOrigin,
     pub(crate) quorum: Quorum,
     pub(crate) partition: PartitionStatus,
     /// All known members, this node included.
@@ -78,7 +78,7 @@ impl PublishedView {
         let same_specs = before.filter(|before| before.role_specs.iter().eq(specs()));
         PublishedView {
             at: now,
-            generation: node.generation(),
+            origin: node.log_origin(),
             quorum,
             partition: health.status().clone(),
             members: match same_members {
@@ -210,7 +210,7 @@ pub(crate) mod tests {
         PublishedView {
             at: Time::ZERO,
             status,
-            generation: None,
+            origin: Default::default(),
             quorum: Quorum::new(has_leader, missing.to_vec()),
             partition: PartitionStatus::Whole,
             members: Arc::new((1..).zip(states).map(member).collect()),

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_core::durable::backup::Backup;
 use quorate_core::durable::recovery;
 use quorate_core::durable::segments::Loaded;
-use quorate_core::id::{ClusterId, Generation, LogIndex, Lsn, NodeId, Term};
+use quorate_core::id::{BootstrapId, ClusterId, Generation, LogIndex, Lsn, NodeId, Term};
 use quorate_core::voters::Voters;
 
 use crate::disk::{self, Disk, DiskError, boot_by_clock};
@@ -21,6 +21,8 @@ pub struct Survivor {
     pub node: NodeId,
     /// The cluster of that node.
     pub cluster: ClusterId,
+    /// The bootstrap that began its log; `None` if the node has never applied an entry.
+    pub bootstrap_id: Option<BootstrapId>,
     /// The generation of the cluster that its log belongs to.
     pub generation: Generation,
     /// The term of its last entry.
@@ -52,6 +54,7 @@ impl Survivor {
         Ok(Survivor {
             node: name.node,
             cluster: name.cluster.clone(),
+            bootstrap_id: state.bootstrap_id().or(loaded.durable.bootstrap_id),
             generation: recovery::generation(&state, raft),
             term,
             index,

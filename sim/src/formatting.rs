@@ -260,6 +260,7 @@ pub fn action(all: &[Action], action: &Action) -> Option<String> {
 fn written(record: &Durable) -> String {
     match record {
         Durable::Boot { boot } => format!("boot {boot}"),
+        Durable::BootstrapId(id) => format!("bootstrap id {id}"),
         Durable::Raft(raft::Record::HardState { term, vote }) => match vote {
             Some(vote) => format!("term {term}, vote for {vote}"),
             None => format!("term {term}, no vote"),

@@ -56,7 +56,7 @@ impl End {
             },
             process: 1,
             address,
-            generation: None,
+            origin: Default::default(),
         };
         let mut end = End {
             socket,

@@ -11,7 +11,9 @@ use super::machines::{MACHINE_COMMAND_MAX, MachineCommand, MachineOperation};
 use super::sessions::{SessionCommand, SessionEffect};
 use super::strategy::Strategy;
 use super::transactions::{TransactionCommand, TransactionEffect};
-use crate::id::{ClientId, Epoch, Generation, LogIndex, NodeId, Peer, RequestId, RoleName};
+use crate::id::{
+    BootstrapId, ClientId, Epoch, Generation, LogIndex, NodeId, Peer, RequestId, RoleName,
+};
 use crate::level::{Level, RaiseRefused};
 use crate::payload::Payload;
 use crate::sum::Digest;
@@ -198,6 +200,13 @@ pub enum Command {
         /// The new generation, higher than all before it.
         generation: Generation,
     },
+    /// Begin the cluster. Nobody proposes this: the first leader writes it as the first entry.
+    Bootstrap {
+        /// Identifies this log and all its copies.
+        id: BootstrapId,
+        /// The newest feature level that the first leader knows.
+        level: Level,
+    },
 }
 
 impl Command {
@@ -221,6 +230,7 @@ impl Command {
             | Command::SetStrategy(_)
             | Command::Transactions(_)
             | Command::Sessions(_)
+            | Command::Bootstrap { .. }
             | Command::Recover { .. } => Epoch(0),
         }
     }
@@ -280,6 +290,7 @@ impl Command {
             | Command::Placement(_)
             | Command::RaiseLevel { .. }
             | Command::SetStrategy(_)
+            | Command::Bootstrap { .. }
             | Command::Recover { .. } => true,
         };
         fits.then_some(()).ok_or(Refused::OutOfBounds)
@@ -313,7 +324,7 @@ pub enum Effect {
         /// How often it has been written, this time included.
         version: u64,
     },
-    /// The barrier was applied, or the cluster is recovered.
+    /// The barrier was applied, or the cluster is bootstrapped or recovered.
     Passed,
     /// The voters are changed, and the change is over.
     VotersChanged,
@@ -415,8 +426,8 @@ pub enum Refused {
     /// No such rolling restart runs, or the node's turn is over.
     #[error("no such rolling restart runs, or the node's turn is over")]
     NoSuchRestart,
-    /// `Recover` was proposed to a running cluster. Only a stopped node can be recovered.
-    #[error("a cluster that runs is not recovered: that is done with the log of a stopped node")]
+    /// `Bootstrap` or `Recover` was proposed to a running cluster.
+    #[error("a running cluster cannot be bootstrapped or recovered: stop its nodes first")]
     Running,
 }
 

@@ -71,6 +71,7 @@ pub fn may_propose(member: NodeId, command: &Command, state: &State) -> bool {
         | Command::AdmitNode { .. }
         | Command::RaiseLevel { .. }
         | Command::SetStrategy(_)
+        | Command::Bootstrap { .. }
         | Command::Recover { .. } => false,
     }
 }

@@ -18,7 +18,9 @@ use super::state::{
 };
 use super::strategy::Strategy;
 use super::transactions::{COORDINATORS_MAX, Coordinator, Transactions};
-use crate::id::{ClientId, Epoch, Generation, LogIndex, MachineName, NodeId, RoleName};
+use crate::id::{
+    BootstrapId, ClientId, Epoch, Generation, LogIndex, MachineName, NodeId, RoleName,
+};
 use crate::level::Level;
 
 /// One item of the state. New kinds come last, because the position of a variant is its encoding.
@@ -53,6 +55,8 @@ pub enum SnapshotItem {
     /// The last epoch of a coordinator that was forgotten, if any was. It comes before the
     /// coordinators that the state still holds.
     ForgottenCoordinator(Epoch),
+    /// The id in the first entry of the log.
+    BootstrapId(BootstrapId),
 }
 
 impl State {
@@ -79,6 +83,7 @@ impl State {
             .chain(items_of(coordinators, SnapshotItem::Coordinator))
             .chain(self.buckets.is_started.then_some(SnapshotItem::Sessions))
             .chain(items_of(&self.buckets.placed, SnapshotItem::Bucket))
+            .chain(self.bootstrap_id.map(SnapshotItem::BootstrapId))
     }
 
     /// A state that has applied the log up to `applied` and holds nothing yet.
@@ -135,6 +140,7 @@ impl State {
                 self.generation = generation;
                 is_first
             }
+            SnapshotItem::BootstrapId(id) => self.bootstrap_id.replace(id).is_none(),
             SnapshotItem::Strategy(strategy) => self.strategy.replace(strategy).is_none(),
             SnapshotItem::Coordinator(epoch, coordinator) => {
                 let held = &mut self.transactions.coordinators;

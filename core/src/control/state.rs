@@ -26,7 +26,8 @@ use super::sessions::Buckets;
 use super::strategy::Strategy;
 use super::transactions::Transactions;
 use crate::id::{
-    ClientId, Epoch, Generation, LogIndex, MachineName, NodeId, Peer, RequestId, RoleName,
+    BootstrapId, ClientId, Epoch, Generation, LogIndex, MachineName, NodeId, Peer, RequestId,
+    RoleName,
 };
 use crate::id_map::IdMap;
 use crate::level::{Level, RaiseRefused};
@@ -109,6 +110,7 @@ pub struct State {
     pub(super) removed: BTreeMap<NodeId, LogIndex>,
     pub(super) machines: BTreeSet<MachineName>,
     pub(super) level: Level,
+    pub(super) bootstrap_id: Option<BootstrapId>,
     pub(super) generation: Generation,
     /// How requests are distributed, if the cluster has ever decided it.
     pub(super) strategy: Option<Strategy>,
@@ -229,6 +231,12 @@ impl State {
         self.level
     }
 
+    /// The id in the first entry of the log, once that is applied.
+    #[must_use]
+    pub fn bootstrap_id(&self) -> Option<BootstrapId> {
+        self.bootstrap_id
+    }
+
     /// The generation of the cluster.
     #[must_use]
     pub fn generation(&self) -> Generation {
@@ -314,6 +322,12 @@ impl State {
                 effect.map(Effect::Transactions)
             }
             Command::Sessions(command) => Ok(Effect::Sessions(self.buckets.apply(epoch, command))),
+            Command::Bootstrap { .. } if index != LogIndex(1) => Err(Refused::Running),
+            Command::Bootstrap { id, level } => {
+                self.bootstrap_id = Some(*id);
+                // The first level is in force already.
+                Ok(self.raise(*level).unwrap_or(Effect::Passed))
+            }
             Command::Recover { generation } => {
                 self.generation = self.generation.max(*generation);
                 self.placement.end_maintenance();

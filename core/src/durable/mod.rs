@@ -13,6 +13,7 @@ pub mod wal;
 use serde::{Deserialize, Serialize};
 
 use crate::control::State;
+use crate::id::BootstrapId;
 use crate::raft::{self, Snapshot};
 use contents::Contents;
 use snapshot_encoding::SnapshotError;
@@ -27,6 +28,9 @@ pub enum Record {
     },
     /// A change of Raft's term, vote, log or snapshot.
     Raft(raft::Record),
+    /// The first entry of the log is committed, and has this id. The entry alone does not tell a
+    /// restarted node that: another leader may replace an uncommitted one.
+    BootstrapId(BootstrapId),
 }
 
 /// The state that a node recovers from its records.
@@ -34,6 +38,8 @@ pub enum Record {
 pub struct Durable {
     /// The last start, 0 before the first.
     pub boot: u64,
+    /// The id in [`Record::BootstrapId`]. A snapshot replaces that record, and holds the id itself.
+    pub bootstrap_id: Option<BootstrapId>,
     /// Raft's term, vote, log and snapshot.
     pub raft: raft::Recovered,
 }
@@ -44,6 +50,7 @@ impl Durable {
         match record {
             Record::Boot { boot } => self.boot = boot,
             Record::Raft(record) => self.raft.apply(record),
+            Record::BootstrapId(id) => self.bootstrap_id = Some(id),
         }
     }
 

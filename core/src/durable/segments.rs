@@ -339,7 +339,8 @@ impl Writer {
                 let forget = self.snapshot.take().map(|before| Write::Forget { before });
                 self.writes.extend(forget);
             }
-            Record::Raft(
+            Record::BootstrapId(_)
+            | Record::Raft(
                 raft::Record::Append { .. }
                 | raft::Record::Snapshot(_)
                 | raft::Record::LogTail { .. }

@@ -158,6 +158,7 @@ impl Right {
             | control::Command::Placement(_)
             | control::Command::RaiseLevel { .. }
             | control::Command::SetStrategy(_)
+            | control::Command::Bootstrap { .. }
             | control::Command::Recover { .. } => Right::Administer,
         }
     }

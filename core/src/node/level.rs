@@ -5,30 +5,11 @@ use alloc::vec::Vec;
 
 use super::dispatch::Work;
 use super::{Action, Node, Refusal};
-use crate::control::{self, Envelope};
-use crate::id::{ClientId, RequestId};
-use crate::level::{Incompatible, Level, LevelRange, RaiseRefused};
+use crate::control::{Command, Envelope};
+use crate::level::{Incompatible, Level, RaiseRefused};
 use crate::membership;
 use crate::notice::Notice;
-use crate::payload::Payload;
 use crate::raft::Unconfirmed;
-use crate::wire::codec;
-
-/// The command in the first entry of a new cluster: it sets the newest feature level that the first
-/// leader knows. Empty if that is the first level.
-pub(super) fn bootstrap_entry(levels: LevelRange) -> Payload {
-    if levels.max == Level::FIRST {
-        return Payload::default();
-    }
-    let envelope = Envelope {
-        client: ClientId(0),
-        request: RequestId(0),
-        command: control::Command::RaiseLevel { to: levels.max },
-    };
-    let mut bytes = Vec::new();
-    codec::encode(&envelope, &mut bytes);
-    Payload::from(bytes)
-}
 
 impl Node {
     /// Why the leader refuses to raise the level to `to`, if it does. A node that is dead counts
@@ -58,7 +39,9 @@ impl Node {
 
     /// Why an entry cannot be applied by this build: it raises the level beyond what it knows.
     pub(super) fn incompatibility_with(&self, envelope: Option<&Envelope>) -> Option<Incompatible> {
-        let control::Command::RaiseLevel { to } = &envelope?.command else {
+        let (Command::RaiseLevel { to } | Command::Bootstrap { level: to, .. }) =
+            &envelope?.command
+        else {
             return None;
         };
         let is_raised = *to > self.control.state().level();

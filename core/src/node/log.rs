@@ -176,12 +176,25 @@ impl Node {
             }
             let out = &mut self.buffers.control;
             self.control.apply(index, envelope, out);
+            if index == LogIndex(1) {
+                self.record_bootstrap_id(actions);
+            }
             self.on_control_outputs(now, next, actions);
             if places {
                 next.push(REVIEW_PLACEMENT);
             }
         }
         next.push(Work::Apply { up_to });
+    }
+
+    /// Lets the next boot refuse the nodes of another bootstrap before it has applied anything.
+    fn record_bootstrap_id(&mut self, actions: &mut Vec<Action>) {
+        if self.recorded_bootstrap_id.is_none()
+            && let Some(id) = self.control.state().bootstrap_id()
+        {
+            let (lsn, record) = (self.gate.write(), durable::Record::BootstrapId(id));
+            actions.push(Action::Persist { lsn, record });
+        }
     }
 
     pub(super) fn step_control(
@@ -319,7 +332,7 @@ impl Node {
                 (is_by_hand && votes).then_some(Refused::RemovesVoter)
             }
             Command::RaiseLevel { to } => self.judge_raise(*to).map(Refused::Level),
-            Command::Recover { .. } => Some(Refused::Running),
+            Command::Bootstrap { .. } | Command::Recover { .. } => Some(Refused::Running),
             Command::GrantRole { .. }
             | Command::ReleaseRole { .. }
             | Command::Write { .. }
@@ -364,6 +377,7 @@ impl Node {
             | Command::DemoteVoter { .. }
             | Command::SetStrategy(_)
             | Command::Placement(_)
+            | Command::Bootstrap { .. }
             | Command::Recover { .. }
             | Command::Sessions(SessionCommand::Place { .. })
             | Command::Transactions(TransactionCommand::Resolve { .. })

@@ -44,7 +44,7 @@ use crate::durable::gate::Gate;
 use crate::durable::{self, Record};
 use crate::gossip::{self, Gossip};
 use crate::health::{self, Health, Relay};
-use crate::id::{Generation, LinkId, LogIndex, Lsn, NodeId, Peer, Ticket};
+use crate::id::{BootstrapId, Generation, LinkId, LogIndex, Lsn, NodeId, Peer, Ticket};
 use crate::level::Incompatible;
 use crate::membership::{self, Membership};
 use crate::notice::Notice;
@@ -231,6 +231,8 @@ pub struct Node {
     /// The cluster's generation according to the log at the start. The control state has it only
     /// after the entry that began the generation is applied.
     started_in: Generation,
+    /// The id in [`Record::BootstrapId`] at the start, before any entry is applied again.
+    recorded_bootstrap_id: Option<BootstrapId>,
     /// While this node is rebuilding: when it requests its demotion next; `None` while an answer is
     /// pending.
     asks_at: Option<Time>,

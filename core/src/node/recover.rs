@@ -8,7 +8,6 @@ use super::batch::{Batch, Proposed};
 use super::dispatch::Buffers;
 use super::duplicate_ids::DuplicateIds;
 use super::faults::Faults;
-use super::level;
 use super::links::{self, Links};
 use super::{Bootstrap, Config, Node, ValidConfig};
 use crate::balance::{self, Balance};
@@ -17,12 +16,14 @@ use crate::durable::gate::Gate;
 use crate::durable::{Durable, recovery};
 use crate::gossip::Gossip;
 use crate::health::Health;
-use crate::id::{Incarnation, Lsn, NodeId, Peer};
+use crate::id::{BootstrapId, ClientId, Incarnation, Lsn, NodeId, Peer, RequestId};
 use crate::membership::{self, Membership};
+use crate::payload::Payload;
 use crate::placement::Placer;
 use crate::raft::{self, Raft};
 use crate::seed::{Seed, Stream};
 use crate::time::Time;
+use crate::wire::codec;
 
 impl Node {
     /// Continues from what is durable; with nothing durable, starts for the first time. Cannot
@@ -96,6 +97,7 @@ impl Node {
             saving: None,
             backups: Vec::new(),
             started_in,
+            recorded_bootstrap_id: durable.bootstrap_id,
             batch: Batch::default(),
             proposed: Proposed::default(),
             buffers: Buffers::default(),
@@ -141,7 +143,7 @@ fn begin_raft(me: Peer, config: &Config, durable: raft::Recovered, seed: &Seed, 
         seed.stream(Stream::Raft),
         now,
     );
-    raft.set_bootstrap_entry(level::bootstrap_entry(config.levels));
+    raft.set_bootstrap_entry(bootstrap_entry(config, seed));
     raft.rebuild_by_itself(config.rebuild);
     if config.witness {
         let (node, is_witness) = (me.node, true);
@@ -150,6 +152,21 @@ fn begin_raft(me: Peer, config: &Config, durable: raft::Recovered, seed: &Seed, 
         raft.step(now, witness, &mut Vec::new());
     }
     raft
+}
+
+/// The first entry of the log, if this node becomes the first leader.
+fn bootstrap_entry(config: &Config, seed: &Seed) -> Payload {
+    let envelope = control::Envelope {
+        client: ClientId(0),
+        request: RequestId(0),
+        command: control::Command::Bootstrap {
+            id: BootstrapId(seed.stream(Stream::LogId).word()),
+            level: config.levels.max,
+        },
+    };
+    let mut bytes = Vec::new();
+    codec::encode(&envelope, &mut bytes);
+    Payload::from(bytes)
 }
 
 /// No request goes to a witness.

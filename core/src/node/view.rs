@@ -4,11 +4,12 @@ use super::{Node, Quorum, Status, ValidConfig};
 use crate::control::Control;
 use crate::gossip::Gossip;
 use crate::health::Health;
-use crate::id::{Generation, LinkId, Lsn, NodeId, Peer};
+use crate::id::{LinkId, Lsn, NodeId, Peer};
 use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::raft::{Raft, Role};
 use crate::time::Time;
+use crate::transport::LogOrigin;
 
 /// A look at a node between two steps.
 #[derive(Clone, Copy, Debug)]
@@ -141,13 +142,15 @@ impl<'a> View<'a> {
         self.node.leaving.is_some()
     }
 
-    /// The generation of the cluster that the node's log belongs to; `None` while it has none that
-    /// counts, because it is new or being rebuilt.
+    /// Which bootstrap and generation of the cluster the node's log belongs to.
     #[must_use]
-    pub fn generation(&self) -> Option<Generation> {
-        let applied = self.node.control.state().generation();
-        let known = self.node.started_in.max(applied);
-        (!self.node.raft.is_rebuilding()).then_some(known)
+    pub fn log_origin(&self) -> LogOrigin {
+        let state = self.node.control.state();
+        let generation = self.node.started_in.max(state.generation());
+        LogOrigin {
+            bootstrap_id: state.bootstrap_id().or(self.node.recorded_bootstrap_id),
+            generation: (!self.node.raft.is_rebuilding()).then_some(generation),
+        }
     }
 
     /// Whether there is a quorum, and what is missing for it, as of the last step.

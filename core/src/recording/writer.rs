@@ -31,7 +31,7 @@ use crate::time::Time;
 
 /// The format this version writes and reads. A recording encodes `Config`, `Command` and `Answer`
 /// by position: raise this when a key is added, or a key or variant is moved or removed.
-pub const FORMAT: u32 = 7;
+pub const FORMAT: u32 = 8;
 
 pub(super) const MAGIC: [u8; 8] = *b"QUORLIFE";
 /// The version of this crate.
@@ -163,6 +163,7 @@ fn records_of(durable: &Durable) -> Vec<Record> {
         }
     }
     let records = records.into_iter().map(Record::Raft);
+    let records = records.chain(durable.bootstrap_id.map(Record::BootstrapId));
     iter::once(Record::Boot { boot }).chain(records).collect()
 }
 

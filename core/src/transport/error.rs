@@ -5,7 +5,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::VersionRange;
-use crate::id::{ClusterId, Generation, NodeId};
+use crate::id::{BootstrapId, ClusterId, Generation, NodeId};
 
 /// Why a submission was refused. Nothing was queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -83,6 +83,18 @@ pub enum CloseReason {
     /// The peer violated the protocol.
     #[error("protocol violation: {0:?}")]
     Fault(LinkFault),
+    /// The logs of the two come from separate bootstraps under one cluster name.
+    #[error(
+        "the cluster was bootstrapped twice: this node has a log of bootstrap {ours}, the peer one \
+         of {theirs}. Choose which to keep, and start the nodes of the other with their data \
+         directories moved away and without `voters`"
+    )]
+    WrongBootstrap {
+        /// Ours.
+        ours: BootstrapId,
+        /// The peer's.
+        theirs: BootstrapId,
+    },
 }
 
 /// How a peer violated the protocol.

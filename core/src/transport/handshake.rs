@@ -10,7 +10,7 @@
 //! boot      u64
 //! process   u64
 //! address   u32 family (0: v4, 1: v6), 4 or 16 bytes, u16 port
-//! generation  u8 0, or 1 and u64
+//! origin    bootstrap id, then generation: each u8 0, or 1 and u64
 //! limits    u64 message_bytes_max, u64 credit_bytes, u16 streams_max
 //! ```
 
@@ -20,7 +20,7 @@ use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::{CloseReason, Config, PerClass};
-use crate::id::{ClusterId, Generation, NodeId, Peer};
+use crate::id::{BootstrapId, ClusterId, Generation, NodeId, Peer};
 use crate::time::Time;
 
 /// Longest body of a hello.
@@ -69,8 +69,38 @@ pub struct Hello {
     pub process: u64,
     /// The address on which the sender accepts connections.
     pub address: SocketAddr,
-    /// The generation of the cluster that the sender's log belongs to, if it has a log.
+    /// Where the sender's log comes from.
+    pub origin: LogOrigin,
+}
+
+/// Where a log comes from. Raft takes entries with equal index and term for equal, which holds only
+/// among logs of one origin. So nodes with different origins refuse each other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LogOrigin {
+    /// `None` until the node knows that the first entry is committed.
+    pub bootstrap_id: Option<BootstrapId>,
+    /// `None` while the log is new or being rebuilt.
     pub generation: Option<Generation>,
+}
+
+impl LogOrigin {
+    /// Compares our origin with a peer's. A part that either does not know yet matches anything.
+    ///
+    /// # Errors
+    /// [`CloseReason::WrongBootstrap`] or [`CloseReason::WrongGeneration`].
+    pub fn check(self, peer: LogOrigin) -> Result<(), CloseReason> {
+        if let (Some(ours), Some(theirs)) = (self.bootstrap_id, peer.bootstrap_id)
+            && ours != theirs
+        {
+            return Err(CloseReason::WrongBootstrap { ours, theirs });
+        }
+        if let (Some(ours), Some(theirs)) = (self.generation, peer.generation)
+            && ours != theirs
+        {
+            return Err(CloseReason::WrongGeneration { ours, theirs });
+        }
+        Ok(())
+    }
 }
 
 impl Hello {
@@ -98,11 +128,7 @@ impl Hello {
         if found != expected || found == self.peer.node {
             return Err(CloseReason::WrongNode { expected, found });
         }
-        if let (Some(ours), Some(theirs)) = (self.generation, theirs.generation)
-            && ours != theirs
-        {
-            return Err(CloseReason::WrongGeneration { ours, theirs });
-        }
+        self.origin.check(theirs.origin)?;
         Ok(version)
     }
 }

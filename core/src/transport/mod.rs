@@ -77,7 +77,7 @@ use core::time::Duration;
 
 pub use error::{CloseReason, LinkFault, SubmitError};
 pub use frame::SEGMENT_BYTES;
-pub use handshake::{Hello, VersionRange};
+pub use handshake::{Hello, LogOrigin, VersionRange};
 pub use link::Link;
 use serde::{Deserialize, Serialize};
 pub use session::{Lost, Session, Stall};

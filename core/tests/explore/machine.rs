@@ -99,6 +99,7 @@ impl Machine {
             pending: VecDeque::new(),
             durable: Durable {
                 boot: 1,
+                bootstrap_id: None,
                 raft: recovered,
             },
         }
@@ -195,6 +196,7 @@ impl Machine {
                 | raft::Record::NewLog { .. }
                 | raft::Record::Bootstrapped { .. },
             )
+            | Record::BootstrapId(_)
             | Record::Boot { .. } => false,
         };
         self.pending.iter().any(is_vote)

@@ -12,8 +12,8 @@ use quorate_core::control::{
 };
 use quorate_core::gossip;
 use quorate_core::id::{
-    ClientId, Epoch, Generation, Incarnation, LogIndex, MachineName, NodeId, Peer, RequestId,
-    RoleName, Term, Zone,
+    BootstrapId, ClientId, Epoch, Generation, Incarnation, LogIndex, MachineName, NodeId, Peer,
+    RequestId, RoleName, Term, Zone,
 };
 use quorate_core::level::{Incompatible, Level, LevelRange, RaiseRefused};
 use quorate_core::membership::{
@@ -350,6 +350,13 @@ fn commands() -> Vec<(&'static str, Command)> {
             "recover",
             Command::Recover {
                 generation: Generation(9),
+            },
+        ),
+        (
+            "bootstrap",
+            Command::Bootstrap {
+                id: BootstrapId(7),
+                level: Level(2),
             },
         ),
         ("set-strategy", Command::SetStrategy(Strategy::default())),

@@ -56,6 +56,7 @@ pub(super) fn connection_end(reason: CloseReason) -> ConnectionEnd {
         | CloseReason::WrongCluster { .. }
         | CloseReason::WrongNode { .. }
         | CloseReason::WrongVersion { .. }
+        | CloseReason::WrongBootstrap { .. }
         | CloseReason::WrongGeneration { .. }
         | CloseReason::Fault(_)) => ConnectionEnd::Refused(PeerRefusal::of_close(reason)),
     }

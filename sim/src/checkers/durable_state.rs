@@ -33,6 +33,7 @@ impl Disk {
     fn apply(&mut self, record: &Record) {
         match record {
             Record::Boot { boot } => self.boot = *boot,
+            Record::BootstrapId(_) => {}
             Record::Raft(raft::Record::HardState { term, vote }) => self.vote = (*term, *vote),
             Record::Raft(raft::Record::Append { entries }) => {
                 let first = entries.first().map_or(LogIndex(1), |entry| entry.index);
@@ -185,7 +186,7 @@ impl DurableState {
                 let (last, is_known) = (part.of.index, disk.entry(part.of.index).is_some());
                 pending.term <= term && last <= index && !is_known
             }
-            Record::Boot { .. } | Record::Raft(_) => false,
+            Record::Boot { .. } | Record::BootstrapId(_) | Record::Raft(_) => false,
         };
         disk.pending.iter().any(touches)
     }

@@ -76,6 +76,7 @@ impl Checker {
             | Command::SetStrategy(_)
             | Command::Transactions(_)
             | Command::Sessions(_)
+            | Command::Bootstrap { .. }
             | Command::Recover { .. } => true,
         }
     }

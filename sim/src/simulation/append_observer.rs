@@ -16,7 +16,7 @@ impl Simulation {
         if let Ok(envelope) = codec::decode::<Envelope>(&entry.data) {
             self.observe_grant(index, entry, &envelope);
             self.observe_backlog(index, entry, &envelope.command);
-            self.observe_raise(index, entry, &envelope.command);
+            self.observe_raise(index, &envelope.command);
         }
         self.observe_change(index, entry);
     }

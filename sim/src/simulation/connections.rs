@@ -8,8 +8,8 @@ use quorate_core::node::Event;
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
 use quorate_core::transport::{
-    CONNECT_INTERVAL, CONNECT_TIMEOUT, Hello, Link, Priority, Traffic, TrafficOutput, Unnumbered,
-    VersionRange,
+    CONNECT_INTERVAL, CONNECT_TIMEOUT, Hello, Link, LogOrigin, Priority, Traffic, TrafficOutput,
+    Unnumbered, VersionRange,
 };
 use quorate_core::wire::Message;
 
@@ -148,11 +148,11 @@ impl Simulation {
             node: host_state.id,
             boot: 0,
         };
-        let (mut link_id, mut generation) = (LinkId(0), None);
+        let (mut link_id, mut origin) = (LinkId(0), LogOrigin::default());
         if let Some(process) = host_state.process.as_mut() {
             now = process.clock.at(self.now);
             peer = process.node.view().me();
-            generation = process.node.view().generation();
+            origin = process.node.view().log_origin();
             link_id = LinkId(process.links.len() as u64);
             process.links.push((conn, end));
             process.open_links.insert((conn, end));
@@ -169,7 +169,7 @@ impl Simulation {
             // The boot serves as process id. A peer with a copied key claims a random one.
             process: peer.boot,
             address,
-            generation,
+            origin,
         };
         let link = Link::new(transport, hello, expected, now);
         End {

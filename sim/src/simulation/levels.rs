@@ -8,7 +8,6 @@ use quorate_core::level::{Incompatible, Level, LevelRange};
 use quorate_core::membership::{self, Reason};
 use quorate_core::node::{Action, Config};
 use quorate_core::notice::Notice;
-use quorate_core::raft::Entry;
 
 use super::Simulation;
 use crate::checkers::levels_are_kept;
@@ -73,13 +72,8 @@ impl Simulation {
 
     /// Checks that all voters support the level that a leader raises to. Skips plans that downgrade
     /// a node, because the leader may not know of the downgrade yet.
-    pub(super) fn observe_raise(
-        &mut self,
-        index: usize,
-        entry: &Entry,
-        command: &Command,
-    ) -> Option<()> {
-        let (&Command::RaiseLevel { to }, true) = (command, entry.index.0 > 1) else {
+    pub(super) fn observe_raise(&mut self, index: usize, command: &Command) -> Option<()> {
+        let &Command::RaiseLevel { to } = command else {
             return None;
         };
         let is_older =

@@ -233,7 +233,7 @@ impl End {
             },
             process,
             address,
-            generation: None,
+            origin: Default::default(),
         };
         let config = Config::lan(cluster, NodeId(node), address).transport;
         End {

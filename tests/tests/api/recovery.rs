@@ -19,6 +19,7 @@ type Node<S> = ClusterNetworkManager<S>;
 on_both_runtimes!(
     cluster_recovers_from_the_most_advanced_survivor,
     cluster_is_restored_from_a_backup,
+    log_of_an_earlier_bootstrap_is_refused_and_kept,
 );
 
 /// A replicated state of the host.
@@ -156,6 +157,44 @@ async fn cluster_recovers_from_the_most_advanced_survivor<S: Runtime>() {
     for node in [two, three] {
         node.shutdown().await;
     }
+}
+
+async fn log_of_an_earlier_bootstrap_is_refused_and_kept<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let one = started::<S>(&cluster, 1, 1, None).await;
+    let two = started(&cluster, 2, 1, Some(&one)).await;
+    write(&one, b"first").await;
+    assert_eq!(read(&two).await, b"first");
+    for node in [two, one] {
+        node.shutdown().await;
+    }
+    // The only initial voter loses its disk, and bootstraps again.
+    fs::remove_dir_all(cluster.home(1).join("data")).expect("it was there");
+    let one = started::<S>(&cluster, 1, 1, None).await;
+    write(&one, b"second").await;
+
+    let mut events = one.subscribe_to_events();
+    let two = started::<S>(&cluster, 2, 1, None).await;
+    let (seed, joining) = (one.local_addr().expect("it listens"), two.clone());
+    S::default().spawn(async move { drop(joining.join_cluster(vec![seed]).await) });
+    event::<S, _>(&mut events, "a refusal", |event| {
+        let ClusterEvent::PeerRefused { reason, .. } = event else {
+            return None;
+        };
+        matches!(reason, PeerRefusal::WrongBootstrap { .. }).then_some(())
+    })
+    .await;
+    assert_eq!(read(&one).await, b"second");
+    for node in [two, one] {
+        node.shutdown().await;
+    }
+
+    let recovered = cluster.node::<S>(2, 1).recover().await;
+    recovered.expect("it is stopped");
+    let two = started::<S>(&cluster, 2, 1, None).await;
+    assert_eq!(read(&two).await, b"first");
+    two.shutdown().await;
 }
 
 async fn cluster_is_restored_from_a_backup<S: Runtime>() {

@@ -146,7 +146,7 @@ pub(crate) fn link_with(node: u64, cluster: &str, adjust: fn(&mut Config)) -> (L
         },
         process: 1,
         address,
-        generation: None,
+        origin: Default::default(),
     };
     let mut config = Config::lan(cluster, NodeId(node), address);
     adjust(&mut config);

@@ -44,7 +44,7 @@ pub(super) fn hello(node: u64, boot: u64) -> Hello {
         },
         process: boot,
         address: "10.0.0.1:7000".parse().unwrap(),
-        generation: None,
+        origin: Default::default(),
     }
 }
 

@@ -102,14 +102,25 @@ pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
     Ok(text)
 }
 
-/// Refuses survivors of different clusters or generations. They reject each other, so they form no
-/// majority together, and their logs cannot be compared.
+/// Refuses survivors of different clusters, bootstraps or generations. They reject each other, so
+/// they form no majority together, and their logs cannot be compared.
 fn refuse_mixed(survivors: &[&Survivor], best: &Survivor) -> Result<()> {
     if let Some(other) = survivors.iter().find(|it| it.cluster != best.cluster) {
         return Err(format!(
             "{} is a node of the cluster {}, and {} of the cluster {}: name only the directories \
              of one cluster",
             best.node, best.cluster, other.node, other.cluster
+        )
+        .into());
+    }
+    let mut known = survivors.iter().filter(|it| it.bootstrap_id.is_some());
+    if let Some(first) = known.next()
+        && let Some(other) = known.find(|it| it.bootstrap_id != first.bootstrap_id)
+    {
+        return Err(format!(
+            "the cluster was bootstrapped twice, and the logs of {} and {} have nothing in common: \
+             name only the directories whose data you want to keep",
+            first.node, other.node
         )
         .into());
     }
