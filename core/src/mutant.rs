@@ -1,8 +1,9 @@
 //! Mutants: deliberate bugs that the simulator's checkers must catch. A checker that catches none
 //! proves nothing.
 //!
-//! In production code a mutant is only a `mutant!(Name)`, which is true while that mutant is
-//! active. Most have one call. A few have two, because two places uphold the rule that they break.
+//! These are the bugs that a faulty host cannot cause from outside, and those that tests without the
+//! simulator use. The simulator has the others. In production code a mutant is only a
+//! `mutant!(Name)`, which is true while that mutant is active.
 //!
 //! One mutant at a time is active, in the thread that runs the simulation. Without the feature
 //! `mutants` the macro is the constant `false`, and the rest of this file is not compiled.
@@ -90,24 +91,10 @@ mod list {
         VoteNotPersisted => "vote-not-persisted",
         /// A voter that has voted votes for another one, too.
         VoteTwice => "vote-twice",
-        /// A vote is given to a log that lacks entries.
-        VoteIgnoresLog => "vote-ignores-log",
-        /// A vote is given despite contact with a leader.
-        VoteIgnoresLeader => "vote-ignores-leader",
-        /// A pre-vote is given to a log that lacks entries.
-        PreVoteIgnoresLog => "pre-vote-ignores-log",
         /// A pre-vote is given despite contact with a leader.
         PreVoteIgnoresLeader => "pre-vote-ignores-leader",
-        /// A candidate asks, and counts its own vote, before that is durable.
-        LeadBeforeVoteDurable => "lead-before-vote-durable",
-        /// Votes given in an earlier term count.
-        CountsOldVotes => "counts-old-votes",
-        /// A candidate leads on its own vote alone.
-        MinorityElects => "minority-elects",
         /// A leader without any answers keeps leading.
         NoQuorumCheck => "no-quorum-check",
-        /// A leader ignores the higher term in an answer to its entries.
-        HigherTermIgnored => "higher-term-ignored",
         /// A second change of the voters begins before the first is committed.
         ChangesOverlap => "changes-overlap",
         /// During a change of the voters the new ones alone elect.
@@ -128,21 +115,13 @@ mod list {
         CommitOldTerm => "commit-old-term",
         /// A leader commits only what every voter holds.
         CommitWaitsForAll => "commit-waits-for-all",
-        /// A leader commits what only its own disk holds.
-        CommitWithoutMajority => "commit-without-majority",
-        /// A leader counts its own entry before that is durable.
-        OwnEntryCountedEarly => "own-entry-counted-early",
         /// A leader takes proposals however much waits to be committed.
         BacklogUnbounded => "backlog-unbounded",
-        /// A leader answers a read without asking whether it still leads.
-        ReadsUnconfirmed => "reads-unconfirmed",
         /// A node answers a read that the leader has confirmed before it has applied as much
         /// itself.
         ReadsBeforeApplied => "reads-before-applied",
         /// A leader counts on its lease for longer than its voters keep their promise.
         LeaseOutlivesPromise => "lease-outlives-promise",
-        /// A follower acknowledges entries before they are durable.
-        AckBeforeDurable => "ack-before-durable",
         /// A follower commits what the leader has not shown to be equal.
         CommitBeyondMatch => "commit-beyond-match",
         /// A snapshot names the voters in force when it is written down, not as of its last entry.
@@ -159,12 +138,6 @@ mod list {
         BootstrapsUnasked => "bootstraps-unasked",
         /// A follower cuts its log where a repeated message begins.
         TruncatesOnDuplicate => "truncates-on-duplicate",
-        /// Promises do not wait for the disk.
-        GateOpensEarly => "gate-opens-early",
-        /// A process sends messages before its start is durable.
-        SpeaksBeforeBoot => "speaks-before-boot",
-        /// A suspicion is never refuted.
-        NeverRefutes => "never-refutes",
         /// A refutation does not raise the incarnation above the suspicion.
         RefutesWithoutRising => "refutes-without-rising",
         /// A node accepts its own death.
@@ -181,18 +154,8 @@ mod list {
         SuspicionNeverExpires => "suspicion-never-expires",
         /// A suspect is declared dead at once.
         SuspicionWithoutTime => "suspicion-without-time",
-        /// An accuser raises the incarnation of the suspect.
-        RaisesAnothersIncarnation => "raises-anothers-incarnation",
-        /// A relay neither asks nor answers.
-        RelayNeverAnswers => "relay-never-answers",
-        /// The answer to a probe does not end it.
-        AnswerDoesNotCount => "answer-does-not-count",
         /// Nobody dials missing seeds and dead members.
         RejoinReachesNobody => "rejoin-reaches-nobody",
-        /// A full sync leaves the dead out.
-        ExchangeOmitsDead => "exchange-omits-dead",
-        /// A view leaves out a member that joined.
-        ViewForgetsAChange => "view-forgets-a-change",
         /// A leader raises the feature level without asking what the others know.
         RaisesLevelUnasked => "raises-level-unasked",
         /// A node applies a feature level that its build does not know.
@@ -207,12 +170,6 @@ mod list {
         WriteWithoutEpochCheck => "write-without-epoch-check",
         /// A role is granted whatever its epoch is.
         GrantWithoutCompareAndSet => "grant-without-compare-and-set",
-        /// A forwarded proposal is answered when it is appended.
-        AnswersWhenAppended => "answers-when-appended",
-        /// A proposal is answered twice.
-        AnswersTwice => "answers-twice",
-        /// A proposal that is given up is not answered.
-        GivesUpSilently => "gives-up-silently",
         /// Of two connections each end keeps the one it dialled.
         KeepsWrongDuplicate => "keeps-wrong-duplicate",
         /// What waits for a connection has no bound.
@@ -223,12 +180,6 @@ mod list {
         MovesRoleOfLiveHolder => "moves-role-of-live-holder",
         /// An owner writes again under the version of its last write.
         StateVersionReused => "state-version-reused",
-        /// A node changes the versions of another node's keys that it passes on.
-        StateRestampedByRelay => "state-restamped-by-relay",
-        /// An update replaces the copy of a node's state instead of being merged into it.
-        StateReplacedByDelta => "state-replaced-by-delta",
-        /// A node does not answer a digest that differs from its own.
-        StateExchangeSilent => "state-exchange-silent",
         /// A node that reaches all members again does not withdraw its list of unreachable ones.
         UnreachableNeverWithdrawn => "unreachable-never-withdrawn",
         /// A node does not publish its list of unreachable members.
@@ -243,12 +194,6 @@ mod list {
         PriorityInverted => "priority-inverted",
         /// A connection that takes over does not send again what is not acknowledged.
         ForgetsOnReconnect => "forgets-on-reconnect",
-        /// A host is not told that its session was lost.
-        LosesSilently => "loses-silently",
-        /// A host is told that what a lost session had under way never arrives.
-        DeniesArrival => "denies-arrival",
-        /// A connection delivers bytes of a stream twice.
-        DeliversBytesTwice => "delivers-bytes-twice",
         /// The writer of a stream is not told that all of it was taken.
         ClosesSilently => "closes-silently",
         /// The writer of a stream is not told that it was refused.
@@ -259,10 +204,6 @@ mod list {
         BulkKeepsItsTurn => "bulk-keeps-its-turn",
         /// A class takes any number of messages while it waits for the connection.
         QueueUnbounded => "queue-unbounded",
-        /// A coordinator tells its participants to commit before the log has.
-        CommitsBeforeTheLog => "commits-before-the-log",
-        /// A participant that hears nothing takes the transaction for aborted.
-        GuessesWhenInDoubt => "guesses-when-in-doubt",
         /// A session is saved before the backup has it.
         SavesWithoutBackup => "saves-without-backup",
         /// A session takes what a former holder saves.

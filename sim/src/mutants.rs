@@ -32,8 +32,11 @@ pub struct MutantResult {
 #[cfg(feature = "mutants")]
 #[must_use]
 pub fn all() -> Vec<(&'static str, &'static str)> {
-    let all = quorate_core::mutant::Mutant::ALL.iter();
-    all.map(|mutant| (mutant.name(), mutant.about().trim()))
+    let of_hosts = crate::simulation::host_mutants::HOST_MUTANTS.iter();
+    let of_hosts = of_hosts.map(|(name, about, _)| (*name, *about));
+    let of_core = quorate_core::mutant::Mutant::ALL.iter();
+    of_hosts
+        .chain(of_core.map(|it| (it.name(), it.about().trim())))
         .collect()
 }
 

@@ -494,11 +494,6 @@ impl Control {
         // goes to the first node alone: another one may have asked for something else.
         if self.forwarded.len() < FORWARDED_MAX && !self.is_appended(key) {
             self.forwarded.insert(key, proposer);
-            if mutant!(AnswersWhenAppended) {
-                let outcome = Ok(Effect::Written { version: 1 });
-                let index = self.state.applied().next();
-                out.push(send_answer(proposer, key, Applied { index, outcome }));
-            }
             out.push(Output::Append { envelope, proposer });
         }
     }
@@ -653,12 +648,7 @@ impl Control {
             self.forward_timer.stop();
             self.give_up_timer.stop();
         }
-        if mutant!(GivesUpSilently) && *result == ProposalResult::Unknown {
-            return;
-        }
-        let again = proposal.ticket.iter().filter(|_| mutant!(AnswersTwice));
-        let tickets = proposal.ticket.iter().chain(again);
-        for &ticket in tickets.chain(&proposal.repeated) {
+        for &ticket in proposal.ticket.iter().chain(&proposal.repeated) {
             let result = result.clone();
             out.push(Output::Reply { ticket, result });
         }

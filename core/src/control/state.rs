@@ -80,7 +80,7 @@ impl Remembered {
     /// The result for a request at `index` that is not its client's next one, and so must not take
     /// effect.
     fn repeated(&self, index: LogIndex, envelope: &Envelope) -> Option<Applied> {
-        if self.request > envelope.request && !mutant!(NoDedup) {
+        if self.request > envelope.request {
             let outcome = Err(Refused::Superseded);
             return Some(Applied { index, outcome });
         }

@@ -45,7 +45,7 @@ impl<T> Gate<T> {
     /// The next item whose records are durable, in the order they were held.
     pub fn release(&mut self) -> Option<T> {
         let (lsn, _) = self.held.front()?;
-        if *lsn > self.durable && !mutant!(GateOpensEarly) {
+        if *lsn > self.durable {
             return None;
         }
         self.held.pop_front().map(|(_, item)| item)

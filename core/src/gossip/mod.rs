@@ -495,7 +495,7 @@ impl Gossip {
     fn on_digest(&mut self, from: NodeId, digest: Digest, out: &mut Vec<Output>) {
         if digest.root == self.fingerprints.root() {
             self.stats.digests_equal += 1;
-        } else if !mutant!(StateExchangeSilent) {
+        } else {
             let hashes = self.fingerprints.parts().to_vec();
             self.send(from, Message::PartHashes(PartHashes { hashes }), out);
         }
@@ -548,15 +548,11 @@ impl Gossip {
             let state = self.states.get(&owner.node).filter(|it| it.owner == owner);
             let own_version = state.map_or(0, |state| state.version);
             if let Some(state) = state.filter(|state| version < state.version) {
-                let mut update = state.since(version);
+                let update = state.since(version);
                 bytes += update.state.bytes();
                 if bytes > STATE_BYTES_MAX {
                     updates.more = true;
                     break;
-                }
-                if mutant!(StateRestampedByRelay) && owner != self.me {
-                    let entries = update.state.entries.values_mut();
-                    entries.for_each(|entry| entry.version += 1);
                 }
                 updates.updates.push(update);
             } else if version > own_version && owner == self.me {
@@ -594,7 +590,7 @@ impl Gossip {
         let mut is_new = false;
         let mut behind = Behind::new();
         let mut owners = BTreeSet::new();
-        for mut update in updates.updates {
+        for update in updates.updates {
             let owner = update.state.owner;
             // Each update costs a copy of its owner's state: thousands would stall this node.
             if !owners.insert(owner.node) {
@@ -603,9 +599,6 @@ impl Gossip {
             }
             if owner.node == self.me.node || !members.is_live(owner) {
                 continue;
-            }
-            if mutant!(StateReplacedByDelta) {
-                update.since = 0;
             }
             let held = self.states.get(&owner.node).map(Arc::as_ref);
             let version = held.map_or(0, |it| it.version);

@@ -75,9 +75,6 @@ impl Membership {
             return;
         }
         self.send_answer(now, from, about_me, true);
-        if mutant!(RelayNeverAnswers) {
-            return;
-        }
         self.relays.cancel(from);
         let is_gone = matches!(self.table.state(target), None | Some(State::Left));
         if is_gone || self.is_refused(now, target) || self.relays.probes.len() >= RELAYS_MAX {

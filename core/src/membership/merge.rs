@@ -419,7 +419,7 @@ impl Membership {
         }
         if update.state == State::Dead && mutant!(BelievesOwnDeath) {
             self.set_own_state(State::Dead);
-        } else if update.incarnation >= self.incarnation && !mutant!(NeverRefutes) {
+        } else if update.incarnation >= self.incarnation {
             self.on_accused(now, from, update);
         }
         // While flap damping lasts there is nothing to correct.

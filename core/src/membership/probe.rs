@@ -175,9 +175,6 @@ impl Membership {
         if !is_expected {
             self.report(from, PeerFault::UnexpectedAck);
         } else if let Some(probe) = own {
-            if mutant!(AnswerDoesNotCount) {
-                return;
-            }
             if !is_direct {
                 self.stats.indirect_acks += 1;
                 self.health.worsen(REACHED_BY_RELAYS_ONLY);
@@ -349,10 +346,7 @@ impl Membership {
         };
         // The incarnation that was probed is accused. That confirms a suspicion of others.
         if let Some(mut update) = self.table.update(failed.target) {
-            update.incarnation = match mutant!(RaisesAnothersIncarnation) {
-                true => failed.incarnation.above(failed.incarnation),
-                false => failed.incarnation,
-            };
+            update.incarnation = failed.incarnation;
             (update.state, update.evidence) = (state, Some(evidence));
             self.learn(now, self.me.node, update);
         }

@@ -184,9 +184,7 @@ impl Membership {
     }
 
     fn all_pages(&self) -> Pages {
-        let omits_dead = mutant!(ExchangeOmitsDead);
-        let updates = self.table.updates(|_| true);
-        paginate(updates.filter(|it| !omits_dead || it.state.is_live()))
+        paginate(self.table.updates(|_| true))
     }
 
     /// This node's beliefs about the members of some parts: the one place beside a full sync that
@@ -195,9 +193,7 @@ impl Membership {
         if parts == 0 {
             return paginate(core::iter::empty());
         }
-        let omits_dead = mutant!(ExchangeOmitsDead);
-        let updates = self.table.updates(|node| fingerprint::is_in(parts, node));
-        paginate(updates.filter(|it| !omits_dead || it.state != State::Dead))
+        paginate(self.table.updates(|node| fingerprint::is_in(parts, node)))
     }
 }
 

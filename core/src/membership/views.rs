@@ -108,9 +108,6 @@ impl Membership {
         if view == View::default() {
             return;
         }
-        if mutant!(ViewForgetsAChange) {
-            view.joined.pop();
-        }
         self.views.number += 1;
         view.number = self.views.number;
         view.size = self.table.size();

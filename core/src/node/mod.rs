@@ -257,7 +257,7 @@ impl Node {
         self.now = self.now.max(now);
         let now = self.now;
         if !self.recorded {
-            self.record_start(now, actions);
+            self.record_start(actions);
         }
         if !event.is_replication() {
             self.other_deadline = None;
@@ -334,7 +334,7 @@ impl Node {
     }
 
     /// Persists what must be durable before this node sends anything.
-    fn record_start(&mut self, now: Time, actions: &mut Vec<Action>) {
+    fn record_start(&mut self, actions: &mut Vec<Action>) {
         self.recorded = true;
         let boot = Record::Boot { boot: self.me.boot };
         let new_log = self.new_log.take().map(Record::Raft);
@@ -345,10 +345,6 @@ impl Node {
         self.gate.hold(Held::Start);
         if let Some(Ok(begun)) = self.raft.snapshot().map(durable::read) {
             Node::restore_machines(begun.state.applied(), begun.machines, actions);
-        }
-        if mutant!(SpeaksBeforeBoot) {
-            self.gate.persisted(self.gate.written());
-            self.dispatch(now, Work::Release, actions);
         }
     }
 

@@ -254,7 +254,7 @@ fn is_well_placed(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool 
 fn is_unknown(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool {
     let known = cluster.membership.member(holder.node);
     let is_unknown = known.is_none_or(|member| member.peer().boot < holder.boot);
-    is_unknown && spec.placement == Placement::Voter && !mutant!(MovesRoleOfLiveHolder)
+    is_unknown && spec.placement == Placement::Voter
 }
 
 /// The live boot of a node that roles may be placed on (I3).

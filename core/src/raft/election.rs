@@ -123,8 +123,7 @@ impl Raft {
         let granted = ask.term > self.term
             && (!self.has_leader_contact(now) || mutant!(PreVoteIgnoresLeader))
             && !self.withholds_votes(now)
-            && (self.log.is_no_newer_than(ask.last_term, ask.last_index)
-                || mutant!(PreVoteIgnoresLog))
+            && self.log.is_no_newer_than(ask.last_term, ask.last_index)
             && self.obeys(now, from, ask.term);
         if granted && let RaftState::PreCandidate(votes) = &mut self.state {
             // Of two pre-candidates one gives way. It sees the other's request before its answer.
@@ -166,7 +165,7 @@ impl Raft {
         if from == self.me {
             return;
         }
-        let has_leader = self.has_leader_contact(now) && !mutant!(VoteIgnoresLeader);
+        let has_leader = self.has_leader_contact(now);
         let withholds = self.withholds_votes(now) && !ask.by_transfer;
         let keeps_term = has_leader && !ask.by_transfer || withholds;
         let counts = ask.term == self.term || ask.term > self.term && !keeps_term;
@@ -178,8 +177,7 @@ impl Raft {
         let granted = counts
             && !withholds
             && (is_free || self.vote == Some(from))
-            && (self.log.is_no_newer_than(ask.last_term, ask.last_index)
-                || mutant!(VoteIgnoresLog));
+            && self.log.is_no_newer_than(ask.last_term, ask.last_index);
         if granted {
             return self.grant_vote(now, from);
         }
@@ -202,7 +200,7 @@ impl Raft {
         let RaftState::Candidate(votes) = &mut self.state else {
             return;
         };
-        if reply.term < self.term && !mutant!(CountsOldVotes) {
+        if reply.term < self.term {
             return;
         }
         votes.record(from, reply.granted);
@@ -233,9 +231,7 @@ impl Raft {
             return;
         };
         let verdict = self.tally(votes);
-        let is_won =
-            verdict == Verdict::Won || verdict == Verdict::Pending && mutant!(MinorityElects);
-        if is_won && votes.is_granted_by(self.me) {
+        if verdict == Verdict::Won && votes.is_granted_by(self.me) {
             self.become_leader(now, &votes.clone());
         } else if verdict == Verdict::Lost {
             self.become_follower(now, self.term, None, Cause::ElectionLost);
@@ -371,14 +367,9 @@ impl Raft {
         self.jitter.on_campaign(now, self.term);
         self.vote = Some(self.me);
         self.persist_hard_state();
-        let is_hasty = mutant!(LeadBeforeVoteDurable);
-        let mut votes = Votes::default();
-        if is_hasty {
-            votes.record(self.me, true);
-        }
         self.leader = None;
         self.last_contact = None;
-        self.change_state(RaftState::Candidate(votes), cause);
+        self.change_state(RaftState::Candidate(Votes::default()), cause);
         self.arm_election(now);
         let message = Message::Vote(Vote {
             term: self.term,
@@ -390,10 +381,7 @@ impl Raft {
         // this term again".
         for to in self.voters.except(self.me) {
             let message = message.clone();
-            self.out.push(match is_hasty {
-                true => Output::Send { to, message },
-                false => Output::Promise { to, message },
-            });
+            self.out.push(Output::Promise { to, message });
         }
         self.promise(self.me, self.vote_reply(true));
     }

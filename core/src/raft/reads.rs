@@ -107,9 +107,6 @@ impl Raft {
         let RaftState::Leader(state) = &mut self.state else {
             return self.out.push(reader.answer(Err(Unconfirmed::NoLeader)));
         };
-        if mutant!(ReadsUnconfirmed) {
-            return self.out.push(reader.answer(Ok(self.commit)));
-        }
         if state.reads.len() >= READS_MAX {
             return self.out.push(reader.answer(Err(Unconfirmed::TooManyReads)));
         }

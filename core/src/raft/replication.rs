@@ -269,7 +269,7 @@ impl Raft {
     }
 
     pub(super) fn on_append_reply(&mut self, now: Time, from: NodeId, reply: AppendReply) {
-        if reply.term > self.term && !mutant!(HigherTermIgnored) {
+        if reply.term > self.term {
             return self.on_later_term(now, from, reply.term);
         }
         let RaftState::Leader(state) = &mut self.state else {
@@ -405,9 +405,6 @@ impl Raft {
         if self.log.voters_at_end().0 >= from {
             self.adopt_voters(now);
         }
-        if let (RaftState::Leader(state), true) = (&mut self.state, mutant!(OwnEntryCountedEarly)) {
-            state.matched = last;
-        }
         let message = self.append_reply(0, AppendOutcome::Matched { index: last });
         self.promise(self.me, message);
     }
@@ -440,9 +437,6 @@ impl Raft {
         let mut held = self.voters.reached(matched);
         if mutant!(CommitWaitsForAll) {
             held = self.voters.iter().map(matched).min().unwrap_or(held);
-        }
-        if mutant!(CommitWithoutMajority) {
-            held = state.matched;
         }
         let is_of_this_term = self.log.term_at(held) == Some(self.term);
         if held <= self.commit || !(is_of_this_term || mutant!(CommitOldTerm)) {
@@ -766,10 +760,7 @@ impl Raft {
     /// Acknowledges that the log matches up to `index`, once that is durable.
     pub(super) fn promise_match(&mut self, to: NodeId, round: u64, index: LogIndex) {
         let message = self.append_reply(round, AppendOutcome::Matched { index });
-        match mutant!(AckBeforeDurable) {
-            true => self.send(to, message),
-            false => self.promise(to, message),
-        }
+        self.promise(to, message);
     }
 
     fn append_reply(&self, round: u64, outcome: AppendOutcome) -> Message {

@@ -303,9 +303,6 @@ impl Coordinator {
         if is_alone || participants.is_empty() {
             self.finish(cx, id, Outcome::Committed);
         } else if running.missing_vote().is_none() {
-            if mutant!(CommitsBeforeTheLog) {
-                return self.finish(cx, id, Outcome::Committed);
-            }
             self.again.stop(&id);
             running.phase = Phase::Committing { is_repeated: false };
             cx.propose(TransactionCommand::Commit { transaction: id });

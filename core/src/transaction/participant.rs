@@ -393,14 +393,6 @@ impl Participant {
             }
         }
         for (epoch, (numbers, closes)) in due {
-            if mutant!(GuessesWhenInDoubt) {
-                for number in numbers {
-                    let id = TransactionId { epoch, number };
-                    let known = self.known.entry(id);
-                    known.and_modify(|it| it.finish(cx, id, now, false));
-                }
-                continue;
-            }
             self.asked.insert(epoch);
             cx.propose(TransactionCommand::Resolve {
                 epoch,

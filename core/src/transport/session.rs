@@ -756,15 +756,11 @@ impl Session {
         // close here, before the host can refuse it.
         let is_empty = flag == END && stream.window.received() == EMPTY_STREAM_COST;
         if (flag == 0 || is_empty) && !stream.is_refused {
-            let data = |cost| Output::StreamData {
+            sink(Output::StreamData {
                 stream: id,
                 body,
                 cost,
-            };
-            if mutant!(DeliversBytesTwice) {
-                sink(data(0));
-            }
-            sink(data(cost));
+            });
         } else {
             self.consume_stream(now, id, cost);
         }

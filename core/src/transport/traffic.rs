@@ -429,11 +429,8 @@ impl<W> Waiters<W> {
 
     /// The session is over.
     fn lose(&mut self, lost: &Lost, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
-        if mutant!(LosesSilently) {
-            return *self = Waiters::new();
-        }
         let outcome = |priority: usize, number| {
-            if number > lost.reached[priority] || mutant!(DeniesArrival) {
+            if number > lost.reached[priority] {
                 Outcome::Undelivered
             } else {
                 Outcome::Unknown

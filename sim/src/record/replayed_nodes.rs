@@ -9,6 +9,7 @@ use quorate_core::time::Time;
 
 use super::{Record, TraceEvent, What};
 use crate::mutants;
+use crate::simulation::host_mutants::HostFault;
 
 /// One boot of a node, as replayed.
 #[derive(Clone, Debug)]
@@ -79,7 +80,11 @@ impl<'a> ReplayedNodes<'a> {
                 if let Some(boot) = self.running.get_mut(&node) {
                     self.actions.clear();
                     boot.now = *now;
-                    boot.node.step(*now, event.clone(), &mut self.actions);
+                    let (node, event) = (&mut boot.node, event.clone());
+                    match HostFault::of(self.record.mutant.as_deref()) {
+                        None => node.step(*now, event, &mut self.actions),
+                        Some(fault) => fault.step(node, *now, event, &mut self.actions),
+                    }
                 }
             }
             What::Crashed { .. } | What::Stopped(_) | What::Ended(_) => {

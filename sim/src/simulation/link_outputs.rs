@@ -6,6 +6,7 @@ use quorate_core::node::Event;
 use quorate_core::transport::CloseReason;
 
 use super::Simulation;
+use super::host_mutants::HostFault;
 use super::sessions::{LinkOutput, LinkOutputs, NodeInput};
 use super::traffic::SessionIds;
 use crate::marks::Mark;
@@ -21,6 +22,9 @@ impl Simulation {
         let state = self.conns[conn].as_ref()?;
         let (host, peer) = (state.ends[end].host, state.ends[1 - end].host);
         let (boot, mut ids) = (self.hosts[host].boot, before);
+        if let Some(HostFault::AltersDelivered(alter)) = self.host_fault {
+            alter(&mut outputs.for_host);
+        }
         // Session outputs go first. The host must get them even if the connection is now closed, or
         // if a node input ends the process.
         for output in outputs.for_host.drain(..) {

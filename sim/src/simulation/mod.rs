@@ -30,6 +30,7 @@ mod faults;
 mod gossip_state;
 mod host;
 mod host_faults;
+pub(crate) mod host_mutants;
 mod host_states;
 mod hostile;
 mod levels;
@@ -61,6 +62,7 @@ use quorate_core::seed::{Random, Seed, Stream};
 
 use self::expectations::{History, Tracker};
 use self::host::{Condition, Host, PendingDial, host, host_at, name};
+use self::host_mutants::HostFault;
 use self::hostile::HostilePeer;
 pub use self::hostile::attacks;
 use self::message_workload::MessageWorkload;
@@ -120,6 +122,8 @@ pub struct Simulation {
     begin: StateFactory,
     /// The transactions and sessions of the hosts.
     services: Services,
+    /// Set if the plan's mutant is a faulty host.
+    host_fault: Option<HostFault>,
     checkers: Checkers,
     violation: Option<Violation>,
     trace: Trace,
@@ -211,6 +215,7 @@ impl Simulation {
                 seed.part(MESSAGE_WORKLOAD).stream(Stream::Workload),
             ),
             begin,
+            host_fault: HostFault::of(plan.mutant.as_deref()),
             checkers,
             violation: None,
             trace: Trace::default(),
@@ -456,7 +461,10 @@ impl Simulation {
         let due = due.and_then(|_| process.node.deadline()).map(|d| d.why);
         let local = process.clock.at(now);
         let begun = self.stopwatch.is_some().then(Instant::now);
-        process.node.step(local, event, &mut actions);
+        match self.host_fault {
+            None => process.node.step(local, event, &mut actions),
+            Some(fault) => fault.step(&mut process.node, local, event, &mut actions),
+        }
         if let (Some(stopwatch), Some(begun)) = (&mut self.stopwatch, begun) {
             stopwatch.add(kind, begun.elapsed());
         }

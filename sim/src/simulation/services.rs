@@ -25,6 +25,7 @@ use quorate_core::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::host::Host;
+use super::host_mutants::HostFault;
 use super::{NEVER, Simulation};
 use crate::checkers::transfers_agree::Checker as Transfers;
 use crate::engine::Queue;
@@ -45,7 +46,7 @@ pub(super) const FORGED_TRANSFERS: u64 = 1 << 63;
 
 /// A message between two machines.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum Message {
+pub(crate) enum Message {
     Transaction(transaction::Message),
     Session(sessions::Message),
 }
@@ -335,6 +336,18 @@ impl Simulation {
                     self.send_service(index, host_of(to), &message);
                 }
                 transaction::Output::Propose(command) => {
+                    if let Some(HostFault::Decides(decide)) = self.host_fault
+                        && let Some(decisions) = decide(&command)
+                    {
+                        let is_open = true;
+                        let effect = control::TransactionEffect::Decided { decisions, is_open };
+                        let outcome = Some(Ok(control::Effect::Transactions(effect)));
+                        self.step_transactions(
+                            index,
+                            transaction::Input::Decided { command, outcome },
+                        );
+                        continue;
+                    }
                     let logged = control::Command::Transactions(command.clone());
                     self.propose_for(index, logged, Proposed::Transaction(command));
                 }

@@ -18,7 +18,7 @@ use crate::sends;
 
 /// An owned copy of a connection's output, to be handled after the call that produced it.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum LinkOutput {
+pub(crate) enum LinkOutput {
     Resumed,
     Lost,
     Ended(Waiter, Outcome),
@@ -30,7 +30,7 @@ pub(super) enum LinkOutput {
 
 /// An output for the node. It is dropped if the connection has closed.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum NodeInput {
+pub(crate) enum NodeInput {
     Established(Box<Hello>),
     Message(Message),
     Unreadable(String),
@@ -41,7 +41,7 @@ pub(super) enum NodeInput {
 
 /// An output for the host. It is delivered even if the connection has closed.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum SessionOutput {
+pub(crate) enum SessionOutput {
     /// A message (`number` is set) or a request (`request` is set). For a workload send, `send`
     /// holds its id and whether the body is intact.
     Message {

@@ -77,7 +77,7 @@ pub(super) struct QueuedSend {
 
 /// Who waits for the end of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Waiter {
+pub(crate) enum Waiter {
     /// The sender.
     Sender(u64),
     /// The checkers alone: a request has arrived, and its sender waits for the reply.

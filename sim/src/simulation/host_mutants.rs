@@ -1,0 +1,397 @@
+//! Mutants outside the core: a faulty host around intact state machines.
+//!
+//! The checkers see the event that the network delivered and the actions that the host performs.
+//! Between the two, a [`HostFault`] drops, repeats, alters or forges something. For example, with
+//! `counts-old-votes` a candidate of term 5 receives a vote of term 4. Its host changes the term to
+//! 5, the node counts the vote and leads, and `elected_by_majority` finds too few votes of term 5.
+
+use quorate_core::control::transactions::Decision;
+use quorate_core::control::{self, Effect, TransactionCommand};
+use quorate_core::durable::Record;
+use quorate_core::gossip;
+use quorate_core::id::{LogIndex, Term};
+use quorate_core::membership::{self, State};
+use quorate_core::node::{Action, Command, Event, Node, Refusal, View};
+use quorate_core::notice::Notice;
+use quorate_core::raft::{self, AppendOutcome, AppendReply, Role, VoteReply};
+use quorate_core::time::Time;
+use quorate_core::wire::Message::{self, Control, Gossip, Membership, Raft};
+
+use super::sessions::{LinkOutput, SessionOutput};
+use crate::checkers::sends_end::Outcome;
+
+/// What a faulty host does.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum HostFault {
+    /// Reports the selected records as durable as soon as the node writes them.
+    SyncsEarly(fn(&View<'_>, &Record) -> bool),
+    /// Drops the selected messages before the node receives them.
+    DropsReceived(fn(&Message) -> bool),
+    /// Alters a message before the node receives it.
+    AltersReceived(fn(&View<'_>, &mut Message)),
+    /// Alters a message that the node sends.
+    AltersSent(fn(&View<'_>, &mut Message)),
+    /// Answers a received message in the node's name.
+    AnswersForNode(fn(&View<'_>, &Message) -> Option<Message>),
+    /// Answers a sent message in the peer's name.
+    AnswersForPeer(fn(&Message) -> Option<Message>),
+    /// Alters a command before the node gets it.
+    AltersCommand(fn(&View<'_>, &mut Command)),
+    /// Alters the actions of a step.
+    AltersActions(fn(&mut Vec<Action>)),
+    /// Alters what a connection delivers to the application.
+    AltersDelivered(fn(&mut Vec<LinkOutput>)),
+    /// Makes up the decisions about transactions instead of asking the log.
+    Decides(fn(&TransactionCommand) -> Option<Vec<Decision>>),
+}
+
+impl HostFault {
+    /// The fault of a mutant, unless that mutant is in the core.
+    pub(crate) fn of(mutant: Option<&str>) -> Option<HostFault> {
+        let found = HOST_MUTANTS.iter().find(|(name, ..)| Some(*name) == mutant);
+        found.map(|(.., fault)| *fault)
+    }
+
+    /// Steps a node as the faulty host does. `actions` must be empty.
+    #[cold]
+    pub(crate) fn step(
+        self,
+        node: &mut Node,
+        now: Time,
+        mut event: Event,
+        actions: &mut Vec<Action>,
+    ) {
+        let view = node.view();
+        match (self, &mut event) {
+            (Self::DropsReceived(drops), Event::Received { message, .. }) if drops(message) => {
+                return;
+            }
+            (Self::AltersReceived(alter), Event::Received { message, .. }) => alter(&view, message),
+            (Self::AltersCommand(alter), Event::Command { command, .. }) => alter(&view, command),
+            (Self::AnswersForNode(answer), Event::Received { link, message }) => {
+                let sender = view.links().find(|(_, it)| it == link);
+                if let (Some((to, link)), Some(message)) = (sender, answer(&view, message)) {
+                    let priority = message.priority();
+                    actions.push(Action::Send {
+                        link,
+                        to,
+                        priority,
+                        message,
+                    });
+                }
+            }
+            _ => {}
+        }
+        node.step(now, event, actions);
+        if let Self::AltersActions(alter) = self {
+            alter(actions);
+        }
+        let (view, mut forged) = (node.view(), Vec::new());
+        for action in actions.iter_mut() {
+            match (self, action) {
+                (Self::AltersSent(alter), Action::Send { message, .. }) => alter(&view, message),
+                (Self::SyncsEarly(is_early), Action::Persist { lsn, record })
+                    if is_early(&view, record) =>
+                {
+                    forged.push(Event::Persisted(*lsn));
+                }
+                (Self::AnswersForPeer(answer), Action::Send { link, message, .. }) => {
+                    let link = *link;
+                    forged.extend(answer(message).map(|message| Event::Received { link, message }));
+                }
+                _ => {}
+            }
+        }
+        for event in forged {
+            node.step(now, event, actions);
+        }
+    }
+}
+
+/// The name of each mutant, what is wrong with it, and how the host causes that.
+pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
+    (
+        "speaks-before-boot",
+        "A process sends messages before its start is durable.",
+        HostFault::SyncsEarly(|view, _| !view.is_started()),
+    ),
+    (
+        "gate-opens-early",
+        "Promises do not wait for the disk.",
+        HostFault::SyncsEarly(|view, _| view.is_started()),
+    ),
+    (
+        "lead-before-vote-durable",
+        "A candidate asks, and counts its own vote, before that is durable.",
+        HostFault::SyncsEarly(|view, _| role(view) == Role::Candidate),
+    ),
+    (
+        "own-entry-counted-early",
+        "A leader counts its own entry before that is durable.",
+        HostFault::SyncsEarly(|view, record| is_append(record) && role(view) == Role::Leader),
+    ),
+    (
+        "ack-before-durable",
+        "A follower acknowledges entries before they are durable.",
+        HostFault::SyncsEarly(|view, record| is_append(record) && role(view) != Role::Leader),
+    ),
+    (
+        "vote-ignores-log",
+        "A vote is given to a log that lacks entries.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::Vote(ask)) = message {
+                (ask.last_term, ask.last_index) = log_end(view);
+            }
+        }),
+    ),
+    (
+        "pre-vote-ignores-log",
+        "A pre-vote is given to a log that lacks entries.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::PreVote(ask)) = message {
+                (ask.last_term, ask.last_index) = log_end(view);
+            }
+        }),
+    ),
+    (
+        "vote-ignores-leader",
+        "A vote is given despite contact with a leader.",
+        HostFault::AltersReceived(|_, message| {
+            if let Raft(raft::Message::Vote(ask)) = message {
+                ask.by_transfer = true;
+            }
+        }),
+    ),
+    (
+        "counts-old-votes",
+        "Votes given in an earlier term count.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::VoteReply(reply)) = message {
+                reply.term = reply.term.max(view.raft().soft_state().term);
+            }
+        }),
+    ),
+    (
+        "higher-term-ignored",
+        "A leader ignores the higher term in an answer to its entries.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::AppendReply(reply)) = message {
+                reply.term = reply.term.min(view.raft().soft_state().term);
+            }
+        }),
+    ),
+    (
+        "minority-elects",
+        "A candidate leads on its own vote alone.",
+        HostFault::AnswersForPeer(|message| {
+            let Raft(raft::Message::Vote(ask)) = message else {
+                return None;
+            };
+            let (term, granted) = (ask.term, true);
+            Some(Raft(raft::Message::VoteReply(VoteReply { term, granted })))
+        }),
+    ),
+    (
+        "commit-without-majority",
+        "A leader commits what no majority holds.",
+        HostFault::AnswersForPeer(|message| {
+            let Raft(raft::Message::Append(append)) = message else {
+                return None;
+            };
+            let index = append.entries.last()?.index;
+            Some(Raft(raft::Message::AppendReply(AppendReply {
+                term: append.term,
+                round: append.round,
+                outcome: AppendOutcome::Matched { index },
+                is_leaving: false,
+                is_rebuilding: false,
+            })))
+        }),
+    ),
+    (
+        "reads-unconfirmed",
+        "A leader answers a read without asking whether it still leads.",
+        HostFault::AltersCommand(|view, command| {
+            if let (Command::ReadLatest { key }, Role::Leader) = (&*command, role(view)) {
+                *command = Command::Read { key: key.clone() };
+            }
+        }),
+    ),
+    (
+        "answers-when-appended",
+        "A forwarded write is answered when it is appended.",
+        HostFault::AnswersForNode(|view, message| {
+            let (Control(control::Message::Forward(forward)), Role::Leader) = (message, role(view))
+            else {
+                return None;
+            };
+            let control::Command::Write { epoch, .. } = forward.envelope.command else {
+                return None;
+            };
+            Some(Control(control::Message::Answer(control::Answer {
+                client: forward.envelope.client,
+                request: forward.envelope.request,
+                epoch,
+                index: view.raft().last_index().next(),
+                outcome: Ok(Effect::Written { version: 1 }),
+            })))
+        }),
+    ),
+    (
+        "answers-twice",
+        "A command is answered twice.",
+        HostFault::AltersActions(|actions| {
+            let reply = actions.iter().find(|it| matches!(it, Action::Reply { .. }));
+            actions.extend(reply.cloned());
+        }),
+    ),
+    (
+        "gives-up-silently",
+        "A proposal that is given up is not answered.",
+        HostFault::AltersActions(|actions| {
+            let unknown = Err(Refusal::Unknown);
+            actions.retain(|it| !matches!(it, Action::Reply { answer, .. } if *answer == unknown));
+        }),
+    ),
+    (
+        "never-refutes",
+        "A suspicion is never refuted.",
+        HostFault::AltersReceived(|view, message| {
+            if let Membership(message) = message {
+                message.retain_updates(|it| it.node != view.me().node || it.state == State::Alive);
+            }
+        }),
+    ),
+    (
+        "raises-anothers-incarnation",
+        "An accuser raises the incarnation of the suspect.",
+        HostFault::AltersSent(|_, message| {
+            if let Membership(membership::Message::Gossip(gossip)) = message {
+                let updates = gossip.updates.iter_mut();
+                for update in updates.filter(|it| it.state == State::Suspect) {
+                    update.incarnation = update.incarnation.above(update.incarnation);
+                }
+            }
+        }),
+    ),
+    (
+        "relay-never-answers",
+        "A relay neither asks nor answers.",
+        HostFault::AltersReceived(|_, message| {
+            if let Membership(membership::Message::PingReq(request)) = message {
+                let updates = std::mem::take(&mut request.updates);
+                *message = Membership(membership::Message::Gossip(membership::Gossip { updates }));
+            }
+        }),
+    ),
+    (
+        "answer-does-not-count",
+        "The answer to a probe does not end it.",
+        HostFault::DropsReceived(|it| matches!(it, Membership(membership::Message::Ack(_)))),
+    ),
+    (
+        "exchange-omits-dead",
+        "A full sync leaves the dead out.",
+        HostFault::AltersSent(|_, message| {
+            if let Membership(membership::Message::JoinReply(reply)) = message {
+                reply.updates.retain(|it| it.state.is_live());
+            }
+        }),
+    ),
+    (
+        "view-forgets-a-change",
+        "A view leaves out a member that joined.",
+        HostFault::AltersActions(|actions| {
+            for action in actions {
+                if let Action::Notify(Notice::View(view)) = action {
+                    view.joined.pop();
+                }
+            }
+        }),
+    ),
+    (
+        "state-restamped-by-relay",
+        "A node changes the versions of another node's keys that it passes on.",
+        HostFault::AltersSent(|view, message| {
+            if let Gossip(gossip::Message::Updates(batch)) = message {
+                let states = batch.updates.iter_mut().map(|it| &mut it.state);
+                for state in states.filter(|it| it.owner != view.me()) {
+                    state.entries.values_mut().for_each(|it| it.version += 1);
+                }
+            }
+        }),
+    ),
+    (
+        "state-replaced-by-delta",
+        "An update replaces the copy of a node's state instead of being merged into it.",
+        HostFault::AltersReceived(|_, message| {
+            if let Gossip(gossip::Message::Updates(batch)) = message {
+                batch.updates.iter_mut().for_each(|it| it.since = 0);
+            }
+        }),
+    ),
+    (
+        "state-exchange-silent",
+        "A node does not answer a digest that differs from its own.",
+        HostFault::DropsReceived(|it| matches!(it, Gossip(gossip::Message::Digest(_)))),
+    ),
+    (
+        "loses-silently",
+        "A sender does not learn that its session was lost.",
+        HostFault::AltersDelivered(|outputs| {
+            outputs.retain(|it| !matches!(it, LinkOutput::Ended(_, Outcome::Unknown)));
+        }),
+    ),
+    (
+        "denies-arrival",
+        "A message that a lost session had in flight is reported as undelivered.",
+        HostFault::AltersDelivered(|outputs| {
+            for output in outputs {
+                if let LinkOutput::Ended(_, outcome @ Outcome::Unknown) = output {
+                    *outcome = Outcome::Undelivered;
+                }
+            }
+        }),
+    ),
+    (
+        "delivers-bytes-twice",
+        "A connection delivers bytes of a stream twice.",
+        HostFault::AltersDelivered(|outputs| {
+            for output in outputs {
+                if let LinkOutput::SessionOutput(SessionOutput::Data { bytes, .. }) = output {
+                    bytes.extend_from_within(..);
+                }
+            }
+        }),
+    ),
+    (
+        "commits-before-the-log",
+        "A coordinator tells its participants to commit before the log has.",
+        HostFault::Decides(|command| {
+            matches!(command, TransactionCommand::Commit { .. }).then(|| vec![Decision::Committed])
+        }),
+    ),
+    (
+        "guesses-when-in-doubt",
+        "A participant that receives no decision takes the transaction for aborted.",
+        HostFault::Decides(|command| {
+            let TransactionCommand::Resolve { numbers, .. } = command else {
+                return None;
+            };
+            Some(vec![Decision::Aborted; numbers.len()])
+        }),
+    ),
+];
+
+fn role(view: &View<'_>) -> Role {
+    view.raft().soft_state().role
+}
+
+fn log_end(view: &View<'_>) -> (Term, LogIndex) {
+    let last = view.raft().last_index();
+    (view.raft().term_at(last).unwrap_or_default(), last)
+}
+
+fn is_append(record: &Record) -> bool {
+    matches!(record, Record::Raft(raft::Record::Append { .. }))
+}
