@@ -235,6 +235,19 @@ impl Command {
         }
     }
 
+    /// How many bytes of the host it carries.
+    pub(super) fn payload_len(&self) -> usize {
+        if let Command::Write { value: payload, .. }
+        | Command::Machine(MachineCommand {
+            operation: MachineOperation::Apply(payload),
+            ..
+        }) = self
+        {
+            return payload.len();
+        }
+        0
+    }
+
     /// A hash of all but the epoch, which a retry may replace.
     pub(super) fn content(&self) -> u64 {
         if let Command::Write {

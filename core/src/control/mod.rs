@@ -73,10 +73,15 @@ const FORWARDED_MAX: usize = 16 * 1024;
 /// room may wait for a lock that such a transaction holds.
 const RECOVERY_RESERVE: usize = 64;
 
+/// A proposal with more bytes of the host is forwarded again with exponential backoff. On a slow
+/// path, its copies would otherwise queue up faster than they leave.
+const SMALL_PROPOSAL_BYTES: usize = 4096;
+
 settings! {
     /// Settings of proposals.
     pub struct Config in "control" {
-        /// A proposal without an answer is forwarded to the leader again after this long.
+        /// A proposal without an answer is forwarded to the leader again after this long. One of
+        /// more than 4 KiB is forwarded again after 2, 4, 8, … of these intervals.
         forward_interval: Duration = ms(250), wan secs(1); ms(10) => secs(60);
         /// A proposal without an answer after this long is answered with "unknown"; it may still
         /// take effect.
@@ -443,6 +448,7 @@ impl Control {
             repeated: Vec::new(),
             envelope,
             tries: 0,
+            rounds: 1,
             give_up_at,
             is_appended: false,
         };
@@ -450,12 +456,17 @@ impl Control {
         self.pending.insert(key, proposal);
     }
 
-    /// Repeats every unanswered proposal to the leader.
+    /// Repeats the unanswered proposals to the leader.
     fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
         let mut pending = core::mem::take(&mut self.pending);
         for key in pending.keys(|_| true) {
             if let Some(proposal) = pending.get_mut(key) {
-                self.forward(key, proposal, out);
+                let is_cheap = self.leader == Some(self.me)
+                    || proposal.envelope.command.payload_len() <= SMALL_PROPOSAL_BYTES;
+                if is_cheap || proposal.has_backed_off() {
+                    self.forward(key, proposal, out);
+                }
+                proposal.rounds += 1;
                 self.forward_timer.set(now + self.config.forward_interval);
             }
         }
@@ -519,6 +530,7 @@ impl Control {
         self.forwarded.clear();
         for proposal in self.pending.iter_mut() {
             proposal.is_appended = false;
+            proposal.rounds = 0;
         }
         if leader != Some(self.me) {
             for internal in self.pending.keys(|it| it.ticket.is_none()) {
@@ -784,6 +796,28 @@ mod tests {
         let out = commit(&mut control, 4, &envelope(1));
         assert_eq!(out, [reply(1, passed(4))], "answered by the log itself");
         assert_eq!(control.deadline(), None);
+    }
+
+    #[test]
+    fn large_proposal_is_forwarded_with_backoff_and_at_once_to_a_new_leader() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(OTHER)));
+        let large = Input::Propose {
+            ticket: Ticket(1),
+            request: None,
+            command: Command::Write {
+                role: RoleName::new("primary").unwrap(),
+                epoch: Epoch(1),
+                key: "k".into(),
+                value: alloc::vec![0; VALUE_MAX].into(),
+            },
+        };
+        assert_eq!(step(&mut control, 0, large).len(), 1);
+        let ticks = (100..1000).step_by(100);
+        let repeated = ticks.filter(|at| !step(&mut control, *at, Input::Tick).is_empty());
+        assert_eq!(repeated.collect::<Vec<_>>(), [200, 400, 800]);
+        let out = step(&mut control, 950, Input::Leader(Some(NodeId(3))));
+        assert!(matches!(out[..], [Output::Send { to: NodeId(3), .. }]));
     }
 
     #[test]

@@ -23,10 +23,20 @@ pub(super) struct Proposal {
     pub(super) envelope: Arc<Envelope>,
     /// Times it was forwarded to a leader.
     pub(super) tries: u64,
+    /// Rounds of forwarding under the present leader, also those that skipped it.
+    pub(super) rounds: u32,
     /// When it is answered with "unknown".
     pub(super) give_up_at: Time,
     /// This node leads, and has appended it.
     pub(super) is_appended: bool,
+}
+
+impl Proposal {
+    /// True in the rounds 0, 2, 4, 8, … Round 1 can follow round 0 at once, because all proposals
+    /// share one timer.
+    pub(super) fn has_backed_off(&self) -> bool {
+        self.rounds == 0 || self.rounds >= 2 && self.rounds.is_power_of_two()
+    }
 }
 
 /// Proposals by their keys. A key is in its slot or in the map, never in both.
@@ -117,6 +127,7 @@ mod tests {
                     repeated: Vec::new(),
                     envelope,
                     tries,
+                    rounds: 0,
                     give_up_at: Time::ZERO,
                     is_appended: false,
                 };
