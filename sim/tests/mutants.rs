@@ -1,11 +1,14 @@
 //! The simulator catches each mutant, the failing plan reproduces the failure and shrinks to a few
 //! faults, and the same plan passes without the mutant. `docs/mutants.md` lists every mutant with
-//! an existing checker.
+//! the checker that must catch it, and a seed to try first.
 
 #![cfg(feature = "mutants")]
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::time::Duration;
 
+use quorate_sim::checkers::Violation;
 use quorate_sim::engine::des::{self, Options};
 use quorate_sim::plan::Plan;
 use quorate_sim::{mutants, shrink, swarm};
@@ -13,41 +16,64 @@ use quorate_sim::{mutants, shrink, swarm};
 /// Far more than any mutant needs, so that a slow machine does not fail the test.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// These take hundreds of seeds; `sim soak --mutants` finds them in an optimised build. The second
-/// needs a hostile peer, and the scenario `hostile-peers` catches it. `suspicion-never-expires` and
-/// `takes-all-hearsay` have their own tests.
-const RARE: [&str; 7] = [
-    "rejoin-reaches-nobody",
-    "believes-others-over-answers",
-    "saves-without-backup",
-    "suspicion-never-expires",
-    "takes-all-hearsay",
-    "unreachable-never-published",
-    "witness-keeps-leadership",
-];
+/// How many seeds are tried when the one in the table no longer catches a mutant.
+const SEEDS_MAX: u64 = 3_000;
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/mutants.md");
+
+/// The rows of the page: mutant, description, checker and seed.
+fn rows(page: &str) -> impl Iterator<Item = Vec<&str>> {
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
+    rows.map(|row| {
+        row.split('|')
+            .map(|it| it.trim_matches([' ', '`']))
+            .collect()
+    })
+}
+
+/// The first plan from the seed `start` on in which this checker catches the mutant.
+fn catch(mutant: &str, checker: &str, start: u64) -> Option<(Plan, Violation)> {
+    (start..start + SEEDS_MAX).find_map(|seed| {
+        let mut plan = swarm::expand(seed);
+        plan.mutant = Some(mutant.to_string());
+        let violation = des::run(&plan, Options::default()).violation?;
+        (violation.checker == checker).then_some((plan, violation))
+    })
+}
 
 #[test]
-fn every_mutant_is_caught_and_its_plan_passes_without_it() {
-    let all = mutants::all();
-    assert!(all.len() >= 25, "{}", all.len());
-    for (name, about) in all {
-        if RARE.contains(&name) {
-            continue;
-        }
-        let hunt = mutants::search((name, about), 2, TIMEOUT);
-        let (Some(seed), Some(checker)) = (hunt.seed, hunt.checker) else {
-            panic!("{name} survived {} runs", hunt.runs);
+fn every_mutant_is_caught_by_its_checker_and_its_plan_passes_without_it() {
+    let page = fs::read_to_string(PAGE).expect("the page is readable");
+    let (mut table, mut seeds) = (String::new(), BTreeSet::new());
+    for (name, about) in mutants::all() {
+        let row = rows(&page).find(|row| row[0] == name);
+        let row = row.unwrap_or_else(|| panic!("docs/mutants.md has no row for {name}"));
+        let (checker, start) = (row[2], row[3].parse().expect("a seed"));
+        let Some((plan, violation)) = catch(name, checker, start) else {
+            panic!("{checker} misses {name} in {SEEDS_MAX} seeds");
         };
-        let healthy = swarm::expand(seed);
-        let mut plan = healthy.clone();
-        plan.mutant = Some(name.to_string());
         let plan = Plan::from_text("the file", &plan.to_text()).expect("a plan");
         let again = des::run(&plan, Options::default()).violation;
-        let again = again.map(|violation| (violation.checker, violation.what));
-        assert_eq!(again, hunt.what.map(|what| (checker, what)), "{name}");
-        let without = des::run(&healthy, Options::default()).violation;
-        assert_eq!(without, None, "{name}: it was the bug");
+        assert_eq!(again, Some(violation), "{name}");
+        let (about, seed) = (about.trim_end_matches('.'), plan.seed);
+        println!("{name}: seed {seed}, from {start}");
+        table += &format!(
+            "| `{name}` | {about} | `{checker}` | {seed} |
+"
+        );
+        seeds.insert(seed);
     }
+    for seed in seeds {
+        let without = des::run(&swarm::expand(seed), Options::default()).violation;
+        assert_eq!(without, None, "seed {seed} fails without a mutant");
+    }
+    if std::env::var_os("QUORATE_BLESS").is_some() {
+        let (text, _) = page.split_once("| `").expect("a table");
+        return fs::write(PAGE, format!("{text}{table}")).expect("the page is writable");
+    }
+    // An old seed only makes this test slower.
+    let texts = |page| -> Vec<_> { rows(page).map(|row| (row[0], row[1])).collect() };
+    assert_eq!(texts(&page), texts(&table), "run with QUORATE_BLESS=1");
 }
 
 /// A process that refuses connections is declared dead without suspicion, so this crash is silent.
@@ -102,29 +128,6 @@ fn a_plan_that_fails_shrinks_to_a_few_faults_and_still_fails() {
         let again = des::run(&small, Options::default()).violation;
         assert_eq!(again.as_ref(), Some(&shrunk.violation), "{name}");
         assert_eq!(hunt.checker, Some(shrunk.violation.checker), "{name}");
-    }
-}
-
-#[test]
-fn table_of_mutants_is_complete() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let read = |path: &str| std::fs::read_to_string(root.join(path)).expect("the file is readable");
-    let (table, checkers) = (read("docs/mutants.md"), read("sim/src/checkers/mod.rs"));
-    let rows: Vec<Vec<&str>> = table
-        .lines()
-        .filter(|line| line.starts_with("| `"))
-        .map(|line| {
-            line.split('|')
-                .map(|cell| cell.trim().trim_matches('`'))
-                .collect()
-        })
-        .collect();
-    let named: Vec<&str> = rows.iter().map(|row| row[1]).collect();
-    let all: Vec<&str> = mutants::all().into_iter().map(|(name, _)| name).collect();
-    assert_eq!(named, all);
-    for row in rows {
-        let module = format!("pub mod {};", row[3]);
-        assert!(checkers.contains(&module), "{row:?}");
     }
 }
 
