@@ -1,8 +1,8 @@
 //! Mutants: deliberate bugs that the simulator's checkers must catch. A checker that catches none
 //! proves nothing.
 //!
-//! These are the bugs that a faulty host cannot cause from outside, and those that tests without the
-//! simulator use. The simulator has the others. In production code a mutant is only a
+//! These are the bugs that a faulty host cannot cause from outside, and those that tests without
+//! the simulator use. The simulator has the others. In production code a mutant is only a
 //! `mutant!(Name)`, which is true while that mutant is active.
 //!
 //! One mutant at a time is active, in the thread that runs the simulation. Without the feature
