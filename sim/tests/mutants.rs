@@ -68,8 +68,8 @@ fn every_mutant_is_caught_by_its_checker_and_its_plan_passes_without_it() {
         assert_eq!(without, None, "seed {seed} fails without a mutant");
     }
     if std::env::var_os("QUORATE_BLESS").is_some() {
-        let (text, _) = page.split_once("| `").expect("a table");
-        return fs::write(PAGE, format!("{text}{table}")).expect("the page is writable");
+        let (text, _) = page.split_once("\n| `").expect("a table");
+        return fs::write(PAGE, format!("{text}\n{table}")).expect("the page is writable");
     }
     // An old seed only makes this test slower.
     let texts = |page| -> Vec<_> { rows(page).map(|row| (row[0], row[1])).collect() };
