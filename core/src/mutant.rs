@@ -1,9 +1,9 @@
 //! Mutants: deliberate bugs that the simulator's checkers must catch. A checker that catches none
 //! proves nothing.
 //!
-//! These are the bugs that a faulty host cannot cause from outside, and those that tests without
-//! the simulator use. The simulator has the others. In production code a mutant is only a
-//! `mutant!(Name)`, which is true while that mutant is active.
+//! This file lists the mutants inside the core; the simulator's faulty hosts are the others. In
+//! production code a mutant is only a `mutant!(Name)`, which is true while that mutant is active.
+//! Most have one call. A few have two, because two places uphold the rule that they break.
 //!
 //! One mutant at a time is active, in the thread that runs the simulation. Without the feature
 //! `mutants` the macro is the constant `false`, and the rest of this file is not compiled.

@@ -47,7 +47,7 @@ pub fn all() -> Vec<(&'static str, &'static str)> {
     Vec::new()
 }
 
-/// Activates this mutant, or none, in all state machines that this thread steps.
+/// Activates this mutant in all state machines that this thread steps, if it is a hook in the core.
 pub(crate) fn activate(mutant: Option<&str>) {
     #[cfg(feature = "mutants")]
     quorate_core::mutant::activate(mutant.and_then(quorate_core::mutant::Mutant::find));

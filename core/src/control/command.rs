@@ -235,7 +235,7 @@ impl Command {
         }
     }
 
-    /// How many bytes of the host it carries.
+    /// The length of its register value or state machine command; 0 for other commands.
     pub(super) fn payload_len(&self) -> usize {
         if let Command::Write { value: payload, .. }
         | Command::Machine(MachineCommand {

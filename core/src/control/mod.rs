@@ -73,7 +73,7 @@ const FORWARDED_MAX: usize = 16 * 1024;
 /// room may wait for a lock that such a transaction holds.
 const RECOVERY_RESERVE: usize = 64;
 
-/// A proposal with more bytes of the host is forwarded again with exponential backoff. On a slow
+/// A proposal with a longer payload is forwarded again with exponential backoff. On a slow
 /// path, its copies would otherwise queue up faster than they leave.
 const SMALL_PROPOSAL_BYTES: usize = 4096;
 

@@ -325,7 +325,7 @@ impl State {
             Command::Bootstrap { .. } if index != LogIndex(1) => Err(Refused::Running),
             Command::Bootstrap { id, level } => {
                 self.bootstrap_id = Some(*id);
-                // The first level is in force already.
+                // `raise` refuses the first level, which is in force from the start.
                 Ok(self.raise(*level).unwrap_or(Effect::Passed))
             }
             Command::Recover { generation } => {
