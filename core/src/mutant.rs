@@ -3,7 +3,7 @@
 //!
 //! This file lists the mutants inside the core; the simulator's faulty hosts are the others. In
 //! production code a mutant is only a `mutant!(Name)`, which is true while that mutant is active.
-//! Most have one call. A few have two, because two places uphold the rule that they break.
+//! Each has one call, except `TwoGrantsUnderWay`: two places uphold the rule that it breaks.
 //!
 //! One mutant at a time is active, in the thread that runs the simulation. Without the feature
 //! `mutants` the macro is the constant `false`, and the rest of this file is not compiled.
@@ -89,51 +89,30 @@ mod list {
         VoteBeforeDurable => "vote-before-durable",
         /// A granted vote is never made durable.
         VoteNotPersisted => "vote-not-persisted",
-        /// A voter that has voted votes for another one, too.
-        VoteTwice => "vote-twice",
-        /// A pre-vote is given despite contact with a leader.
-        PreVoteIgnoresLeader => "pre-vote-ignores-leader",
         /// A leader without any answers keeps leading.
         NoQuorumCheck => "no-quorum-check",
         /// A second change of the voters begins before the first is committed.
         ChangesOverlap => "changes-overlap",
         /// During a change of the voters the new ones alone elect.
         ElectedByNewVotersAlone => "elected-by-new-voters-alone",
-        /// A leader transfers leadership to a target that lacks entries.
-        TransfersToUnpreparedTarget => "transfers-to-unprepared-target",
-        /// A witness that leads does not transfer leadership.
-        WitnessKeepsLeadership => "witness-keeps-leadership",
         /// A voter leaves the cluster without handing over its vote.
         LeavesWithVote => "leaves-with-vote",
         /// The next node restarts before the last one is back.
         RestartHurries => "restart-hurries",
         /// An exclusive role is granted before its last holder has stopped.
         ExclusiveRoleHurries => "exclusive-role-hurries",
-        /// A role is placed on a witness.
-        RoleOnWitness => "role-on-witness",
         /// An entry of an earlier term is committed by counting.
         CommitOldTerm => "commit-old-term",
         /// A leader commits only what every voter holds.
         CommitWaitsForAll => "commit-waits-for-all",
-        /// A leader takes proposals however much waits to be committed.
-        BacklogUnbounded => "backlog-unbounded",
-        /// A node answers a read that the leader has confirmed before it has applied as much
-        /// itself.
-        ReadsBeforeApplied => "reads-before-applied",
         /// A leader counts on its lease for longer than its voters keep their promise.
         LeaseOutlivesPromise => "lease-outlives-promise",
-        /// A follower commits what the leader has not shown to be equal.
-        CommitBeyondMatch => "commit-beyond-match",
         /// A snapshot names the voters in force when it is written down, not as of its last entry.
         SnapshotOfLaterVoters => "snapshot-of-later-voters",
         /// A replica of the host's state applies entries whose effect it holds already.
         MachineRepeatsEntries => "machine-repeats-entries",
         /// A snapshot leaves out which requests have taken effect.
         SnapshotForgetsClients => "snapshot-forgets-clients",
-        /// A node with a lost log takes part as if nothing were lost.
-        RebuiltVotesEarly => "rebuilt-votes-early",
-        /// A node with a lost log acknowledges entries before it is demoted.
-        RebuiltAnswersEarly => "rebuilt-answers-early",
         /// A node with a new log bootstraps the cluster before all initial voters have answered.
         BootstrapsUnasked => "bootstraps-unasked",
         /// A follower cuts its log where a repeated message begins.
@@ -150,14 +129,6 @@ mod list {
         BelievesOthersOverAnswers => "believes-others-over-answers",
         /// A node takes any number of members that have never been in contact with it.
         TakesAllHearsay => "takes-all-hearsay",
-        /// A suspect who does not refute is never declared dead.
-        SuspicionNeverExpires => "suspicion-never-expires",
-        /// A suspect is declared dead at once.
-        SuspicionWithoutTime => "suspicion-without-time",
-        /// Nobody dials missing seeds and dead members.
-        RejoinReachesNobody => "rejoin-reaches-nobody",
-        /// A leader raises the feature level without asking what the others know.
-        RaisesLevelUnasked => "raises-level-unasked",
         /// A node applies a feature level that its build does not know.
         AppliesUnknownLevel => "applies-unknown-level",
         /// A node asks the leader about reads before the level that brings this is in force.
@@ -170,8 +141,6 @@ mod list {
         WriteWithoutEpochCheck => "write-without-epoch-check",
         /// A role is granted whatever its epoch is.
         GrantWithoutCompareAndSet => "grant-without-compare-and-set",
-        /// Of two connections each end keeps the one it dialled.
-        KeepsWrongDuplicate => "keeps-wrong-duplicate",
         /// What waits for a connection has no bound.
         OutboxUnbounded => "outbox-unbounded",
         /// A role is granted again while a grant of it is under way.
@@ -182,28 +151,16 @@ mod list {
         StateVersionReused => "state-version-reused",
         /// A node that reaches all members again does not withdraw its list of unreachable ones.
         UnreachableNeverWithdrawn => "unreachable-never-withdrawn",
-        /// A node does not publish its list of unreachable members.
-        UnreachableNeverPublished => "unreachable-never-published",
-        /// The routes of the hosts' messages are compared at each check of the links.
-        RouteFollowsEachLook => "route-follows-each-look",
-        /// A connection acknowledges one message more than it has delivered.
-        AcksBeforeDelivery => "acks-before-delivery",
         /// A connection delivers a message twice.
         DeliversTwice => "delivers-twice",
         /// A connection sends the least urgent first.
         PriorityInverted => "priority-inverted",
         /// A connection that takes over does not send again what is not acknowledged.
         ForgetsOnReconnect => "forgets-on-reconnect",
-        /// The writer of a stream is not told that all of it was taken.
-        ClosesSilently => "closes-silently",
-        /// The writer of a stream is not told that it was refused.
-        RefusesSilently => "refuses-silently",
         /// What a stream's reader has not read counts against all messages of the class.
         StreamsShareCredit => "streams-share-credit",
         /// Bulk whose turn it is goes on until none of it waits.
         BulkKeepsItsTurn => "bulk-keeps-its-turn",
-        /// A class takes any number of messages while it waits for the connection.
-        QueueUnbounded => "queue-unbounded",
         /// A session is saved before the backup has it.
         SavesWithoutBackup => "saves-without-backup",
         /// A session takes what a former holder saves.

@@ -653,9 +653,6 @@ impl Health {
     }
 
     fn publish_list(&mut self, cx: &mut Context) {
-        if mutant!(UnreachableNeverPublished) {
-            return;
-        }
         let list = || self.unreachable.iter().take(UNREACHABLE_MAX);
         let is_kept = mutant!(UnreachableNeverWithdrawn) && self.unreachable.is_empty();
         if list().eq(&self.published) || is_kept {
@@ -725,7 +722,7 @@ impl Health {
 
     /// Looks for faster routes for the messages of the hosts.
     fn compare_routes(&mut self, cx: &mut Context) {
-        if cx.now < self.routes_due && !mutant!(RouteFollowsEachLook) {
+        if cx.now < self.routes_due {
             return;
         }
         self.routes_due = cx.now + self.config.route_interval;

@@ -264,9 +264,6 @@ impl Membership {
                 Some(_) | None => break,
             }
         }
-        if mutant!(RejoinReachesNobody) {
-            addresses.clear();
-        }
         for address in addresses {
             self.reach(address);
         }

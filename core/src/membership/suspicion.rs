@@ -43,7 +43,7 @@ const LEFT_PERMILLE: [[u32; CONFIRMATIONS_MAX + 1]; CONFIRMATIONS_MAX + 1] = [
 const NON_CONFIRMER_FACTOR: u32 = 3;
 
 /// The suspicion timeout, which depends on the confirmations.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SuspicionTimeout {
     /// With all possible confirmations.
     pub(super) least: Duration,
@@ -315,7 +315,6 @@ impl Membership {
             match due {
                 Due::Postponed => {}
                 Due::ReProbe(node) => self.re_probe(node),
-                Due::Expired(..) if mutant!(SuspicionNeverExpires) => {}
                 Due::Expired(node, evidence) => {
                     self.declare(now, node, State::Dead, Some(evidence));
                     self.learn_postponed(now, node);
@@ -327,9 +326,6 @@ impl Membership {
     /// The suspicion timeout for the present cluster size, the local health score and that of the
     /// accuser: an unhealthy accuser is often wrong (Lifeguard uses the local score only).
     fn timeout(&self, accusers_health: u32) -> SuspicionTimeout {
-        if mutant!(SuspicionWithoutTime) {
-            return SuspicionTimeout::default();
-        }
         let (config, interval) = (&self.config, self.config.probe_interval);
         let log_size = log10_permille(self.table.size());
         let permille = config.suspicion_permille.saturating_mul(log_size) / 1000;

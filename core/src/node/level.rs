@@ -22,9 +22,6 @@ impl Node {
         if !self.config.levels.contains(to) {
             return Some(RaiseRefused::Unknown(self.config.levels));
         }
-        if mutant!(RaisesLevelUnasked) {
-            return None;
-        }
         let voters = self.raft.voters();
         let mut all = voters.iter();
         if let Some(unknown) = all.find(|node| self.membership.member(*node).is_none()) {

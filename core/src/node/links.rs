@@ -313,15 +313,11 @@ impl Links {
             self.dialing.remove(&address);
         }
         self.nodes.insert(link, peer.node);
-        let (me, is_selfish) = (self.me, mutant!(KeepsWrongDuplicate));
+        let me = self.me;
         let route = self.route(peer.node).traffic();
         let old = route.active;
         let settled = old.map_or(Settled::First, |old| settle(me, new, old));
         match settled {
-            Settled::KeepNew if is_selfish && old.is_some_and(|old| old.peer == peer) => {
-                out.push(Output::Hangup { link });
-                return;
-            }
             Settled::KeepOld => {
                 out.push(Output::Hangup { link });
                 let has_other_name = self.route(peer.node).address != Some(address);

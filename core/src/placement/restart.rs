@@ -109,7 +109,7 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     let well = others.filter(|other| is_well(**other, cluster)).count();
     let needed = majority(voters.len()) + spare;
     let is_spared = !cluster.voters.is_joint() && (!voters.contains(&node) || well >= needed);
-    if is_spared || mutant!(RestartHurries) {
+    if is_spared {
         return Ok(next);
     }
     let count = |count| u32::try_from(count).unwrap_or(u32::MAX);

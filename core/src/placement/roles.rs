@@ -260,7 +260,6 @@ fn is_unknown(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool {
 /// The live boot of a node that roles may be placed on (I3).
 fn serving(node: NodeId, cluster: &Cluster<'_>) -> Option<Peer> {
     let member = cluster.live_member(node)?;
-    let may_hold = !member.is_witness || mutant!(RoleOnWitness);
     let peer = member.peer();
-    (may_hold && !cluster.state.placement().is_draining(peer)).then_some(peer)
+    (!member.is_witness && !cluster.state.placement().is_draining(peer)).then_some(peer)
 }

@@ -413,7 +413,7 @@ impl Raft {
         from: NodeId,
         message: &Message,
     ) -> bool {
-        let Some(rebuild) = self.rebuild.filter(|_| !mutant!(RebuiltVotesEarly)) else {
+        let Some(rebuild) = self.rebuild else {
             return false;
         };
         let (term, committed) = match message {
@@ -450,7 +450,7 @@ impl Raft {
         if let Some(rebuild) = &mut self.rebuild {
             rebuild.is_shown = is_shown;
         }
-        !is_shown && !mutant!(RebuiltAnswersEarly)
+        !is_shown
     }
 
     /// After a commit: the node may vote like any other once its log holds the entry (R2).

@@ -121,7 +121,7 @@ impl Raft {
             return;
         }
         let granted = ask.term > self.term
-            && (!self.has_leader_contact(now) || mutant!(PreVoteIgnoresLeader))
+            && !self.has_leader_contact(now)
             && !self.withholds_votes(now)
             && self.log.is_no_newer_than(ask.last_term, ask.last_index)
             && self.obeys(now, from, ask.term);
@@ -173,7 +173,7 @@ impl Raft {
         if ask.term > self.term && counts {
             self.adopt_term(now, ask.term);
         }
-        let is_free = (self.vote.is_none() || mutant!(VoteTwice)) && self.leader.is_none();
+        let is_free = self.vote.is_none() && self.leader.is_none();
         let granted = counts
             && !withholds
             && (is_free || self.vote == Some(from))

@@ -370,10 +370,7 @@ impl Raft {
             open.remove(at);
             return self.out.push(Output::ReadRefused { ticket, why });
         };
-        open[at].index = Some(match mutant!(ReadsBeforeApplied) {
-            true => index.min(self.commit),
-            false => index,
-        });
+        open[at].index = Some(index);
         self.answer_pending_reads();
     }
 

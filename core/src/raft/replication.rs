@@ -626,7 +626,7 @@ impl Raft {
         let entries = self.log.last_index().0 - self.commit.0;
         let bytes = log::size_of_data(bytes).saturating_add(self.uncommitted_bytes);
         let fits = usize::try_from(entries).is_ok_and(|n| n < entries_max) && bytes <= bytes_max;
-        match entries == 0 || fits || mutant!(BacklogUnbounded) {
+        match entries == 0 || fits {
             true => Ok(()),
             false => Err(Rejection::Backlog),
         }
@@ -743,11 +743,7 @@ impl Raft {
                 self.adopt_voters(now);
             }
         }
-        let proven = match mutant!(CommitBeyondMatch) {
-            true => append.commit,
-            false => append.commit.min(matched),
-        };
-        self.commit_up_to(proven);
+        self.commit_up_to(append.commit.min(matched));
         self.conclude_rebuild(now);
         if self.state.role() != Role::Learner {
             self.update_role(now);

@@ -126,8 +126,7 @@ impl Raft {
         if let RaftState::Leader(state) = &mut self.state
             && let Some(transfer) = &mut state.transfer
             && !transfer.is_timeout_now_sent
-            && (state.followers.get(&transfer.to).is_some_and(is_ready)
-                || mutant!(TransfersToUnpreparedTarget))
+            && state.followers.get(&transfer.to).is_some_and(is_ready)
         {
             transfer.is_timeout_now_sent = true;
             state.lease.end();
@@ -295,7 +294,7 @@ impl Raft {
 
     /// Transfers leadership if this node should not lead (W2).
     pub(super) fn transfer_if_should_not_lead(&mut self, now: Time) {
-        if !self.should_not_lead(self.me) || mutant!(WitnessKeepsLeadership) {
+        if !self.should_not_lead(self.me) {
             return;
         }
         let target = self.choose_transfer_target(now, None);

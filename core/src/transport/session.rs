@@ -432,7 +432,7 @@ impl Session {
         let queue = &mut self.send_queues[priority.index()];
         let window = &mut self.send_windows[priority.index()];
         let bytes_max = self.config.queue_bytes_max;
-        let is_within = queue.has_room(cost, bytes_max) || mutant!(QueueUnbounded);
+        let is_within = queue.has_room(cost, bytes_max);
         // No sender waits with a reply until there is room for all of it. But others have a turn
         // before the next one that exceeds the bound.
         let may_exceed = kind == Kind::Reply && !queue.is_exceeded && queue.room(bytes_max) > 0;
@@ -580,7 +580,7 @@ impl Session {
 
     /// The number to acknowledge.
     pub(super) fn ack_number(&self, class: Priority) -> u64 {
-        self.received[class.index()].number + u64::from(mutant!(AcksBeforeDelivery))
+        self.received[class.index()].number
     }
 
     /// The classes of which something has arrived.
@@ -837,7 +837,7 @@ impl Session {
             return;
         };
         let was_refused = mem::replace(&mut stream.is_refused, true);
-        if !was_refused && !mutant!(RefusesSilently) {
+        if !was_refused {
             self.push_credit(now, id, REFUSED, 0);
         }
     }
@@ -876,7 +876,7 @@ impl Session {
                 CLOSED if stream.is_ended => drop(self.send_streams.remove(&id)),
                 _ => return Err(LinkFault::ImpossibleCredit),
             }
-            if code == CLOSED && !mutant!(ClosesSilently) {
+            if code == CLOSED {
                 sink(Output::StreamClosed { stream: id });
             }
         }

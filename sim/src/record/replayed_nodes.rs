@@ -9,7 +9,7 @@ use quorate_core::time::Time;
 
 use super::{Record, TraceEvent, What};
 use crate::mutants;
-use crate::simulation::host_mutants::HostFault;
+use crate::simulation::host_mutants::{self, HostFault};
 
 /// One boot of a node, as replayed.
 #[derive(Clone, Debug)]
@@ -81,10 +81,8 @@ impl<'a> ReplayedNodes<'a> {
                     self.actions.clear();
                     boot.now = *now;
                     let (node, event) = (&mut boot.node, event.clone());
-                    match HostFault::of(self.record.mutant.as_deref()) {
-                        None => node.step(*now, event, &mut self.actions),
-                        Some(fault) => fault.step(node, *now, event, &mut self.actions),
-                    }
+                    let fault = HostFault::of(self.record.mutant.as_deref());
+                    host_mutants::step(fault, node, *now, event, &mut self.actions);
                 }
             }
             What::Crashed { .. } | What::Stopped(_) | What::Ended(_) => {

@@ -48,7 +48,7 @@ impl Simulation {
     /// step are not counted, so the backlog can only be underestimated.
     fn observe_backlog(&mut self, index: usize, entry: &Entry, command: &Command) -> Option<()> {
         let view = self.hosts[index].view()?;
-        let (raft, config) = (view.raft(), &view.config().raft);
+        let (raft, config) = (view.raft(), &self.hosts[index].config.raft);
         if entry.voters.is_some() || raft.commit() >= entry.index {
             return None;
         }

@@ -5,24 +5,61 @@
 //! `counts-old-votes` a candidate of term 5 receives a vote of term 4. Its host changes the term to
 //! 5, the node counts the vote and leads, and `elected_by_majority` finds too few votes of term 5.
 
+use std::time::Duration;
+
 use quorate_core::control::transactions::Decision;
 use quorate_core::control::{self, Effect, TransactionCommand};
 use quorate_core::durable::Record;
 use quorate_core::gossip;
 use quorate_core::id::{LogIndex, Term};
+use quorate_core::level::LevelRange;
 use quorate_core::membership::{self, State};
-use quorate_core::node::{Action, Command, Event, Node, Refusal, View};
+use quorate_core::node::{Action, Command, Config, Event, Node, Refusal, ValidConfig, View};
 use quorate_core::notice::Notice;
-use quorate_core::raft::{self, AppendOutcome, AppendReply, Role, VoteReply};
+use quorate_core::raft::{
+    self, AppendOutcome, AppendReply, PreVoteReply, Role, TimeoutNow, VoteReply,
+};
 use quorate_core::time::Time;
 use quorate_core::wire::Message::{self, Control, Gossip, Membership, Raft};
 
 use super::sessions::{LinkOutput, SessionOutput};
 use crate::checkers::sends_end::Outcome;
 
+/// The shortest and the longest interval that the settings below accept.
+const MOMENT: Duration = Duration::from_millis(100);
+const FOREVER: Duration = Duration::from_secs(600);
+
+/// The configuration that a host starts its node with.
+pub(super) fn configure(fault: Option<HostFault>, config: &ValidConfig) -> ValidConfig {
+    let Some(HostFault::Misconfigures(alter)) = fault else {
+        return config.clone();
+    };
+    let mut altered = Config::clone(config);
+    alter(&mut altered);
+    // A scenario's own settings may leave no room for the fault.
+    altered.validate().unwrap_or_else(|_| config.clone())
+}
+
+/// Steps a node as its host does. `actions` must be empty.
+#[inline]
+pub(crate) fn step(
+    fault: Option<HostFault>,
+    node: &mut Node,
+    now: Time,
+    event: Event,
+    actions: &mut Vec<Action>,
+) {
+    match fault {
+        None => node.step(now, event, actions),
+        Some(fault) => fault.step(node, now, event, actions),
+    }
+}
+
 /// What a faulty host does.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HostFault {
+    /// Starts the node with another configuration than the one that the checkers hold it to.
+    Misconfigures(fn(&mut Config)),
     /// Reports the selected records as durable as soon as the node writes them.
     SyncsEarly(fn(&View<'_>, &Record) -> bool),
     /// Drops the selected messages before the node receives them.
@@ -35,8 +72,8 @@ pub(crate) enum HostFault {
     AnswersForNode(fn(&View<'_>, &Message) -> Option<Message>),
     /// Answers a sent message in the peer's name.
     AnswersForPeer(fn(&Message) -> Option<Message>),
-    /// Alters a command before the node gets it.
-    AltersCommand(fn(&View<'_>, &mut Command)),
+    /// Alters any other event before the node gets it.
+    AltersEvent(fn(&View<'_>, &mut Event)),
     /// Alters the actions of a step.
     AltersActions(fn(&mut Vec<Action>)),
     /// Alters what a connection delivers to the application.
@@ -52,22 +89,15 @@ impl HostFault {
         found.map(|(.., fault)| *fault)
     }
 
-    /// Steps a node as the faulty host does. `actions` must be empty.
     #[cold]
-    pub(crate) fn step(
-        self,
-        node: &mut Node,
-        now: Time,
-        mut event: Event,
-        actions: &mut Vec<Action>,
-    ) {
+    fn step(self, node: &mut Node, now: Time, mut event: Event, actions: &mut Vec<Action>) {
         let view = node.view();
         match (self, &mut event) {
             (Self::DropsReceived(drops), Event::Received { message, .. }) if drops(message) => {
                 return;
             }
             (Self::AltersReceived(alter), Event::Received { message, .. }) => alter(&view, message),
-            (Self::AltersCommand(alter), Event::Command { command, .. }) => alter(&view, command),
+            (Self::AltersEvent(alter), event) => alter(&view, event),
             (Self::AnswersForNode(answer), Event::Received { link, message }) => {
                 let sender = view.links().find(|(_, it)| it == link);
                 if let (Some((to, link)), Some(message)) = (sender, answer(&view, message)) {
@@ -199,20 +229,16 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
                 return None;
             };
             let index = append.entries.last()?.index;
-            Some(Raft(raft::Message::AppendReply(AppendReply {
-                term: append.term,
-                round: append.round,
-                outcome: AppendOutcome::Matched { index },
-                is_leaving: false,
-                is_rebuilding: false,
-            })))
+            Some(append_reply(append, AppendOutcome::Matched { index }))
         }),
     ),
     (
         "reads-unconfirmed",
         "A leader answers a read without asking whether it still leads.",
-        HostFault::AltersCommand(|view, command| {
-            if let (Command::ReadLatest { key }, Role::Leader) = (&*command, role(view)) {
+        HostFault::AltersEvent(|view, event| {
+            if let Event::Command { command, .. } = event
+                && let (Command::ReadLatest { key }, Role::Leader) = (&*command, role(view))
+            {
                 *command = Command::Read { key: key.clone() };
             }
         }),
@@ -381,7 +407,197 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
             Some(vec![Decision::Aborted; numbers.len()])
         }),
     ),
+    (
+        "backlog-unbounded",
+        "A leader takes more uncommitted proposals than configured.",
+        HostFault::Misconfigures(|config| {
+            config.raft.uncommitted_max = 4096;
+            config.raft.uncommitted_bytes_max = 1 << 30;
+        }),
+    ),
+    (
+        "queue-unbounded",
+        "A class queues more bytes than configured.",
+        HostFault::Misconfigures(|config| config.transport.queue_bytes_max = 1 << 30),
+    ),
+    (
+        "route-follows-each-look",
+        "The routes of the hosts' messages are compared at each check of the links.",
+        HostFault::Misconfigures(|config| config.health.route_interval = MOMENT),
+    ),
+    (
+        "unreachable-never-published",
+        "A node does not publish its list of unreachable members.",
+        HostFault::Misconfigures(|config| config.health.unreachable_after = FOREVER),
+    ),
+    (
+        "suspicion-never-expires",
+        "A suspect that does not refute is declared dead a minute late.",
+        HostFault::Misconfigures(|config| config.membership.suspicion_permille = 100_000),
+    ),
+    (
+        "suspicion-without-time",
+        "A suspect is declared dead after a tenth of the suspicion timeout.",
+        HostFault::Misconfigures(|config| {
+            config.membership.probe_interval /= 10;
+            config.membership.probe_timeout /= 10;
+        }),
+    ),
+    (
+        "rejoin-reaches-nobody",
+        "Nobody dials missing seeds and dead members.",
+        HostFault::Misconfigures(|config| {
+            config.membership.rejoin_interval = FOREVER;
+            config.membership.rejoin_interval_max = FOREVER;
+        }),
+    ),
+    (
+        "raises-level-unasked",
+        "A leader raises the feature level to one that a voter's build does not know.",
+        HostFault::Misconfigures(|config| config.levels = LevelRange::OURS),
+    ),
+    (
+        "role-on-witness",
+        "A role is placed on a witness.",
+        HostFault::Misconfigures(|config| config.witness = false),
+    ),
+    (
+        "witness-keeps-leadership",
+        "A witness that leads does not transfer leadership.",
+        HostFault::DropsReceived(|it| matches!(it, Raft(raft::Message::TimeoutNow(_)))),
+    ),
+    (
+        "transfers-to-unprepared-target",
+        "A leader transfers leadership to a target that lacks entries.",
+        HostFault::AnswersForNode(|view, message| {
+            let (Raft(raft::Message::AppendReply(reply)), Role::Leader) = (message, role(view))
+            else {
+                return None;
+            };
+            let call = raft::Message::TimeoutNow(TimeoutNow { term: reply.term });
+            matches!(reply.outcome, AppendOutcome::Conflict { .. }).then_some(Raft(call))
+        }),
+    ),
+    (
+        "pre-vote-ignores-leader",
+        "A pre-vote is given despite contact with a leader.",
+        HostFault::AnswersForNode(|view, message| {
+            grant_pre_vote(view, message).filter(|_| role(view) == Role::Follower)
+        }),
+    ),
+    (
+        "rebuilt-votes-early",
+        "A node with a lost log grants pre-votes as if nothing were lost.",
+        HostFault::AnswersForNode(|view, message| {
+            grant_pre_vote(view, message).filter(|_| view.raft().rebuild_token().is_some())
+        }),
+    ),
+    (
+        "rebuilt-answers-early",
+        "A node with a lost log answers the leader before it is demoted.",
+        HostFault::AnswersForNode(|view, message| {
+            let Raft(raft::Message::Append(append)) = message else {
+                return None;
+            };
+            view.raft().rebuild_token()?;
+            let (index, term) = (LogIndex(1), Term(0));
+            Some(append_reply(
+                append,
+                AppendOutcome::Conflict { index, term },
+            ))
+        }),
+    ),
+    (
+        "vote-twice",
+        "A candidate votes for its rival, too.",
+        HostFault::AnswersForNode(|view, message| {
+            let (Raft(raft::Message::Vote(ask)), Role::Candidate) = (message, role(view)) else {
+                return None;
+            };
+            let (term, granted) = (view.raft().soft_state().term, true);
+            let reply = raft::Message::VoteReply(VoteReply { term, granted });
+            (ask.term == term).then_some(Raft(reply))
+        }),
+    ),
+    (
+        "reads-before-applied",
+        "A follower answers a read before it has applied up to the read index.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::ReadIndexReply(reply)) = message {
+                reply.index = reply.index.min(Some(view.raft().commit()));
+            }
+        }),
+    ),
+    (
+        "commit-beyond-match",
+        "A follower commits what the leader has not shown to be equal.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::Append(append)) = message
+                && append.entries.is_empty()
+            {
+                (append.prev_term, append.prev_index) = log_end(view);
+            }
+        }),
+    ),
+    (
+        "keeps-wrong-duplicate",
+        "Of two connections a node keeps the one that the wrong end dialled.",
+        HostFault::AltersEvent(|_, event| {
+            if let Event::LinkUp { dialed, .. } = event {
+                *dialed = !*dialed;
+            }
+        }),
+    ),
+    (
+        "acks-before-delivery",
+        "A connection acknowledges one message more than it has delivered.",
+        HostFault::AltersDelivered(|outputs| {
+            for output in outputs {
+                if let LinkOutput::SessionOutput(SessionOutput::Acked { number, .. }) = output {
+                    *number += 1;
+                }
+            }
+        }),
+    ),
+    (
+        "closes-silently",
+        "A sender does not learn that the other host has all of its message or stream.",
+        HostFault::AltersDelivered(|outputs| {
+            outputs.retain(|it| !matches!(it, LinkOutput::Ended(_, Outcome::Delivered)));
+        }),
+    ),
+    (
+        "refuses-silently",
+        "A refused stream is reported as delivered.",
+        HostFault::AltersDelivered(|outputs| {
+            for output in outputs {
+                if let LinkOutput::Ended(_, outcome @ Outcome::Refused) = output {
+                    *outcome = Outcome::Delivered;
+                }
+            }
+        }),
+    ),
 ];
+
+/// Grants a pre-vote to any log that is up to date.
+fn grant_pre_vote(view: &View<'_>, message: &Message) -> Option<Message> {
+    let Raft(raft::Message::PreVote(ask)) = message else {
+        return None;
+    };
+    let (term, granted) = (ask.term, true);
+    let reply = raft::Message::PreVoteReply(PreVoteReply { term, granted });
+    ((ask.last_term, ask.last_index) >= log_end(view)).then_some(Raft(reply))
+}
+
+fn append_reply(append: &raft::Append, outcome: AppendOutcome) -> Message {
+    Raft(raft::Message::AppendReply(AppendReply {
+        term: append.term,
+        round: append.round,
+        outcome,
+        is_leaving: false,
+        is_rebuilding: false,
+    }))
+}
 
 fn role(view: &View<'_>) -> Role {
     view.raft().soft_state().role

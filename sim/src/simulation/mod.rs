@@ -461,10 +461,8 @@ impl Simulation {
         let due = due.and_then(|_| process.node.deadline()).map(|d| d.why);
         let local = process.clock.at(now);
         let begun = self.stopwatch.is_some().then(Instant::now);
-        match self.host_fault {
-            None => process.node.step(local, event, &mut actions),
-            Some(fault) => fault.step(&mut process.node, local, event, &mut actions),
-        }
+        let node = &mut process.node;
+        host_mutants::step(self.host_fault, node, local, event, &mut actions);
         if let (Some(stopwatch), Some(begun)) = (&mut self.stopwatch, begun) {
             stopwatch.add(kind, begun.elapsed());
         }

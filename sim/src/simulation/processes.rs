@@ -15,7 +15,7 @@ use super::clock::Clock;
 use super::host::{Condition, Process};
 use super::message_workload::ProcessWorkload;
 use super::sessions::Sessions;
-use super::{NEVER, Simulation};
+use super::{NEVER, Simulation, host_mutants};
 use crate::engine::des::{Due, ProcessDue};
 use crate::marks::Mark;
 use crate::mutants;
@@ -55,7 +55,7 @@ impl Simulation {
         }
         let vote = (found.durable.raft.term, found.durable.raft.vote);
         let start = Start {
-            config: host.config.clone(),
+            config: host_mutants::configure(self.host_fault, &host.config),
             durable: found.durable,
             last: found.last,
             seed: host.seed.clone(),
@@ -87,7 +87,7 @@ impl Simulation {
             armed: NEVER,
             links: Vec::new(),
             open_links: BTreeSet::new(),
-            transport: Arc::new(host.config.transport.clone()),
+            transport: Arc::new(start.config.transport.clone()),
             sessions: Sessions::default(),
             process_workload: ProcessWorkload::default(),
             dials: Vec::new(),
