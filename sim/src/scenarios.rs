@@ -58,6 +58,7 @@ built_in! {
     "old-address-after-two-switchovers",
     "coordinator-loses-its-disk",
     "leader-lost-three-ways",
+    "leader-hangs-after-follower-paused",
 }
 
 /// The scenario of that name.

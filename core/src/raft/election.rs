@@ -445,7 +445,7 @@ impl Raft {
     /// Whether a leader is alive as far as this node knows, so that nobody else should be elected
     /// (I6). A leader refuses others until the quorum check makes it step down.
     fn has_leader_contact(&self, now: Time) -> bool {
-        let timeout = self.stretched(now, self.config.election_timeout_min);
+        let timeout = self.config.election_timeout_min;
         self.is_leader() || self.last_contact.is_some_and(|at| now.since(at) < timeout)
     }
 
@@ -532,8 +532,9 @@ const WINDOW: Duration = Duration::from_secs(5);
 ///   configured so.
 /// * J2. Only a silence that has ended counts. One that lasts may be a failure, and a leader or a
 ///   follower that waited for it to grow would wait up to the longest timeout each time.
-/// * J3. A voter's promise to elect nobody else gets longer with this, never shorter; the lease of
-///   a leader, which counts on the promise, stays as it is (`reads`).
+/// * J3. Delays postpone a node's own campaign, not its vote for another node. Otherwise a follower
+///   that paused seconds ago would keep a healthy one from replacing a leader that hangs.
+/// * J4. Delays do not extend the lease of a leader (`reads`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Jitter {
     /// In the present window.

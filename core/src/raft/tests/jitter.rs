@@ -110,14 +110,14 @@ fn late_election_timer_is_extended_and_a_punctual_one_campaigns() {
 }
 
 #[test]
-fn heartbeat_jitter_extends_the_election_timeout_and_the_refusal_of_candidates() {
+fn heartbeat_jitter_extends_the_election_timeout_but_not_the_refusal_of_candidates() {
     let mut raft = following();
     receive(&mut raft, 1130, 1, append(1, (0, 0), 0, &[]));
     assert!((1130 + 320..=1130 + 640).contains(&due_ms(&raft)));
     let refused = [send(3, pre_vote_reply(1, false))];
-    assert_eq!(receive(&mut raft, 1449, 3, pre_vote(2, (9, 9))), refused);
+    assert_eq!(receive(&mut raft, 1279, 3, pre_vote(2, (9, 9))), refused);
     let granted = [send(3, pre_vote_reply(2, true))];
-    assert_eq!(receive(&mut raft, 1450, 3, pre_vote(2, (9, 9))), granted);
+    assert_eq!(receive(&mut raft, 1280, 3, pre_vote(2, (9, 9))), granted);
 }
 
 #[test]
