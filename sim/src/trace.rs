@@ -26,15 +26,15 @@ impl StableHasher {
 }
 
 impl Hasher for StableHasher {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks();
         for word in words {
             self.word(u64::from_le_bytes(*word));
         }
         if !rest.is_empty() {
-            let mut word = [0; 8];
-            word[..rest.len()].copy_from_slice(rest);
-            self.word(u64::from_le_bytes(word));
+            let bytes = rest.iter().map(|byte| u64::from(*byte));
+            self.word(bytes.rfold(0, |word, byte| word << 8 | byte));
         }
         self.word(bytes.len() as u64);
     }
@@ -88,6 +88,10 @@ impl Trace {
     pub fn step(&mut self, at: u64, node: u64, event: &Event) {
         self.hasher.word(at);
         self.hasher.word(node);
+        if let Event::Received { link, .. } = event {
+            // The message is in the hash already, as an action of its sender.
+            return self.hasher.word(link.0);
+        }
         event.hash(&mut self.hasher);
     }
 

@@ -1,9 +1,8 @@
 //! A full sync lists every member that the sender knows, including dead and departed ones. That
 //! merges partitions: a member learns from it that it was declared dead, and refutes (SWIM §4.2).
 
-use std::collections::BTreeSet;
-
 use quorate_core::id::NodeId;
+use quorate_core::id_map::IdSet;
 
 use super::Verdict;
 
@@ -11,13 +10,8 @@ use super::Verdict;
 ///
 /// # Errors
 /// A member is missing.
-pub fn check(
-    node: NodeId,
-    to: NodeId,
-    sent: &BTreeSet<NodeId>,
-    known: &BTreeSet<NodeId>,
-) -> Verdict {
-    match known.difference(sent).next() {
+pub fn check(node: NodeId, to: NodeId, sent: &IdSet<NodeId>, known: &[NodeId]) -> Verdict {
+    match known.iter().find(|member| !sent.contains(member)) {
         None => Ok(()),
         Some(missing) => Err(format!(
             "{node} tells {to} all it believes, except of {missing}"
@@ -31,9 +25,10 @@ mod tests {
 
     #[test]
     fn incomplete_full_sync_is_rejected() {
-        let all = BTreeSet::from([NodeId(1), NodeId(2), NodeId(3)]);
-        let some = BTreeSet::from([NodeId(1), NodeId(3)]);
-        assert_eq!(check(NodeId(1), NodeId(4), &all, &all), Ok(()));
-        assert!(check(NodeId(1), NodeId(4), &some, &all).is_err());
+        let known = [1, 2, 3].map(NodeId);
+        let mut sent = IdSet::from_iter(known.map(|node| (node, ())));
+        assert_eq!(check(NodeId(1), NodeId(4), &sent, &known), Ok(()));
+        sent.remove(&NodeId(2));
+        assert!(check(NodeId(1), NodeId(4), &sent, &known).is_err());
     }
 }

@@ -11,7 +11,7 @@ use std::thread;
 /// Smaller clusters need too little to be worth a thread.
 const NODES_MIN: usize = 500;
 /// The bytes that a node holds per peer in the first minutes of a run.
-const PAIR_BYTES: u64 = 1_300;
+const PAIR_BYTES: u64 = 1_650;
 const PIECE_BYTES: usize = 8 << 20;
 const PAGE_BYTES: usize = 4_096;
 

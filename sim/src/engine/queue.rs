@@ -45,7 +45,9 @@ impl PartialOrd for Entry {
 /// Scheduled events, ordered by time.
 #[derive(Clone, Debug)]
 pub struct Queue {
-    /// Events in the current slot or earlier.
+    /// The events that the current slot had when it began, the earliest last.
+    sorted: Vec<Entry>,
+    /// Events that were added to the current slot since.
     near: BinaryHeap<Reverse<Entry>>,
     /// Events in the following slots, indexed by slot number modulo `SLOTS`.
     ring: Vec<Vec<Entry>>,
@@ -76,6 +78,7 @@ impl Queue {
         let mut order = seed.stream(Stream::EventOrder);
         let word = order.word();
         Queue {
+            sorted: Vec::new(),
             near: BinaryHeap::new(),
             ring: vec![Vec::new(); SLOTS],
             in_ring: 0,
@@ -122,12 +125,15 @@ impl Queue {
 
     /// Removes the earliest event and returns it with its time.
     pub fn pop(&mut self) -> Option<(u64, Due)> {
-        while self.near.is_empty() {
+        while self.sorted.is_empty() && self.near.is_empty() {
             if !self.advance() {
                 return None;
             }
         }
-        self.near.pop().map(|Reverse(entry)| (entry.at, entry.due))
+        let is_first = |it: &mut Entry| self.near.peek().is_none_or(|near| *it < near.0);
+        let entry = self.sorted.pop_if(is_first);
+        let entry = entry.or_else(|| Some(self.near.pop()?.0))?;
+        Some((entry.at, entry.due))
     }
 
     /// Moves to the next slot that may hold events. Returns false if the queue is empty.
@@ -142,7 +148,8 @@ impl Queue {
         let slot = &mut self.ring[ring_index(self.current)];
         if !slot.is_empty() {
             self.in_ring -= slot.len();
-            self.near.extend(slot.drain(..).map(Reverse));
+            self.sorted.append(slot);
+            self.sorted.sort_unstable_by(|a, b| b.cmp(a));
             // Free the capacity that a burst left behind.
             slot.shrink_to(SLOT_ENTRIES_KEPT);
             self.spare.push(std::mem::take(slot));

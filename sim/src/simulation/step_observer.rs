@@ -353,9 +353,9 @@ impl Simulation {
         }
         let members = self.hosts[index].view()?.membership().members();
         let known = members.map(|member| member.node);
-        let known = known.filter(|node| !learnt_later.contains(node)).collect();
+        let known: Vec<_> = known.filter(|node| !learnt_later.contains(node)).collect();
         for (to, sent) in sent {
-            let sent = sent.into_iter().collect();
+            let sent = sent.into_iter().map(|node| (node, ())).collect();
             verify!(self: exchange_is_full::check(self.hosts[index].id, to, &sent, &known));
         }
         Some(())
