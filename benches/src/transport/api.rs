@@ -44,7 +44,7 @@ async fn start<S: Runtime>(
     let manager = ClusterNetworkManager::<S>::builder(listen)
         .home(home.path().join(format!("n{node}")))
         .identity(certificates.nodes[node as usize - 1].identity())
-        .voters([NodeId(node)])
+        .voters([NodeId(1)])
         .http(HttpConfig::at(listen))
         .build()
         .await
@@ -79,13 +79,18 @@ where
     let (address_tx, address) = oneshot::channel();
     std::thread::scope(|scope| {
         let home = &home;
+        // A panic drops the sender. Otherwise the scope would wait for the other node for ever.
+        let (_running, panicked) = oneshot::channel::<()>();
         let other = scope.spawn(move || {
             S::run(async {
                 let manager = start::<S>(certificates, home, 2).await;
                 address_tx
                     .send(manager.local_addr().expect("it listens"))
                     .expect("the other end waits");
-                task::<S, _>(other(manager.clone())).await;
+                tokio::select! {
+                    () = task::<S, _>(other(manager.clone())) => {}
+                    _ = panicked => {}
+                }
                 manager.shutdown().await;
             });
         });
