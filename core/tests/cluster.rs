@@ -14,7 +14,11 @@ use quorate_core::placement::{self, Placement};
 use quorate_core::raft::Role;
 
 fn write(epoch: Epoch, key: &str) -> Command {
-    let value = Payload::copy_from(b"value");
+    write_value(epoch, key, b"value")
+}
+
+fn write_value(epoch: Epoch, key: &str, value: &[u8]) -> Command {
+    let value = Payload::copy_from(value);
     let command = control::Command::Write {
         role: primary(),
         epoch,
@@ -140,6 +144,27 @@ fn voters_and_learners_with_an_empty_disk_are_rebuilt_automatically() {
         };
         cluster.run_until(10_000, "it votes again", |c| node == 4 || votes(c));
     }
+}
+
+/// Node 4 never sees the first entry, so only its snapshot holds the id.
+#[test]
+fn node_that_joined_from_a_snapshot_knows_the_bootstrap_id_at_its_next_start() {
+    let mut cluster = formed_cluster(3, 6);
+    let leader = cluster.leader().unwrap();
+    for _ in 0..600 {
+        let command = write_value(epoch(&cluster), "key", &[0; 16_000]);
+        outcome(&mut cluster, leader, command).unwrap();
+    }
+    cluster.start(4);
+    let seeds = vec![address(1)];
+    cluster.command(4, Command::Join { seeds });
+    cluster.run_until(5_000, "the learner has the log", |c| is_caught_up(c, 4));
+    cluster.run_for(100);
+    assert_eq!(cluster.node(4).view().metrics().raft.snapshots_installed, 1);
+    cluster.kill(4);
+    cluster.start(4);
+    let id = |node| cluster.node(node).view().log_origin().bootstrap_id;
+    assert_eq!(id(4), Some(id(leader).unwrap()));
 }
 
 /// Whether the node waits for nothing and has the leader's commit index.
