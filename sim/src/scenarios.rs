@@ -59,6 +59,7 @@ built_in! {
     "coordinator-loses-its-disk",
     "leader-lost-three-ways",
     "leader-hangs-after-follower-paused",
+    "flaky-leader",
 }
 
 /// The scenario of that name.

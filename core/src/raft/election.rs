@@ -28,7 +28,7 @@ use super::{
     Cause, Config, LeaderStepDown, Message, Notice, Output, PreVote, PreVoteReply, Raft, RaftState,
     Record, Unconfirmed, Vote, VoteReply,
 };
-use crate::id::{NodeId, Term};
+use crate::id::{LogIndex, NodeId, Term};
 use crate::quorum::Verdict;
 use crate::time::{Time, Wake};
 
@@ -244,7 +244,12 @@ impl Raft {
         self.last_contact = None;
         let turn = self.config.election_timeout_min / 3;
         let earliest = turn.saturating_mul(rank);
-        self.campaign_within(now, cause, (earliest, earliest + turn));
+        // A leader gives each voter another rank, so their draws need less room to differ.
+        let spread = match cause == Cause::LeaderSteppedDown {
+            true => turn / 2,
+            false => turn,
+        };
+        self.campaign_within(now, cause, (earliest, earliest + spread));
     }
 
     /// Draws the time of the next campaign, if that is sooner than the election timeout.
@@ -535,6 +540,9 @@ const WINDOW: Duration = Duration::from_secs(5);
 /// * J3. Delays postpone a node's own campaign, not its vote for another node. Otherwise a follower
 ///   that paused seconds ago would keep a healthy one from replacing a leader that hangs.
 /// * J4. Delays do not extend the lease of a leader (`reads`).
+/// * J5. Late answers count only if the leader is new, its own disk is slow as well, or its
+///   timeouts are extended already. Otherwise its own network may have failed, and it steps down
+///   after the configured time. If all links are bad, its successor is new, and stays.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Jitter {
     /// In the present window.
@@ -542,9 +550,14 @@ pub(super) struct Jitter {
     /// In the window before it.
     longest_before: Duration,
     window_start: Time,
-    /// When the last message of the leader arrived; at the leader itself, the answers of a
-    /// majority.
+    /// When the last message of the leader arrived.
     last_contact: Option<(Term, Time)>,
+    /// Until when late answers to this node count in any case (J5).
+    answers_count_until: Time,
+    /// For how long no majority had answered when this node sent its last heartbeat.
+    quorum_silence: Duration,
+    /// Where its log ended then.
+    last_index: LogIndex,
     /// The campaign of this node whose votes are timed, and when it began.
     campaign: Option<(Term, Time)>,
 }
@@ -567,7 +580,28 @@ impl Jitter {
         self.longest = self.longest.max(delay);
     }
 
-    /// A message of the leader of `term` arrived; at the leader itself, answers of a majority.
+    pub(super) fn on_elected(&mut self, now: Time) {
+        self.answers_count_until = now + WINDOW;
+        self.quorum_silence = Duration::ZERO;
+    }
+
+    /// A leader's disk is slow if it lacks entries from before the last heartbeat (J5).
+    pub(super) fn check_disk(&mut self, now: Time, durable: LogIndex, last_index: LogIndex) {
+        if durable < core::mem::replace(&mut self.last_index, last_index) {
+            self.answers_count_until = now + WINDOW;
+        }
+    }
+
+    /// This node sends a heartbeat, and no majority has answered it for `silence` (J2, J5).
+    pub(super) fn on_heartbeat(&mut self, now: Time, silence: Duration, config: &Config) {
+        let before = core::mem::replace(&mut self.quorum_silence, silence);
+        let counts = now < self.answers_count_until || self.extends_timeouts(now, config);
+        if counts && silence < before {
+            self.on_delay(now, before.saturating_sub(config.heartbeat_interval));
+        }
+    }
+
+    /// A message of the leader of `term` arrived.
     pub(super) fn on_contact(&mut self, term: Term, at: Time, heartbeat_interval: Duration) {
         if let Some((_, last)) = self.last_contact.filter(|(it, _)| *it == term) {
             self.on_delay(at, at.since(last).saturating_sub(heartbeat_interval));
@@ -600,17 +634,20 @@ impl Jitter {
         }
     }
 
+    fn extends_timeouts(&self, now: Time, config: &Config) -> bool {
+        self.longest(now) * MARGIN > config.election_timeout_min
+    }
+
     /// How long to wait instead of `timeout`, which lies within the configured bounds.
     pub(super) fn stretch(&self, now: Time, timeout: Duration, config: &Config) -> Duration {
-        let longest = self.longest(now);
-        if longest * MARGIN <= config.election_timeout_min {
+        if !self.extends_timeouts(now, config) {
             return timeout;
         }
         let scaled = |to: Duration, from: Duration| {
             let nanos = timeout.as_nanos() * to.as_nanos() / from.as_nanos().max(1);
             Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
         };
-        let wanted = scaled(longest * MARGIN, config.election_timeout_min);
+        let wanted = scaled(self.longest(now) * MARGIN, config.election_timeout_min);
         let most = scaled(TIMEOUT_MAX, config.election_timeout_max);
         timeout.max(wanted.min(most))
     }

@@ -219,8 +219,11 @@ impl Raft {
             state.heartbeat.set(now + interval);
             state.heartbeats += 1;
             state.lease.on_heartbeat(state.round, now);
+            let last_index = self.log.last_index();
+            self.jitter.check_disk(now, state.matched, last_index);
             if let Some(last_contact) = state.quorum_last_contact(now, self.me, &self.voters) {
-                self.jitter.on_contact(self.term, last_contact, interval);
+                let silence = now.since(last_contact);
+                self.jitter.on_heartbeat(now, silence, &self.config);
             }
             let heartbeats = state.heartbeats;
             self.send_heartbeat(now, heartbeats);
@@ -339,6 +342,7 @@ impl Raft {
     /// (§3.6.2).
     pub(super) fn become_leader(&mut self, now: Time, votes: &Votes) {
         self.stats.elections_won += 1;
+        self.jitter.on_elected(now);
         let next = self.log.last_index().next();
         let others = self.voters.iter().chain(self.reachable.keys());
         let names = others.filter(|node| *node != self.me);
@@ -464,7 +468,8 @@ impl Raft {
     fn check_quorum(&mut self, now: Time) {
         let configured = self.config.election_timeout_max;
         let stretched = self.stretched(now, configured).min(QUORUM_TIMEOUT_MAX);
-        let timeout = stretched.max(configured);
+        // After the last answer, a heartbeat interval can pass before the leader asks again.
+        let timeout = stretched.max(configured + self.config.heartbeat_interval);
         let RaftState::Leader(state) = &mut self.state else {
             return;
         };

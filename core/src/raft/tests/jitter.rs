@@ -163,6 +163,48 @@ fn reply_jitter_extends_the_quorum_check() {
         do_step(&mut raft, at, Input::Tick);
     }
     receive(&mut raft, 1210, 2, append_reply(1, 1, matched(1)));
-    // 210 ms after the one before, so 160 ms late: the check allows for a second from now on.
+    // It was 150 ms late at the last heartbeat: the check allows for a second from now on.
     assert_eq!(steps_down_at(&mut raft), 1210 + 1000);
+}
+
+/// Runs a leader's timers, and lets n2 answer at the given times.
+fn answer_at(raft: &mut Raft, times: impl IntoIterator<Item = u64>) {
+    for at in times {
+        while due_ms(raft) <= at {
+            fire_next(raft);
+        }
+        receive(raft, at, 2, append_reply(1, 1, matched(1)));
+    }
+}
+
+#[test]
+fn answer_just_before_a_heartbeat_is_no_delay() {
+    let mut raft = leading();
+    answer_at(&mut raft, [1001, 1051, 1101, 1149, 1151]);
+    assert_eq!(steps_down_at(&mut raft), 1151 + 350);
+}
+
+#[test]
+fn late_answers_extend_the_quorum_check_only_if_they_began_with_the_term() {
+    // (the time between the answers of the first 20 s, the quorum timeout after a late answer)
+    for (interval, timeout) in [(50, 350), (250, 1000)] {
+        let mut raft = leading();
+        answer_at(&mut raft, (1010..=21_010).step_by(interval).chain([21_260]));
+        assert_eq!(steps_down_at(&mut raft), 21_260 + timeout, "{interval}");
+    }
+}
+
+/// The disks of a cluster often share their storage, so another leader would fare no better.
+#[test]
+fn late_answers_extend_the_quorum_check_if_the_own_disk_is_slow_too() {
+    for (is_durable, timeout) in [(true, 350), (false, 1000)] {
+        let mut raft = leading();
+        answer_at(&mut raft, (1010..=9010).step_by(50));
+        do_step(&mut raft, 9010, propose([data(1)]));
+        if is_durable {
+            receive(&mut raft, 9011, 1, append_reply(1, 0, matched(2)));
+        }
+        answer_at(&mut raft, [9260]);
+        assert_eq!(steps_down_at(&mut raft), 9260 + timeout);
+    }
 }

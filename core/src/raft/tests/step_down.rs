@@ -47,11 +47,11 @@ fn leader_without_a_majority_steps_down_and_notifies_all_voters() {
     let mut raft = leading();
     do_step(&mut raft, 1000, Input::PeerUp { node: n(4) });
     receive(&mut raft, 1000, 3, append_reply(1, 2, matched(1)));
-    for heartbeat in 1..6 {
+    for heartbeat in 1..7 {
         let before = do_step(&mut raft, 1000 + 50 * heartbeat, Input::Tick);
         assert!(!before.iter().any(is_step_down));
     }
-    let mut out = do_step(&mut raft, 1300, Input::Tick);
+    let mut out = do_step(&mut raft, 1350, Input::Tick);
     out.retain(is_step_down);
     let (first, second) = (step_down_with_rank(0, 1), step_down_with_rank(1, 1));
     assert_eq!(out, [send(3, first), send(2, second)], "3 holds more");
