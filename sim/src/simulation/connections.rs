@@ -62,6 +62,7 @@ impl Simulation {
             address,
             expected,
             relay,
+            ..
         } = pending;
         let target = host_at(address).filter(|target| *target < self.hosts.len());
         if let Some((relay, is_detour)) = relay {
@@ -94,7 +95,8 @@ impl Simulation {
             if again < until {
                 return self.queue.push(again, Due::Opened { from, boot, dial });
             }
-            return self.push_for(from, until, failed(false));
+            // A stall may have held the attempt beyond its timeout.
+            return self.push_for(from, until.max(self.now), failed(false));
         };
         if !self.hosts[to].is_up() {
             let back = (to, from);
@@ -189,11 +191,15 @@ impl Simulation {
         let Some(process) = &self.hosts[host].process else {
             return;
         };
-        let failed = Event::DialFailed {
-            address: process.dials[dial].0.address,
-            is_refused,
-        };
-        self.step(host, failed);
+        let (pending, _) = process.dials[dial];
+        // The node would take the failure of another dial for that of its own.
+        if pending.is_solicited {
+            let failed = Event::DialFailed {
+                address: pending.address,
+                is_refused,
+            };
+            self.step(host, failed);
+        }
     }
 
     pub(super) fn submit(

@@ -516,15 +516,13 @@ impl Simulation {
                     && self.count_down(index, |moment| matches!(moment, CrashPoint::VoteSent(_)));
             }
             Action::Dial { address, expected } => {
-                let relay = None;
-                self.dial(
-                    index,
-                    PendingDial {
-                        address,
-                        expected,
-                        relay,
-                    },
-                );
+                let pending = PendingDial {
+                    address,
+                    expected,
+                    relay: None,
+                    is_solicited: true,
+                };
+                self.dial(index, pending);
             }
             Action::DialThrough {
                 relay,
@@ -536,6 +534,7 @@ impl Simulation {
                     address,
                     expected: Some(node),
                     relay: host_at(relay_address).map(|host| (host, relay.is_detour)),
+                    is_solicited: true,
                 };
                 self.dial(index, pending);
             }

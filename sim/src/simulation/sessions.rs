@@ -337,6 +337,7 @@ impl Simulation {
             address: address.unwrap_or(other.config.address),
             expected: Some(other.id),
             relay: None,
+            is_solicited: false,
         };
         self.dial(host, pending);
     }
