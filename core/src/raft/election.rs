@@ -244,7 +244,7 @@ impl Raft {
         self.last_contact = None;
         let turn = self.config.election_timeout_min / 3;
         let earliest = turn.saturating_mul(rank);
-        // A leader gives each voter another rank, so their draws need less room to differ.
+        // Each voter has a different rank then, so less randomness avoids a split vote.
         let spread = match cause == Cause::LeaderSteppedDown {
             true => turn / 2,
             false => turn,
