@@ -73,15 +73,17 @@ const FORWARDED_MAX: usize = 16 * 1024;
 /// room may wait for a lock that such a transaction holds.
 const RECOVERY_RESERVE: usize = 64;
 
-/// A proposal with a longer payload is forwarded again with exponential backoff. On a slow
-/// path, its copies would otherwise queue up faster than they leave.
-const SMALL_PROPOSAL_BYTES: usize = 4096;
+/// A follower repeats proposals of this total size in each `forward_interval`, and the others with
+/// exponential backoff. On a slow path, the copies would otherwise queue up faster than they leave.
+const REPEATED_BYTES_MAX: usize = 4096;
+/// About the size of a `Forward` without its payload.
+const FORWARD_OVERHEAD_BYTES: usize = 64;
 
 settings! {
     /// Settings of proposals.
     pub struct Config in "control" {
-        /// A proposal without an answer is forwarded to the leader again after this long. One of
-        /// more than 4 KiB is forwarded again after 2, 4, 8, … of these intervals.
+        /// A proposal without an answer is forwarded to the leader again after this long. Beyond
+        /// 4 KiB in all, proposals are forwarded again after 2, 4, 8, … of these intervals.
         forward_interval: Duration = ms(250), wan secs(1); ms(10) => secs(60);
         /// A proposal without an answer after this long is answered with "unknown"; it may still
         /// take effect.
@@ -459,11 +461,13 @@ impl Control {
     /// Repeats the unanswered proposals to the leader.
     fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
         let mut pending = core::mem::take(&mut self.pending);
+        let mut room = REPEATED_BYTES_MAX;
         for key in pending.keys(|_| true) {
             if let Some(proposal) = pending.get_mut(key) {
-                let is_cheap = self.leader == Some(self.me)
-                    || proposal.envelope.command.payload_len() <= SMALL_PROPOSAL_BYTES;
-                if is_cheap || proposal.has_backed_off() {
+                let bytes = FORWARD_OVERHEAD_BYTES + proposal.envelope.command.payload_len();
+                let left = room.checked_sub(bytes);
+                room = left.unwrap_or(room);
+                if self.leader == Some(self.me) || left.is_some() || proposal.has_backed_off() {
                     self.forward(key, proposal, out);
                 }
                 proposal.rounds += 1;
@@ -561,7 +565,9 @@ impl Control {
                 client: envelope.client,
                 command: command.clone(),
             }),
-            (Effect::PlacementChanged, _) => out.push(Output::PlacementChanged),
+            (Effect::PlacementChanged, _) | (_, Command::Recover { .. }) => {
+                out.push(Output::PlacementChanged);
+            }
             (Effect::Removed { .. } | Effect::Admitted, _) => out.push(Output::RemovedChanged),
             (Effect::LevelRaised, _) => out.push(Output::LevelRaised(state.level())),
             (Effect::StrategySet, _) => out.extend(state.strategy().map(Output::StrategySet)),
@@ -809,7 +815,7 @@ mod tests {
                 role: RoleName::new("primary").unwrap(),
                 epoch: Epoch(1),
                 key: "k".into(),
-                value: alloc::vec![0; VALUE_MAX].into(),
+                value: alloc::vec![0; 4097].into(),
             },
         };
         assert_eq!(step(&mut control, 0, large).len(), 1);
@@ -818,6 +824,39 @@ mod tests {
         assert_eq!(repeated.collect::<Vec<_>>(), [200, 400, 800]);
         let out = step(&mut control, 950, Input::Leader(Some(NodeId(3))));
         assert!(matches!(out[..], [Output::Send { to: NodeId(3), .. }]));
+    }
+
+    #[test]
+    fn recovery_reports_that_placement_has_changed() {
+        let command = Command::Recover {
+            generation: crate::id::Generation(1),
+        };
+        let recover = Envelope {
+            command,
+            ..envelope(1)
+        };
+        assert_eq!(
+            commit(&mut control(), 1, &recover),
+            [Output::PlacementChanged]
+        );
+    }
+
+    #[test]
+    fn many_small_proposals_are_forwarded_with_backoff() {
+        let mut control = control();
+        control.config.proposals_max = 1000;
+        step(&mut control, 0, Input::Leader(Some(OTHER)));
+        for ticket in (0..1000).map(Ticket) {
+            let small = Input::Propose {
+                ticket,
+                request: None,
+                command: Command::Barrier,
+            };
+            assert_eq!(step(&mut control, 0, small).len(), 1);
+        }
+        let repeated =
+            [100, 200, 300, 400, 500].map(|at| step(&mut control, at, Input::Tick).len());
+        assert_eq!(repeated, [64, 1000, 64, 1000, 64]);
     }
 
     #[test]

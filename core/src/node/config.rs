@@ -424,6 +424,7 @@ mod tests {
             keepalive_interval: Duration::MAX,
             keepalive_interval_max: zero,
             idle_timeout: zero,
+            prefer_cubic: true,
             handshakes_max: 0,
             handshakes_per_address_max: 0,
             connections_per_address_max: 0,

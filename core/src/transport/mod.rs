@@ -126,6 +126,9 @@ settings! {
         /// Time without receiving after which the connection counts as half-open and closes. On
         /// Linux it also closes when TCP has retransmitted in vain for a quarter of this.
         idle_timeout: Duration = secs(5), wan secs(15); ms(20) => secs(3600);
+        /// On Linux, sockets use the congestion control CUBIC, if the system allows it. With BBR a
+        /// node can lag for seconds after heavy loss has ended. `false` keeps the system's choice.
+        prefer_cubic: bool = true, wan false; false => true;
         /// Accepted connections that may wait for authentication at once. A further one replaces
         /// one that has waited long or whose address has many. Connections from an address where a
         /// node was authenticated do not count.

@@ -64,14 +64,9 @@ pub(super) struct Socket<S: Runtime> {
 
 impl<S: Runtime> Socket<S> {
     pub(super) fn new(context: &NodeContext<S>, stream: S::Stream) -> Socket<S> {
-        // TCP doubles its pause after each lost retransmission, so a connection stays silent for
-        // seconds after heavy loss has ended. The system ends it instead, and a new one resumes the
-        // session (docs/decisions/018).
         #[cfg(target_os = "linux")]
         if let Some(socket) = S::descriptor(&stream) {
-            let timeout = context.transport.idle_timeout / 4;
-            let socket = socket2::SockRef::from(&socket);
-            let _closed_already = socket.set_tcp_user_timeout(Some(timeout));
+            set_loss_recovery(&socket2::SockRef::from(&socket), &context.transport);
         }
         let (reader, writer) = context.runtime.split(stream);
         Socket {
@@ -79,6 +74,17 @@ impl<S: Runtime> Socket<S> {
             writer,
             read_buffer: ReadBuffer::default(),
         }
+    }
+}
+
+/// TCP doubles its pause after each lost retransmission, so a connection stays silent for seconds
+/// after heavy loss has ended. The system ends it instead, and a new one resumes the session. With
+/// BBR it may also trickle, which no timeout notices (docs/decisions/018).
+#[cfg(target_os = "linux")]
+fn set_loss_recovery(socket: &socket2::Socket, config: &quorate_core::transport::Config) {
+    let _closed_already = socket.set_tcp_user_timeout(Some(config.idle_timeout / 4));
+    if config.prefer_cubic {
+        let _not_allowed = socket.set_tcp_congestion(b"cubic");
     }
 }
 
@@ -375,6 +381,29 @@ async fn write_until_closed<W: Writer>(connection: &Connection, mut writer: W) -
             (Next::Wait | Next::Write, _) => writable = Some(connection.peer().on_writable()),
             (Next::Linger, _) => yield_now().await,
             (Next::Finish, _) => return writer.shutdown().await,
+        }
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use quorate_core::transport::Config;
+    use socket2::{Domain, Socket, Type};
+
+    #[test]
+    fn socket_gets_a_user_timeout_and_in_a_lan_cubic() {
+        for (config, timeout_ms, wants_cubic) in
+            [(Config::LAN, 1250, true), (Config::WAN, 3750, false)]
+        {
+            let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+            let is_allowed = socket.set_tcp_congestion(b"cubic").is_ok();
+            socket.set_tcp_congestion(b"reno").unwrap();
+            super::set_loss_recovery(&socket, &config);
+            let timeout = socket.tcp_user_timeout().unwrap().unwrap();
+            assert_eq!(timeout.as_millis(), timeout_ms);
+            let is_cubic = socket.tcp_congestion().unwrap().starts_with(b"cubic");
+            assert_eq!(is_cubic, wants_cubic && is_allowed);
         }
     }
 }
