@@ -198,6 +198,30 @@ pub(crate) struct IdentityTable {
     pub(crate) has_file: bool,
 }
 
+/// What a configuration file says about peers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum FileRules {
+    /// The file is missing or empty.
+    #[default]
+    Missing,
+    Unrestricted,
+    Restricted,
+}
+
+impl IdentityTable {
+    pub(crate) fn rules(&self) -> FileRules {
+        let restricts = self.allow_only.is_some()
+            || self.operators_may.is_some()
+            || self.clients_may.is_some()
+            || !self.revoke.is_empty();
+        match (restricts, self.has_file) {
+            (true, _) => FileRules::Restricted,
+            (false, true) => FileRules::Unrestricted,
+            (false, false) => FileRules::Missing,
+        }
+    }
+}
+
 fn holders<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<Holder>>, D::Error> {
     let texts = Vec::<String>::deserialize(from)?;
     let holder = |text: &String| {

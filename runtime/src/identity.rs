@@ -18,7 +18,7 @@ use rustls::RootCertStore;
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::config::{CONFIG_FILE, ConfigFileError, IdentityTable};
+use crate::config::{CONFIG_FILE, ConfigFileError, FileRules, IdentityTable};
 use crate::holder::{Holder, Name, NameProblem, Subject};
 
 /// The file with the certificates of the authorities that peers may be signed by.
@@ -83,10 +83,8 @@ pub(crate) struct Admission {
     /// All that the table of rights gives them, if there is no list.
     operators_may: Option<BTreeSet<Right>>,
     clients_may: Option<BTreeSet<Right>>,
-    /// A configuration file was read, and was not empty.
-    pub(crate) has_file: bool,
-    /// That file restricts something.
-    pub(crate) is_restricted_by_file: bool,
+    /// The configuration file beside the identity's files.
+    pub(crate) file: FileRules,
 }
 
 impl Admission {
@@ -127,11 +125,6 @@ impl Admission {
 
     /// Obeys the table `[identity]` of a configuration file, too.
     pub(crate) fn restricted(mut self, table: IdentityTable) -> Admission {
-        self.has_file |= table.has_file;
-        self.is_restricted_by_file |= table.allow_only.is_some()
-            || table.operators_may.is_some()
-            || table.clients_may.is_some()
-            || !table.revoke.is_empty();
         self.allowed = in_both(self.allowed, table.allow_only.map(BTreeSet::from_iter));
         self.operators_may = in_both(self.operators_may, table.operators_may);
         self.clients_may = in_both(self.clients_may, table.clients_may);

@@ -29,7 +29,7 @@ pub use self::certificate::Certificate;
 pub(crate) use self::verify::NameRefused;
 use self::verify::PeerVerifier;
 pub use self::write_buffer::WriteBuffer;
-use crate::config;
+use crate::config::{self, FileRules};
 use crate::holder::Holder;
 use crate::identity::{Identity, Source};
 
@@ -50,6 +50,8 @@ pub struct Settings {
     pub(crate) source: Option<Source>,
     /// The directory whose `quorate.toml` restricts the identity, even one that the host supplies.
     home: Option<Arc<Path>>,
+    /// What that file said when it was read.
+    home_file: FileRules,
 }
 
 /// The state of a TLS connection after the bytes processed so far.
@@ -121,8 +123,9 @@ impl Settings {
     ) -> Result<Self, Error> {
         let table = home.as_deref().map(config::identity_table).transpose();
         let table = table.map_err(|error| Error::General(error.to_string()))?;
-        let admission = identity.admission.clone();
-        let admission = admission.restricted(table.unwrap_or_default());
+        let (table, admission) = (table.unwrap_or_default(), identity.admission.clone());
+        let home_file = table.rules();
+        let admission = admission.restricted(table);
         let verifier = Arc::new(PeerVerifier::new(identity, admission, &provider)?);
         let versions = &[&rustls::version::TLS13];
         let mut client = ClientConfig::builder_with_provider(provider.clone())
@@ -145,6 +148,7 @@ impl Settings {
             provider,
             source: identity.source.clone(),
             home,
+            home_file,
             valid_until: identity
                 .chain
                 .iter()
@@ -156,11 +160,18 @@ impl Settings {
 
     /// Creates settings for a new identity, with the same provider and home directory.
     ///
-    /// Fails if the file whose restrictions are in force is missing or empty now. That is what a
+    /// Fails if a file whose restrictions are in force is missing or empty now. That is what a
     /// full disk or an unfinished copy leaves, and it must not admit a revoked certificate.
     pub(crate) fn renewed(&self, identity: &Identity) -> Result<Settings, Error> {
         let renewed = Settings::restricted(identity, self.provider.clone(), self.home.clone())?;
-        if self.verifier.admission.is_restricted_by_file && !renewed.verifier.admission.has_file {
+        let is_lost = |old, new| (old, new) == (FileRules::Restricted, FileRules::Missing);
+        // An identity from another directory needs no file of its own if the home has one.
+        let directory = |it: &Settings| it.source.as_ref().map(|it| it.directory.clone());
+        let needs_file =
+            directory(self) == directory(&renewed) || renewed.home_file == FileRules::Missing;
+        if is_lost(self.home_file, renewed.home_file)
+            || needs_file && is_lost(self.verifier.admission.file, identity.admission.file)
+        {
             return Err(Error::General(format!(
                 "{} is missing or empty, so its restrictions stay in force; to lift them, write \
                  a file with an empty [identity]",
@@ -580,6 +591,25 @@ mod tests {
             std::fs::remove_file(&file).expect("it exists");
             assert!(lifted.renewed(&identity).is_ok(), "nothing is at stake");
         }
+    }
+
+    #[test]
+    fn one_configuration_file_does_not_hide_the_loss_of_the_other() {
+        let mut identity = identity(&issuer(), "n1.test.quorate");
+        let home = tempfile::tempdir().expect("a directory");
+        let file = home.path().join(config::CONFIG_FILE);
+        std::fs::write(&file, "[identity]\nrevoke = ['0a']").expect("written");
+        identity.admission.file = FileRules::Restricted;
+        let settings = Settings::restricted(&identity, provider(), Some(home.path().into()));
+        let settings = settings.expect("usable");
+        identity.admission.file = FileRules::Missing;
+        assert!(settings.renewed(&identity).is_err());
+        identity.source = Source::of(&home.path().join("new")).ok();
+        assert!(settings.renewed(&identity).is_ok(), "another directory");
+        identity.admission.file = FileRules::Unrestricted;
+        assert!(settings.renewed(&identity).is_ok());
+        std::fs::remove_file(&file).expect("it exists");
+        assert!(settings.renewed(&identity).is_err());
     }
 
     /// A session and the bytes it has not taken yet.

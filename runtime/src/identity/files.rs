@@ -44,6 +44,7 @@ impl Identity {
         };
         let (ca, chain, key) = (read(CA_FILE)?, read(CERTIFICATE_FILE)?, read(KEY_FILE)?);
         let mut identity = Identity::parse(directory, &ca, &chain, &key)?;
+        identity.admission.file = table.rules();
         identity.admission = identity.admission.restricted(table);
         identity.source = Some(source?);
         Ok(identity)
