@@ -168,7 +168,9 @@ impl<S: Runtime> Builder<S> {
         self
     }
 
-    /// Stores the write-ahead log on a custom [`Disk`] instead of in files.
+    /// Stores the write-ahead log on a custom [`Disk`] instead of in files. The node then has no
+    /// [`data_dir`](Self::data_dir): it does not remember the addresses of members, and fetches
+    /// states on disk into the system's temporary directory.
     #[must_use]
     pub fn disk(mut self, disk: Box<dyn Disk>) -> Self {
         self.disk = Some(disk);

@@ -10,6 +10,7 @@ use quorate_core::control;
 use quorate_core::error::NameError;
 use quorate_core::id::{LogIndex, MachineName, NodeId, RoleName};
 use quorate_core::node::{ConfigError, Refusal};
+use quorate_core::raft::TransferRefused;
 use quorate_core::sessions::SessionId;
 use quorate_core::transport::SubmitError;
 
@@ -409,6 +410,8 @@ impl Error {
             | Error::Refused(
                 Refusal::Unknown
                 | Refusal::Stopping
+                | Refusal::StillVotes { .. }
+                | Refusal::Transfer(TransferRefused::TimedOut | TransferRefused::Deposed)
                 | Refusal::NobodyAnswered { .. }
                 | Refusal::JoinRejected { .. }
                 | Refusal::OtherNode { .. },
@@ -517,4 +520,17 @@ fn at_address(address: Option<SocketAddr>) -> String {
     address
         .map(|address| format!(" at {address}"))
         .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The target may read `TimeoutNow` after the leader has given up.
+    #[test]
+    fn transfer_that_has_begun_may_have_happened() {
+        let may = |why| Error::Refused(Refusal::Transfer(why)).may_have_happened();
+        assert!(may(TransferRefused::TimedOut) && may(TransferRefused::Deposed));
+        assert!(!may(TransferRefused::Learner));
+    }
 }

@@ -234,8 +234,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// dropped, leadership may still move.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `Refusal::Transfer` gives the reason. If this node was the leader,
-    /// it remains the leader.
+    /// [`Error::Refused`] with `Refusal::Transfer` gives the reason. After `TimedOut` a slow
+    /// target may still take over.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, Error> {
         let Answer::Transferred { to } = self.ask(Command::TransferLeadership { to }).await? else {
             return Err(Error::WrongAnswer);

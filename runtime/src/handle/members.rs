@@ -154,7 +154,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// After that wait, the leave continues even if the future is dropped, and another call waits
     /// for the same leave. If it fails without a quorum, the node may drain until
-    /// [`end_drain`](Self::end_drain).
+    /// [`end_drain`](Self::end_drain). A refused leave also ends a drain that began after it.
     ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::StillVotes` when no node could replace this voter within

@@ -49,7 +49,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// # Errors
     /// [`Error::NotDrained`] reports what was left when `timeout` expired; the node keeps draining.
-    /// [`Error::NoDecision`] without a quorum.
+    /// [`Error::NoDecision`] without a quorum. [`Error::Stopped`] or [`Error::Halted`] when the
+    /// node ends before it has handed everything over.
     pub async fn drain(&self, timeout: Duration) -> Result<(), Error> {
         let end = self.now() + timeout;
         let mut events = self.subscribe_to_events();
@@ -63,28 +64,30 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         };
         decided?;
         let context = &self.running()?.context;
-        // A node that has drained already sends no further event.
+        // A node that has drained already sends no second `Drained`, even if it got work since.
         let has_nothing = |view: &PublishedView| {
             let leads = view.status.role == Role::Leader;
             view.is_draining && !leads && view.roles_of(peer).next().is_none()
         };
         let handed_over = async {
-            if context.view().is_some_and(|view| has_nothing(&view)) {
-                return true;
-            }
-            while let Some(event) = events.next().await {
-                let event = event.map(|happened| happened.event);
-                if matches!(event, Ok(ClusterEvent::Drained { .. })) {
-                    return true;
+            while !context.view().is_some_and(|view| has_nothing(&view)) {
+                let Some(event) = events.next().await else {
+                    return false;
+                };
+                if event.is_ok_and(|it| matches!(it.event, ClusterEvent::Drained { .. })) {
+                    break;
                 }
             }
-            false
+            true
         };
         let left = |end: quorate_core::time::Time| end.since(self.now());
         let has_handed_over = runtime.within(left(end), handed_over).await == Some(true);
         let sessions = drain::hand_over(context, |_| {});
         let has_handed_over =
             runtime.within(left(end), sessions).await.is_some() && has_handed_over;
+        if context.mailbox.is_closed() {
+            return Err(self.stop_reason());
+        }
         let answered = runtime.within(left(end), serving.all_answered()).await;
         if has_handed_over && answered.is_some() {
             return Ok(());

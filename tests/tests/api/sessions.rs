@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use futures_lite::future::or;
+use futures_lite::future::{or, zip};
 use quorate_runtime::core::node::{Answer, Command};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Error, Session, SessionId, Turn};
@@ -19,6 +19,7 @@ on_both_runtimes!(
     leave_during_a_pause_does_not_drain,
     leave_of_an_operator_hands_over_the_sessions,
     refused_leave_ends_its_drain_after_its_future_is_dropped,
+    drain_fails_when_the_node_stops_with_sessions,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -260,6 +261,28 @@ async fn refused_leave_ends_its_drain_after_its_future_is_dropped<S: Runtime>() 
     wait_for_status(node, |_| (!node.is_draining()).then_some(())).await;
     let voters = node.status().await.expect("it runs").voters;
     assert!(voters.contains(node.me().node), "the leave was refused");
+    for manager in &all {
+        manager.shutdown().await;
+    }
+}
+
+async fn drain_fails_when_the_node_stops_with_sessions<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut all = three::<S>(&TestCluster::new(directory.path())).await;
+    open(&all[0]).await;
+    let first = leader(&all[0]).await;
+    all.sort_by_key(|it| it.me().node == first);
+    let (node, long) = (&all[0], Duration::from_secs(600));
+    let backups = || node.sessions().status().expect("it runs").backups;
+    wait_for_status(node, |_| (backups() > 0).then_some(())).await;
+    // During a pause, the node keeps its backup copies.
+    node.pause_placement(long).await.expect("a quorum");
+    let stop = async {
+        wait_for_status(node, |_| node.is_draining().then_some(())).await;
+        node.shutdown().await;
+    };
+    let (drained, ()) = with_timeout(&S::default(), "drain", zip(node.drain(long), stop)).await;
+    assert_eq!(drained, Err(Error::Stopped));
     for manager in &all {
         manager.shutdown().await;
     }

@@ -445,9 +445,9 @@ pub(crate) async fn decide(client: &Client, command: control::Command) -> Result
 
 /// Whether the status of the node is as wanted within `limit`.
 async fn until(client: &Client, limit: Duration, is_so: impl Fn(&Status) -> bool) -> Result<bool> {
-    let end = Instant::now() + limit;
+    let start = Instant::now();
     while !is_so(&client.status().await?) {
-        if Instant::now() >= end {
+        if start.elapsed() >= limit {
             return Ok(false);
         }
         sleep(Duration::from_millis(100)).await;
