@@ -194,9 +194,7 @@ impl Raft {
         if reply.term > self.term {
             return self.adopt_term(now, reply.term);
         }
-        if reply.granted {
-            self.measure_late_vote(now, reply.term);
-        }
+        self.measure_late_vote(now, reply.term);
         let RaftState::Candidate(votes) = &mut self.state else {
             return;
         };
@@ -212,8 +210,9 @@ impl Raft {
         self.count_votes(now);
     }
 
-    /// A vote that comes after its election is over, while still nobody leads, shows that elections
-    /// need more time. A voter that interrupts them learns the same when it campaigns itself.
+    /// A vote or a refusal that comes after its election is over, while still nobody leads, shows
+    /// that elections need more time. A voter that interrupts them learns the same when it
+    /// campaigns itself.
     fn measure_late_vote(&mut self, now: Time, term: Term) {
         let is_in_time = term == self.term && matches!(self.state, RaftState::Candidate(_));
         if !is_in_time
@@ -537,6 +536,7 @@ const WINDOW: Duration = Duration::from_secs(5);
 ///   configured so.
 /// * J2. Only a silence that has ended counts. One that lasts may be a failure, and a leader or a
 ///   follower that waited for it to grow would wait up to the longest timeout each time.
+///   `Raft::may_wait_for_disks` has the exceptions.
 /// * J3. Delays postpone a node's own campaign, not its vote for another node. Otherwise a follower
 ///   that paused seconds ago would keep a healthy one from replacing a leader that hangs.
 /// * J4. Delays do not extend the lease of a leader (`reads`).
@@ -558,6 +558,8 @@ pub(super) struct Jitter {
     quorum_silence: Duration,
     /// Where its log ended then.
     last_index: LogIndex,
+    /// When this node, as leader, last found its own disk slow.
+    pub(super) disk_slow_at: Option<Time>,
     /// The campaign of this node whose votes are timed, and when it began.
     campaign: Option<(Term, Time)>,
 }
@@ -588,6 +590,7 @@ impl Jitter {
     /// A leader's disk is slow if it lacks entries from before the last heartbeat (J5).
     pub(super) fn check_disk(&mut self, now: Time, durable: LogIndex, last_index: LogIndex) {
         if durable < core::mem::replace(&mut self.last_index, last_index) {
+            self.disk_slow_at = Some(now);
             self.answers_count_until = now + WINDOW;
         }
     }

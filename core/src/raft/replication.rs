@@ -467,7 +467,10 @@ impl Raft {
     /// time. Measured delays extend this timeout only up to `QUORUM_TIMEOUT_MAX`.
     fn check_quorum(&mut self, now: Time) {
         let configured = self.config.election_timeout_max;
-        let stretched = self.stretched(now, configured).min(QUORUM_TIMEOUT_MAX);
+        let stretched = match self.may_wait_for_disks(now) {
+            true => QUORUM_TIMEOUT_MAX,
+            false => self.stretched(now, configured).min(QUORUM_TIMEOUT_MAX),
+        };
         // After the last answer, a heartbeat interval can pass before the leader asks again.
         let timeout = stretched.max(configured + self.config.heartbeat_interval);
         let RaftState::Leader(state) = &mut self.state else {
@@ -486,6 +489,16 @@ impl Raft {
         } else {
             self.step_down(now, Cause::QuorumLost);
         }
+    }
+
+    /// On a slow disk, the first write after an idle time holds back a follower's answers before
+    /// any delay is measured. The leader allows for that if its own disk is slow as well, or if the
+    /// other live voters are too few to replace it.
+    fn may_wait_for_disks(&self, now: Time) -> bool {
+        let is_recent = |at| now.since(at) < self.config.election_timeout_max;
+        self.commit < self.log.last_index()
+            && (self.jitter.disk_slow_at.is_some_and(is_recent)
+                || !self.voters.reached(|voter| self.reachable.contains(&voter)))
     }
 
     /// As leader: the followers, and the context to send to them.

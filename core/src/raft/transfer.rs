@@ -83,27 +83,28 @@ impl Raft {
         {
             // If the transfer under way fails, this node must step down.
             transfer.why = TransferCause::DiskStalled;
-        } else if !self.are_all_disks_slow(now)
+        } else if !self.is_transfer_useless(now)
             && let Ok(target) = self.choose_transfer_target(now, None)
         {
             self.begin_transfer(now, target, TransferCause::DiskStalled);
         }
     }
 
-    /// Whether every voter that could take over seems to wait for its disk as this leader does: it
-    /// has acknowledged no more than the leader's own disk, nor answered the last heartbeat. Such a
-    /// successor would only pass leadership on. If they stay silent the quorum check ends this
-    /// leadership, and a stall that lasts is reported again.
-    fn are_all_disks_slow(&self, now: Time) -> bool {
+    /// Whether a successor would wait for a slow disk too: its own, or one that its majority needs.
+    /// A voter seems slow if it has acknowledged no more than the leader's own disk, nor answered
+    /// the last heartbeat. If a majority stays silent the quorum check ends this leadership, and a
+    /// stall that lasts is reported again.
+    fn is_transfer_useless(&self, now: Time) -> bool {
         let RaftState::Leader(state) = &self.state else {
             return false;
         };
-        let is_slow = |it: &Progress| {
-            it.matched <= state.matched && !it.is_reachable(now, self.config.heartbeat_interval)
+        let is_fast = |voter| {
+            state.followers.get(&voter).is_some_and(|it| {
+                it.matched > state.matched || it.is_reachable(now, self.config.heartbeat_interval)
+            })
         };
-        let mut followers = state.followers.iter();
-        state.matched < self.log.last_index()
-            && followers.all(|(node, it)| !self.may_take_over(node) || is_slow(it))
+        let has_target = (self.voters.iter()).any(|it| self.may_take_over(it) && is_fast(it));
+        state.matched < self.log.last_index() && !(has_target && self.voters.reached(is_fast))
     }
 
     /// The leader transfers leadership to this node.

@@ -194,11 +194,34 @@ fn late_answers_extend_the_quorum_check_only_if_they_began_with_the_term() {
     }
 }
 
+fn leading_connected() -> Raft {
+    let mut raft = leading();
+    for node in [n(2), n(3)] {
+        do_step(&mut raft, 1000, Input::PeerUp { node });
+    }
+    raft
+}
+
+#[test]
+fn leader_waits_longer_for_a_write_if_too_few_voters_live_to_replace_it() {
+    for (dead, writes, timeout) in [(false, true, 350), (true, false, 350), (true, true, 1000)] {
+        let mut raft = leading_connected();
+        receive(&mut raft, 1001, 1, append_reply(1, 0, matched(1)));
+        answer_at(&mut raft, (1010..=9010).step_by(50));
+        do_step(&mut raft, 9010, Input::PeerDown { node: n(3), dead });
+        if writes {
+            do_step(&mut raft, 9010, propose([data(1)]));
+            receive(&mut raft, 9011, 1, append_reply(1, 0, matched(2)));
+        }
+        assert_eq!(steps_down_at(&mut raft), 9010 + timeout, "{dead} {writes}");
+    }
+}
+
 /// The disks of a cluster often share their storage, so another leader would fare no better.
 #[test]
 fn late_answers_extend_the_quorum_check_if_the_own_disk_is_slow_too() {
     for (is_durable, timeout) in [(true, 350), (false, 1000)] {
-        let mut raft = leading();
+        let mut raft = leading_connected();
         answer_at(&mut raft, (1010..=9010).step_by(50));
         do_step(&mut raft, 9010, propose([data(1)]));
         if is_durable {
