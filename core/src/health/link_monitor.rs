@@ -37,6 +37,8 @@ use crate::id::NodeId;
 use crate::id_map::IdMap;
 use crate::time::Time;
 
+/// After this many checks without a new measurement, a bandwidth counts only as a lower bound.
+const BANDWIDTH_CHECKS: u8 = 12;
 /// The message whose time is compared.
 const REFERENCE_BYTES: u64 = 16 * 1024;
 /// A delay too short to matter; it is added to both times.
@@ -121,7 +123,7 @@ impl Delays {
 pub struct Bandwidth {
     /// The highest rate at which bytes were acknowledged lately.
     pub bytes_per_second: u64,
-    /// The link was never busy: it carries at least this.
+    /// The link was not busy lately: it carries at least this.
     pub is_at_least: bool,
 }
 
@@ -162,6 +164,8 @@ pub struct Measurement {
 struct Link {
     window: Window,
     bandwidth: Option<Bandwidth>,
+    /// Checks since the bandwidth was measured.
+    bandwidth_age: u8,
     is_connected: bool,
     /// When a link that was measured before got a connection again.
     reconnected_at: Option<Time>,
@@ -275,8 +279,10 @@ impl LinkMonitor {
 
     /// A member is being drained, or its drain ends.
     pub(super) fn set_draining(&mut self, node: NodeId, is_draining: bool) {
-        if let Some(link) = self.links.get_mut(&node) {
-            link.is_draining = is_draining;
+        if is_draining || self.links.contains(&node) {
+            self.links
+                .get_or_insert_with(node, Link::default)
+                .is_draining = is_draining;
         }
     }
 
@@ -329,8 +335,10 @@ impl LinkMonitor {
         for took in measurement.round_trips.iter().take(super::window::WINDOW) {
             self.on_sample(now, measurement.node, *took, MEASURED_FOR);
         }
-        if let Some(link) = self.links.get_mut(&measurement.node) {
-            link.bandwidth = measurement.bandwidth.or(link.bandwidth);
+        if let Some(link) = self.links.get_mut(&measurement.node)
+            && measurement.bandwidth.is_some()
+        {
+            (link.bandwidth, link.bandwidth_age) = (measurement.bandwidth, 0);
         }
     }
 
@@ -351,6 +359,10 @@ impl LinkMonitor {
             let is_overdue = |since: &mut Time| now.since(*since) >= interval / 2;
             if let Some(since) = link.probed_at.take_if(is_overdue).filter(|_| !was_late) {
                 link.window.add_missing(now.since(since));
+            }
+            if let Some(bandwidth) = &mut link.bandwidth {
+                link.bandwidth_age = link.bandwidth_age.saturating_add(1);
+                bandwidth.is_at_least |= link.bandwidth_age > BANDWIDTH_CHECKS;
             }
             link.own_us = self.lateness_us * LATENESS;
             if link.is_connected && now.since(link.measured_at) >= interval / 2 {
@@ -551,6 +563,33 @@ mod tests {
         (0..40).for_each(|_| drop(scenario.check(&well)));
         let rise = [LinkState::Degraded, LinkState::Good];
         assert_eq!(scenario.states[2..], rise, "one level at a time");
+    }
+
+    #[test]
+    fn link_recovers_when_the_last_transfer_was_congested() {
+        let mut scenario = Scenario::new();
+        let well = [millis(1); 10];
+        scenario.check(&well);
+        let congested = Measurement {
+            node: PEER,
+            round_trips: Vec::new(),
+            bandwidth: Some(Bandwidth {
+                bytes_per_second: 100_000,
+                is_at_least: false,
+            }),
+        };
+        scenario.monitor.on_measured(scenario.now, &congested);
+        (0..40).for_each(|_| drop(scenario.check(&well)));
+        assert!(scenario.states.contains(&LinkState::Bad));
+        assert_eq!(scenario.link().state, LinkState::Good);
+    }
+
+    #[test]
+    fn member_that_drains_before_it_connects_is_no_relay() {
+        let mut monitor = LinkMonitor::default();
+        monitor.set_draining(PEER, true);
+        monitor.on_up(Time::ZERO, PEER);
+        assert!(monitor.paths().map(|path| path.forwards).eq([false]));
     }
 
     fn vec_of(took: Duration, count: usize) -> Vec<Duration> {

@@ -70,6 +70,8 @@ const LINKS_INTERVAL_MAX: Duration = Duration::from_secs(600);
 pub const UNREACHABLE_KEY: &str = "quorate/unreachable";
 /// Nodes on one list. A node that cannot reach more publishes the first ones.
 pub const UNREACHABLE_MAX: usize = 64;
+/// The least time between two dials of one member through a relay.
+const RELAY_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Measurements that one input may bring.
 const MEASUREMENTS_MAX: usize = 1024;
 /// A lost member that does not return counts as removed after this time.
@@ -330,7 +332,7 @@ impl Health {
             },
             Input::Removed(node) => self.on_removed(node),
             Input::Up(node) => self.on_up(cx, node),
-            Input::Detour { node, relay } => self.set_relay(cx, node, relay),
+            Input::Detour { node, relay } => self.on_detour(cx, node, relay),
             Input::Down(node) => self.on_down(cx, node),
             Input::Draining { peer, is_draining } => self.on_draining(cx, peer, is_draining),
             Input::DialFailed(address) => self.on_dial_failed(cx, address),
@@ -494,8 +496,16 @@ impl Health {
         }
         self.await_connection(cx.now, node);
         if was_relayed {
-            // The relay may be gone: another one forwards at once.
-            self.relay_pauses.stop(&node);
+            // The relay may be gone: another one forwards at once. But the other end may also close
+            // each new connection, because it keeps a half-open one.
+            if let Some(until) = self.relay_pauses.moment(&node) {
+                let passed = self
+                    .config
+                    .unreachable_after
+                    .saturating_sub(until.since(cx.now));
+                let left = RELAY_PAUSE_MIN.saturating_sub(passed);
+                self.relay_pauses.set(node, cx.now + left);
+            }
             self.dial_through(cx, node);
         }
     }
@@ -573,6 +583,16 @@ impl Health {
             (is_asked, takes, path.node)
         });
         best.map(|path| path.node)
+    }
+
+    /// A relay may answer only because the fault has just ended, so the direct route gets one more
+    /// try at once. Later tries are rare, which keeps the traffic off a link that flaps.
+    fn on_detour(&mut self, cx: &mut Context, node: NodeId, relay: Option<NodeId>) {
+        self.set_relay(cx, node, relay);
+        if relay.is_some() && !self.connected.contains(&node) {
+            let address = cx.members.live_address(node);
+            cx.out.extend(address.map(Output::Dial));
+        }
     }
 
     /// The messages of the hosts take another route to a member.

@@ -552,6 +552,11 @@ impl Node {
                 next.push(Work::Membership(membership::Input::LinkDown { node }));
                 next.push(Work::Raft(raft::Input::PeerDown { node, dead: false }));
             }
+            links::Output::Relayed { node, relay } => {
+                let relay = Some(relay);
+                next.push(Work::Health(health::Input::Down(node)));
+                next.push(Work::Health(health::Input::Detour { node, relay }));
+            }
             links::Output::Refused { node } => {
                 next.push(Work::Membership(membership::Input::Refused { node }));
             }

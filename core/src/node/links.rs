@@ -90,6 +90,8 @@ pub(super) enum Output {
     },
     /// The last connection to a node is gone.
     Down { peer: Peer },
+    /// The direct connection to a node is gone, and one through a relay is in use already.
+    Relayed { node: NodeId, relay: NodeId },
     /// Nobody listens where a node without a connection was.
     Refused { node: NodeId },
     /// The messages of the hosts start or stop taking a detour to a node.
@@ -145,6 +147,8 @@ struct Traffic {
     is_gone: bool,
     backoff: Duration,
     dial_after: Time,
+    /// A dial that succeeds before this time follows another that succeeded a moment ago.
+    repeated_until: Time,
 }
 
 impl Route {
@@ -346,6 +350,13 @@ impl Links {
         route.active = Some(new);
         route.backoff = Duration::ZERO;
         route.dial_after = now;
+        if dialed && old.is_none() {
+            // An end that keeps a half-open connection closes each new one until that times out.
+            if now < route.repeated_until {
+                route.dial_after = now + BACKOFF_MIN;
+            }
+            route.repeated_until = now + BACKOFF_MAX;
+        }
         let was_relayed = old.is_some_and(|old| old.relay.is_some());
         // Of two crossing dials each end may have seen the other's first, as the one who was
         // called. One of them must still act as the caller, on the connection that stays. Messages
@@ -406,10 +417,13 @@ impl Links {
         let route = self.route(node);
         let address = route.address;
         let traffic = route.traffic();
-        if traffic.spare.is_some_and(|spare| spare.link == link) {
-            traffic.spare = None;
+        if let Some(spare) = traffic.spare.take_if(|spare| spare.link == link) {
             if was_detour {
                 out.push(Output::Detour { node, relay: None });
+            } else if spare.relay.is_none()
+                && let Some(Relay { node: relay, .. }) = traffic.active.and_then(|it| it.relay)
+            {
+                out.push(Output::Relayed { node, relay });
             }
         }
         let Some(active) = traffic.active.filter(|active| active.link == link) else {
@@ -420,6 +434,9 @@ impl Links {
         let detour = next.filter(Active::is_detour);
         if detour.is_some() || next.map(|spare| spare.peer) != Some(active.peer) {
             out.push(Output::Down { peer: active.peer });
+        }
+        if active.relay.is_some() && next.is_some_and(|spare| spare.relay.is_none()) {
+            out.push(Output::Detour { node, relay: None });
         }
         // The direct connection is gone, so the node's own messages use the detour too.
         if let (Some(detour), Some(address)) = (detour, address) {
@@ -668,6 +685,7 @@ mod tests {
             | Output::Alias { .. }
             | Output::Dial { .. }
             | Output::Send { .. }
+            | Output::Relayed { .. }
             | Output::Dropped { .. } => None,
         };
         out.iter().filter_map(link).collect()
