@@ -32,8 +32,8 @@ pub struct NetworkLinks {
     layers: Vec<Layer>,
     /// The stalled links, each with the index of the fault that stalls it.
     stalled: BTreeMap<(usize, usize), usize>,
-    /// Until when each link with a bandwidth limit is busy.
-    busy: BTreeMap<(usize, usize), u64>,
+    /// Until when each link with a bandwidth limit is busy, and under which limit.
+    busy: BTreeMap<(usize, usize), (u64, u64)>,
 }
 
 /// An override of the quality of some links.
@@ -159,7 +159,22 @@ impl NetworkLinks {
         }
     }
 
-    fn quality(&self, from: usize, to: usize) -> Quality {
+    /// Empties the queues of the links whose bandwidth has grown, and returns those links.
+    pub fn take_widened(&mut self) -> BTreeSet<(usize, usize)> {
+        let mut busy = std::mem::take(&mut self.busy);
+        let mut widened = BTreeSet::new();
+        busy.retain(|&(from, to), (_, limit)| {
+            // 0 is no limit.
+            let stays = (1..=*limit).contains(&self.quality(from, to).bandwidth);
+            widened.extend((!stays).then_some((from, to)));
+            stays
+        });
+        self.busy = busy;
+        widened
+    }
+
+    /// The present properties of a link.
+    pub fn quality(&self, from: usize, to: usize) -> Quality {
         let is_here = |layer: &&Layer| {
             let pairs = layer.pairs.as_ref();
             pairs.is_none_or(|pairs| pairs.contains(&(from, to)))
@@ -208,7 +223,8 @@ impl NetworkLinks {
         if quality.bandwidth > 0 {
             let bytes = (bytes as u64).saturating_mul(1 + u64::from(is_twice));
             let on_air = u128::from(bytes) * 1_000_000_000 / u128::from(quality.bandwidth);
-            let busy = self.busy.entry((from, to)).or_default();
+            let (busy, limit) = self.busy.entry((from, to)).or_default();
+            *limit = quality.bandwidth;
             *busy = now.max(*busy) + u64::try_from(on_air).unwrap_or(u64::MAX / 4);
             leaves = *busy;
         }
@@ -225,6 +241,16 @@ pub enum Segment {
     Close,
 }
 
+impl Segment {
+    /// The number of bytes that it carries.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Segment::Bytes(bytes) => bytes.len(),
+            Segment::Close => 0,
+        }
+    }
+}
+
 /// One direction of a connection: arrival times and what arrives.
 #[derive(Clone, Debug, Default)]
 pub struct Pipe {
@@ -238,6 +264,12 @@ pub struct Pipe {
 }
 
 impl Pipe {
+    /// Takes the segments out, to be queued again for other times.
+    pub fn take_segments(&mut self) -> VecDeque<(u64, Segment)> {
+        self.last_arrival = 0;
+        std::mem::take(&mut self.segments)
+    }
+
     /// Queues a segment for `arrival`, or later to keep the order. Returns the actual time.
     pub fn push(&mut self, arrival: u64, segment: Segment) -> u64 {
         let arrival = arrival.max(self.last_arrival);
@@ -264,6 +296,8 @@ pub struct End {
     pub is_admitted: bool,
     /// The address this end dialled.
     pub dialed: Option<SocketAddr>,
+    /// The node gets `DialFailed` if the handshake fails.
+    pub is_solicited: bool,
     /// The heap entry armed for the link's deadline.
     pub armed: u64,
     /// Its machine vanished; nobody closed it.

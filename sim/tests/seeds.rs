@@ -1,7 +1,9 @@
 //! The first seeds violate no property, and a run depends only on its plan.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 
+use quorate_core::node::{Action, Event};
 use quorate_core::notice::Notice;
 use quorate_core::placement;
 use quorate_sim::engine::des::{self, Options};
@@ -196,4 +198,107 @@ fn pings_that_waited_for_the_end_of_a_cut_do_not_make_the_link_bad() {
     let is_link = |notice: &Notice| matches!(notice, Notice::Link(_));
     let last = all.iter().rfind(|(_, notice)| is_link(notice));
     assert!(matches!(last, Some((25..=27, _))), "{last:?}");
+}
+
+/// The queue panics if the timeout is scheduled in the past.
+#[test]
+fn dial_that_a_stall_holds_beyond_its_timeout_fails_after_the_stall() {
+    notices(
+        "nodes 3\nat 2s crash n3\nat 2100ms stall all for 4s\nat 5s isolate n3\n\
+         heal at 8s\nend at 35s",
+    );
+}
+
+/// The application dials too, and the runtime does not report those failures to the node.
+#[test]
+fn node_gets_no_more_failures_than_it_has_dialled() {
+    let text = "nodes 3\nclients none\nzombies none\nreaders none\nnetwork latency 20ms\n\
+                senders 2 every 50ms, large 0%\nevery 30ms from 2s to 8s reset n1 <-> n2\n\
+                at 3s crash n3 for 4s\nheal at 9s\nend at 35s";
+    let plan = Scenario::parse("dials", text).unwrap().plan(1).unwrap();
+    let (mut dialing, mut failures) = (BTreeMap::new(), 0);
+    for step in &des::record(&plan).1.all {
+        if let Some(Event::DialFailed { address, .. }) = step.event() {
+            let open = dialing.entry((step.node, *address)).or_insert(0);
+            *open -= 1;
+            assert!(*open >= 0, "{step:?}");
+            failures += 1;
+        }
+        for action in step.actions() {
+            if let Action::Dial { address, .. } = action {
+                *dialing.entry((step.node, *address)).or_insert(0) += 1;
+            }
+        }
+    }
+    assert!(failures > 10);
+}
+
+/// A dial that fails just after the heal makes the node ask a relay, which then answers.
+#[test]
+fn node_that_was_isolated_uses_no_relay_a_second_after_the_heal() {
+    for heal in (6000..8000).step_by(50) {
+        let direct = |node| format!("expect route n1 n{node} direct by {}ms\n", heal + 1000);
+        notices(&format!(
+            "nodes 5\nat 3s transfer leadership to n1\nat 5s reset n1\nat 5000100us isolate n1\n\
+             at {heal}ms heal\n{}end at 10s",
+            [2, 3, 4, 5].map(direct).concat()
+        ));
+    }
+}
+
+/// n4 asks a relay while n5 still has the direct connection.
+#[test]
+fn both_ends_report_a_relay_when_one_notices_the_cut_later() {
+    notices(
+        "nodes 5\nconfig transport.idle_timeout 12s on n5\nat 10s cut n4 <-> n5\n\
+         expect route n4 n5 relayed by 40s\nexpect route n5 n4 relayed by 40s\nend at 45s",
+    );
+}
+
+/// n2 times out first. For 4 s more, n1 prefers the half-open connection to each new one.
+#[test]
+fn node_whose_connections_are_closed_at_once_dials_with_backoff() {
+    let all = notices(
+        "nodes 3\nat 4s reset n1 <-> n2\nat 5s half-open n1 <-> n2\n\
+         at 5001ms clock n2 jump 6s\nend at 15s",
+    );
+    let ups = all
+        .iter()
+        .filter(|it| matches!(it, (5.., Notice::LinkUp { .. })));
+    let ups = ups.count();
+    assert!((4..100).contains(&ups), "{ups}");
+}
+
+/// Between the writes, the nodes forget the delays that they have measured.
+#[test]
+fn leader_stays_with_slow_disks_and_rare_writes() {
+    for faults in [
+        "at 5s disk all slow 400ms",
+        "at 5s disk n1 slow 200ms ; disk n2 n3 slow 400ms",
+        "at 4s crash n3\nat 5s disk n2 slow 600ms",
+        // n2 could take over, but would need the disk of n1 for each commit.
+        "at 4s crash n3\nat 5s disk n1 slow 850ms",
+    ] {
+        let text = format!(
+            "nodes 3\nclients 1 every 12s\nzombies none\nat 2s transfer leadership to n1\n\
+             {faults}\nexpect same leader\nend at 60s"
+        );
+        let plan = Scenario::parse("rare", &text).unwrap().plan(1).unwrap();
+        let report = des::run(&plan, Options::default());
+        assert!(report.is_ok(), "{faults}: {report:?}");
+    }
+}
+
+#[test]
+fn bytes_behind_a_bandwidth_limit_do_not_wait_when_it_has_ended() {
+    for text in [
+        "nodes 2\nsessions 3 every 200ms\ntransactions every 400ms\n\
+         at 10029ms bandwidth n1 5kB/s\nheal at 31611ms",
+        "nodes 3\nsenders 2 every 50ms, 100 sends, large 5%\nat 2s bandwidth all 1kB/s for 2s\n\
+         at 5s reset all\nat 25s bandwidth all 1000MB/s\nexpect no suspicion for 10s\nheal at 40s",
+    ] {
+        let plan = Scenario::parse("limit", text).unwrap().plan(1737).unwrap();
+        let report = des::run(&plan, Options::default());
+        assert!(report.is_ok(), "{report:?}");
+    }
 }

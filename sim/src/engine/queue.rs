@@ -2,6 +2,7 @@
 //!
 //! * I1: the seed, not the insertion order, orders events with the same time, so that runs expose
 //!   code that depends on one order.
+//! * I2: time never goes back: no event is earlier than the one that was popped last.
 //!
 //! Most events are far in the future: the timers of idle connections. So only the events of the
 //! current time slot are sorted. Later ones wait unsorted in a ring of slots, and those beyond the
@@ -58,6 +59,8 @@ pub struct Queue {
     far: BinaryHeap<Reverse<Entry>>,
     /// The number of the current slot.
     current: u64,
+    /// The time of the event that was popped last.
+    now: u64,
     order: Random,
     word: u64,
     number: u64,
@@ -85,6 +88,7 @@ impl Queue {
             spare: Vec::new(),
             far: BinaryHeap::new(),
             current: 0,
+            now: 0,
             order,
             word,
             number: 0,
@@ -92,7 +96,11 @@ impl Queue {
     }
 
     /// Schedules an event at a time in nanoseconds.
+    ///
+    /// # Panics
+    /// If that time has passed, which is a bug of the simulator.
     pub fn push(&mut self, at: u64, due: Due) {
+        assert!(at >= self.now, "{due:?} is scheduled in the past");
         self.number += 1;
         // One drawn word serves 64 entries; mixing in the number keeps their order unpredictable.
         if self.number.is_multiple_of(64) {
@@ -133,6 +141,7 @@ impl Queue {
         let is_first = |it: &mut Entry| self.near.peek().is_none_or(|near| *it < near.0);
         let entry = self.sorted.pop_if(is_first);
         let entry = entry.or_else(|| Some(self.near.pop()?.0))?;
+        self.now = entry.at;
         Some((entry.at, entry.due))
     }
 

@@ -81,6 +81,32 @@ impl Simulation {
         }
     }
 
+    /// Sends the segments that wait behind an ended bandwidth limit at the present rate.
+    pub(super) fn release_throttled(&mut self) {
+        let widened = self.links.take_widened();
+        for (conn, end) in self.along(&widened) {
+            let Some(state) = self.conns[conn].as_mut() else {
+                continue;
+            };
+            let (path, random) = (state.hops(end), &mut self.network);
+            // The other hop of a relay has counted these bytes already.
+            let is_limited = |(from, to)| self.links.quality(from, to).bandwidth > 0;
+            if path.any(|hop| is_limited(hop) && !widened.contains(&hop)) {
+                continue;
+            }
+            for (old, segment) in state.pipes[end].take_segments() {
+                let new = self
+                    .links
+                    .arrival_over(self.now, path, segment.bytes(), random);
+                let at = state.pipes[end].push(old.min(new), segment);
+                if at != old {
+                    self.queue
+                        .push(at.max(self.now), Due::Arrived { conn, end: 1 - end });
+                }
+            }
+        }
+    }
+
     /// Delivers at once the segments that a stall held back.
     pub(super) fn release_stalled(&mut self) {
         for conn in 0..self.conns.len() {

@@ -1,9 +1,8 @@
 //! Simulated TCP connections: dialling, moving bytes, closing.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_core::id::{LinkId, NodeId};
+use quorate_core::id::LinkId;
 use quorate_core::node::Event;
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
@@ -58,14 +57,9 @@ impl Simulation {
             return;
         };
         let (pending, until) = process.dials[dial];
-        let PendingDial {
-            address,
-            expected,
-            relay,
-            ..
-        } = pending;
+        let PendingDial { address, relay, .. } = pending;
         let target = host_at(address).filter(|target| *target < self.hosts.len());
-        if let Some((relay, is_detour)) = relay {
+        if let Some((relay, _)) = relay {
             // If the relay cannot connect, the dialling node gets no event.
             let is_open = |to: &usize| {
                 let there = self.links.is_blocked(hops(from, Some(relay), *to));
@@ -75,7 +69,7 @@ impl Simulation {
             };
             if let Some(to) = target.filter(is_open) {
                 self.marks.hit(Mark::RelayedConnection);
-                self.establish((from, to), Some((relay, is_detour)), address, expected);
+                self.establish(from, to, pending);
             }
             return;
         }
@@ -103,20 +97,14 @@ impl Simulation {
             let at = self.links.arrival(self.now, back, 0, &mut self.network);
             return self.push_for(from, at, failed(true));
         }
-        self.establish((from, to), None, address, expected);
+        self.establish(from, to, pending);
     }
 
-    fn establish(
-        &mut self,
-        (from, to): (usize, usize),
-        relay: Option<(usize, bool)>,
-        address: SocketAddr,
-        expected: Option<NodeId>,
-    ) {
-        let conn = self.conns.len();
+    fn establish(&mut self, from: usize, to: usize, dial: PendingDial) {
+        let (conn, relay) = (self.conns.len(), dial.relay);
         let ends = [
-            self.new_end(from, (conn, 0), to, Some(address), expected),
-            self.new_end(to, (conn, 1), from, None, None),
+            self.new_end(from, (conn, 0), to, Some(dial)),
+            self.new_end(to, (conn, 1), from, None),
         ];
         let pipes = [Pipe::default(), Pipe::default()];
         self.conns.push(Some(Box::new(Conn {
@@ -136,8 +124,7 @@ impl Simulation {
         host: usize,
         (conn, end): (usize, usize),
         other: usize,
-        dialed: Option<SocketAddr>,
-        expected: Option<NodeId>,
+        dial: Option<PendingDial>,
     ) -> End {
         let claimed = self.claimed_identity(host);
         let host_state = &mut self.hosts[host];
@@ -173,7 +160,7 @@ impl Simulation {
             address,
             origin,
         };
-        let link = Link::new(transport, hello, expected, now);
+        let link = Link::new(transport, hello, dial.and_then(|it| it.expected), now);
         End {
             host,
             link_id,
@@ -181,7 +168,8 @@ impl Simulation {
             open: true,
             up: false,
             is_admitted: false,
-            dialed,
+            dialed: dial.map(|it| it.address),
+            is_solicited: dial.is_some_and(|it| it.is_solicited),
             armed: NEVER,
             is_abandoned: false,
         }
@@ -304,10 +292,7 @@ impl Simulation {
             return;
         };
         let path = state.hops(end);
-        let bytes = match &segment {
-            Segment::Bytes(bytes) => bytes.len(),
-            Segment::Close => 0,
-        };
+        let bytes = segment.bytes();
         self.totals.bytes += bytes as u64;
         let at = self
             .links
@@ -375,7 +360,8 @@ impl Simulation {
         };
         let closed = &mut state.ends[end];
         closed.open = false;
-        let (host, link, up, dialed) = (closed.host, closed.link_id, closed.up, closed.dialed);
+        let (host, link, up) = (closed.host, closed.link_id, closed.up);
+        let dialed = closed.dialed.filter(|_| closed.is_solicited);
         self.release(conn, end, is_lost);
         self.remove_if_closed(conn);
         if up {

@@ -45,10 +45,12 @@ impl Simulation {
             Fault::Network(links, change) => {
                 let pairs = self.pairs(&links);
                 self.links.change(Some(index), pairs, change);
+                self.release_throttled();
             }
             Fault::Calm(links) => {
                 let pairs = self.pairs(&links);
                 self.links.calm(pairs.as_ref());
+                self.release_throttled();
             }
             Fault::Crash(who, crash) => {
                 let who = self.resolve(who)?;
@@ -127,6 +129,7 @@ impl Simulation {
             .flat_map(|from| core.iter().map(|to| (*from, *to)));
         let links: BTreeSet<(usize, usize)> = links.collect();
         self.links.calm(Some(&links));
+        self.release_throttled();
         for (from, to) in links {
             self.links.open(from, to);
         }
@@ -192,6 +195,7 @@ impl Simulation {
             }
         }
         self.links.end(fault);
+        self.release_throttled();
         let scheduled = self.plan.faults.get(fault);
         if scheduled.is_some_and(|scheduled| matches!(scheduled.fault, Fault::Stall(_))) {
             self.marks.hit(Mark::Burst);
@@ -206,6 +210,7 @@ impl Simulation {
         self.checkers.core_goes_on.disturbed();
         self.end_hostile(None);
         self.links.calm(None);
+        self.release_throttled();
         for host in 0..self.hosts.len() {
             self.heal_host(host);
         }

@@ -80,7 +80,7 @@ pub(super) struct PendingDial {
     pub(super) expected: Option<NodeId>,
     /// The host that forwards the bytes, and whether that is a detour.
     pub(super) relay: Option<(usize, bool)>,
-    /// The node asked for it, and not a send of the application.
+    /// The node gets `DialFailed` if it fails: it is direct, and not for a send of the application.
     pub(super) is_solicited: bool,
 }
 

@@ -534,7 +534,7 @@ impl Simulation {
                     address,
                     expected: Some(node),
                     relay: host_at(relay_address).map(|host| (host, relay.is_detour)),
-                    is_solicited: true,
+                    is_solicited: false,
                 };
                 self.dial(index, pending);
             }
