@@ -302,3 +302,12 @@ fn bytes_behind_a_bandwidth_limit_do_not_wait_when_it_has_ended() {
         assert!(report.is_ok(), "{report:?}");
     }
 }
+
+/// n3 is silent for n1, but n2 still reaches it.
+#[test]
+fn leader_with_a_stalled_disk_hands_over_although_it_is_cut_from_a_voter() {
+    notices(
+        "nodes 3\nat 2s transfer leadership to n1\nat 5s cut n1 <-> n3 ; disk n1 stall\n\
+         at 5001ms ask n1 barrier\nexpect new leader within 1s\nend at 10s",
+    );
+}

@@ -280,9 +280,8 @@ impl LinkMonitor {
     /// A member is being drained, or its drain ends.
     pub(super) fn set_draining(&mut self, node: NodeId, is_draining: bool) {
         if is_draining || self.links.contains(&node) {
-            self.links
-                .get_or_insert_with(node, Link::default)
-                .is_draining = is_draining;
+            let link = self.links.get_or_insert_with(node, Link::default);
+            link.is_draining = is_draining;
         }
     }
 

@@ -499,10 +499,8 @@ impl Health {
             // The relay may be gone: another one forwards at once. But the other end may also close
             // each new connection, because it keeps a half-open one.
             if let Some(until) = self.relay_pauses.moment(&node) {
-                let passed = self
-                    .config
-                    .unreachable_after
-                    .saturating_sub(until.since(cx.now));
+                let pause = self.config.unreachable_after;
+                let passed = pause.saturating_sub(until.since(cx.now));
                 let left = RELAY_PAUSE_MIN.saturating_sub(passed);
                 self.relay_pauses.set(node, cx.now + left);
             }

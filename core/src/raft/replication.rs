@@ -498,7 +498,7 @@ impl Raft {
         let is_recent = |at| now.since(at) < self.config.election_timeout_max;
         self.commit < self.log.last_index()
             && (self.jitter.disk_slow_at.is_some_and(is_recent)
-                || !self.voters.reached(|voter| self.reachable.contains(&voter)))
+                || !self.has_live_majority_of_others())
     }
 
     /// As leader: the followers, and the context to send to them.

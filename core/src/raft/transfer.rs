@@ -83,28 +83,34 @@ impl Raft {
         {
             // If the transfer under way fails, this node must step down.
             transfer.why = TransferCause::DiskStalled;
-        } else if !self.is_transfer_useless(now)
+        } else if self.has_live_majority_of_others()
+            && !self.are_all_disks_slow(now)
             && let Ok(target) = self.choose_transfer_target(now, None)
         {
             self.begin_transfer(now, target, TransferCause::DiskStalled);
         }
     }
 
-    /// Whether a successor would wait for a slow disk too: its own, or one that its majority needs.
-    /// A voter seems slow if it has acknowledged no more than the leader's own disk, nor answered
-    /// the last heartbeat. If a majority stays silent the quorum check ends this leadership, and a
-    /// stall that lasts is reported again.
-    fn is_transfer_useless(&self, now: Time) -> bool {
+    /// Whether the other voters can elect a leader and commit without this node's disk. A silent
+    /// one counts until it is declared dead, because the others may still reach it.
+    pub(super) fn has_live_majority_of_others(&self) -> bool {
+        self.voters.reached(|voter| self.reachable.contains(&voter))
+    }
+
+    /// Whether every voter that could take over seems to wait for its disk as this leader does: it
+    /// has acknowledged no more than the leader's own disk, nor answered the last heartbeat. Such a
+    /// successor would only pass leadership on. If they stay silent the quorum check ends this
+    /// leadership, and a stall that lasts is reported again.
+    fn are_all_disks_slow(&self, now: Time) -> bool {
         let RaftState::Leader(state) = &self.state else {
             return false;
         };
-        let is_fast = |voter| {
-            state.followers.get(&voter).is_some_and(|it| {
-                it.matched > state.matched || it.is_reachable(now, self.config.heartbeat_interval)
-            })
+        let is_slow = |it: &Progress| {
+            it.matched <= state.matched && !it.is_reachable(now, self.config.heartbeat_interval)
         };
-        let has_target = (self.voters.iter()).any(|it| self.may_take_over(it) && is_fast(it));
-        state.matched < self.log.last_index() && !(has_target && self.voters.reached(is_fast))
+        let mut followers = state.followers.iter();
+        state.matched < self.log.last_index()
+            && followers.all(|(node, it)| !self.may_take_over(node) || is_slow(it))
     }
 
     /// The leader transfers leadership to this node.

@@ -189,3 +189,12 @@ pub(super) fn leading() -> Raft {
     receive(&mut raft, 1000, 1, append_reply(1, 0, matched(1)));
     raft
 }
+
+/// [`leading`], with connections to both other voters.
+pub(super) fn leading_connected() -> Raft {
+    let mut raft = leading();
+    for node in [n(2), n(3)] {
+        do_step(&mut raft, 1000, Input::PeerUp { node });
+    }
+    raft
+}

@@ -194,14 +194,6 @@ fn late_answers_extend_the_quorum_check_only_if_they_began_with_the_term() {
     }
 }
 
-fn leading_connected() -> Raft {
-    let mut raft = leading();
-    for node in [n(2), n(3)] {
-        do_step(&mut raft, 1000, Input::PeerUp { node });
-    }
-    raft
-}
-
 #[test]
 fn leader_waits_longer_for_a_write_if_too_few_voters_live_to_replace_it() {
     for (dead, writes, timeout) in [(false, true, 350), (true, false, 350), (true, true, 1000)] {

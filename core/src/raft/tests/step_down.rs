@@ -61,7 +61,7 @@ fn leader_without_a_majority_steps_down_and_notifies_all_voters() {
 
 #[test]
 fn leader_with_a_stalled_disk_and_no_transfer_target_steps_down_and_notifies() {
-    let mut raft = leading();
+    let mut raft = leading_connected();
     do_step(&mut raft, 1000, Input::DiskStalled);
     receive(&mut raft, 1200, 3, append_reply(1, 2, matched(1)));
     let mut out = do_step(&mut raft, 1300, Input::Tick);

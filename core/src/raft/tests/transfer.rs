@@ -182,6 +182,7 @@ fn transfer_target_gets_votes_despite_leader_contact() {
 #[test]
 fn leader_with_a_stalled_disk_transfers_leadership() {
     let mut cluster = Cluster::new(3, 0, 37);
+    cluster.connect_all();
     let leader = cluster.elect();
     cluster.nodes.get_mut(&leader).unwrap().disk = Disk::Hung;
     cluster.propose(leader, 1);
@@ -196,6 +197,7 @@ fn leader_with_a_stalled_disk_transfers_leadership() {
 #[test]
 fn leader_with_a_stalled_disk_and_no_transfer_target_steps_down_within_one_timeout() {
     let mut cluster = Cluster::new(3, 0, 38);
+    cluster.connect_all();
     let leader = cluster.elect();
     for node in cluster.names() {
         cluster.nodes.get_mut(&node).unwrap().disk = Disk::Hung;
@@ -215,18 +217,20 @@ fn leader_with_a_stalled_disk_and_no_transfer_target_steps_down_within_one_timeo
 }
 
 #[test]
-fn leader_with_a_stalled_disk_leads_on_until_a_majority_has_faster_ones() {
+fn leader_with_a_stalled_disk_leads_on_until_a_voter_has_a_faster_one() {
     let mut raft = leading();
     do_step(&mut raft, 1000, Input::PeerUp { node: n(2) });
     receive(&mut raft, 1001, 2, append_reply(1, 2, matched(1)));
     do_step(&mut raft, 1001, propose([data(1)]));
+    do_step(&mut raft, 1001, Input::PeerUp { node: n(3) });
     do_step(&mut raft, 1200, Input::DiskStalled);
     assert_eq!(raft.stats().transfers, 0, "n2 waits for its disk, too");
     receive(&mut raft, 1210, 2, append_reply(1, 3, matched(2)));
+    let (node, dead) = (n(3), true);
+    do_step(&mut raft, 1220, Input::PeerDown { node, dead });
     do_step(&mut raft, 1220, Input::DiskStalled);
     assert_eq!(raft.stats().transfers, 0, "n2 would need this disk");
     do_step(&mut raft, 1230, Input::PeerUp { node: n(3) });
-    receive(&mut raft, 1280, 3, append_reply(1, 3, matched(1)));
     let out = do_step(&mut raft, 1290, Input::DiskStalled);
     let call = Message::TimeoutNow(TimeoutNow { term: Term(1) });
     assert!(out.contains(&send(2, call)), "{out:?}");
