@@ -96,7 +96,7 @@ pub(crate) async fn start(
 
 /// Gives up the log of a node.
 async fn rebuild(home: &Path, listen: SocketAddr) -> Result<(), Trouble> {
-    let builder = ClusterNetworkManager::builder(listen).data_dir(home.join("data"));
+    let builder = ClusterNetworkManager::builder(listen).home(home);
     builder.rebuild().await.map_err(trouble)
 }
 

@@ -70,8 +70,9 @@ pub(crate) enum Done {
 
 /// The statements of a text.
 pub(crate) fn parse(sql: &str) -> Result<Vec<Parsed>, SqlError> {
-    let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location();
-    let tokens = tokens.map_err(syntax)?;
+    // Statements are printed again for SQLite, and the printer takes some quotes for escaped ones.
+    let mut tokenizer = Tokenizer::new(&PostgreSqlDialect {}, sql).with_unescape(false);
+    let tokens = tokenizer.tokenize_with_location().map_err(syntax)?;
     let chain = chain(&tokens);
     if chain > CHAIN_MAX {
         let message = format!("an expression has more than {CHAIN_MAX} tokens");
@@ -541,6 +542,16 @@ mod tests {
     fn refusal_of_table(sql: &str) -> Option<String> {
         let sql = parse(sql).unwrap()[0].to_string();
         check_table(&sql).err().map(|error| error.code)
+    }
+
+    #[test]
+    fn quotes_and_backslashes_are_printed_as_they_came() {
+        for choices in 0..1 << 10 {
+            let part = |at: usize| ["a", "\\", "''", "\"\""][(choices >> (2 * at)) & 3];
+            let text: String = (0..5).map(part).collect();
+            let sql = format!("SELECT '{text}' AS \"{text}\"");
+            assert_eq!(parse(&sql).unwrap()[0].to_string(), sql);
+        }
     }
 
     #[test]

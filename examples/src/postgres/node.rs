@@ -345,6 +345,10 @@ impl Node {
         let (followed, last) = known;
         let decided = self.decided();
         let primary = self.follow_primary().await?;
+        // After a restart, the primary tells the position 0.
+        if let Some(primary) = primary.as_ref().filter(|it| it.position > 0) {
+            self.last_position.store(primary.position, Ordering::SeqCst);
+        }
         if decided.pause.is_none() {
             self.obey(&decided, primary.as_ref()).await?;
             self.bring_up(primary.as_ref(), followed).await?;
@@ -417,6 +421,7 @@ impl Node {
             }
             self.change(|it| it.state = State::Creating);
             self.server.stop().await;
+            self.server.stop_foreign().await?;
             let rewound = match self.server.may_rewind() {
                 true => self.server.rewind(primary.server).await,
                 false => Err("rewinding would not help".into()),
@@ -445,6 +450,7 @@ impl Node {
             (Some(Order::Reinitialise), Some(primary)) => {
                 self.change(|it| it.state = State::Creating);
                 self.server.stop().await;
+                self.server.stop_foreign().await?;
                 self.server.copy_from(primary.server).await?;
                 self.follow_primary().await?;
             }

@@ -262,10 +262,19 @@ impl Node {
             return Ok(verdict);
         };
         if is_asynchronous {
-            return Ok(match lag > self.config.lag_max.unwrap_or(1 << 20) {
-                true => Verdict::Wait(format!("it lacks {lag} bytes of the last primary")),
-                false => Verdict::Promote(BTreeSet::new(), BTreeSet::new()),
-            });
+            if lag <= self.config.lag_max.unwrap_or(1 << 20) {
+                return Ok(Verdict::Promote(BTreeSet::new(), BTreeSet::new()));
+            }
+            if let Some(last) = last
+                && let Ok(DataState {
+                    position: Some(_), ..
+                }) = self.ask(last, epoch).await
+            {
+                return Ok(Verdict::HandOver(last));
+            }
+            return Ok(Verdict::Wait(format!(
+                "it lacks {lag} bytes of the last primary"
+            )));
         }
         let is_strict = self.config.synchronous == Synchronous::Strict;
         let synchronous = match is_strict && standbys.is_empty() {
@@ -313,6 +322,8 @@ impl Node {
         loop {
             let decided = self.decided();
             if !self.server.runs() && decided.pause.is_none() {
+                // An operator may have started it during a pause.
+                self.server.stop_foreign().await?;
                 // A standby is there sooner than its own recovery from the crash.
                 if !waiting.logged.is_empty()
                     && let Some(to) = self.successor(None, &waiting.logged).await
@@ -401,6 +412,7 @@ impl Node {
         if self.is_primary.load(Ordering::SeqCst) {
             let _alone = timeout(10 * ABSENCE, handed_over).await;
         }
+        self.server.is_retired.store(true, Ordering::SeqCst);
         self.server.stop().await;
     }
 

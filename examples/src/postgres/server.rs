@@ -57,6 +57,8 @@ pub(crate) struct Server {
     receiver: AtomicU32,
     /// The data was rewound, and nothing was received since.
     is_rewound: AtomicBool,
+    /// The node stops, so PostgreSQL must not start again.
+    pub(crate) is_retired: AtomicBool,
     runs: watch::Sender<bool>,
 }
 
@@ -108,6 +110,7 @@ impl Server {
             session: Mutex::new(None),
             receiver: AtomicU32::new(0),
             is_rewound: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
             runs: watch::Sender::new(false),
         }
     }
@@ -148,6 +151,10 @@ impl Server {
     /// Starts PostgreSQL, as a primary whose lease ends then, or as a standby. Returns when it
     /// accepts connections.
     pub(crate) async fn start(self: &Arc<Self>, until: Option<u64>) -> Result<(), Failure> {
+        self.stop_foreign().await?;
+        if self.is_retired.load(Ordering::SeqCst) {
+            return Err("the node stops".into());
+        }
         self.adopt()?;
         let signal = self.file("standby.signal");
         match until {
@@ -519,7 +526,8 @@ impl Server {
         let nodes = nodes.join(",");
         let sql = format!(
             "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
-             WHERE NOT active AND restart_lsn IS NULL AND NOT pg_is_in_recovery();
+             WHERE NOT active AND restart_lsn IS NULL AND slot_name ~ '^n[0-9]+$'
+               AND NOT pg_is_in_recovery();
              SELECT pg_create_physical_replication_slot(n, NOT pg_is_in_recovery())
              FROM unnest('{{{nodes}}}'::text[]) n
              WHERE n NOT IN (SELECT slot_name FROM pg_replication_slots);
