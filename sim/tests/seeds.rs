@@ -274,6 +274,7 @@ fn node_whose_connections_are_closed_at_once_dials_with_backoff() {
 fn leader_stays_with_slow_disks_and_rare_writes() {
     for faults in [
         "at 5s disk all slow 400ms",
+        "at 5s disk n2 n3 slow 450ms",
         "at 5s disk n1 slow 200ms ; disk n2 n3 slow 400ms",
         "at 4s crash n3\nat 5s disk n2 slow 600ms",
         // n2 could take over, but would need the disk of n1 for each commit.
@@ -286,6 +287,7 @@ fn leader_stays_with_slow_disks_and_rare_writes() {
         let plan = Scenario::parse("rare", &text).unwrap().plan(1).unwrap();
         let report = des::run(&plan, Options::default());
         assert!(report.is_ok(), "{faults}: {report:?}");
+        assert!(report.totals.terms <= 2, "{faults}: it was elected again");
     }
 }
 

@@ -48,6 +48,8 @@ const MARGIN: i32 = 64;
 const MOVING_MARGIN: i32 = 512;
 /// Nodes whose latency differs from the mean by less than this factor take turns alike.
 const ALIKE: i32 = 256;
+/// How many tables of nodes that are gone a router remembers.
+const LOST_MAX: usize = 4096;
 
 /// Where the routing node is, and where its requests may go beyond that.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,6 +78,8 @@ pub struct Routes<H> {
     pub(super) nodes: Vec<Node<H>>,
     pub(super) any: Group,
     tables: BTreeMap<String, Table>,
+    /// The tables whose last node is gone, with their roles. No other owner stands in for it.
+    lost: BTreeMap<String, RoleName>,
 }
 
 #[derive(Debug)]
@@ -207,6 +211,7 @@ impl<H> Routes<H> {
             nodes: Vec::new(),
             any: Group::default(),
             tables: BTreeMap::new(),
+            lost: BTreeMap::new(),
         }
     }
 
@@ -263,10 +268,12 @@ impl<H> Routes<H> {
             nodes: nodes.collect(),
             any: Group::default(),
             tables: BTreeMap::new(),
+            lost: BTreeMap::new(),
             snapshot,
         };
         routes.any = routes.group(0..routes.nodes.len());
         routes.tables = routes.index_tables();
+        routes.lost = routes.tables_lost_since(self);
         let compares_all = |turns| routes.compares_all(turns);
         routes.is_quick = routes.tables.is_empty() && !routes.any.tiers.iter().any(compares_all);
         routes
@@ -468,6 +475,34 @@ impl<H> Routes<H> {
         lookup(&self.tables, name)
     }
 
+    /// A table stays lost until a node names it, or the holder of its role names its own tables.
+    fn tables_lost_since(&self, before: &Routes<H>) -> BTreeMap<String, RoleName> {
+        let is_served = |role: &RoleName| {
+            let offer = self
+                .holder(role)
+                .map(|(place, _)| &self.snapshot.targets()[place].offer);
+            offer.is_ok_and(|it| it.tables.values().flatten().any(|it| it == role))
+        };
+        let targets = before.snapshot.targets().iter();
+        let gone = targets.filter(|it| self.snapshot.place(it.peer).is_none());
+        gone.flat_map(|it| &it.offer.tables)
+            .filter_map(|(name, role)| Some((name, role.as_ref()?)))
+            .chain(&before.lost)
+            .filter(|(name, role)| self.table(name).is_none() && !is_served(role))
+            .take(LOST_MAX)
+            .map(|(name, role)| (name.clone(), role.clone()))
+            .collect()
+    }
+
+    /// Fails if a request uses a table whose last node is gone.
+    fn refuse_lost(&self, request: &Request) -> Result<(), NoTarget> {
+        let is_lost = |it: &&String| lookup(&self.lost, it).is_some() && self.table(it).is_none();
+        let lost = request.writes.iter().chain(&request.reads).find(is_lost);
+        lost.map_or(Ok(()), |it| {
+            Err(NoTarget::UnknownTable { table: it.into() })
+        })
+    }
+
     /// The live holder of a role.
     fn holder(&self, role: &RoleName) -> Result<Holder, NoTarget> {
         let held = self.snapshot.holder(role);
@@ -602,6 +637,9 @@ impl<H> Routes<H> {
         asked: Asked,
         is_hot: bool,
     ) -> Result<Pick<'_, H>, NoTarget> {
+        if request.role.is_none() && !self.tables.is_empty() {
+            self.refuse_lost(request)?;
+        }
         if let Some(owner) = self.owner(request)? {
             return self.pick_owner(owner, &request.reads, asked);
         }
@@ -621,13 +659,15 @@ impl<H> Routes<H> {
             (preferred, all) = ((!is_hot).then_some(&table.replicas), &table.all);
         }
         let others = reads.get(1..).unwrap_or_default();
-        // The owner reads if no replica has all tables, but not because the replicas are busy.
-        for group in preferred.into_iter().chain([all]) {
-            if let Some(drawn) = self.choose(group, others, &asked)? {
-                return Ok(self.picked(drawn, None, asked));
-            }
-        }
-        Err(self.why_none(reads))
+        // The owner reads if the replicas lack a table or fail, but not because they are busy.
+        let is_failing = |it: &Drawn| self.judge(it[0], &asked) > Verdict::Warming;
+        let replica = preferred.map_or(Ok(None), |it| self.choose(it, others, &asked))?;
+        let drawn = match replica {
+            Some(replica) if !is_failing(&replica) => Some(replica),
+            Some(_) | None => self.choose(all, others, &asked)?,
+        };
+        let drawn = drawn.ok_or_else(|| self.why_none(reads))?;
+        Ok(self.picked(drawn, None, asked))
     }
 
     /// Why no node may read these tables. Any node that has all of them is being drained.
@@ -716,6 +756,14 @@ impl<H> Routes<H> {
                 if fallback.is_none_or(|(known, _)| verdict < known) {
                     fallback = Some((verdict, drawn));
                 }
+            }
+            // A cheaper node that lacks a table may have won every draw.
+            let is_fit =
+                |it: &usize| self.has_all(*it, others) && self.judge(*it, asked) == Verdict::Fit;
+            if !others.is_empty()
+                && let Some(place) = turns.rotation(asked.word).find(is_fit)
+            {
+                return Ok(Some([place; 2]));
             }
         }
         match fallback {

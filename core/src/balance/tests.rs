@@ -1027,3 +1027,57 @@ fn no_node_gets_more_than_one_and_a_half_times_its_share_in_any_second() {
         );
     }
 }
+
+#[test]
+fn requests_for_a_dead_shard_do_not_go_to_another_shard() {
+    let mut table = Table::of(3);
+    table.learn([
+        offered(1, [has(Some("a"), &["orders"])]),
+        granted("a", 1, 5),
+    ]);
+    table.learn([offered(2, [has(Some("b"), &["users"])]), granted("b", 2, 6)]);
+    table.learn([gone(peer(2))]);
+    table.learn([granted("b", 3, 7)]);
+    for request in [Request::write("users"), Request::read("users")] {
+        let unknown = NoTarget::UnknownTable {
+            table: "users".into(),
+        };
+        assert_eq!(table.picked(&request, 0), Err(unknown));
+    }
+    assert_eq!(table.picked(&Request::write("orders"), 0), Ok(1));
+    table.learn([offered(3, [has(Some("b"), &["users"])])]);
+    assert_eq!(table.picked(&Request::write("users"), 0), Ok(3));
+}
+
+#[test]
+fn owner_reads_while_its_only_replica_fails() {
+    let mut table = Table::of(2);
+    table.learn([1, 2].map(|node| offered(node, [has(Some("p"), &["orders"])])));
+    table.learn([granted("p", 1, 5)]);
+    assert_eq!(table.shares(&Request::read("orders"), 10, 2), [0, 10]);
+    (0..5).for_each(|_| table.begin_at(2).failed(table.now));
+    assert_eq!(table.shares(&Request::read("orders"), 10, 2), [10, 0]);
+}
+
+#[test]
+fn join_stays_in_the_data_centre_beside_a_cheaper_node_that_lacks_a_table() {
+    let mut table = Table::of(3);
+    table.learn([
+        offered(1, [has(None, &["a"])]),
+        offered(2, [has(None, &["a", "b"])]),
+        offered_from(3, zone("ams"), [has(None, &["a", "b"])]),
+    ]);
+    let _in_flight = table.begin_at(2);
+    let reads = ["a", "b"].map(String::from).into();
+    assert_eq!(table.shares(&Request { reads, ..ANY() }, 10, 3), [0, 10, 0]);
+}
+
+#[test]
+fn tables_that_the_next_holder_does_not_name_become_unknown_again() {
+    let mut table = Table::of(2);
+    table.learn([offered(1, [has(Some("p"), &["*"])]), granted("p", 1, 5)]);
+    table.learn([offered(2, [has(Some("p"), &["orders"])])]);
+    table.learn([gone(peer(1))]);
+    table.learn([granted("p", 2, 6)]);
+    assert_eq!(table.picked(&Request::read("pg_class"), 0), Ok(2));
+}

@@ -92,7 +92,9 @@ settings! {
         proposals_max: usize = 4096; 1 => 65_535;
         /// How long a node may act on a role after it last asked whether it still holds it; equal
         /// on all nodes. An exclusive role moves when its holder has not asked for this long and a
-        /// tenth. Shorter moves it sooner, and a holder that is only slow loses it sooner.
+        /// tenth. Shorter moves it sooner, and a holder that is only slow loses it sooner. While
+        /// nodes differ in it, an exclusive role can have two holders: pause placement until all
+        /// have restarted with the new value.
         role_lease: Duration = secs(3), wan secs(10); ms(200) => secs(600);
     }
 }
@@ -646,7 +648,8 @@ impl Control {
                 Refused::NeedsVoter { .. }
                 | Refused::Level(_)
                 | Refused::AddsRemoved { .. }
-                | Refused::RemovesVoter,
+                | Refused::RemovesVoter
+                | Refused::OutOfBounds,
             ) if !is_certain && applied.index == LogIndex(0) => ProposalResult::Unknown,
             Ok(_) | Err(_) => applied.into(),
         };
@@ -1101,6 +1104,23 @@ mod tests {
         assert_eq!(out, [], "the first leader may have appended it");
         let out = commit(&mut follower, 7, &envelope(2));
         assert_eq!(out, [reply(2, passed(7))]);
+    }
+
+    #[test]
+    fn proposal_that_is_too_large_for_its_second_leader_may_have_happened() {
+        let (mut follower, from) = (control(), NodeId(3));
+        step(&mut follower, 0, Input::Leader(Some(OTHER)));
+        step(&mut follower, 1, propose(1, 1));
+        step(&mut follower, 2, Input::Leader(Some(from)));
+        let message = Message::Answer(Answer {
+            client: ClientId(9),
+            request: RequestId(1),
+            epoch: Epoch(0),
+            index: LogIndex(0),
+            outcome: Err(Refused::OutOfBounds),
+        });
+        let out = step(&mut follower, 3, Input::Received { from, message });
+        assert_eq!(out, [reply(1, ProposalResult::Unknown)]);
     }
 
     #[test]

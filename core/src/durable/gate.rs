@@ -57,6 +57,12 @@ impl<T> Gate<T> {
         self.held.is_empty() && self.written == self.durable
     }
 
+    /// Whether an item already waits for the last record written.
+    #[must_use]
+    pub fn waits_for_last_write(&self) -> bool {
+        self.durable < self.written && self.held.back().is_some_and(|it| it.0 == self.written)
+    }
+
     /// The last record written.
     #[must_use]
     pub fn written(&self) -> Lsn {

@@ -30,7 +30,7 @@ settings! {
         /// `rejoin_interval_max`.
         rejoin_interval: Duration = secs(1), local ms(500); ms(100) => secs(600);
         /// The longest pause between two such attempts: bounds how late a healed partition
-        /// re-merges.
+        /// re-merges. With many dead members, that takes several attempts.
         rejoin_interval_max: Duration = secs(8), wan secs(30), local secs(4); ms(100) => secs(3600);
         /// How long `join` may take before it is answered with a refusal (dialling goes on).
         join_timeout: Duration = secs(10); ms(100) => secs(600);

@@ -5,7 +5,7 @@
 //! other dead.
 //!
 //! Invariants: I1 the timer is armed exactly while a seed is not live or a member is dead. I2 each
-//! firing dials at most [`REACHED_PER_FIRING`] of them, round robin, so all get their turn whatever
+//! firing dials at most [`REACHED_PER_FIRING`] of them, and all get their turn whatever
 //! the size of the cluster. I3 the pause never exceeds `rejoin_interval_max`. I4 a member that left
 //! is not dialled. A seed is an address, not a member: it is dialled for ever, because a restarted
 //! seed that knows nobody waits for exactly that.
@@ -30,6 +30,8 @@ const EARLY_PEERS_MAX: usize = 64;
 const REACHED_PER_FIRING: usize = 2;
 /// Candidates looked at for one of them.
 const LOOKED_AT_MAX: usize = 8;
+/// How many of the members that died last are dialled more often.
+const LATEST_DEAD: usize = 8;
 
 /// The connected peers and their addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -345,14 +347,7 @@ impl Membership {
     /// a live member.
     fn next_dead(&mut self, chosen: &[SocketAddr]) -> Option<SocketAddr> {
         for _ in 0..self.table.dead().len().min(LOOKED_AT_MAX) {
-            let turn = self.rejoin.is_turn_of_hearsay;
-            self.rejoin.is_turn_of_hearsay = !turn;
-            let node = [turn, !turn].into_iter().find_map(|is_hearsay| {
-                let last = &mut self.rejoin.last_dead[usize::from(is_hearsay)];
-                let next = self.table.dead_after(NodeId(*last), is_hearsay)?;
-                *last = next.0;
-                Some(next)
-            })?;
+            let node = self.draw_latest_dead().or_else(|| self.dead_in_turn())?;
             let address = self.table.known(node)?.address;
             let taken = self.table.is_live_at(address) || address == self.me.address;
             if !taken && !chosen.contains(&address) {
@@ -362,5 +357,27 @@ impl Membership {
             }
         }
         None
+    }
+
+    /// Among many dead members, half of the dials go to those that died last. The others are
+    /// probably gone for good, and a round over a thousand of them takes an hour.
+    fn draw_latest_dead(&mut self) -> Option<NodeId> {
+        if self.table.dead().len() <= LATEST_DEAD || self.random.index(2) == 0 {
+            return None;
+        }
+        // Two draws favour the very last ones.
+        let among = self.random.index(LATEST_DEAD) + 1;
+        self.table.latest_dead().nth(self.random.index(among))
+    }
+
+    fn dead_in_turn(&mut self) -> Option<NodeId> {
+        let turn = self.rejoin.is_turn_of_hearsay;
+        self.rejoin.is_turn_of_hearsay = !turn;
+        [turn, !turn].into_iter().find_map(|is_hearsay| {
+            let last = &mut self.rejoin.last_dead[usize::from(is_hearsay)];
+            let next = self.table.dead_after(NodeId(*last), is_hearsay)?;
+            *last = next.0;
+            Some(next)
+        })
     }
 }

@@ -398,6 +398,12 @@ impl Table {
         }
     }
 
+    /// The dead members that are not known by hearsay alone, the latest death first.
+    pub(super) fn latest_dead(&self) -> impl Iterator<Item = NodeId> {
+        let all = self.tombstones.iter().rev().map(|(_, node)| *node);
+        all.filter(|it| self.dead.contains(it) && !self.is_hearsay(*it))
+    }
+
     fn forget_oldest(&mut self) {
         if let Some((_, node)) = self.tombstones.pop_first() {
             self.dead.remove(&node);

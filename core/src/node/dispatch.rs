@@ -454,6 +454,14 @@ impl Node {
             }
             raft::Output::Send { to, message } => next.push(send(to, Message::Raft(message))),
             raft::Output::Promise { to, message } => {
+                // This request wrote nothing, so it is a heartbeat or confirms reads.
+                if to != self.me.node && self.gate.waits_for_last_write() {
+                    next.extend(
+                        message
+                            .while_syncing()
+                            .map(|it| send(to, Message::Raft(it))),
+                    );
+                }
                 // A peer repeats an unanswered request, so a full gate may drop the reply. It never
                 // drops a promise to this node; the limit on uncommitted entries bounds those.
                 if to == self.me.node || self.gate.len() < HELD_MAX {

@@ -14,14 +14,16 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Cluster, Notice, Output, RETRY, Review};
-use crate::control::{Command, PlacementCommand};
+use super::{Cluster, NEW_LEADER_GRACE, Notice, Output, RETRY, Review};
+use crate::control::{Command, DRAINING_MAX, PlacementCommand};
 use crate::id::Peer;
 use crate::membership::State;
 use crate::time::{Deadline, Time, Timer, Wake};
 
 /// A holder that got no answer asks again after this long.
 const AGAIN: Duration = Duration::from_millis(100);
+/// A holder asks at least this often, in case its leader is configured with a shorter lease.
+const RENEW_MAX: Duration = Duration::from_millis(1250);
 
 /// What this node does about its own roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -46,7 +48,7 @@ impl OwnRoles {
         if let Some(asked) = asked.filter(|_| is_confirmed) {
             self.confirmed = Some(asked);
             // After a late answer at once: little of the lease is left.
-            self.renew.set(now.max(asked + lease / 8));
+            self.renew.set(now.max(asked + RENEW_MAX.min(lease / 8)));
         }
     }
 
@@ -78,7 +80,8 @@ impl OwnRoles {
 }
 
 /// The leader ends the drains of nodes that have left. They would fill the list of drains, and a
-/// process that joins again would get no work.
+/// process that joins again would get no work. A dead node may only be cut off, so its drain ends
+/// only when the list is half full.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct DrainCleanup {
     /// Whose drain is being ended, and since when.
@@ -89,12 +92,15 @@ impl DrainCleanup {
     pub(super) fn review(&mut self, review: &mut Review) {
         let Review { now, cluster, .. } = *review;
         let draining = cluster.state.placement().draining.iter();
+        let is_crowded =
+            draining.len() > DRAINING_MAX / 2 && now >= review.leading + NEW_LEADER_GRACE;
         let mut draining = draining.map(|(&node, &boot)| Peer { node, boot });
         let has_left = |peer: &Peer| {
             let member = cluster.membership.member(peer.node);
             member.is_some_and(|it| it.peer() == *peer && it.state == State::Left)
         };
-        let Some(peer) = draining.find(has_left) else {
+        let is_over = |peer: &Peer| has_left(peer) || is_crowded && !cluster.is_live(*peer);
+        let Some(peer) = draining.find(is_over) else {
             return;
         };
         match self.proposed {

@@ -370,6 +370,15 @@ mod roles {
     }
 
     #[test]
+    fn holder_with_a_long_lease_renews_it_within_the_default_one() {
+        let mut fixture = failover(Placement::Voter);
+        fixture.placer.lease = Duration::from_secs(30);
+        step(&mut fixture, 0, granted(peer(1, 1), 5));
+        step(&mut fixture, 1, |_| Input::RolesConfirmed(true));
+        assert!(outputs(&mut fixture, 2000, tick).contains(&Output::ConfirmRoles));
+    }
+
+    #[test]
     fn roles_spread_over_the_live_voters() {
         let specs = ["primary", "archive"].map(|name| spec(name, Placement::Voter));
         let mut fixture = Fixture::new(&[1, 2, 3], 0, specs.into());
@@ -1393,4 +1402,17 @@ mod restarts {
         cluster.restarted(2);
         assert_eq!(cluster.at(1), Ok(Some(3)));
     }
+}
+
+#[test]
+fn drains_of_dead_nodes_do_not_fill_the_list() {
+    let mut fixture = Fixture::new(&[1], 0, Vec::new());
+    for node in 2..2 + crate::control::DRAINING_MAX as u64 {
+        let peer = peer(node, 1);
+        fixture.apply(node, Command::Placement(PlacementCommand::Drain { peer }));
+        fixture.set_member(peer, MemberState::Dead, |_| {});
+    }
+    assert_eq!(step(&mut fixture, 0, leading), []);
+    let end = Command::Placement(PlacementCommand::EndDrain { peer: peer(2, 1) });
+    assert_eq!(step(&mut fixture, 6_000, tick), [end]);
 }

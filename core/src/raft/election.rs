@@ -536,7 +536,6 @@ const WINDOW: Duration = Duration::from_secs(5);
 ///   configured so.
 /// * J2. Only a silence that has ended counts. One that lasts may be a failure, and a leader or a
 ///   follower that waited for it to grow would wait up to the longest timeout each time.
-///   `Raft::may_wait_for_disks` has the exceptions.
 /// * J3. Delays postpone a node's own campaign, not its vote for another node. Otherwise a follower
 ///   that paused seconds ago would keep a healthy one from replacing a leader that hangs.
 /// * J4. Delays do not extend the lease of a leader (`reads`).
@@ -558,8 +557,6 @@ pub(super) struct Jitter {
     quorum_silence: Duration,
     /// Where its log ended then.
     last_index: LogIndex,
-    /// When this node, as leader, last found its own disk slow.
-    pub(super) disk_slow_at: Option<Time>,
     /// The campaign of this node whose votes are timed, and when it began.
     campaign: Option<(Term, Time)>,
 }
@@ -590,7 +587,6 @@ impl Jitter {
     /// A leader's disk is slow if it lacks entries from before the last heartbeat (J5).
     pub(super) fn check_disk(&mut self, now: Time, durable: LogIndex, last_index: LogIndex) {
         if durable < core::mem::replace(&mut self.last_index, last_index) {
-            self.disk_slow_at = Some(now);
             self.answers_count_until = now + WINDOW;
         }
     }

@@ -64,6 +64,15 @@ pub enum Message {
 }
 
 impl Message {
+    /// What a node may send at once, while this promise waits for the disk.
+    pub(crate) fn while_syncing(&self) -> Option<Message> {
+        let Message::AppendReply(reply) = self else {
+            return None;
+        };
+        let outcome = AppendOutcome::Syncing;
+        Some(Message::AppendReply(AppendReply { outcome, ..*reply }))
+    }
+
     /// The term it is about, if it is about one.
     pub(super) fn term(&self) -> Option<Term> {
         Some(match self {
@@ -186,6 +195,9 @@ pub enum AppendOutcome {
         /// The follower's term at that index.
         term: Term,
     },
+    /// The follower has the message, and `Matched` waits for its disk. This confirms the leader,
+    /// and promises nothing about the log.
+    Syncing,
 }
 
 /// The leader transfers leadership to the receiver.

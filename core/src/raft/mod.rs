@@ -661,8 +661,8 @@ impl Raft {
     }
 
     /// Whether this node, as the leader, replicates to a voter: the voter holds the log up to
-    /// `index`, and has answered within an election timeout. One whose disk stalls answers nothing,
-    /// since acknowledgements wait for the disk.
+    /// `index`, and has acknowledged a message within an election timeout. One whose disk stalls
+    /// acknowledges nothing.
     #[must_use]
     pub fn replicates_to(&self, now: Time, node: NodeId, index: LogIndex) -> bool {
         let RaftState::Leader(state) = &self.state else {
@@ -733,7 +733,9 @@ impl Raft {
     pub fn has_quorum(&self, now: Time) -> bool {
         let mut timeout = self.stretched(now, self.config.election_timeout_max);
         let last_contact = match &self.state {
-            RaftState::Leader(state) => state.quorum_last_contact(now, self.me, &self.voters),
+            RaftState::Leader(state) => {
+                return state.quorum_end(now, self.me, &self.voters, timeout) > Some(now);
+            }
             RaftState::Follower => self.last_contact,
             RaftState::Learner => {
                 let others = self.reachable.len() + self.unconnected.len();

@@ -44,7 +44,10 @@ pub(super) struct Progress {
     /// The last round that was sent when `matched` was raised: only a later one can tell that the
     /// match is lost.
     proven: u64,
+    /// When it last said what its log holds.
     pub(super) last_contact: Option<Time>,
+    /// When it last said that it waits for its disk.
+    pub(super) syncing_at: Option<Time>,
     /// The highest round it answered.
     pub(super) answered: u64,
     /// The last commit index sent to it.
@@ -91,7 +94,13 @@ impl Progress {
         !self.is_catching_up() && self.in_flight.is_empty()
     }
 
-    /// The node answered this round, whatever it said.
+    /// The node follows in this round, and its answer waits for its disk.
+    pub(super) fn on_syncing(&mut self, now: Time, round: u64) {
+        self.syncing_at = Some(now);
+        self.answered = self.answered.max(round);
+    }
+
+    /// The node answered this round with what its log holds.
     pub(super) fn on_answer(&mut self, now: Time, round: u64) {
         self.last_contact = Some(now);
         self.answered = self.answered.max(round);

@@ -6,6 +6,10 @@
 //! When the commit index advances, followers with nothing in flight get it at once, the others with
 //! their next message. Nobody answers such a message, because nothing depends on it.
 //!
+//! An acknowledgement waits for the follower's disk. A heartbeat that arrives meanwhile is also
+//! answered at once, with `Syncing`. So reads do not wait for that disk, and the leader can tell a
+//! slow disk from a failed network.
+//!
 //! Voters get every heartbeat, because elections and leases depend on it. A learner with an
 //! up-to-date log needs only one in `learner_heartbeat_divisor`, or fewer where more than
 //! [`LEARNERS_PER_HEARTBEAT`] would have their turn at once: otherwise the leader of a thousand
@@ -82,6 +86,26 @@ impl LeaderState {
         voters.reached(|voter| match voter == me {
             true => Some(now),
             false => self.followers.get(&voter).and_then(|it| it.last_contact),
+        })
+    }
+
+    /// When the leader has no majority any more, unless more answers come. An answer counts for
+    /// `timeout`, and up to [`QUORUM_TIMEOUT_MAX`] while the follower says that it syncs.
+    pub(super) fn quorum_end(
+        &self,
+        now: Time,
+        me: NodeId,
+        voters: &Voters,
+        timeout: Duration,
+    ) -> Option<Time> {
+        let counts_until = |progress: &Progress| {
+            let answered = progress.last_contact?;
+            let syncing = progress.syncing_at.unwrap_or(answered) + timeout;
+            Some((answered + timeout).max(syncing.min(answered + QUORUM_TIMEOUT_MAX)))
+        };
+        voters.reached(|voter| match voter == me {
+            true => Some(now + timeout),
+            false => self.followers.get(&voter).and_then(counts_until),
         })
     }
 
@@ -293,14 +317,17 @@ impl Raft {
         let is_possible = match reply.outcome {
             AppendOutcome::Matched { index } => index <= progress.sent,
             AppendOutcome::Conflict { .. } if reply.round == Append::UNANSWERED => return,
-            AppendOutcome::Conflict { .. } => true,
+            AppendOutcome::Conflict { .. } | AppendOutcome::Syncing => true,
         };
         if !is_possible || reply.round > state.round {
             return self.fault(from, PeerFault::ImpossibleMatch);
         }
-        progress.on_answer(now, reply.round);
         let mut needs_probe = false;
         match reply.outcome {
+            AppendOutcome::Syncing => {
+                progress.on_syncing(now, reply.round);
+                return self.answer_reads();
+            }
             AppendOutcome::Matched { index } => {
                 progress.on_matched(reply.round, index, state.round);
                 progress.can_vote = !reply.is_rebuilding;
@@ -313,6 +340,7 @@ impl Raft {
                 needs_probe = progress.on_conflict(reply.round, hint, state.round);
             }
         }
+        progress.on_answer(now, reply.round);
         if self.note_leaving(from, reply.is_leaving) {
             self.out.push(Output::LeavingChanged);
         }
@@ -467,7 +495,9 @@ impl Raft {
     /// time. Measured delays extend this timeout only up to `QUORUM_TIMEOUT_MAX`.
     fn check_quorum(&mut self, now: Time) {
         let configured = self.config.election_timeout_max;
-        let stretched = match self.may_wait_for_disks(now) {
+        // An election would only delay the waiting entries, since nobody can win without this node.
+        let is_needed = self.commit < self.log.last_index() && !self.has_live_majority_of_others();
+        let stretched = match is_needed {
             true => QUORUM_TIMEOUT_MAX,
             false => self.stretched(now, configured).min(QUORUM_TIMEOUT_MAX),
         };
@@ -479,26 +509,15 @@ impl Raft {
         if !state.quorum_check.fire(now) {
             return;
         }
-        let last_contact = state.quorum_last_contact(now, self.me, &self.voters);
-        let lapse = last_contact.map_or(now, |last_contact| last_contact + timeout);
-        if lapse > now {
-            state.quorum_check.set(lapse);
+        let end = state.quorum_end(now, self.me, &self.voters, timeout);
+        if let Some(end) = end.filter(|end| *end > now) {
+            state.quorum_check.set(end);
             state.expire_reads(now, &self.config, &mut self.out);
         } else if mutant!(NoQuorumCheck) {
             state.quorum_check.set(now + configured);
         } else {
             self.step_down(now, Cause::QuorumLost);
         }
-    }
-
-    /// On a slow disk, the first write after an idle time holds back a follower's answers before
-    /// any delay is measured. The leader allows for that if its own disk is slow as well, or if the
-    /// other live voters are too few to replace it.
-    fn may_wait_for_disks(&self, now: Time) -> bool {
-        let is_recent = |at| now.since(at) < self.config.election_timeout_max;
-        self.commit < self.log.last_index()
-            && (self.jitter.disk_slow_at.is_some_and(is_recent)
-                || !self.has_live_majority_of_others())
     }
 
     /// As leader: the followers, and the context to send to them.

@@ -781,9 +781,15 @@ impl Sessions {
                 self.queue.push_back(*session);
             }
         }
-        // Answers may wait for these, so they skip the queue.
+        // Answers may wait for those that were under way, so they skip the queue.
         for session in uncopied {
-            self.send_copy(now, session, out);
+            let is_awaited = self
+                .copies
+                .get(&session)
+                .is_some_and(|it| !it.waiting.is_empty());
+            if is_awaited || self.copy_again.moment(&session).is_some() {
+                self.send_copy(now, session, out);
+            }
         }
     }
 

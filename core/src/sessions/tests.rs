@@ -698,3 +698,14 @@ fn fresh_changes_do_not_starve_a_handover() {
     cluster.apply(command);
     assert_eq!(cluster.nodes[&1].status(cluster.now).buckets, 0);
 }
+
+#[test]
+fn second_new_backup_gets_its_copies_in_turns_too() {
+    let mut cluster = busy_cluster(1000);
+    cluster.place(1, Some(4));
+    cluster.messages.clear();
+    cluster.place(1, Some(2));
+    assert_eq!(cluster.messages.len(), COPIES_MAX);
+    cluster.run();
+    assert_eq!(cluster.nodes[&2].held[&0].records.len(), 1000);
+}

@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use super::{AGAIN, Abort, COORDINATED_MAX, Context, Logged, Message, Outcome, Vote};
 use crate::control::transactions::{Decision, NUMBERS_MAX};
-use crate::control::{Effect, TransactionCommand, TransactionEffect, TransactionId};
+use crate::control::{Effect, Refused, TransactionCommand, TransactionEffect, TransactionId};
 use crate::id::{Epoch, NodeId, Peer, Ticket};
 use crate::payload::Payload;
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
@@ -39,6 +39,11 @@ struct Running {
 impl Running {
     fn is_finishing(&self) -> bool {
         matches!(self.phase, Phase::Finishing { .. })
+    }
+
+    /// The log never decides about one with a single participant, which may wait for long.
+    fn may_need_decision(&self) -> bool {
+        !self.is_finishing() && self.phase != Phase::Preparing { is_alone: true }
     }
 
     /// The first participant that has not voted.
@@ -195,6 +200,11 @@ impl Coordinator {
             for (ticket, operations) in core::mem::take(&mut self.waiting) {
                 self.start(cx, epoch, ticket, operations);
             }
+        } else if outcome == Some(Err(Refused::Full)) {
+            // Only the end of another coordinator makes room.
+            for (ticket, _) in self.waiting.drain(..) {
+                cx.reply(ticket, Outcome::Busy);
+            }
         } else {
             self.opening.set(cx.now + AGAIN);
         }
@@ -328,9 +338,11 @@ impl Coordinator {
         outcome: Option<Logged>,
     ) {
         let Some(Ok(Effect::Transactions(effect))) = outcome else {
-            // The outcome is unknown, so the commit is proposed again. The log may have lacked
-            // room for it.
-            self.settle(cx);
+            match outcome == Some(Err(Refused::Full)) {
+                true => self.on_log_full(cx, id),
+                false => self.settle(cx),
+            }
+            // The outcome is unknown, so the commit is proposed again.
             if self.running.contains_key(&id) {
                 self.again.set(id, cx.now + AGAIN);
             }
@@ -409,20 +421,39 @@ impl Coordinator {
         let Some(epoch) = self.epoch else {
             return;
         };
-        let own = self.running_in(epoch);
-        // The log never decides about one with a single participant, which may wait for long.
-        let undecided = own.clone().find(|(_, it)| match it.phase {
-            Phase::Preparing { is_alone } => !is_alone,
-            Phase::Committing { .. } => true,
-            Phase::Finishing { .. } => false,
-        });
+        let undecided = self
+            .running_in(epoch)
+            .find(|(_, it)| it.may_need_decision());
         let before = undecided.map_or(self.next, |(id, _)| id.number);
-        let numbers = own.map(|(id, _)| id.number);
+        self.propose_settle(cx, epoch, before, self.settled + SETTLE_AFTER);
+    }
+
+    /// The log has no room for a commit. A `Settle` was lost, or a slow transaction holds back the
+    /// decisions after it and would find no room itself. So this `Settle` passes the slow ones. The
+    /// log aborts them unless it has committed them, and says so in the answer to their commit.
+    fn on_log_full(&mut self, cx: &mut Context, id: TransactionId) {
+        let own = self.running_in(id.epoch);
+        let is_committing = |it: &Running| matches!(it.phase, Phase::Committing { .. });
+        // One `Settle` serves all commits that were refused.
+        let first = own.clone().find(|(_, it)| is_committing(it));
+        if self.epoch != Some(id.epoch) || first.is_none_or(|(first, _)| *first != id) {
+            return;
+        }
+        // The latest transactions hold back nothing.
+        let latest = own.rev().zip((0..self.next).rev());
+        let latest = latest.take_while(|((id, _), number)| id.number == *number);
+        let before = self.next - latest.count() as u64;
+        self.propose_settle(cx, id.epoch, before, 0);
+    }
+
+    /// Settles as far towards `before` as one command can, if that reaches `least`.
+    fn propose_settle(&mut self, cx: &mut Context, epoch: Epoch, before: u64, least: u64) {
+        let numbers = self.running_in(epoch).map(|(id, _)| id.number);
         let too_many = numbers.clone().nth(NUMBERS_MAX);
         let before = too_many.map_or(before, |number| before.min(number));
-        if before >= self.settled + SETTLE_AFTER {
+        if before >= least {
             let except = numbers.take_while(|it| *it < before).collect();
-            self.settled = before;
+            self.settled = self.settled.max(before);
             cx.propose(TransactionCommand::Settle {
                 epoch,
                 before,

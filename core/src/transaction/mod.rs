@@ -111,11 +111,11 @@ pub enum Abort {
         /// The first participant whose vote is missing.
         node: NodeId,
     },
-    /// Participants have lost contact with this node and had it resolved, or this node was taken
-    /// for dead.
+    /// The log has aborted it: participants have lost contact with this node, this node was taken
+    /// for dead, or the decisions of later transactions left no room for this one's.
     #[error(
-        "its participants had lost contact with the node that coordinated it, or that one was \
-         taken for dead"
+        "its participants had lost contact with the node that coordinated it, that one was \
+         taken for dead, or the log had no room for its decision"
     )]
     Resolved,
 }

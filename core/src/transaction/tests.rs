@@ -935,3 +935,56 @@ fn one_of_several_participants_refuses_only_when_it_has_undone() {
         sent.map(|message| Output::Send { to: node, message })
     );
 }
+
+/// Two slow votes keep the log from forgetting later decisions, until it has no room for more.
+fn filled_behind_slow_votes(more: usize) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.hosts[2].is_up = false;
+    (0..2).for_each(|_| cluster.begin(1, &[(2, YES), (3, YES)]));
+    for _ in 0..16 * 1024 + more {
+        cluster.begin(1, &[(1, YES), (2, YES)]);
+        cluster.run();
+    }
+    cluster.hosts[2].is_up = true;
+    cluster
+}
+
+#[test]
+fn slow_votes_that_fill_the_log_abort_and_later_transactions_commit() {
+    for more in [0, 100] {
+        let mut cluster = filled_behind_slow_votes(more);
+        cluster.settle();
+        let stats = cluster.hosts[0].machine.stats();
+        assert_eq!(
+            (stats.committed, stats.aborted),
+            (16 * 1024 + more as u64, 2)
+        );
+        assert!(cluster.hosts.iter().all(|it| it.prepared.is_empty()));
+    }
+}
+
+#[test]
+fn lost_settle_is_repeated_when_the_log_is_full() {
+    let mut cluster = Cluster::new(2);
+    for _ in 0..=16 * 1024 {
+        cluster.begin(1, &[(1, YES), (2, YES)]);
+        while cluster.run_once() {
+            let proposed = &mut cluster.proposed;
+            proposed.retain(|it| !matches!(it.2, TransactionCommand::Settle { .. }));
+        }
+    }
+    cluster.settle();
+    assert_eq!(cluster.hosts[0].machine.stats().committed, 16 * 1024 + 1);
+}
+
+#[test]
+fn coordinator_for_which_the_log_has_no_room_is_busy() {
+    let mut cluster = Cluster::new(2);
+    for coordinator in (100..1124).map(|node| peer(node, 1)) {
+        let open = TransactionCommand::Open { coordinator };
+        cluster.proposed.push_back((0, 0, open));
+    }
+    cluster.begin(1, &[(2, YES)]);
+    cluster.settle();
+    assert_eq!(cluster.outcomes, [Outcome::Busy]);
+}

@@ -291,6 +291,7 @@ fn replication_messages() -> Vec<(&'static str, u8, raft::Message)> {
         ("append-entries", 0x24, append(entries)),
         ("append-reply-matched", 0x25, reply(matched)),
         ("append-reply-conflict", 0x25, reply(conflict)),
+        ("append-reply-syncing", 0x25, reply(AppendOutcome::Syncing)),
         ("install-snapshot", 0x27, install),
         ("snapshot-reply", 0x28, held),
         ("read-index", 0x29, ask),

@@ -86,6 +86,7 @@ fn of_raft(message: &raft::Message) -> (&'static str, String) {
         M::AppendReply(m) => {
             let outcome = match m.outcome {
                 AppendOutcome::Matched { index } => format!("matched {index}"),
+                AppendOutcome::Syncing => "waits for its disk".to_string(),
                 AppendOutcome::Conflict { index, term } => {
                     format!("conflict, at most {index} of term {term}")
                 }

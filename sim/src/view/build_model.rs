@@ -371,7 +371,7 @@ fn is_routine(message: &Message) -> bool {
         Message::Gossip(gossip::Message::Digest(_)) => true,
         Message::Raft(raft::Message::Append(m)) => m.entries.is_empty(),
         Message::Raft(raft::Message::AppendReply(m)) => {
-            matches!(m.outcome, AppendOutcome::Matched { .. })
+            !matches!(m.outcome, AppendOutcome::Conflict { .. })
         }
         Message::Raft(raft::Message::InstallSnapshot(m)) => m.part.bytes.is_empty(),
         Message::Membership(_) | Message::Raft(_) | Message::Control(_) | Message::Gossip(_) => {

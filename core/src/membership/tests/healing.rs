@@ -466,3 +466,29 @@ fn leaps_of_others_do_not_keep_a_node_from_refuting() {
     step(&mut machine, Time(1), gossip(3, leaps.to_vec()));
     assert!(machine.incarnation() > incarnation);
 }
+
+#[test]
+fn old_dead_members_do_not_delay_healing() {
+    let mut net = Net::joined(3);
+    // The seed would heal the partition.
+    net.crash(1);
+    for machine in net.nodes.values_mut() {
+        let like = machine.member(NodeId(2)).unwrap();
+        for n in 100..1100 {
+            let (node, address, state) = (NodeId(n), address(n), State::Dead);
+            machine.set_member(Member {
+                node,
+                address,
+                state,
+                ..like.clone()
+            });
+        }
+    }
+    net.run(SECOND * 60);
+    net.block(&[2], &[3]);
+    net.run(SECOND * 120);
+    assert_eq!(net.state(2, 3), Some(State::Dead));
+    net.blocked.clear();
+    net.run(SECOND * 120);
+    assert_eq!(net.state(2, 3), Some(State::Alive));
+}

@@ -209,6 +209,25 @@ fn leader_waits_longer_for_a_write_if_too_few_voters_live_to_replace_it() {
     }
 }
 
+#[test]
+fn leader_waits_up_to_a_second_for_a_follower_that_says_it_syncs() {
+    for (syncs_for, timeout) in [(0, 350), (300, 650), (950, 1000)] {
+        let mut raft = leading_connected();
+        answer_at(&mut raft, (1010..=9010).step_by(50));
+        do_step(&mut raft, 9010, propose([data(1)]));
+        receive(&mut raft, 9011, 1, append_reply(1, 0, matched(2)));
+        for at in (9060..=9010 + syncs_for).step_by(50) {
+            while due_ms(&raft) <= at {
+                fire_next(&mut raft);
+            }
+            receive(&mut raft, at, 2, append_reply(1, 1, AppendOutcome::Syncing));
+            assert!(raft.has_quorum(Time::from_millis(at)));
+        }
+        assert_eq!(raft.commit(), LogIndex(1), "it has promised nothing");
+        assert_eq!(steps_down_at(&mut raft), 9010 + timeout, "{syncs_for}");
+    }
+}
+
 /// The disks of a cluster often share their storage, so another leader would fare no better.
 #[test]
 fn late_answers_extend_the_quorum_check_if_the_own_disk_is_slow_too() {
