@@ -285,3 +285,20 @@ async fn agent_whose_address_is_in_use_stops_no_program() {
     assert!(printed.contains("cannot listen"), "{printed}");
     assert!(!cluster.file("stopped").exists());
 }
+
+#[tokio::test]
+async fn children_of_a_lost_command_that_is_given_up_end_with_it() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let _writer = cluster.role("writer").await;
+    let lost = "['sh', '-c', 'while [ -e log ]; do sleep 1; done & echo $! > child; wait']\n\
+                kill = ['true']";
+    cluster.start_agent(&WRITER.replace("['true']", lost), Stdio::null());
+    cluster
+        .until("it starts", async || cluster.file("started").exists())
+        .await;
+    cluster
+        .until("the child ends", async || {
+            !is_running(&cluster.read("child"))
+        })
+        .await;
+}

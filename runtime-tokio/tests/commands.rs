@@ -185,3 +185,44 @@ async fn restart_names_the_dead_members_that_it_skips() {
     let text = restarted.expect_err("no voter can be spared");
     assert!(text.contains("n3 is dead and is skipped"), "{text}");
 }
+
+#[tokio::test]
+async fn node_that_has_just_restarted_cancels_a_rolling_restart() {
+    // No voter can be spared, so the plan waits.
+    let mut cluster = Cluster::new(2).await;
+    let plan = cluster.nodes[0]
+        .rolling_restart(Default::default())
+        .await
+        .expect("a plan");
+    wait_for_status(&cluster.nodes[0], |it| (it.applied >= plan).then_some(())).await;
+    cluster.nodes.remove(0).shutdown().await;
+    let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into());
+    let builder = builder.home(cluster.directory.path().join("n1"));
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let seeds = vec![address(&cluster.nodes[0])];
+    node.join_cluster(seeds).await.expect("it joins");
+    wait_for_status(&node, |it| (it.applied >= plan).then_some(())).await;
+    cluster.nodes.insert(0, node);
+    cluster
+        .ask("restart", "--cancel")
+        .await
+        .expect("the plan runs");
+}
+
+#[tokio::test]
+async fn backup_is_not_restored_on_a_node_that_it_lists_as_removed() {
+    let cluster = Cluster::new(3).await;
+    cluster
+        .ask("members", "--remove n3")
+        .await
+        .expect("removed");
+    cluster.ask("backup", "--out b").await.expect("a backup");
+    let run = |words| quorate(cluster.directory.path(), words);
+    run("certs new --cluster copy --nodes 3 --out copy")
+        .await
+        .expect("certificates");
+    let refused = run("restore b --home copy/n3").await.expect_err("removed");
+    assert!(refused.contains("lists n3 as removed"), "{refused}");
+    run("restore b --home copy/n1").await.expect("restored");
+}

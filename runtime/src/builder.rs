@@ -168,9 +168,9 @@ impl<S: Runtime> Builder<S> {
         self
     }
 
-    /// Stores the write-ahead log on a custom [`Disk`] instead of in files. The node then has no
-    /// [`data_dir`](Self::data_dir): it does not remember the addresses of members, and fetches
-    /// states on disk into the system's temporary directory.
+    /// Stores the write-ahead log on a custom [`Disk`] instead of in files. Unless you also set
+    /// [`data_dir`](Self::data_dir), the node then does not remember the addresses of members, and
+    /// fetches states on disk into the system's temporary directory.
     #[must_use]
     pub fn disk(mut self, disk: Box<dyn Disk>) -> Self {
         self.disk = Some(disk);
@@ -304,15 +304,10 @@ impl<S: Runtime> Builder<S> {
     /// rebuild, which includes a log that was already rebuilt. If a write fails, the node does not
     /// start until a later call succeeds.
     pub async fn rebuild(self) -> Result<(), StartError> {
-        let runtime = self.runtime.clone();
-        let home = self.home.unwrap_or_else(default_home);
-        let data = self.data.unwrap_or_else(|| home.join(DATA_DIRECTORY));
-        let disk = self.disk;
-        let mut disk = disk.unwrap_or_else(|| Box::new(FileDisk::new(runtime.clone(), data)));
         let mut token = [0; 8];
-        token.copy_from_slice(&runtime.entropy()[..8]);
-        let token = u64::from_le_bytes(token);
-        Ok(crate::disk::rebuild(disk.as_mut(), token).await?)
+        token.copy_from_slice(&self.runtime.entropy()[..8]);
+        let (name, mut log) = self.stopped().await?;
+        Ok(crate::disk::rebuild(log.as_mut(), &name, u64::from_le_bytes(token)).await?)
     }
 
     /// Summarises this node's log, so that you can choose the survivor to recover a cluster from.
@@ -388,6 +383,7 @@ impl<S: Runtime> Builder<S> {
             restart_method,
             ..
         } = self;
+        let has_data_dir = disk.is_none() || self.data.is_some();
         let home = self.home.unwrap_or_else(default_home);
         let data = self.data.unwrap_or_else(|| home.join(DATA_DIRECTORY));
         let restricted_by = Some(Arc::from(home.as_path()));
@@ -417,7 +413,7 @@ impl<S: Runtime> Builder<S> {
         let advertise = is_set.then_some(config.address);
         let provider = self.provider.unwrap_or_else(tls::provider);
         let settings = Settings::restricted(&identity, provider, restricted_by)?;
-        let known_members = disk.is_none().then(|| data.join(known_members::FILE));
+        let known_members = has_data_dir.then(|| data.join(known_members::FILE));
         let setup = Setup {
             config,
             listen,

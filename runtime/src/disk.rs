@@ -25,7 +25,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_core::durable::segments::{self, Loaded, Segment, Write};
 use quorate_core::durable::snapshot_encoding::SnapshotError;
 use quorate_core::durable::wal::Corrupt;
-use quorate_core::id::Lsn;
+use quorate_core::id::{Lsn, NodeId};
 
 use crate::holder::Name;
 use crate::private;
@@ -132,6 +132,12 @@ pub enum DiskError {
         /// The location of the log.
         file: PathBuf,
     },
+    /// The backup lists this node as removed, so the restored cluster would reject it.
+    #[error("the backup lists {node} as removed: restore it on another node")]
+    Removed {
+        /// This node.
+        node: NodeId,
+    },
     /// The log belongs to another node, or to a node of another cluster. It is left as it is.
     #[error(
         "{} holds the log of {owner}, but this node is {ours}: give the node its own data \
@@ -209,15 +215,11 @@ fn replay(file: PathBuf, all: &[Segment]) -> Result<Loaded, DiskError> {
 /// Loads a log like [`read`], makes `ours` its owner, and truncates a torn tail so that appends can
 /// continue.
 pub(crate) async fn recover(disk: &mut dyn Disk, ours: &Name) -> Result<Loaded, DiskError> {
-    let loaded = read(disk, ours).await?;
+    let mut loaded = read(disk, ours).await?;
     if owner(disk).await? != Some(ours.to_string()) {
         let stored = disk.set_owner(ours.to_string()).await;
         stored.map_err(|error| failed(disk, error))?;
     }
-    resume(disk, loaded).await
-}
-
-async fn resume(disk: &mut dyn Disk, mut loaded: Loaded) -> Result<Loaded, DiskError> {
     loaded.count_boots_from(boot_by_clock());
     if let Some(open) = loaded.open {
         let resumed = disk.resume(open as u64).await;
@@ -244,15 +246,14 @@ fn failed(disk: &dyn Disk, error: io::Error) -> DiskError {
 }
 
 /// Replaces a damaged or lost log with one that makes the node rebuild from its peers. An intact
-/// log is left alone, and so is the owner, which the next start checks.
-pub(crate) async fn rebuild(disk: &mut dyn Disk, token: u64) -> Result<(), DiskError> {
+/// log is left alone, and so is the log of another node.
+pub(crate) async fn rebuild(disk: &mut dyn Disk, ours: &Name, token: u64) -> Result<(), DiskError> {
     let (file, boot) = (disk.name(), boot_by_clock());
-    let replayed = replay(file.clone(), &load(disk).await?);
-    match replayed {
+    match read(disk, ours).await {
         Ok(loaded) if loaded.last > Lsn(0) && !loaded.durable.raft.is_new => {
             return Err(DiskError::Whole { file });
         }
-        Ok(loaded) => drop(resume(disk, loaded).await?),
+        Ok(_) => drop(recover(disk, ours).await?),
         Err(DiskError::Corrupt { .. }) => {}
         Err(other) => return Err(other),
     }

@@ -48,6 +48,7 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
         };
         let _left_to_backups = runtime.within(timeout, handed_over).await;
     }
+    let _still_in_doubt = runtime.within(timeout, finish_prepared(context)).await;
     let answer = context.command(Command::Leave).await?;
     if answer.is_ok() {
         known_members::forget(context);
@@ -59,6 +60,16 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
         let _no_quorum = runtime.within(timeout, ended).await;
     }
     Some(answer)
+}
+
+/// Waits until the host has finished the transactions that it has prepared so far. A node that has
+/// left would not learn how they end.
+async fn finish_prepared<S: Runtime>(context: &NodeContext<S>) {
+    let began = context.runtime.now();
+    let oldest = || context.services.stats().in_doubt_since;
+    while !context.mailbox.is_closed() && oldest().is_some_and(|since| since <= began) {
+        context.runtime.sleep(HAND_OVER_AGAIN).await;
+    }
 }
 
 /// Whether the cluster has sessions, and the leader could move them to another member. It does not

@@ -328,6 +328,12 @@ pub enum Error {
         /// The name of the replicated state.
         name: MachineName,
     },
+    /// The host's function that [answers](crate::Replicated::answer) a client has panicked.
+    #[error("the host of the replicated state `{name}` panicked at this question; see its log")]
+    Panicked {
+        /// The name of the replicated state.
+        name: MachineName,
+    },
     /// A command or a state cannot be encoded and decoded again. The encoding does not support
     /// serde's `flatten`, `tag`, `untagged` and `skip_serializing_if`, nor a command that is
     /// nested more than 128 levels deep.
@@ -451,6 +457,7 @@ impl Error {
             | Error::StateMissing { .. }
             | Error::NoPage { .. }
             | Error::OtherType { .. }
+            | Error::Panicked { .. }
             | Error::SessionLost { .. }
             | Error::NotEncodable { .. }
             | Error::CommandTooLarge { .. } => false,

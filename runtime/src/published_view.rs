@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_core::control::{RoleSpec, RoleState};
+use quorate_core::control::{RestartPlan, RoleSpec, RoleState};
 use quorate_core::health::{LinkHealth, PartitionStatus, PublishedLink};
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName};
 use quorate_core::membership::Member;
@@ -42,6 +42,8 @@ pub(crate) struct PublishedView {
     pub(crate) role_lease_end: Option<Time>,
     /// This node is to give its roles away.
     pub(crate) is_draining: bool,
+    /// The last rolling restart.
+    pub(crate) restart_plan: Option<RestartPlan>,
     /// The boots that have asked to drain.
     pub(crate) draining: BTreeMap<NodeId, u64>,
     /// The pause of placement that is in force.
@@ -97,6 +99,7 @@ impl PublishedView {
             expired_roles: placement.expired.clone(),
             role_lease_end: node.role_lease_end(),
             is_draining: placement.is_draining(node.me()),
+            restart_plan: placement.restart.clone(),
             draining: placement.draining.clone(),
             pause: placement.pause.map(|(began, _)| began),
             restart: placement.restart_of(node.me()).map(|plan| plan.id),
@@ -220,6 +223,7 @@ pub(crate) mod tests {
             expired_roles: BTreeSet::new(),
             role_lease_end: None,
             is_draining: false,
+            restart_plan: None,
             draining: BTreeMap::new(),
             pause: None,
             restart: None,

@@ -99,6 +99,9 @@ pub(crate) async fn restore(
         file: log.name(),
         error,
     })?;
+    if state.state.removed().contains_key(&name.node) {
+        return Err(DiskError::Removed { node: name.node });
+    }
     let generation = next_generation(state.state.generation());
     disk::recover(log, name).await?;
     let writes = recovery::restore(&backup.snapshot, boot_by_clock(), name.node, generation);

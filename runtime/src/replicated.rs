@@ -17,6 +17,7 @@ pub(crate) mod transfer;
 mod turns;
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -114,6 +115,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let name = MachineName::new(name)?;
         let context = self.context()?;
         let slot = context.machines.get(&name);
+        if context.mailbox.is_closed() {
+            return Err(self.stop_reason());
+        }
         let found = slot.replica(|| RwLock::new(begin()));
         let Some((replica, work)) = found else {
             return Err(Error::OtherType { name });
@@ -177,7 +181,8 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         self
     }
 
-    /// Sets the timeout of this handle's calls. Default: `control.proposal_timeout`.
+    /// Sets the timeout of this handle's calls. Default: `control.proposal_timeout`. The node gives
+    /// up an undecided command after that default in any case.
     #[must_use]
     pub fn within(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -194,7 +199,9 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     pub async fn read<T>(&self, read: impl FnOnce(&M) -> T) -> Result<T, Error> {
         let context = self.manager.context()?;
         let turn = async {
-            self.slot.confirm_read(context).await?;
+            // The wait for a leader ends first, so that the error says what is missing.
+            let leaderless = self.timeout.map(|it| it - it / 10);
+            self.slot.confirm_read(context, leaderless).await?;
             Ok(self.slot.turn_to_read().await)
         };
         let _reading = self.limited(turn).await?;
@@ -219,23 +226,27 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     /// Registers the function with which this node answers
     /// [`RemoteState::ask`](crate::RemoteState::ask), which clients outside the cluster call. Only
     /// the first registration has an effect.
+    ///
+    /// For a state on disk the function runs on a blocking thread. Otherwise it runs in a task of
+    /// the node, and must not block. If it panics, that question fails with [`Error::Panicked`].
     pub fn answer<Q, A>(&self, answer: impl Fn(&M, Q) -> A + Send + Sync + 'static)
     where
         Q: Serialize + DeserializeOwned,
         A: Serialize,
     {
         let replica = Arc::downgrade(&self.replica);
-        let answers = move |questions: &[u8]| {
+        let answers = move |questions: &[u8], is_late: &dyn Fn() -> bool| {
             let replica = replica.upgrade().ok_or(Unanswered::NotServed)?;
             let replica = replica.read().unwrap_or_else(PoisonError::into_inner);
             let mut answers = Vec::new();
             for question in parts(questions) {
                 let Shallow(question) =
                     codec::decode(question).map_err(|_| Unanswered::OtherType)?;
-                let answer = answer(replica.state(), question);
+                let answer = catch_unwind(AssertUnwindSafe(|| answer(replica.state(), question)));
+                let answer = answer.map_err(|_| Unanswered::Panicked)?;
                 push_part(&mut answers, |all| codec::try_encode(&answer, all))
                     .map_err(|_| Unanswered::NotServed)?;
-                if answers.len() >= ANSWERS_FULL {
+                if answers.len() >= ANSWERS_FULL || is_late() {
                     break;
                 }
             }
@@ -259,7 +270,9 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         let (waiter, reply) = oneshot::channel();
         if request.is_none() && self.guard.is_none() {
             let context = self.manager.context()?;
-            if self.slot.add_command(&data, waiter)? {
+            // Half of a message leaves room for the headers.
+            let batch_max = COMMANDS_MAX.min(context.transport.message_bytes_max / 2);
+            if self.slot.add_command(&data, waiter, batch_max)? {
                 self.slot.announce(context);
             }
         } else {

@@ -57,7 +57,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             // Members that have answered come first: the others may be invented.
             let measured = view.links.iter().filter(|it| it.latency.samples > 0);
             let measured: BTreeSet<NodeId> = measured.map(|it| it.node).collect();
-            there.sort_by_key(|it| !measured.contains(&it.node));
+            there.sort_by_key(|it| (!measured.contains(&it.node), !it.state.is_live()));
         }
         let me = context.name.node;
         let others = there.iter().filter(|it| it.node != me);
@@ -110,6 +110,8 @@ fn changes_addresses(next: &Result<TimestampedEvent, Lagged>) -> bool {
 
 /// Replaces the file, so that a crash leaves one or the other.
 fn replace(file: &Path, text: &str) -> io::Result<()> {
+    // A node with a custom disk has no directory yet.
+    file.parent().map_or(Ok(()), private::create_directory)?;
     let new = file.with_extension("new");
     let mut options = private::options();
     options.write(true).create(true).truncate(true);

@@ -45,7 +45,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// // The client's request 1, perhaps not for the first time.
     /// let reply = match session.turn(1) {
     ///     Turn::Done(reply) => reply.to_vec(),
-    ///     _ => {
+    ///     Turn::Forgotten | Turn::Early { .. } => b"out of order".to_vec(),
+    ///     Turn::New => {
     ///         let (state, reply) = (b"cart: 1 book", b"added".to_vec());
     ///         session.save(1, state, &reply).await?;
     ///         reply
@@ -147,7 +148,8 @@ impl<S: Runtime> Sessions<S> {
     /// Moves the sessions that this node owns (stores) to other nodes, in preparation for a stop.
     /// [`Session`] values held on this node keep working. `progress` is called with the status
     /// before each round. A node that [drains](ClusterNetworkManager::drain) does this
-    /// automatically.
+    /// automatically. Without a drain, this node stays the backup of the sessions and can get them
+    /// back. So use `drain` to stop several nodes.
     ///
     /// It waits until nearly all sessions are copied, which
     /// [`Status::copied_in`](sessions::Status::copied_in) estimates, and then delays changes to
@@ -237,7 +239,8 @@ impl<S: Runtime> Session<S> {
     /// the session to find out.
     ///
     /// # Errors
-    /// [`Error::SessionMoved`] when the session was resumed elsewhere: do not reply.
+    /// [`Error::SessionMoved`] when the session was resumed elsewhere, or the request was done
+    /// with another or a forgotten result: do not reply.
     /// [`Error::SessionLost`] when the session no longer exists. [`Error::TooLarge`] when the state
     /// or the reply is too long. [`Error::Refused`] with `Refusal::Busy` when there is no room.
     pub async fn save(
@@ -251,8 +254,8 @@ impl<S: Runtime> Session<S> {
     }
 
     /// Saves like [`save`](Self::save), but does not wait for the backup while the backup lags by
-    /// at most 64 changes. If the session's owner dies, those changes are lost, and
-    /// [`turn`](Self::turn) then reports which requests the client must repeat. If the future is
+    /// at most 64 changes. If the session's owner dies, those changes are lost. After a `resume`,
+    /// [`turn`](Self::turn) reports which requests the client must repeat. If the future is
     /// dropped, the change may or may not be saved.
     ///
     /// # Errors

@@ -15,6 +15,7 @@
 //! Anything else is 503, with the reason. A view that is older than [`VIEW_AGE_MAX`] answers 503,
 //! since nobody knows what has happened since.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -66,11 +67,18 @@ impl<S: Runtime> Endpoints<S> {
         Endpoints { context }
     }
 
+    fn host(&self) -> Host {
+        Host {
+            state_problems: self.context.machines.problems(),
+            backlog: self.context.machines.backlog(),
+            given_up: self.context.given_up(),
+        }
+    }
+
     pub(super) fn respond(&self, request: &Request) -> Response {
         let (now, view) = (self.context.runtime.now(), self.context.view());
         let view = view.as_deref();
-        let states = self.context.machines.problems();
-        if let Some(check) = check(now, view, &states, &request.path, &request.query) {
+        if let Some(check) = check(now, view, &self.host(), &request.path, &request.query) {
             self.context.checks.count(check.is_ok());
             return self.respond_to_check(now, view, request, &check);
         }
@@ -123,9 +131,9 @@ impl<S: Runtime> Endpoints<S> {
         });
         let is_verbose = request.query.split('&').any(|part| part == "verbose");
         if let (true, Some(view)) = (is_verbose, view) {
-            let states = self.context.machines.problems();
+            let host = self.host();
             let checks = ["/livez", "/readyz", "/health/quorum", "/health/leader"].map(|path| {
-                let check = self::check(now, Some(view), &states, path, "");
+                let check = self::check(now, Some(view), &host, path, "");
                 let (ok, reason) = match check.unwrap_or(Err(String::new())) {
                     Ok(reason) => (true, reason),
                     Err(reason) => (false, reason),
@@ -186,7 +194,7 @@ impl<S: Runtime> Endpoints<S> {
             json!({ "ago_ms": ago(*at), "term": term.0, "leader": leader.map(|node| node.0) })
         });
         let services = self.context.services.stats();
-        let restart = history.restart.map(|plan| {
+        let restart = view.restart_plan.as_ref().map(|plan| {
             json!({
                 "id": plan.id.0,
                 "done": plan.done,
@@ -326,28 +334,40 @@ fn fresh(now: Time, view: Option<&PublishedView>) -> Result<&PublishedView, Stri
     Ok(view)
 }
 
+/// What the checks know of the host, beside the node's view.
+#[derive(Default)]
+struct Host {
+    state_problems: Vec<String>,
+    /// Committed entries that its replicated states have not applied.
+    backlog: u64,
+    /// The last epoch of each role that it has given up.
+    given_up: BTreeMap<RoleName, Epoch>,
+}
+
 /// What a path checks, and its result; `None` for a path that checks nothing.
 fn check(
     now: Time,
     view: Option<&PublishedView>,
-    state_problems: &[String],
+    host: &Host,
     path: &str,
     query: &str,
 ) -> Option<Check> {
     let of_view = |check: fn(&PublishedView) -> Check| fresh(now, view).and_then(check);
-    let with_states = |check: Check| require_states(state_problems).and(check);
+    let with_states = |check: Check| require_states(&host.state_problems).and(check);
     Some(match path {
         "/livez" => of_view(|_| Ok("the event loop turns".to_owned())),
-        "/readyz" => readiness(now, view, state_problems),
+        "/readyz" => readiness(now, view, &host.state_problems),
         "/health/leader" => with_states(of_view(leads)),
         "/health/quorum" => of_view(has_quorum),
         "/health/replica" => match max_lag(query) {
-            Ok(max_lag) => with_states(fresh(now, view).and_then(|view| follows(view, max_lag))),
+            Ok(max_lag) => {
+                with_states(fresh(now, view).and_then(|view| follows(view, host, max_lag)))
+            }
             Err(reason) => Err(reason),
         },
         path => {
             let role = path.strip_prefix("/health/role/")?;
-            fresh(now, view).and_then(|view| holds(now, view, role))
+            fresh(now, view).and_then(|view| holds(now, view, host, role))
         }
     })
 }
@@ -429,10 +449,10 @@ fn max_lag(query: &str) -> Result<u64, String> {
     lag.parse().map_err(wrong)
 }
 
-fn follows(view: &PublishedView, max_lag: u64) -> Check {
+fn follows(view: &PublishedView, host: &Host, max_lag: u64) -> Check {
     refuse_witness(view)?;
     let status = &view.status;
-    let lag = status.commit.0.saturating_sub(status.applied.0);
+    let lag = status.commit.0.saturating_sub(status.applied.0) + host.backlog;
     if status.role == Role::Leader {
         return Err(leader(view));
     }
@@ -448,14 +468,16 @@ fn follows(view: &PublishedView, max_lag: u64) -> Check {
     ))
 }
 
-fn holds(now: Time, view: &PublishedView, role: &str) -> Check {
+fn holds(now: Time, view: &PublishedView, host: &Host, role: &str) -> Check {
     let known = RoleName::new(role).ok();
-    let Some(state) = known.and_then(|role| view.roles.get(&role)) else {
+    let Some((name, state)) = known.and_then(|role| view.roles.get_key_value(&role)) else {
         return Err(format!("the role {role} was never granted"));
     };
     let may_act = view.role_lease_end.is_some_and(|end| now < end);
+    let must_stop = view.must_release(name) || host.given_up.get(name) >= Some(&state.epoch);
     match state.holder {
         Some(holder) if holder != view.status.me => Err(format!("{} holds it", holder.node)),
+        Some(_) if must_stop => Err("it is giving the role up".to_owned()),
         Some(holder) if may_act => {
             let (node, epoch) = (holder.node, state.epoch.0);
             Ok(format!("{node} holds it under epoch {epoch}"))
@@ -490,9 +512,12 @@ mod tests {
             "/health/quorum",
             "/health/role/primary",
         ];
+        let host = Host {
+            state_problems: state_problems.to_vec(),
+            ..Host::default()
+        };
         let is_well = |path: &&str| {
-            let check =
-                check(now, Some(view), state_problems, path, "").expect("it checks something");
+            let check = check(now, Some(view), &host, path, "").expect("it checks something");
             let (Ok(reason) | Err(reason)) = &check;
             assert!(!reason.is_empty(), "{path}");
             check.is_ok()
@@ -521,6 +546,20 @@ mod tests {
             "/health/role/primary",
         ];
         assert_eq!(well(Time::ZERO, &view), leader);
+        for (epoch, holds) in [(6, true), (7, false)] {
+            let mut host = Host::default();
+            host.given_up.insert(role.clone(), Epoch(epoch));
+            assert_eq!(
+                super::holds(Time::ZERO, &view, &host, "primary").is_ok(),
+                holds
+            );
+        }
+        // A node that drains must stop acting on an exclusive role.
+        let mut spec = crate::RoleSpec::new(role.clone(), crate::Placement::Voter);
+        spec.exclusive = true;
+        let mut draining = view.clone();
+        (draining.role_specs, draining.is_draining) = (Arc::new(vec![spec]), true);
+        assert!(!well(Time::ZERO, &draining).contains(&"/health/role/primary"));
         // It is cut off, and another node may hold the role.
         view.role_lease_end = Some(Time::ZERO);
         assert_eq!(well(Time::ZERO, &view), leader[..4]);
@@ -556,14 +595,36 @@ mod tests {
         let view = view(&[1, 2, 3], &ALIVE, &[]);
         let late = Time::ZERO + VIEW_AGE_MAX + Duration::from_millis(1);
         assert_eq!(well(late, &view), [""; 0]);
-        assert_eq!(check(late, Some(&view), &[], "/nowhere", ""), None);
+        assert_eq!(
+            check(late, Some(&view), &Host::default(), "/nowhere", ""),
+            None
+        );
+    }
+
+    #[test]
+    fn entries_that_wait_for_the_host_count_as_lag() {
+        let mut view = view(&[1, 2, 3], &ALIVE, &[]);
+        view.status.applied = view.status.commit;
+        let host = Host {
+            backlog: 5,
+            ..Host::default()
+        };
+        assert!(follows(&view, &host, 4).is_err() && follows(&view, &host, 5).is_ok());
     }
 
     #[test]
     fn replica_check_honours_max_lag() {
         let mut view = view(&[1, 2, 3], &ALIVE, &[]);
         (view.status.commit, view.status.applied) = (LogIndex(9), LogIndex(5));
-        let replica = |query| check(Time::ZERO, Some(&view), &[], "/health/replica", query);
+        let replica = |query| {
+            check(
+                Time::ZERO,
+                Some(&view),
+                &Host::default(),
+                "/health/replica",
+                query,
+            )
+        };
         assert!(replica("max_lag=4").expect("a check").is_ok());
         assert!(replica("verbose&max_lag=3").expect("a check").is_err());
         let wrong = replica("max_lag=few").expect("a check");

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
-use quorate_core::control::RestartPlan;
 use quorate_core::health::PartitionStatus;
 use quorate_core::id::{NodeId, Term};
 use quorate_core::placement::split::Verdict;
@@ -32,8 +31,6 @@ pub(super) struct Entry {
 pub(crate) struct History {
     /// Events since the start.
     count: u64,
-    /// The rolling restart, as it was last heard of.
-    pub(super) restart: Option<RestartPlan>,
     pub(super) events: VecDeque<Entry>,
     pub(super) leaders: VecDeque<(Time, Term, Option<NodeId>)>,
 }
@@ -45,9 +42,6 @@ impl History {
                 self.leaders.pop_front();
             }
             self.leaders.push_back((at, *term, *leader));
-        }
-        if let ClusterEvent::Restart(plan) = event {
-            self.restart = Some(plan.clone());
         }
         if let Some((tone, text)) = describe(event) {
             self.push(at, tone, text);

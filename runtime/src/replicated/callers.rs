@@ -21,12 +21,13 @@ const READ_AGAIN: Duration = Duration::from_millis(20);
 
 impl Slot {
     /// Waits until what the host reads holds everything that was acknowledged before this call;
-    /// also for a leader, if there is none.
+    /// also for a leader, at most `leaderless` or else [`LEADERLESS_MAX`].
     pub(super) async fn confirm_read<S: Runtime>(
         self: &Arc<Self>,
         context: &Arc<NodeContext<S>>,
+        leaderless: Option<Duration>,
     ) -> Result<(), Error> {
-        let end = context.runtime.now() + LEADERLESS_MAX;
+        let end = context.runtime.now() + leaderless.unwrap_or(LEADERLESS_MAX);
         loop {
             let (waiter, confirmed) = oneshot::channel();
             if self.add_read(waiter) {

@@ -98,13 +98,19 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    /// Adds a command of at most [`COMMANDS_MAX`] bytes with its head.
-    pub(crate) fn add(&mut self, command: &[u8], waiter: CommandWaiter) -> Result<(), Error> {
+    /// Adds a command of at most [`COMMANDS_MAX`] bytes with its head. It shares an entry with
+    /// earlier ones if that stays within `batch_max` bytes.
+    pub(crate) fn add(
+        &mut self,
+        command: &[u8],
+        waiter: CommandWaiter,
+        batch_max: usize,
+    ) -> Result<(), Error> {
         let len = command.len() + PART_HEAD;
         if self.bytes + len > BYTES_MAX {
             return Err(Error::Refused(Refusal::Busy));
         }
-        let has_room = |last: &Commands| last.data.len() + len <= COMMANDS_MAX;
+        let has_room = |last: &Commands| last.data.len() + len <= batch_max;
         if !self.entries.back().is_some_and(has_room) {
             self.entries.push_back(Commands::default());
         }
@@ -168,8 +174,8 @@ mod tests {
         let mut waiting = Waiting::default();
         let (one, mut first) = waiter();
         let (two, mut second) = waiter();
-        waiting.add(b"a", one).unwrap();
-        waiting.add(b"b", two).unwrap();
+        waiting.add(b"a", one, COMMANDS_MAX).unwrap();
+        waiting.add(b"b", two, COMMANDS_MAX).unwrap();
         let commands = waiting.next().unwrap();
         assert!(waiting.is_empty() && waiting.bytes == 0);
         let mut replies = Vec::new();
@@ -191,27 +197,27 @@ mod tests {
         let refused = loop {
             let (waiter, receiver) = waiter();
             receivers.push(receiver);
-            if let Err(error) = waiting.add(&half, waiter) {
+            if let Err(error) = waiting.add(&half, waiter, COMMANDS_MAX) {
                 break error;
             }
         };
         assert!(!refused.may_have_happened());
         assert_eq!(waiting.next().map(|it| it.waiters.len()), Some(2));
         let (waiter, _receiver) = waiter();
-        assert_eq!(waiting.add(&half, waiter), Ok(()));
+        assert_eq!(waiting.add(&half, waiter, COMMANDS_MAX), Ok(()));
     }
 
     #[test]
     fn command_is_dropped_when_its_caller_has_given_up_before_it_is_proposed() {
         let mut waiting = Waiting::default();
         let [(one, first), (two, _second), (three, third)] = [(); 3].map(|()| waiter());
-        waiting.add(b"a", one).unwrap();
-        waiting.add(b"b", two).unwrap();
+        waiting.add(b"a", one, COMMANDS_MAX).unwrap();
+        waiting.add(b"b", two, COMMANDS_MAX).unwrap();
         drop(first);
         let commands = waiting.next().unwrap();
         assert_eq!(parts(&commands.data).collect::<Vec<_>>(), [b"b"]);
         assert_eq!(commands.waiters.len(), 1);
-        waiting.add(b"c", three).unwrap();
+        waiting.add(b"c", three, COMMANDS_MAX).unwrap();
         drop(third);
         assert!(waiting.next().is_none() && waiting.bytes == 0);
     }

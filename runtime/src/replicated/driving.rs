@@ -73,6 +73,7 @@ impl Machines {
             } => {
                 let driven = self.named(slots, &machine);
                 if let MachineOperation::Apply(data) = &operation {
+                    driven.slot.backlog.fetch_add(1, Ordering::Relaxed);
                     let unapplied = &driven.slot.unapplied;
                     unapplied.fetch_add(data.len(), Ordering::Relaxed);
                 }
@@ -264,7 +265,7 @@ mod tests {
         // Callers that gather, and one by itself.
         let mut refusals = || {
             let (waiter, _reply) = oneshot::channel();
-            let gathered = slot.add_command(b"", waiter).err();
+            let gathered = slot.add_command(b"", waiter, usize::MAX).err();
             let (waiter, mut reply) = oneshot::channel();
             let alone = Call::Propose {
                 slot: slot.clone(),

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_channel::oneshot;
+use quorate_core::control::Refused;
 use quorate_core::id::{MachineName, RequestId};
 use quorate_core::node::Refusal;
 use quorate_core::payload::Payload;
@@ -19,7 +20,7 @@ use quorate_core::wire::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::commands::{self, CommandWaiter, Commands, Reply, parts};
+use super::commands::{self, COMMANDS_MAX, CommandWaiter, Commands, Reply, parts};
 use super::encoded;
 use super::serving::{Outcome, Request, What};
 use crate::client::Client;
@@ -212,7 +213,7 @@ impl<S: Runtime> Requests<S> {
     /// Adds a command; with a number under which it is to be sent, if one is free.
     fn add(&self, data: &[u8], waiter: CommandWaiter) -> Result<Option<Number>, Error> {
         let mut state = self.lock();
-        state.waiting.add(data, waiter)?;
+        state.waiting.add(data, waiter, COMMANDS_MAX)?;
         Ok(state.free.pop())
     }
 
@@ -240,11 +241,10 @@ impl<S: Runtime> Requests<S> {
                 let unanswered = waiters.split_off(answered);
                 let mut state = self.lock();
                 for (question, waiter) in parts(&data).skip(answered).zip(unanswered) {
-                    let _caller_asks_again = state.waiting.add(question, waiter);
+                    let _caller_asks_again = state.waiting.add(question, waiter, COMMANDS_MAX);
                 }
             }
-            if matches!(replies, Err(Error::OtherType { .. })) && waiters.len() > 1 {
-                // None of them was applied. Only those that the node cannot decode are to fail.
+            if replies.as_ref().is_err_and(may_pass_in_halves) && waiters.len() > 1 {
                 self.lock().waiting.retry_in_halves(&data, waiters);
             } else {
                 commands::answer(waiters, replies);
@@ -280,9 +280,12 @@ impl<S: Runtime> Requests<S> {
             is_sent |= has_arrived && !matches!(judged, Err(Error::NotServed { .. }));
             let error = match judged {
                 // An earlier node may have taken it.
-                Ok(Err(
-                    Error::OtherType { .. } | Error::Forbidden { .. } | Error::TooLarge { .. },
-                )) if is_repeated && self.is_write => {
+                Ok(Err(error))
+                    if is_repeated
+                        && self.is_write
+                        && (may_pass_in_halves(&error)
+                            || matches!(error, Error::Forbidden { .. })) =>
+                {
                     return Err(Error::Refused(Refusal::Unknown));
                 }
                 Ok(done) => return done,
@@ -320,8 +323,12 @@ impl<S: Runtime> Requests<S> {
                 error,
                 Error::Refused(Refusal::Busy) | Error::PeerBusy { .. }
             ) {
-                let is_useless =
-                    is_forgotten || is_not_served || matches!(error, Error::StateHalted { .. });
+                let is_useless = is_forgotten
+                    || is_not_served
+                    || matches!(
+                        error,
+                        Error::StateHalted { .. } | Error::NotConnected { .. }
+                    );
                 self.access.leave(&client, is_useless);
             }
         }
@@ -341,6 +348,7 @@ impl<S: Runtime> Requests<S> {
             Outcome::Replies(replies) => Ok(replies),
             Outcome::NotDecided(refused) => Err(Error::NotDecided(refused)),
             Outcome::OtherType => Err(Error::OtherType { name }),
+            Outcome::Panicked => Err(Error::Panicked { name }),
             // Another node may know it.
             Outcome::Forgotten(index) => return Err(Error::ReplyForgotten { index }),
             Outcome::Refused(refusal) => return Err(refusal.into()),
@@ -349,4 +357,15 @@ impl<S: Runtime> Requests<S> {
             Outcome::Stopped => return Err(Error::Stopped),
         })
     }
+}
+
+/// Whether a node has refused a whole request because of its size, or of one of its parts.
+fn may_pass_in_halves(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::OtherType { .. }
+            | Error::Panicked { .. }
+            | Error::TooLarge { .. }
+            | Error::NotDecided(Refused::OutOfBounds)
+    )
 }

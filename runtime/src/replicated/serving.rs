@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_channel::oneshot;
 use quorate_core::control::{self, MachineCommand, MachineOperation, Refused, outside_client};
@@ -21,6 +22,9 @@ use crate::holder::Holder;
 use crate::mailbox::DriverEvent;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
+
+/// After this long, a node leaves the other questions of a request to the client's next one.
+const ANSWERING_MAX: Duration = Duration::from_millis(50);
 
 /// What a client asks of a replicated state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,6 +58,8 @@ pub(super) enum Outcome {
     Stopped,
     /// The host cannot decode one of the commands or questions. No command is proposed.
     OtherType,
+    /// The host has panicked at one of the questions.
+    Panicked,
 }
 
 impl From<Error> for Outcome {
@@ -138,15 +144,30 @@ impl Request {
         context: &Arc<NodeContext<S>>,
         slot: Arc<Slot>,
     ) -> Result<Outcome, Error> {
-        slot.confirm_read(context).await?;
-        let _reading = slot.turn_to_read().await;
-        let answers = slot.answers.get().map(|answer| answer(&self.parts));
+        slot.confirm_read(context, None).await?;
+        let turn = slot.turn_to_read().await;
+        let is_on_disk = turn.is_some();
+        let (runtime, asked, parts) = (context.runtime.clone(), slot.clone(), self.parts.clone());
+        let answer = move || {
+            let (_turn, end) = (turn, runtime.now() + ANSWERING_MAX);
+            let is_late = || runtime.now() >= end;
+            asked.answers.get().map(|answer| answer(&parts, &is_late))
+        };
+        let answers = match is_on_disk {
+            true => context
+                .runtime
+                .blocking(answer)
+                .await
+                .map_err(|_| Error::Stopped)?,
+            false => answer(),
+        };
         if let Some(error) = slot.error() {
             return Err(error);
         }
         Ok(match answers {
             Some(Ok(answers)) => Outcome::Replies(answers.into()),
             Some(Err(Unanswered::OtherType)) => Outcome::OtherType,
+            Some(Err(Unanswered::Panicked)) => Outcome::Panicked,
             Some(Err(Unanswered::NotServed)) | None => Outcome::NotServed,
         })
     }

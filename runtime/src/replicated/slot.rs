@@ -101,6 +101,8 @@ pub(crate) struct Slot {
     applied: AtomicU64,
     /// Bytes of commands in the queue.
     pub(super) unapplied: AtomicUsize,
+    /// The entries that these commands are in.
+    pub(super) backlog: AtomicU64,
     /// The host keeps the state on disk by itself.
     pub(super) is_on_disk: AtomicBool,
     /// Coordinates readers with the task, if the state is on disk.
@@ -116,13 +118,16 @@ pub(crate) struct Slot {
     pub(super) answers: OnceLock<Answers>,
 }
 
-/// Answers questions, one part each.
-pub(super) type Answers = Box<dyn Fn(&[u8]) -> Result<Vec<u8>, Unanswered> + Send + Sync>;
+/// Answers questions, one part each. It stops early once the given function returns true.
+pub(super) type Answers =
+    Box<dyn Fn(&[u8], &dyn Fn() -> bool) -> Result<Vec<u8>, Unanswered> + Send + Sync>;
 
 /// Why questions get no answers.
 pub(super) enum Unanswered {
     /// The host cannot decode one of them.
     OtherType,
+    /// The host has panicked at one of them.
+    Panicked,
     /// The host has dropped the state, or cannot encode an answer.
     NotServed,
 }
@@ -191,6 +196,7 @@ impl Slot {
             waiting: Mutex::default(),
             applied: AtomicU64::new(0),
             unapplied: AtomicUsize::new(0),
+            backlog: AtomicU64::new(0),
             is_on_disk: AtomicBool::new(false),
             turns: Arc::default(),
             is_missing: AtomicBool::new(false),
@@ -221,10 +227,15 @@ impl Slot {
     }
 
     /// Adds a command; true if the driver must be told.
-    pub(crate) fn add_command(&self, data: &[u8], waiter: CommandWaiter) -> Result<bool, Error> {
+    pub(crate) fn add_command(
+        &self,
+        data: &[u8],
+        waiter: CommandWaiter,
+        batch_max: usize,
+    ) -> Result<bool, Error> {
         self.accepts_commands()?;
         let mut waiting = lock(&self.waiting);
-        waiting.commands.add(data, waiter)?;
+        waiting.commands.add(data, waiter, batch_max)?;
         Ok(waiting.announce())
     }
 
@@ -364,6 +375,13 @@ impl Slots {
     /// Describes each state that has halted at this node, or that it still lacks.
     pub(crate) fn problems(&self) -> Vec<String> {
         self.all().iter().filter_map(|it| it.problem()).collect()
+    }
+
+    /// Committed entries that wait for the states that the host uses.
+    pub(crate) fn backlog(&self) -> u64 {
+        let all = self.all();
+        let used = all.iter().filter(|it| it.replica.get().is_some());
+        used.map(|it| it.backlog.load(Ordering::Relaxed)).sum()
     }
 
     pub(crate) fn close(&self) {

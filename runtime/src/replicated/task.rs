@@ -407,6 +407,7 @@ impl<M: StateMachine> Task<M> {
         if let Some(checksum) = replica.apply_with(index, client, data, decode)? {
             results.checksum = Some(checksum);
         }
+        self.slot.backlog.fetch_sub(1, Ordering::Relaxed);
         self.slot.unapplied.fetch_sub(data.len(), Ordering::Relaxed);
         for waiters in self.awaited.remove(&index).into_iter().flatten() {
             results.replies.push((waiters, replies(replica, index)));

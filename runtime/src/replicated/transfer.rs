@@ -134,7 +134,7 @@ async fn ready<S: Runtime>(
     if slot.is_missing.load(Ordering::Relaxed) {
         return None;
     }
-    let confirmed = slot.confirm_read(context);
+    let confirmed = slot.confirm_read(context, None);
     let confirmed = context.runtime.within(APPLY_TIMEOUT, confirmed).await?;
     confirmed.ok().map(|()| slot)
 }
@@ -481,6 +481,7 @@ impl Arriving {
         if size.part == 0 || size.part as usize > PART_BYTES || size.head > SNAPSHOT_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
+        path.parent().map_or(Ok(()), private::create_directory)?;
         let _left_by_a_crash = std::fs::remove_file(path);
         let mut options = private::options();
         let file = options.read(true).write(true).create_new(true).open(path)?;

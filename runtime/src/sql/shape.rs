@@ -61,6 +61,7 @@ enum List {
     Comma,
 }
 
+const LITERAL_WORDS: [&[u8]; 4] = [b"null", b"true", b"false", b"default"];
 const NUMBER: &str = "0";
 const TEXT: &str = "'0'";
 
@@ -83,6 +84,7 @@ impl Scanner<'_> {
         match (first, second) {
             (it, _) if it.is_ascii_whitespace() => self.skip(1),
             (b'-', b'-') if self.is_dash_comment() => self.skip_line()?,
+            (b'-', it) if it.is_ascii_digit() && self.begins_item() => self.skip(1),
             (b'#', _) if self.dialect == SqlDialect::MySql => self.skip_line()?,
             (b'/', b'*') => self.skip_comment()?,
             (b'\'', _) => self.text(b'\'', self.dialect == SqlDialect::MySql)?,
@@ -93,7 +95,7 @@ impl Scanner<'_> {
             (b'$', _) if self.has_dollar_quotes() => self.dollar()?,
             (it, _) if it.is_ascii_digit() => self.number()?,
             (b'.', it) if it.is_ascii_digit() && !self.follows_name() => self.number()?,
-            (it, _) if is_word(it) => self.word()?,
+            (it, _) if is_word(it) => self.word(),
             (b'?', _) if self.dialect != SqlDialect::PostgreSql => {
                 let digits = rest[1..].iter().take_while(|it| it.is_ascii_digit());
                 self.parameter(1 + digits.count());
@@ -263,10 +265,21 @@ impl Scanner<'_> {
         !self.has_gap && last.is_some_and(|it| is_word(*it) || matches!(it, b'"' | b'`' | b']'))
     }
 
-    fn word(&mut self) -> Result<(), Unknown> {
-        let word = self.rest().iter().take_while(|it| is_word(**it)).count();
-        self.copy(word);
-        Ok(())
+    /// Whether the next token begins an item of what may be a list of literals.
+    fn begins_item(&self) -> bool {
+        self.list == List::Comma || self.shape.ends_with('(')
+    }
+
+    fn word(&mut self) {
+        let len = self.rest().iter().take_while(|it| is_word(**it)).count();
+        let (word, rest) = self.rest().split_at(len);
+        let is_literal = self.begins_item()
+            && LITERAL_WORDS.iter().any(|it| word.eq_ignore_ascii_case(it))
+            && matches!(rest.trim_ascii_start().first(), Some(b',' | b')'));
+        match is_literal {
+            true => self.parameter(len),
+            false => self.copy(len),
+        }
     }
 
     fn mark(&mut self, mark: u8) -> Result<(), Unknown> {

@@ -20,7 +20,8 @@ use sqlparser::ast::{
     ObjectNamePart, ObjectType, Query, Select, SetExpr, Statement, TableFactor, TableObject,
     TableWithJoins, Update, Visit, Visitor,
 };
-use sqlparser::parser::Parser;
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::Token;
 
 use super::analysis::{Analysis, SqlDialect, Tables, Unknown};
 
@@ -70,8 +71,16 @@ pub(super) fn of(shape: &str, dialect: SqlDialect, volatile: &BTreeSet<String>) 
     stacker::grow(STACK_BYTES, || parse(shape, dialect, volatile))
 }
 
+fn statements(shape: &str, dialect: SqlDialect) -> Result<Vec<Statement>, ParserError> {
+    let mut parser = Parser::new(dialect.parser()).try_with_sql(shape)?;
+    let statements = parser.parse_statements()?;
+    // The parser stops at the word `END`, even where that names a column.
+    parser.expect_token(&Token::EOF)?;
+    Ok(statements)
+}
+
 fn parse(shape: &str, dialect: SqlDialect, volatile: &BTreeSet<String>) -> Analysis {
-    let parsed = Parser::parse_sql(dialect.parser(), shape);
+    let parsed = statements(shape, dialect);
     let statements = parsed.map_err(|error| Unknown::Syntax(error.to_string()))?;
     let is_transaction = matches!(statements.first(), Some(Statement::StartTransaction { .. }))
         && matches!(statements.last(), Some(Statement::Commit { .. }));

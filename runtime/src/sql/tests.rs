@@ -327,6 +327,8 @@ fn modifier_is_not_taken_for_a_table() {
 #[test]
 fn statements_with_uncertain_tables_are_unknown() {
     let unknown = [
+        (Generic, "select id, end from a for update"),
+        (PostgreSql, "select 1 end; delete from a"),
         (PostgreSql, "select bill(7)"),
         (PostgreSql, "select nextval('s')"),
         (PostgreSql, "select * from shop.bill(7)"),
@@ -564,5 +566,18 @@ fn random_text_neither_panics_nor_is_kept_beyond_the_bound() {
             let bytes: usize = texts.map(|text| text.len() + ENTRY_BYTES).sum();
             assert!(bytes <= PART_BYTES_MAX, "{bytes}");
         }
+    }
+}
+
+#[test]
+fn bulk_insert_may_hold_keywords_and_negative_numbers() {
+    for row in [
+        "(1, null)",
+        "(TRUE, 'x', false)",
+        "(default, 2)",
+        "(-1, -2.5)",
+    ] {
+        let sql = format!("insert into a values {}", [row; 2000].join(","));
+        check(&EVERY, &[(&sql, "", "a")]);
     }
 }

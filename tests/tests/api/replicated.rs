@@ -18,8 +18,8 @@ use quorate_runtime::core::replicated::push_part;
 use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, NodeId, RequestId, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    Client, ClusterEvent, ClusterNetworkManager, Entry, Error, Placement, Replicated, StateMachine,
-    StateOnDisk,
+    Client, ClusterEvent, ClusterNetworkManager, Entry, Error, Placement, RemoteState, Replicated,
+    StateMachine, StateOnDisk,
 };
 use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{CLUSTER, TestCluster, leader, with_timeout};
@@ -907,7 +907,10 @@ impl StateNode {
         };
         let state = manager.replicated_on_disk("large", state).await;
         let state = state.expect("it runs");
-        state.answer(|state, (): ()| state.count);
+        state.answer(|state, (): ()| {
+            // Panics on a thread that must not block.
+            tokio::runtime::Handle::current().block_on(async { state.count })
+        });
         StateNode {
             address: manager.local_addr().expect("it listens"),
             manager,
@@ -1176,4 +1179,104 @@ async fn error_of_an_unreadable_command_names_nesting_only_when_that_is_the_caus
         };
         assert_eq!(reason.contains("nested more than 128"), is_deep, "{reason}");
     }
+}
+
+/// The state `c`, as an external client of `node` reaches it.
+async fn remote<S: Runtime, M: StateMachine>(
+    test_cluster: &TestCluster,
+    node: &ClusterNetworkManager<S>,
+) -> RemoteState<TokioRuntime, M> {
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    let identity = test_cluster.authority.certificates_for(&names).identity();
+    let client = Client::connect(&identity, node.local_addr()).await;
+    client.expect("connected").replicated("c").expect("a name")
+}
+
+/// On one thread, the questions share a request. Together they take longer than it may.
+#[tokio::test]
+async fn slow_questions_are_answered_in_several_replies() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<SmolRuntime>(1, 1).await;
+    let state = node.replicated::<Counter>("c").await.expect("it runs");
+    state.answer(|_, (): ()| std::thread::sleep(Duration::from_millis(50)));
+    let remote = remote::<_, Counter>(&test_cluster, &node).await;
+    let answers = all_of((0..90).map(|_| remote.ask::<(), ()>(()))).await;
+    assert_eq!(answers, vec![Ok(()); 90]);
+}
+
+#[tokio::test]
+async fn question_that_panics_fails_alone() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let state = node.replicated::<Counter>("c").await.expect("it runs");
+    state.answer(|_, at: usize| [7_u8][at]);
+    let remote = remote::<_, Counter>(&test_cluster, &node).await;
+    let answers = all_of([0, 9].into_iter().map(|at| remote.ask::<usize, u8>(at))).await;
+    assert!(
+        matches!(answers[..], [Ok(7), Err(Error::Panicked { .. })]),
+        "{answers:?}"
+    );
+}
+
+#[tokio::test]
+async fn batches_of_commands_fit_small_transport_limits() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let builder = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
+        config.transport.message_bytes_max = 64 << 10;
+        config.transport.credit_bytes = 64 << 10;
+    });
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let state = node
+        .replicated::<Tally<String>>("c")
+        .await
+        .expect("it runs");
+    let remote = remote::<_, Tally<String>>(&test_cluster, &node).await;
+    let mut replies = all_of((0..100).map(|_| state.apply("x".repeat(1000)))).await;
+    replies.extend(all_of((0..100).map(|_| remote.apply("x".repeat(1000)))).await);
+    assert_eq!(replies.into_iter().find_map(Result::err), None);
+    assert_eq!(state.read(|it| it.0).await, Ok(200));
+}
+
+#[tokio::test]
+async fn client_uses_a_follower_when_the_handshake_with_the_leader_hangs() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let one = test_cluster.node::<TokioRuntime>(1, 1);
+    let one = one.advertise(silent.local_addr().expect("an address"));
+    let one = one.build().await.expect("a node");
+    one.start().await.expect("it starts");
+    let two = test_cluster.started::<TokioRuntime>(2, 1).await;
+    let seeds = vec![one.local_addr().expect("it listens")];
+    two.join_cluster(seeds).await.expect("a member answered");
+    one.replicated::<Counter>("c").await.expect("it runs");
+    let state = two.replicated::<Counter>("c").await.expect("it runs");
+    assert_eq!(state.apply(1).await, Ok(1));
+    let remote = remote::<_, Counter>(&test_cluster, &two).await;
+    assert_eq!(remote.apply(1).await, Ok(2));
+}
+
+#[tokio::test]
+async fn read_waits_for_a_leader_as_long_as_its_handle_allows() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 2).await;
+    let state = node.replicated::<Counter>("c").await.expect("it runs");
+    let state = state.within(Duration::from_secs(60));
+    let read = tokio::time::timeout(Duration::from_secs(6), state.read(|it| it.0)).await;
+    assert_eq!(read.ok(), None);
+}
+
+#[tokio::test]
+async fn stopped_node_opens_no_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    node.shutdown().await;
+    let opened = node.replicated::<Counter>("c").await;
+    assert_eq!(opened.err(), Some(Error::Stopped));
 }

@@ -160,6 +160,7 @@ async fn log_of_another_node_or_cluster_is_refused_and_left_unchanged() {
             other.start().await,
             builder(node, cluster).examine().await.map(drop),
             builder(node, cluster).recover().await.map(drop),
+            builder(node, cluster).rebuild().await,
         ] {
             let error = refused.expect_err("the log is not its own");
             assert!(
@@ -657,4 +658,24 @@ async fn later_of_configure_and_advertise_sets_the_address() {
         assert_eq!(addresses, [later]);
         node.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn node_with_a_custom_disk_remembers_members_in_its_data_directory() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (runtime, data) = (TokioRuntime::default(), directory.path().join("elsewhere"));
+    let one = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let two = test_cluster.node::<TokioRuntime>(2, 1).data_dir(&data);
+    let two = two.disk(Box::new(FaultyDisk::default())).build().await;
+    let two = two.expect("a node");
+    two.start().await.expect("it starts");
+    let seeds = vec![one.local_addr().expect("it listens")];
+    two.join_cluster(seeds).await.expect("a member answered");
+    let written = async {
+        while !data.join("members").exists() {
+            futures_lite::future::yield_now().await;
+        }
+    };
+    with_timeout(&runtime, "the file", written).await;
 }

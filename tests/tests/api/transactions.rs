@@ -20,6 +20,7 @@ on_both_runtimes!(
     failed_abort_after_a_panic_in_prepare_is_repeated,
     lone_participant_that_panics_and_cannot_abort_still_refuses,
     prepare_that_outlasts_the_node_is_aborted,
+    participant_finishes_what_it_has_prepared_before_it_leaves,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -303,4 +304,36 @@ async fn prepare_that_outlasts_the_node_is_aborted<S: Runtime>() {
     open.send(()).await.expect("it waits");
     let call = with_timeout(&S::default(), "abort", called.recv()).await;
     assert_eq!(call, Ok("abort"));
+}
+
+async fn participant_finishes_what_it_has_prepared_before_it_leaves<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (open, gate) = async_channel::bounded(1);
+    let banks = [
+        Bank::open(&test_cluster.home(1)),
+        Bank::open(&test_cluster.home(2)),
+        Bank::gated(&test_cluster.home(3), Some(gate)),
+    ];
+    banks[1].deposit("bob", 10);
+    let (runtime, all) = (S::default(), three::<S>(&test_cluster, &banks).await);
+    let left = async {
+        let voted = async {
+            while all[1].get_all_metrics().oldest_in_doubt.is_none() {
+                futures_lite::future::yield_now().await;
+            }
+        };
+        with_timeout(&runtime, "the first yes", voted).await;
+        let early = runtime.within(std::time::Duration::from_secs(2), all[1].leave());
+        assert_eq!(early.await, None);
+        open.send(()).await.expect("it waits");
+        all[1].leave().await.expect("it has left");
+        assert_eq!(banks[1].balance("bob"), 3);
+    };
+    let paid = transact(&all[0], &[(2, "bob -7"), (3, "carol 7")]);
+    let (ended, ()) = futures_lite::future::zip(paid, left).await;
+    assert_eq!(ended, TransactionOutcome::Committed);
+    for manager in &all {
+        manager.shutdown().await;
+    }
 }

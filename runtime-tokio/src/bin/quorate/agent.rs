@@ -312,8 +312,7 @@ async fn cancel(mut child: Child, hooks: &Hooks, role: &str, epoch: &str) {
     if let Ok(Some(_)) = child.try_wait() {
         return;
     }
-    let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-    if let Some(Err(error)) = group.map(|group| kill_process_group(group, Signal::KILL)) {
+    if let Err(error) = kill_group(&child) {
         say(
             Log::Stderr,
             &format!("{role}: cannot kill `acquired`: {error}"),
@@ -329,7 +328,7 @@ async fn cancel(mut child: Child, hooks: &Hooks, role: &str, epoch: &str) {
 /// Returns when the program of a role has stopped.
 async fn stop(hooks: &Hooks, role: &str, epoch: &str) {
     let succeeds = async |command: &[String]| {
-        while !call(command, role, epoch).await {
+        while !call(hooks, command, role, epoch).await {
             sleep(AGAIN).await;
         }
     };
@@ -388,12 +387,33 @@ async fn decline(manager: ClusterNetworkManager, name: String) {
 }
 
 /// Whether a command of a role succeeded.
-async fn call(words: &[String], role: &str, epoch: &str) -> bool {
+async fn call(hooks: &Hooks, words: &[String], role: &str, epoch: &str) -> bool {
     let Some(mut command) = command(words, role, epoch) else {
         return true;
     };
-    let status = command.status().await;
+    let status = match command.process_group(0).stdin(Stdio::null()).spawn() {
+        // Without `kill`, the children of `lost` may be all that still stops the program.
+        Ok(mut child) if hooks.kill.is_empty() => child.wait().await,
+        Ok(child) => KillGroupOnDrop(child).0.wait().await,
+        Err(error) => Err(error),
+    };
     has_succeeded(&command, role, status)
+}
+
+/// A command that is given up ends with its children. Those of `lost` would stop the program's
+/// next run.
+struct KillGroupOnDrop(Child);
+
+impl Drop for KillGroupOnDrop {
+    fn drop(&mut self) {
+        let _has_ended = kill_group(&self.0);
+    }
+}
+
+/// Kills a command and its children, unless it has been waited for.
+fn kill_group(child: &Child) -> rustix::io::Result<()> {
+    let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    group.map_or(Ok(()), |group| kill_process_group(group, Signal::KILL))
 }
 
 /// A command of a role, unless it is empty.

@@ -141,7 +141,7 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
     let plan = decide(&client, Command::Placement(begin)).await?;
     let mut shown = Value::Null;
     loop {
-        // A node that has just restarted knows nothing of the plan until its next step.
+        // A node that has just restarted knows nothing of the plan until it has applied the log.
         let mut progress = progress(&client, plan.0).await.unwrap_or_default();
         if let Some(progress) = progress.as_object_mut() {
             progress.insert("skipped".into(), skipped.clone().into());
