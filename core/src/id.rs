@@ -103,6 +103,14 @@ number!(
 )]
 pub struct Incarnation(pub u64);
 
+/// The tickets of the node's own requests. Drivers count theirs from 1.
+impl Ticket {
+    /// A node that has lost its log proposes its own demotion.
+    pub(crate) const REBUILD: Ticket = Ticket(u64::MAX);
+    /// A node announces or renews the lease of its roles.
+    pub(crate) const LEASE: Ticket = Ticket(u64::MAX - 1);
+}
+
 impl Incarnation {
     const REFUTATION_BITS: u32 = 24;
 

@@ -96,7 +96,7 @@ impl PublishedView {
                 Some(before) => before.role_specs.clone(),
                 None => Arc::new(specs().cloned().collect()),
             },
-            expired_roles: placement.expired.clone(),
+            expired_roles: placement.expired.keys().cloned().collect(),
             role_lease_end: node.role_lease_end(),
             is_draining: placement.is_draining(node.me()),
             restart_plan: placement.restart.clone(),

@@ -167,7 +167,21 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     mix_builds(&mut plan, 250, random);
     add_services(&mut plan, 250);
     slow_a_link(&mut plan, 200);
+    mix_role_leases(&mut plan, random);
     plan
+}
+
+/// Sometimes gives the first nodes different role leases, as while an operator changes that key.
+fn mix_role_leases(plan: &mut Plan, random: &mut Random) {
+    if random.chance(150) {
+        for node in 1..=plan.nodes.min(3) {
+            plan.set(
+                "control.role_lease",
+                ms(random.within(1_500..=6_000)),
+                Some(node),
+            );
+        }
+    }
 }
 
 /// Sometimes makes one direct link slow, and has nodes re-evaluate routes every few seconds.
@@ -520,6 +534,7 @@ mod tests {
             "config raft.uncommitted_bytes_max ",
             "config raft.lease_drift_ppm ",
             "config witness true on n",
+            "config control.role_lease ",
             "config bootstrap agreed",
             "config levels.max 1\n",
             "config levels.max 1 on n",

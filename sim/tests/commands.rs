@@ -485,6 +485,15 @@ fn exclusive_role_moves_only_as_the_runtime_allows() {
 }
 
 #[test]
+fn exclusive_role_waits_for_the_longer_lease_of_its_holder() {
+    let scenario = "nodes 3\nconfig control.role_lease 20s on n1\nat 3s isolate n1\nend at 30s";
+    let out = printed(scenario, &[]);
+    let is_late_grant =
+        |line: &str| line.starts_with("t=25.") && line.contains("device is held by");
+    assert!(out.lines().any(is_late_grant), "{out}");
+}
+
+#[test]
 fn shrink_replay_and_why_take_a_seed_and_a_name() {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("range.scenario");
     std::fs::write(&path, "nodes 1\nseeds 1..9\nend at 1s").expect("written");

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::PlacementCommand;
 use super::machines::{MACHINE_COMMAND_MAX, MachineCommand, MachineOperation};
+use super::placement::LEASE_MAX;
 use super::sessions::{SessionCommand, SessionEffect};
 use super::strategy::Strategy;
 use super::transactions::{TransactionCommand, TransactionEffect};
@@ -292,6 +293,7 @@ impl Command {
                 MachineOperation::Apply(data) => data.len() <= MACHINE_COMMAND_MAX,
                 MachineOperation::Check { .. } => true,
             },
+            Command::Placement(PlacementCommand::SetLease { lease, .. }) => *lease <= LEASE_MAX,
             Command::Transactions(command) => return command.check(),
             Command::Sessions(command) => return command.check(),
             Command::GrantRole { .. }

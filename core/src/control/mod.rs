@@ -44,8 +44,8 @@ pub use machines::{Guard, MACHINE_COMMAND_MAX, MACHINES_MAX, MachineCommand, Mac
 pub use message::{AdmissionInfo, AdmissionQuery, Answer, Forward, Message};
 pub use permission::may_propose;
 pub use placement::{
-    CREATED_ROLES_MAX, DRAINING_MAX, Placement, PlacementCommand, PlacementState, RestartEnd,
-    RestartPlan, RestartSchedule, RoleSpec,
+    CREATED_ROLES_MAX, DRAINING_MAX, Expired, Placement, PlacementCommand, PlacementState,
+    RestartEnd, RestartPlan, RestartSchedule, RoleSpec,
 };
 use sessions::Bucket;
 pub use sessions::{SessionCommand, SessionEffect};
@@ -65,6 +65,7 @@ use crate::time::{Deadline, Time, Timer, Wake};
 use client_ids::ClientIdPool;
 use command::Key;
 use pending::{Pending, Proposal};
+use placement::{LEASE_DEFAULT, LEASE_MAX};
 
 /// Forwarded proposals a leader works on at a time; beyond that it stays silent and is asked again.
 const FORWARDED_MAX: usize = 16 * 1024;
@@ -90,12 +91,10 @@ settings! {
         proposal_timeout: Duration = secs(10), wan secs(30); ms(10) => secs(3600);
         /// Proposals of this node that may wait at a time.
         proposals_max: usize = 4096; 1 => 65_535;
-        /// How long a node may act on a role after it last asked whether it still holds it; equal
-        /// on all nodes. An exclusive role moves when its holder has not asked for this long and a
-        /// tenth. Shorter moves it sooner, and a holder that is only slow loses it sooner. While
-        /// nodes differ in it, an exclusive role can have two holders: pause placement until all
-        /// have restarted with the new value.
-        role_lease: Duration = secs(3), wan secs(10); ms(200) => secs(600);
+        /// How long this node may act on a role after it last asked whether it still holds it. An
+        /// exclusive role moves when its holder has not asked for its lease and a tenth. Shorter
+        /// moves it sooner, and a holder that is only slow loses it sooner. Nodes may differ in it.
+        role_lease: Duration = LEASE_DEFAULT, wan secs(10); ms(200) => LEASE_MAX;
     }
 }
 

@@ -10,9 +10,9 @@
 //! | `Machine` with a checksum, which halts what differs | yes | no |
 //! | `ReleaseRole` | yes | a role that it holds |
 //! | `ChangeVoters` | yes | the removal of its own vote |
-//! | `DemoteVoter`, `RemoveNode`, `Drain`, `EndDrain` | yes | itself |
+//! | `DemoteVoter`, `RemoveNode`, `Drain`, `EndDrain`, `SetLease` | yes | itself |
 //! | `GrantRole`, `ForceVoters`, `AdmitNode`, `RaiseLevel`, `SetStrategy` | yes | no |
-//! | `Placement`, except `Drain` and `EndDrain` | yes | no |
+//! | any other `Placement` | yes | no |
 //! | `Transactions` | yes | as their coordinator; to ask for some of them |
 //! | `Sessions` | yes | to start them; to hand over its own buckets |
 //! | `Recover` | no | no |
@@ -63,7 +63,9 @@ pub fn may_propose(member: NodeId, command: &Command, state: &State) -> bool {
             SessionCommand::Switchover { from, .. } => from.node == member,
         },
         Command::Placement(
-            PlacementCommand::Drain { peer } | PlacementCommand::EndDrain { peer },
+            PlacementCommand::Drain { peer }
+            | PlacementCommand::EndDrain { peer }
+            | PlacementCommand::SetLease { peer, .. },
         ) => peer.node == member,
         Command::GrantRole { .. }
         | Command::Placement(_)
@@ -120,6 +122,10 @@ mod tests {
             let peer = Peer { node, boot: 1 };
             Command::Placement(PlacementCommand::Drain { peer })
         };
+        let set_lease = |node| {
+            let (peer, lease) = (Peer { node, boot: 1 }, core::time::Duration::ZERO);
+            Command::Placement(PlacementCommand::SetLease { peer, lease })
+        };
         let machine = |operation| {
             Command::Machine(MachineCommand {
                 machine: MachineName::new("catalog").unwrap(),
@@ -158,6 +164,8 @@ mod tests {
             (Command::Sessions(SessionCommand::Start), true),
             (drain(me), true),
             (drain(other), false),
+            (set_lease(me), true),
+            (set_lease(other), false),
         ];
         for (command, may) in table {
             assert_eq!(may_propose(me, &command, &state), may, "{command:?}");

@@ -1,5 +1,5 @@
 //! What the log says about where roles and leadership belong, beside who holds which role: roles
-//! created at run time, a pause, nodes that drain, and the plan of a rolling restart.
+//! created at run time, leases, a pause, nodes that drain, and the plan of a rolling restart.
 //!
 //! Apply reads no clock. Whatever takes time (a pause, the lease of an exclusive role, a node that
 //! restarts) ends by an entry of its own, which the leader proposes by its timer. A new leader
@@ -20,13 +20,19 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Refused;
+use super::{ROLES_MAX, Refused, RoleState};
 use crate::id::{Epoch, LogIndex, NodeId, Peer, RoleName, Zone};
 
 /// Roles that are created at run time.
 pub const CREATED_ROLES_MAX: usize = 256;
 /// Nodes that one plan restarts, and nodes that drain.
 pub const DRAINING_MAX: usize = 1024;
+/// The lease of a boot that has announced none. All versions must agree on it.
+pub(super) const LEASE_DEFAULT: Duration = Duration::from_secs(3);
+/// The longest lease.
+pub(super) const LEASE_MAX: Duration = Duration::from_secs(600);
+/// Boots whose lease the state holds: enough for the holders of all roles, and all voters.
+const LEASES_MAX: usize = ROLES_MAX + 64;
 
 /// A role the cluster keeps placed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -116,6 +122,22 @@ pub enum PlacementCommand {
         /// How it ended.
         end: RestartEnd,
     },
+    /// A node announces its `control.role_lease`, so that every leader knows how long it may act.
+    SetLease {
+        /// The boot that counts with this lease.
+        peer: Peer,
+        /// The length of the lease.
+        lease: Duration,
+    },
+}
+
+/// The last holder of an exclusive role, which may still act on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Expired {
+    /// The epoch under which it held the role.
+    pub epoch: Epoch,
+    /// The length of its lease.
+    pub lease: Duration,
 }
 
 /// What a rolling restart is to do.
@@ -193,7 +215,9 @@ pub struct PlacementState {
     /// Roles that were created at run time.
     pub roles: Vec<RoleSpec>,
     /// Exclusive roles whose last holder did not confirm that it stopped.
-    pub expired: BTreeSet<RoleName>,
+    pub expired: BTreeMap<RoleName, Expired>,
+    /// The leases that boots have announced.
+    pub leases: BTreeMap<Peer, Duration>,
     /// The pause in force: the entry that began it, and how long it lasts.
     pub pause: Option<(LogIndex, Duration)>,
     /// The boots that drain.
@@ -222,10 +246,29 @@ impl PlacementState {
         self.draining.get(&peer.node) == Some(&peer.boot) || self.restart_of(peer).is_some()
     }
 
+    /// How long a boot may act on a role after it last asked whether it still holds it.
+    #[must_use]
+    pub fn lease_of(&self, peer: Peer) -> Duration {
+        self.leases.get(&peer).copied().unwrap_or(LEASE_DEFAULT)
+    }
+
+    /// Makes room for another lease. A voter that still runs announces its own again.
+    pub(super) fn forget_unused_leases(&mut self, roles: &BTreeMap<RoleName, RoleState>) {
+        if self.leases.len() >= LEASES_MAX {
+            let holders: BTreeSet<Peer> = roles.values().filter_map(|it| it.holder).collect();
+            self.leases.retain(|peer, _| holders.contains(peer));
+        }
+    }
+
     /// Whether it is within its bounds, and names no entry after `applied`.
     pub(super) fn is_possible(&self, applied: LogIndex) -> bool {
         let plan = self.restart.as_ref();
+        let expired = self.expired.values().map(|it| &it.lease);
         self.roles.len() <= CREATED_ROLES_MAX
+            && self.leases.len() <= LEASES_MAX
+            && expired
+                .chain(self.leases.values())
+                .all(|it| *it <= LEASE_MAX)
             && self.draining.len() <= DRAINING_MAX
             && self.pause.is_none_or(|(at, _)| at <= applied)
             && plan.is_none_or(|it| it.id <= applied && it.schedule.nodes.len() <= DRAINING_MAX)
@@ -244,7 +287,9 @@ impl PlacementState {
                     None => self.roles.push(spec.clone()),
                 }
             }
-            PlacementCommand::ExpireRole { role, .. } => _ = self.expired.insert(role.clone()),
+            // It changes the holder of a role, so `State` applies it.
+            PlacementCommand::ExpireRole { .. } => {}
+            PlacementCommand::SetLease { peer, lease } => _ = self.leases.insert(*peer, *lease),
             PlacementCommand::Pause { lasts } => self.pause = Some((index, *lasts)),
             PlacementCommand::Resume { pause } => _ = self.pause.take_if(|(at, _)| at == pause),
             PlacementCommand::Drain { peer } => {

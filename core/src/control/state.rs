@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::client_ids::holder_of;
 use super::command::{Command, Effect, Envelope, Key, Outcome, Refused};
 use super::machines::{Guard, MACHINES_MAX, MachineCommand};
-use super::placement::{PlacementCommand, PlacementState};
+use super::placement::{Expired, LEASE_DEFAULT, PlacementCommand, PlacementState};
 use super::sessions::Buckets;
 use super::strategy::Strategy;
 use super::transactions::Transactions;
@@ -285,15 +285,27 @@ impl State {
                 Ok(Effect::Granted { epoch })
             }
             Command::ReleaseRole { role, expected } => {
-                self.set_holder(role, *expected, epoch, None)?;
+                // The last holder's epoch also ends the wait for its lease.
+                let expected = match (self.placement.expired.get(role), self.role(role)) {
+                    (Some(last), Some(current)) if last.epoch == *expected => current.epoch,
+                    _ => *expected,
+                };
+                self.set_holder(role, expected, epoch, None)?;
                 Ok(Effect::Released { epoch })
             }
-            Command::Placement(command @ PlacementCommand::ExpireRole { role, expected }) => {
+            Command::Placement(PlacementCommand::ExpireRole { role, expected }) => {
+                let holder = self.role(role).and_then(|it| it.holder);
+                let lease = holder.map_or(LEASE_DEFAULT, |it| self.placement.lease_of(it));
                 self.set_holder(role, *expected, epoch, None)?;
-                self.placement.apply(index, command)?;
+                let last = Expired {
+                    epoch: *expected,
+                    lease,
+                };
+                self.placement.expired.insert(role.clone(), last);
                 Ok(Effect::Released { epoch })
             }
             Command::Placement(command) => {
+                self.placement.forget_unused_leases(&self.roles);
                 self.placement.apply(index, command)?;
                 Ok(Effect::PlacementChanged)
             }

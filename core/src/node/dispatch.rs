@@ -20,7 +20,6 @@ use crate::placement::Cluster;
 use crate::time::Time;
 use crate::wire::Message;
 use crate::{balance, gossip, health, membership, placement, raft};
-use log::OWN_ROLES;
 
 /// Promises to peers that wait for the disk at a time. While a disk hangs, a leader's heartbeats
 /// would otherwise pile up one promise each.
@@ -359,8 +358,19 @@ impl Node {
             }
             placement::Output::ConfirmRoles => next.push(match self.read_too_early() {
                 Some(_) => Work::Placement(placement::Input::RolesConfirmed(false)),
-                None => Work::Raft(raft::Input::Read { ticket: OWN_ROLES }),
+                None => Work::Raft(raft::Input::Read {
+                    ticket: Ticket::LEASE,
+                }),
             }),
+            placement::Output::AnnounceLease(lease) => {
+                let peer = self.me;
+                let set = control::PlacementCommand::SetLease { peer, lease };
+                next.push(Work::from(control::Input::Propose {
+                    ticket: Ticket::LEASE,
+                    request: None,
+                    command: control::Command::Placement(set),
+                }));
+            }
             placement::Output::Avoid { peer, is_draining } => {
                 let node = peer.node;
                 if node != self.me.node || peer == self.me {

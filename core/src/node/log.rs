@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 use super::config::FRAME_MARGIN;
 use super::dispatch::{Work, send};
 use super::machines::MachineWork;
-use super::rebuild::REBUILD;
 use super::{Action, Answer, Node, Refusal};
 use crate::control::{
     self, Command, Envelope, Output, ProposalResult, Refused, SessionCommand, TransactionCommand,
@@ -22,9 +21,6 @@ use crate::time::Time;
 use crate::voters::VoterChange;
 use crate::wire::{Message, codec};
 use crate::{balance, placement, raft};
-
-/// The ticket of the reads that confirm the roles of this node; drivers count theirs from 1.
-pub(super) const OWN_ROLES: Ticket = Ticket(u64::MAX - 1);
 
 /// Tells placement that the control state has changed.
 const REVIEW_PLACEMENT: Work = Work::Placement(placement::Input::Changed);
@@ -56,7 +52,7 @@ impl Node {
         next: &mut Vec<Work>,
         actions: &mut Vec<Action>,
     ) {
-        if ticket == OWN_ROLES {
+        if ticket == Ticket::LEASE {
             let confirmed = placement::Input::RolesConfirmed(true);
             return next.push(Work::Placement(confirmed));
         }
@@ -82,7 +78,7 @@ impl Node {
         next: &mut Vec<Work>,
         actions: &mut Vec<Action>,
     ) {
-        if ticket == OWN_ROLES {
+        if ticket == Ticket::LEASE {
             let unconfirmed = placement::Input::RolesConfirmed(false);
             return next.push(Work::Placement(unconfirmed));
         }
@@ -229,7 +225,9 @@ impl Node {
         match output {
             Output::Append { envelope, proposer } => self.on_append(envelope, proposer, next),
             Output::Send { to, message } => next.push(send(to, Message::Control(message))),
-            Output::Reply { ticket, result } if ticket == REBUILD => {
+            // Placement sees the lease in the state, or announces it again.
+            Output::Reply { ticket, .. } if ticket == Ticket::LEASE => {}
+            Output::Reply { ticket, result } if ticket == Ticket::REBUILD => {
                 next.extend(self.on_demotion_answer(now, &result));
             }
             Output::Reply { ticket, result } => {

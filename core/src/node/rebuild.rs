@@ -10,9 +10,6 @@ use crate::id::Ticket;
 use crate::raft;
 use crate::time::Time;
 
-/// The ticket of that proposal; drivers count theirs from 1.
-pub(super) const REBUILD: Ticket = Ticket(u64::MAX);
-
 /// After a refusal, such as for a change of the voters under way, the node asks again after this
 /// long.
 const AGAIN: Duration = Duration::from_millis(500);
@@ -22,7 +19,7 @@ impl Node {
     pub(super) fn demote_self(&mut self, now: Time, token: u64) -> Option<Work> {
         self.asks_at.take_if(|at| *at <= now)?;
         Some(Work::from(control::Input::Propose {
-            ticket: REBUILD,
+            ticket: Ticket::REBUILD,
             request: Some(control::demotion_request(self.me.node, token)),
             command: Command::DemoteVoter { node: self.me.node },
         }))

@@ -87,7 +87,9 @@ impl<'a> View<'a> {
     /// state.
     #[must_use]
     pub fn role_lease_end(&self) -> Option<Time> {
-        self.node.placement.lease_end()
+        self.node
+            .placement
+            .lease_end(self.me(), self.control().state())
     }
 
     /// Consensus.

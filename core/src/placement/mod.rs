@@ -15,6 +15,7 @@
 //! notified. It grants "primary" to n3 at once, and lets a learner vote in n2's place after 30 s.
 
 mod drain;
+mod lease;
 mod outage;
 mod restart;
 mod roles;
@@ -42,7 +43,8 @@ use crate::membership::{Member, Membership};
 use crate::raft::{self, Raft};
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::voters::{ChangeRefused, Voters};
-use drain::{DrainCleanup, OwnRoles};
+use drain::{DrainCleanup, OwnDrain};
+use lease::Lease;
 use outage::Outage;
 use restart::Restarts;
 use roles::Roles;
@@ -136,6 +138,11 @@ impl<'a> Cluster<'a> {
         others.any(|member| !self.is_removed_or_leaving(member.node))
     }
 
+    fn holds_any_role(&self) -> bool {
+        let mut roles = self.state.roles().values();
+        roles.any(|role| role.holder == Some(self.me))
+    }
+
     /// The live members, this node included.
     fn live(&self) -> impl Iterator<Item = Member> {
         let members = self.membership.members();
@@ -223,6 +230,8 @@ pub enum Output {
     Propose(Command),
     /// Ask the leader which entries this node must have applied to know who holds its roles.
     ConfirmRoles,
+    /// Propose [`PlacementCommand::SetLease`] for this node, whichever node leads.
+    AnnounceLease(Duration),
     /// Give requests and leadership to another node while one is left, or to this one again.
     Avoid {
         /// The node that drains, or did.
@@ -279,8 +288,6 @@ pub struct Stats {
 pub struct Placer {
     /// The roles of the configuration.
     configured: Vec<RoleSpec>,
-    /// How long a node may act on a role after it asked whether it still holds it.
-    lease: Duration,
     /// Since when this node leads.
     leading: Option<Time>,
     /// When the leader reviews again, or ends a pause.
@@ -294,7 +301,8 @@ pub struct Placer {
     sessions: SessionPlacement,
     restarts: Restarts,
     drains: DrainCleanup,
-    own_roles: OwnRoles,
+    own_drain: OwnDrain,
+    lease: Lease,
     advisor: Advisor,
     /// The last plan reported to the host.
     reported: Option<RestartPlan>,
@@ -307,8 +315,8 @@ pub struct Placer {
 }
 
 impl Placer {
-    /// A machine that keeps these roles placed, and the voters as `config` says. A node may act on
-    /// a role for `lease` after it asked whether it still holds it.
+    /// A machine that keeps these roles placed, and the voters as `config` says. This node may act
+    /// on a role for `lease` after it asked whether it still holds it.
     #[must_use]
     pub fn new(
         roles: Vec<RoleSpec>,
@@ -319,7 +327,7 @@ impl Placer {
     ) -> Placer {
         Placer {
             configured: roles,
-            lease,
+            lease: Lease::new(lease),
             voters: VoterManagement::new(&config),
             advisor: Advisor::new(strategy, recovered > LogIndex(0)),
             recovered,
@@ -331,14 +339,15 @@ impl Placer {
     pub fn step(&mut self, now: Time, input: Input, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         match input {
             Input::Tick | Input::Changed | Input::Died(_) => {}
-            Input::RolesConfirmed(yes) => self.own_roles.on_answer(now, yes, self.lease),
+            Input::RolesConfirmed(yes) => self.lease.on_answer(now, yes),
             Input::Refused(why) => {
                 if !self.voters.on_refused(now, why) {
                     return;
                 }
             }
         }
-        self.own_roles.review(now, cluster, out);
+        self.own_drain.review(cluster, out);
+        self.lease.review(now, cluster, out);
         self.advisor.review(now, cluster, out);
         self.report_draining(cluster, out);
         self.report_restart(cluster, out);
@@ -364,7 +373,7 @@ impl Placer {
             out,
             deadline: None,
         };
-        self.roles.review(&self.configured, self.lease, review);
+        self.roles.review(&self.configured, review);
         self.voters.review(review);
         self.sessions.review(review);
         self.restarts.review(review);
@@ -374,8 +383,8 @@ impl Placer {
 
     /// Until when this node may act on the roles that it holds.
     #[must_use]
-    pub fn lease_end(&self) -> Option<Time> {
-        Some(self.own_roles.confirmed? + (self.lease - self.lease / 10))
+    pub fn lease_end(&self, me: Peer, state: &State) -> Option<Time> {
+        self.lease.end(state.placement().lease_of(me))
     }
 
     /// Counters so far.
@@ -387,7 +396,7 @@ impl Placer {
     /// When to be stepped next.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
-        let own = Deadline::earliest(self.own_roles.deadline(), self.advisor.deadline());
+        let own = Deadline::earliest(self.lease.deadline(), self.advisor.deadline());
         Deadline::earliest(self.leader_deadline, own)
     }
 

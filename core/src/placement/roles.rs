@@ -79,11 +79,21 @@ impl Candidate {
     }
 }
 
+/// A change of a role that is not applied yet.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Proposal {
+    at: Time,
+    /// The epoch that it is to replace.
+    expected: Epoch,
+    holder: Option<Peer>,
+    /// The placement of the role, and whether it is exclusive.
+    kind: (Placement, bool),
+}
+
 /// What the leader remembers about roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Roles {
-    /// When a change was proposed, and which epoch it is to replace.
-    under_way: BTreeMap<RoleName, (Time, Epoch)>,
+    under_way: BTreeMap<RoleName, Proposal>,
     /// Who holds each exclusive role, and when its lease began at the latest, if it has not asked
     /// since. Of a role that was taken from its holder: nobody, and when that one's lease began.
     leases: BTreeMap<RoleName, (Option<Peer>, Time)>,
@@ -98,31 +108,45 @@ impl Roles {
     }
 
     /// Grants the roles that are not where they should be.
-    pub(super) fn review(&mut self, configured: &[RoleSpec], lease: Duration, review: &mut Review) {
+    pub(super) fn review(&mut self, configured: &[RoleSpec], review: &mut Review) {
         let Review { now, cluster, .. } = *review;
-        self.under_way.retain(|role, (since, replaced)| {
+        self.under_way.retain(|role, proposal| {
             let state = cluster.state.role(role).unwrap_or_default();
-            now.since(*since) < RETRY && state.epoch == *replaced
+            now.since(proposal.at) < RETRY && state.epoch == proposal.expected
         });
         self.lost.retain(|_, at| now.since(*at) < COOLDOWN);
         for spec in specs(configured, cluster) {
-            self.place(spec, lease, review);
+            self.place(spec, review);
         }
-        for (since, _) in self.under_way.values() {
-            review.again_at(*since + RETRY);
+        for proposal in self.under_way.values() {
+            review.again_at(proposal.at + RETRY);
         }
     }
 
-    fn place(&mut self, spec: &RoleSpec, lease: Duration, review: &mut Review) {
+    fn place(&mut self, spec: &RoleSpec, review: &mut Review) {
         let Review { now, cluster, .. } = *review;
         let state = cluster.state.role(&spec.name).unwrap_or_default();
         let (role, expected) = (spec.name.clone(), state.epoch);
+        let placement = cluster.state.placement();
+        let lease = match state.holder {
+            Some(holder) => placement.lease_of(holder),
+            None => placement
+                .expired
+                .get(&role)
+                .map_or(Duration::ZERO, |it| it.lease),
+        };
         // When the holder of an exclusive role has stopped, if it does not ask again (I4).
         let lease_end = || self.lease_start(&role, state.holder, review) + lease + lease / 10;
         let stopped = spec.exclusive.then(lease_end);
         if self.under_way.contains_key(&role) && !mutant!(TwoGrantsUnderWay) {
             return;
         }
+        let proposal = |holder| Proposal {
+            at: now,
+            expected,
+            holder,
+            kind: (spec.placement, spec.exclusive),
+        };
         if let Some(holder) = state.holder {
             if is_well_placed(spec, holder, cluster) {
                 match stopped.filter(|_| holder != cluster.me) {
@@ -143,12 +167,12 @@ impl Roles {
                 return review.again_at(end);
             }
             if spec.exclusive {
-                self.under_way.insert(role.clone(), (now, expected));
+                self.under_way.insert(role.clone(), proposal(None));
                 let expire = PlacementCommand::ExpireRole { role, expected };
                 return review.propose(Command::Placement(expire));
             }
         } else if let Some(stopped) = stopped.filter(|stopped| now < *stopped)
-            && cluster.state.placement().expired.contains(&role)
+            && placement.expired.contains_key(&role)
             && !mutant!(ExclusiveRoleHurries)
         {
             return review.again_at(stopped);
@@ -160,7 +184,7 @@ impl Roles {
         if let Some(old) = state.holder.filter(|old| !cluster.is_live(*old)) {
             self.lost.insert(old.node, now);
         }
-        self.under_way.insert(role.clone(), (now, expected));
+        self.under_way.insert(role.clone(), proposal(Some(holder)));
         review.propose(Command::GrantRole {
             role,
             holder,
@@ -197,8 +221,14 @@ impl Roles {
             return serving(cluster.me.node, cluster);
         }
         let load = |peer: &Peer| {
-            let roles = cluster.state.roles().values();
-            roles.filter(|role| role.holder == Some(*peer)).count()
+            let holders = cluster.state.roles().values().map(|role| role.holder);
+            // Roles that are granted together, such as the shards of a database, spread by kind.
+            let is_alike = |it: &&Proposal| it.kind == (spec.placement, spec.exclusive);
+            let proposed = self.under_way.values().filter(is_alike).map(|it| it.holder);
+            holders
+                .chain(proposed)
+                .filter(|it| *it == Some(*peer))
+                .count()
         };
         let key = format!("{CANDIDATE_PREFIX}{}", spec.name);
         let rank = |peer: Peer| {
@@ -208,9 +238,10 @@ impl Roles {
             let Candidate { position, priority } = report.unwrap_or_default();
             let zone = cluster.live_member(peer.node).and_then(|it| it.zone);
             let is_elsewhere = spec.zone.is_some() && zone != spec.zone;
-            let was_lost = self.lost.contains_key(&peer.node);
+            // If all have lost a role they take turns, so that a broken one does not keep it.
+            let lost_at = self.lost.get(&peer.node).copied();
             // The data comes first: what a holder lacks is lost.
-            let fitness = (Reverse(position), cluster.is_stalled(peer), was_lost);
+            let fitness = (Reverse(position), cluster.is_stalled(peer), lost_at);
             let preference = (Reverse(priority), is_elsewhere, review.is_behind(peer.node));
             (priority > 0).then(|| (fitness, preference, load(&peer), peer))
         };

@@ -69,6 +69,10 @@ impl Fixture {
         self.placer.leader_deadline
     }
 
+    fn lease_end(&self) -> Option<Time> {
+        self.placer.lease_end(peer(1, 1), &self.state)
+    }
+
     fn cluster(&self) -> Cluster<'_> {
         Cluster {
             me: peer(1, 1),
@@ -115,6 +119,11 @@ fn peer(node: u64, boot: u64) -> Peer {
     Peer { node, boot }
 }
 
+fn set_lease(peer: Peer, seconds: u64) -> Command {
+    let lease = Duration::from_secs(seconds);
+    Command::Placement(PlacementCommand::SetLease { peer, lease })
+}
+
 fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
     nodes.iter().copied().map(NodeId).collect()
 }
@@ -128,7 +137,10 @@ fn step(
     let proposed = outputs(fixture, millis, change).into_iter();
     let proposed = proposed.filter_map(|output| match output {
         Output::Propose(command) => Some(command),
-        Output::ConfirmRoles | Output::Avoid { .. } | Output::Notify(_) => None,
+        Output::ConfirmRoles
+        | Output::AnnounceLease(_)
+        | Output::Avoid { .. }
+        | Output::Notify(_) => None,
     });
     proposed.collect()
 }
@@ -370,12 +382,30 @@ mod roles {
     }
 
     #[test]
-    fn holder_with_a_long_lease_renews_it_within_the_default_one() {
-        let mut fixture = failover(Placement::Voter);
-        fixture.placer.lease = Duration::from_secs(30);
-        step(&mut fixture, 0, granted(peer(1, 1), 5));
-        step(&mut fixture, 1, |_| Input::RolesConfirmed(true));
-        assert!(outputs(&mut fixture, 2000, tick).contains(&Output::ConfirmRoles));
+    fn roles_that_are_granted_together_go_to_different_voters() {
+        let specs = ["a", "b"].map(|name| spec(name, Placement::Voter));
+        let mut fixture = Fixture::new(&[1, 2], 0, specs.into());
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        let grants = [grant_of("a", peer(1, 1), 0), grant_of("b", peer(2, 1), 0)];
+        assert_eq!(step(&mut fixture, 1, leading), grants);
+    }
+
+    #[test]
+    fn nodes_that_have_all_given_a_role_back_take_turns() {
+        let mut exclusive = spec("primary", Placement::Voter);
+        exclusive.exclusive = true;
+        let mut fixture = Fixture::new(&[1, 2], 0, [exclusive].into());
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, leading);
+        for (node, at, next) in [(2, 5, 1), (1, 7, 2)] {
+            step(&mut fixture, at, granted(peer(node, 1), at));
+            let (role, expected) = (role("primary"), Epoch(at));
+            fixture.apply(at + 1, Command::ReleaseRole { role, expected });
+            assert_eq!(
+                step(&mut fixture, at + 1, tick),
+                grant(peer(next, 1), at + 1)
+            );
+        }
     }
 
     #[test]
@@ -778,6 +808,34 @@ mod exclusive {
     }
 
     #[test]
+    fn new_leader_waits_for_the_lease_that_the_last_holder_has_announced() {
+        let role = RoleName::new("device").unwrap();
+        let mut spec = RoleSpec::new(role.clone(), Placement::Voter);
+        spec.exclusive = true;
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
+        fixture.apply(4, set_lease(peer(2, 1), 20));
+        step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
+        // Later boots fill the table, before and after the role is taken.
+        for index in 6..4_000 {
+            match index {
+                2_000 => fixture.apply(index, expire(&role, 5)),
+                _ => fixture.apply(index, set_lease(peer(2, index), 1)),
+            }
+        }
+        assert!(!fixture.state.placement().leases.contains_key(&peer(2, 1)));
+        assert_eq!(step(&mut fixture, 0, leading), []);
+        let mut confirmed = fixture.clone();
+        assert_eq!(step(&mut fixture, 21_999, tick), []);
+        let out = step(&mut fixture, 22_000, tick);
+        assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
+
+        let expected = Epoch(5);
+        let has_stopped = applied(4_000, Command::ReleaseRole { role, expected });
+        let out = step(&mut confirmed, 1, has_stopped);
+        assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
+    }
+
+    #[test]
     fn lost_holder_of_an_exclusive_role_is_replaced_when_its_lease_is_over() {
         let role = RoleName::new("device").unwrap();
         let mut spec = RoleSpec::new(role.clone(), Placement::Voter);
@@ -931,10 +989,29 @@ mod leases_and_drains {
     }
 
     #[test]
+    fn holder_with_a_long_lease_acts_only_once_the_log_has_it() {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+        let lease = Duration::from_secs(30);
+        fixture.placer.lease = Lease::new(lease);
+        let announce = Output::AnnounceLease(lease);
+        assert_eq!(outputs(&mut fixture, 0, leading), [], "there are no roles");
+        assert!(outputs(&mut fixture, 100, granted).contains(&announce));
+        assert_eq!(
+            outputs(&mut fixture, 110, |_| Input::RolesConfirmed(true)),
+            []
+        );
+        assert_eq!(fixture.lease_end(), None);
+        assert!(outputs(&mut fixture, 2_100, tick).contains(&announce));
+        fixture.apply(20, set_lease(peer(1, 1), 30));
+        assert_eq!(fixture.lease_end(), Some(Time::from_millis(27_100)));
+        assert!(!outputs(&mut fixture, 4_100, tick).contains(&announce));
+    }
+
+    #[test]
     fn lease_starts_when_its_renewal_is_requested() {
         let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
         assert_eq!(outputs(&mut fixture, 100, granted), [Output::ConfirmRoles]);
-        assert_eq!(fixture.placer.lease_end(), None);
+        assert_eq!(fixture.lease_end(), None);
         assert_eq!(
             outputs(&mut fixture, 150, tick),
             [],
@@ -943,12 +1020,12 @@ mod leases_and_drains {
         let answered = |_: &mut Fixture| Input::RolesConfirmed(true);
         assert_eq!(outputs(&mut fixture, 400, answered), []);
         let end = Some(Time::from_millis(100 + 2_700));
-        assert_eq!(fixture.placer.lease_end(), end);
+        assert_eq!(fixture.lease_end(), end);
         assert_eq!(outputs(&mut fixture, 474, tick), []);
         assert_eq!(outputs(&mut fixture, 475, tick), [Output::ConfirmRoles]);
         let unanswered = |_: &mut Fixture| Input::RolesConfirmed(false);
         assert_eq!(outputs(&mut fixture, 1_200, unanswered), []);
-        assert_eq!(fixture.placer.lease_end(), end, "no answer renews nothing");
+        assert_eq!(fixture.lease_end(), end, "no answer renews nothing");
         assert_eq!(outputs(&mut fixture, 1_300, tick), [Output::ConfirmRoles]);
         let late = outputs(&mut fixture, 1_900, answered);
         assert_eq!(late, [Output::ConfirmRoles], "little of the lease is left");

@@ -240,6 +240,8 @@ pub struct ReadIndex {
     pub boot: u64,
     /// The sender's number for this read, unique in its boot.
     pub number: u64,
+    /// It renews the lease of the sender's roles, so the reads of hosts must not crowd it out.
+    pub is_renewal: bool,
 }
 
 /// The answer to [`ReadIndex`].

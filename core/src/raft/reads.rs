@@ -36,7 +36,7 @@ use super::{Config, Message, Output, Raft, RaftState, ReadIndex, ReadIndexReply}
 use crate::id::{LogIndex, NodeId, Ticket};
 use crate::time::{Deadline, Time, Wake};
 
-/// Reads that may wait at a time.
+/// Reads that may wait at a time. Beyond that, each node can still renew the lease of its roles.
 const READS_MAX: usize = 4096;
 
 /// A read waits at most this many times the longest election timeout; at the leader one time more.
@@ -52,11 +52,19 @@ pub(super) enum Reader {
 }
 
 impl Reader {
+    /// The node whose lease this read renews, if it does.
+    fn renews(self, me: NodeId) -> Option<NodeId> {
+        match self {
+            Reader::Host(ticket) => (ticket == Ticket::LEASE).then_some(me),
+            Reader::Peer(node, ask) => ask.is_renewal.then_some(node),
+        }
+    }
+
     fn answer(self, answer: Result<LogIndex, Unconfirmed>) -> Output {
         match (self, answer) {
             (Reader::Host(ticket), Ok(index)) => Output::Readable { ticket, index },
             (Reader::Host(ticket), Err(why)) => Output::ReadRefused { ticket, why },
-            (Reader::Peer(to, ReadIndex { boot, number }), answer) => {
+            (Reader::Peer(to, ReadIndex { boot, number, .. }), answer) => {
                 let reply = ReadIndexReply {
                     boot,
                     number,
@@ -107,7 +115,9 @@ impl Raft {
         let RaftState::Leader(state) = &mut self.state else {
             return self.out.push(reader.answer(Err(Unconfirmed::NoLeader)));
         };
-        if state.reads.len() >= READS_MAX {
+        let mut beyond = state.reads.iter().skip(READS_MAX);
+        let waits_already = |node| beyond.any(|it| it.reader.renews(self.me) == Some(node));
+        if state.reads.len() >= READS_MAX && reader.renews(self.me).is_none_or(waits_already) {
             return self.out.push(reader.answer(Err(Unconfirmed::TooManyReads)));
         }
         let (came, asked) = (now, is_settled.then_some((state.round, self.commit)));
@@ -307,6 +317,16 @@ struct PendingRead {
     index: Option<LogIndex>,
 }
 
+impl PendingRead {
+    fn request(&self, boot: u64) -> Message {
+        Message::ReadIndex(ReadIndex {
+            boot,
+            number: self.number,
+            is_renewal: self.ticket == Ticket::LEASE,
+        })
+    }
+}
+
 /// The pending reads of a node that does not lead (Raft thesis §6.4): it asks the leader for an
 /// index, and answers from its own state when it has committed as much.
 ///
@@ -334,7 +354,7 @@ pub(super) struct PendingReads {
 
 impl Raft {
     fn ask_leader(&mut self, now: Time, leader: NodeId, ticket: Ticket) {
-        if self.pending_reads.open.len() >= READS_MAX {
+        if self.pending_reads.open.len() >= READS_MAX && ticket != Ticket::LEASE {
             let why = Unconfirmed::TooManyReads;
             return self.out.push(Output::ReadRefused { ticket, why });
         }
@@ -342,16 +362,16 @@ impl Raft {
         let pending_reads = &mut self.pending_reads;
         let boot = *pending_reads.boot.get_or_insert_with(|| random.word());
         pending_reads.last += 1;
-        let number = pending_reads.last;
-        pending_reads.open.push_back(PendingRead {
+        let read = PendingRead {
             ticket,
-            number,
+            number: pending_reads.last,
             came: now,
             index: None,
-        });
+        };
+        pending_reads.open.push_back(read);
         self.stats.reads_asked += 1;
         if pending_reads.missed.is_none() {
-            self.send(leader, Message::ReadIndex(ReadIndex { boot, number }));
+            self.send(leader, read.request(boot));
         }
     }
 
@@ -383,8 +403,8 @@ impl Raft {
         if missed.take_if(|index| *index <= commit).is_some()
             && let (Some(to), Some(boot)) = (self.leader, *boot)
         {
-            for &PendingRead { number, .. } in open.iter().filter(|it| it.index.is_none()) {
-                let message = Message::ReadIndex(ReadIndex { boot, number });
+            for read in open.iter().filter(|it| it.index.is_none()) {
+                let message = read.request(boot);
                 self.out.push(Output::Send { to, message });
             }
         }

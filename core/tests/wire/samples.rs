@@ -276,7 +276,11 @@ fn replication_messages() -> Vec<(&'static str, u8, raft::Message)> {
         held: 4,
     });
     let (boot, number) = (0x0102_0304_0506_0708, 9);
-    let ask = raft::Message::ReadIndex(ReadIndex { boot, number });
+    let ask = raft::Message::ReadIndex(ReadIndex {
+        boot,
+        number,
+        is_renewal: true,
+    });
     let read_reply = |index| {
         raft::Message::ReadIndexReply(ReadIndexReply {
             boot,
@@ -463,11 +467,13 @@ fn command_variants() -> Vec<(&'static str, Command)> {
     let spec = RoleSpec::new(role.clone(), control::Placement::Leader);
     let expire = PlacementCommand::ExpireRole { role, expected };
     let end = |end| PlacementCommand::EndRestart { plan: index, end };
+    let lease = Duration::from_secs(10);
     let (well, needed) = (1, 2);
     let too_few = RestartEnd::TooFewVoters { node, well, needed };
     let placements = [
         ("create-role-on-leader", PlacementCommand::CreateRole(spec)),
         ("expire-role", expire),
+        ("set-lease", PlacementCommand::SetLease { peer, lease }),
         ("resume", PlacementCommand::Resume { pause: index }),
         ("end-drain", PlacementCommand::EndDrain { peer }),
         ("end-restart-too-few-voters", end(too_few)),

@@ -16,6 +16,8 @@ use super::Verdict;
 pub struct Checker {
     applied: LogIndex,
     roles: BTreeMap<RoleName, (Epoch, Option<Peer>)>,
+    /// The epoch that each `ExpireRole` began, and the one that it ended.
+    expired: BTreeMap<Epoch, Epoch>,
     /// Version and epoch of the last accepted write.
     registers: BTreeMap<String, (u64, Epoch)>,
     requests: BTreeMap<ClientId, RequestId>,
@@ -45,8 +47,11 @@ impl Checker {
                 holder,
                 expected,
             } => self.hand_over(index, role, *expected, Some(*holder)),
-            Command::ReleaseRole { role, expected }
-            | Command::Placement(PlacementCommand::ExpireRole { role, expected }) => {
+            Command::ReleaseRole { role, expected } => {
+                self.hand_over(index, role, self.released_by(role, *expected), None)
+            }
+            Command::Placement(PlacementCommand::ExpireRole { role, expected }) => {
+                self.expired.insert(Epoch(index.0), *expected);
                 self.hand_over(index, role, *expected, None)
             }
             Command::Write { .. } if envelope.command.check().is_err() => true,
@@ -112,6 +117,16 @@ impl Checker {
             self.roles.insert(role.clone(), (Epoch(index.0), to));
         }
         is_accepted
+    }
+
+    /// The epoch that a release of `named` ends. An expired role answers to its last holder's too.
+    #[must_use]
+    pub fn released_by(&self, role: &RoleName, named: Epoch) -> Epoch {
+        let (current, _) = self.role(role);
+        match self.expired.get(&current) == Some(&named) {
+            true => current,
+            false => named,
+        }
     }
 
     /// The epoch and the holder of a role.

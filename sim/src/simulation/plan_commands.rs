@@ -71,7 +71,7 @@ impl Simulation {
         let state = view.control().state();
         let known = state.role(&role).unwrap_or_default();
         let may_work = known.holder.is_some_and(|holder| holder != view.me())
-            || state.placement().expired.contains(&role)
+            || state.placement().expired.contains_key(&role)
             || named.is_some_and(|named| Epoch(named) > known.epoch);
         (role.as_str() == EXCLUSIVE && may_work)
             .then(|| format!("{role} is exclusive: let its holder release it or hand it over"))
@@ -80,8 +80,9 @@ impl Simulation {
     /// Ends all work on an exclusive role, if `epoch` is in force. The callers of `hand_over` and
     /// `confirm_stopped` promise that it has ended, and the simulated hosts keep their word.
     fn end_work(&mut self, role: &RoleName, epoch: Epoch) {
-        let (current, holder) = self.checkers.no_stale_epoch_write.role(role);
-        if current != epoch {
+        let model = &self.checkers.no_stale_epoch_write;
+        let (current, holder) = model.role(role);
+        if current != model.released_by(role, epoch) {
             return;
         }
         for process in self.hosts.iter_mut().filter_map(|it| it.process.as_mut()) {

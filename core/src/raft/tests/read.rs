@@ -177,3 +177,26 @@ fn read_times_out_while_the_first_entry_is_uncommitted() {
     let waited = refused_at.expect("it is answered") - 1001;
     assert!((4 * longest..=5 * longest).contains(&waited), "{waited} ms");
 }
+
+#[test]
+fn leader_with_a_full_queue_of_reads_takes_one_renewal_of_each_node() {
+    let mut raft = leading();
+    for ticket in (0..4096).map(Ticket).chain([Ticket::LEASE]) {
+        assert_eq!(do_step(&mut raft, 1010, Input::Read { ticket }), []);
+    }
+    let requests = [
+        (2, false, false),
+        (2, true, true),
+        (2, true, false),
+        (3, true, true),
+    ];
+    for (number, (from, is_renewal, waits)) in (1..).zip(requests) {
+        let ask = ReadIndex {
+            boot: 1,
+            number,
+            is_renewal,
+        };
+        let refusals = receive(&mut raft, 1010, from, Message::ReadIndex(ask));
+        assert_eq!(refusals.is_empty(), waits, "{ask:?}");
+    }
+}

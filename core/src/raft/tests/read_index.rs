@@ -34,7 +34,7 @@ fn ask(raft: &mut Raft, at: u64, ticket: u64) -> ReadIndex {
 }
 
 fn reported(ask: ReadIndex, index: Option<u64>) -> Message {
-    let ReadIndex { boot, number } = ask;
+    let ReadIndex { boot, number, .. } = ask;
     let index = index.map(LogIndex);
     Message::ReadIndexReply(ReadIndexReply {
         boot,
@@ -139,10 +139,10 @@ fn read_index_reply_confirms_only_its_own_read_of_the_same_boot() {
 fn unconfirmed_read_ends_when_the_leader_changes() {
     for is_confirmed in [false, true] {
         let mut raft = following(1);
-        let snapshot_probe = ask(&mut raft, 20, 7);
+        let request = ask(&mut raft, 20, 7);
         if is_confirmed {
             assert_eq!(
-                receive(&mut raft, 21, LEADER, reported(snapshot_probe, Some(2))),
+                receive(&mut raft, 21, LEADER, reported(request, Some(2))),
                 []
             );
         }
@@ -154,7 +154,7 @@ fn unconfirmed_read_ends_when_the_leader_changes() {
             assert_eq!(answers(out), [readable(7, 2)]);
         } else {
             assert_eq!(out, [refused(7, Unconfirmed::LeaderChanged)]);
-            let late = receive(&mut raft, 23, LEADER, reported(snapshot_probe, Some(1)));
+            let late = receive(&mut raft, 23, LEADER, reported(request, Some(1)));
             assert_eq!(late, [], "of the old leader");
         }
     }
@@ -169,17 +169,17 @@ fn unconfirmed_read_ends_when_the_connection_breaks_or_the_leader_refuses() {
     let node = n(LEADER);
     let out = do_step(&mut raft, 22, Input::PeerDown { node, dead });
     assert_eq!(out, [refused(7, Unconfirmed::ConnectionLost)]);
-    let snapshot_probe = ask(&mut raft, 23, 8);
-    let out = receive(&mut raft, 24, LEADER, reported(snapshot_probe, None));
+    let request = ask(&mut raft, 23, 8);
+    let out = receive(&mut raft, 24, LEADER, reported(request, None));
     assert_eq!(out, [refused(8, Unconfirmed::ByLeader)]);
 }
 
 #[test]
 fn pending_read_times_out_confirmed_or_not() {
     let mut raft = following(1);
-    let snapshot_probe = ask(&mut raft, 20, 7);
+    let request = ask(&mut raft, 20, 7);
     ask(&mut raft, 50, 8);
-    receive(&mut raft, 60, LEADER, reported(snapshot_probe, Some(9)));
+    receive(&mut raft, 60, LEADER, reported(request, Some(9)));
     let mut late = Vec::new();
     for at in (70..1400).step_by(10) {
         // The leader beats, and commits nothing more.
@@ -224,6 +224,7 @@ fn read_without_a_leader_or_with_a_full_queue_is_refused_at_once() {
     let ticket = Ticket(4096);
     let out = do_step(&mut raft, 20, Input::Read { ticket });
     assert_eq!(out, [refused(4096, Unconfirmed::TooManyReads)]);
+    assert!(ask(&mut raft, 20, Ticket::LEASE.0).is_renewal);
 }
 
 /// A node that does not lead refuses at once; a leader when it is deposed.
@@ -231,9 +232,13 @@ fn read_without_a_leader_or_with_a_full_queue_is_refused_at_once() {
 fn node_that_does_not_lead_refuses_read_index() {
     let mut raft = following(1);
     let (boot, number) = (5, 6);
-    let snapshot_probe = ReadIndex { boot, number };
-    let out = receive(&mut raft, 20, 3, Message::ReadIndex(snapshot_probe));
-    let message = reported(snapshot_probe, None);
+    let request = ReadIndex {
+        boot,
+        number,
+        is_renewal: false,
+    };
+    let out = receive(&mut raft, 20, 3, Message::ReadIndex(request));
+    let message = reported(request, None);
     let to = n(3);
     assert_eq!(out, [Output::Send { to, message }]);
 

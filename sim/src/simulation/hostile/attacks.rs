@@ -237,7 +237,11 @@ fn acknowledgements(random: &mut Random, it: &Knowledge) -> Message {
 fn read_questions(random: &mut Random, _: &Knowledge) -> Message {
     let (boot, number) = (random.word(), random.below(1_000));
     Message::Raft(match random.chance(800) {
-        true => raft::Message::ReadIndex(raft::ReadIndex { boot, number }),
+        true => raft::Message::ReadIndex(raft::ReadIndex {
+            boot,
+            number,
+            is_renewal: true,
+        }),
         false => raft::Message::ReadIndexReply(raft::ReadIndexReply {
             boot,
             number,
@@ -502,10 +506,14 @@ fn cluster_settings(random: &mut Random, _: &Knowledge) -> Command {
 fn placement(random: &mut Random, it: &Knowledge) -> Command {
     let peer = it.victim();
     let lasts = Duration::from_secs(3_600);
-    Command::Placement(match random.below(3) {
+    Command::Placement(match random.below(4) {
         0 => PlacementCommand::Pause { lasts },
         _ if peer.node == it.me.node => PlacementCommand::Resume { pause: it.last },
         1 => PlacementCommand::Drain { peer },
+        2 => PlacementCommand::SetLease {
+            peer,
+            lease: Duration::ZERO,
+        },
         _ => PlacementCommand::EndDrain { peer },
     })
 }
