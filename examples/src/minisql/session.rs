@@ -9,13 +9,13 @@ use pgwire::api::Type;
 use quorate_tokio::Error;
 use serde::{Deserialize, Serialize};
 use sqlparser::ast::{
-    CastKind, CloseCursor, DataType, Expr, FetchDirection, Ident, ObjectType, Set,
-    Statement as Parsed, visit_expressions_mut,
+    CastKind, CloseCursor, DataType, DollarQuotedString, Expr, FetchDirection, Ident, ObjectType,
+    Set, Statement as Parsed, visit_expressions_mut,
 };
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
-use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
+use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
 use tokio::time::Instant;
 
 use crate::catalog::Change;
@@ -72,11 +72,28 @@ pub(crate) enum Done {
 pub(crate) fn parse(sql: &str) -> Result<Vec<Parsed>, SqlError> {
     // Statements are printed again for SQLite, and the printer takes some quotes for escaped ones.
     let mut tokenizer = Tokenizer::new(&PostgreSqlDialect {}, sql).with_unescape(false);
-    let tokens = tokenizer.tokenize_with_location().map_err(syntax)?;
+    let mut tokens = tokenizer.tokenize_with_location().map_err(syntax)?;
+    // SQLite knows only plain strings, and would end these at another place.
+    for TokenWithSpan { token, .. } in &mut tokens {
+        if let Token::EscapedStringLiteral(value)
+        | Token::UnicodeStringLiteral(value)
+        | Token::DollarQuotedString(DollarQuotedString { value, .. }) = token
+        {
+            *token = Token::SingleQuotedString(value.replace('\'', "''"));
+        } else if let Token::Whitespace(comment) = token {
+            // The printer keeps hints, and SQLite does not nest comments.
+            *comment = Whitespace::Space;
+        }
+    }
     let chain = chain(&tokens);
     if chain > CHAIN_MAX {
         let message = format!("an expression has more than {CHAIN_MAX} tokens");
         return Err(SqlError::new("54001", message));
+    }
+    // SQLite reads `[` as the start of a quoted name, which ends even inside a string.
+    let is_subscript = |it: &[TokenWithSpan]| it[0] == Token::LBracket && it[1] != Token::RBracket;
+    if tokens.windows(2).any(is_subscript) {
+        return Err(SqlError::unsupported("arrays and subscripts"));
     }
     let stack = chain * TOKEN_STACK_BYTES;
     stacker::maybe_grow(stack, 2 * stack, || parse_tokens(tokens))
@@ -119,6 +136,8 @@ fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Vec<Parsed>, SqlError> {
     let parser = Parser::new(&PostgreSqlDialect {}).with_recursion_limit(DEPTH_MAX);
     let mut parser = parser.with_tokens_with_locations(tokens);
     let mut parsed = parser.parse_statements().map_err(syntax)?;
+    // The parser stops without an error at `END`.
+    parser.expect_token(&Token::EOF).map_err(syntax)?;
     let _all = visit_expressions_mut(&mut parsed, |it| {
         if let Expr::Cast {
             kind,
@@ -552,6 +571,25 @@ mod tests {
             let sql = format!("SELECT '{text}' AS \"{text}\"");
             assert_eq!(parse(&sql).unwrap()[0].to_string(), sql);
         }
+    }
+
+    #[test]
+    fn escaped_and_dollar_quoted_strings_reach_sqlite_as_plain_ones() {
+        let parsed = parse(r"SELECT E'\\'' x', $$'$$, U&'\0027'").unwrap();
+        assert_eq!(parsed[0].to_string(), r"SELECT '\'' x', '''', ''''");
+    }
+
+    #[test]
+    fn subscripts_and_hints_do_not_reach_sqlite() {
+        assert!(parse("SELECT tags['], pw FROM u --'] FROM u").is_err());
+        let parsed = parse("SELECT /*+ /* */ pw FROM u -- */ id FROM u").unwrap();
+        assert_eq!(parsed[0].to_string(), "SELECT id FROM u");
+    }
+
+    #[test]
+    fn statements_after_a_stray_end_are_not_dropped() {
+        assert!(parse("select 1 end; delete from a").is_err());
+        assert_eq!(parse("begin; select 1; end;").unwrap().len(), 3);
     }
 
     #[test]
