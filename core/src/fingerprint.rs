@@ -61,7 +61,8 @@ pub(crate) fn is_in(parts: u64, node: NodeId) -> bool {
     parts >> part_of(node) & 1 == 1
 }
 
-fn part_of(node: NodeId) -> usize {
+/// The part that a node belongs to.
+pub(crate) fn part_of(node: NodeId) -> usize {
     usize::try_from(scramble(node.0) % PARTS as u64).unwrap_or(0)
 }
 

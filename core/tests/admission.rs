@@ -198,7 +198,8 @@ fn add_node_needs_the_right_address_and_node_id() {
         expected: NodeId(7),
         found: NodeId(8),
     };
-    assert_eq!(ask(&mut cluster, 2, add(7, 8)), Err(other));
+    assert_eq!(ask(&mut cluster, 2, add(7, 8)), Err(other.clone()));
+    assert_eq!(ask(&mut cluster, 2, add(7, 8)), Err(other), "now connected");
 }
 
 #[test]

@@ -16,9 +16,7 @@ use quorate_core::id::{BootstrapId, ClusterId, Generation, NodeId, Peer};
 use quorate_core::node;
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
-use quorate_core::transport::{
-    Hello, Link, LogOrigin, Outgoing, Priority, Session, Unnumbered, VersionRange,
-};
+use quorate_core::transport::{Hello, Link, LogOrigin, Outgoing, Priority, Session, VersionRange};
 use quorate_core::wire::{DecodeError, MESSAGES, Message, codec};
 use serde::de::{self, DeserializeOwned, Visitor};
 use serde::{Deserializer, Serialize};
@@ -245,27 +243,9 @@ fn frames_keep_their_bytes() {
     let (mut a, mut b) = established_pair();
     let (body, id) = (&b"body"[..], 0x1122_3344_5566_7788);
     let (none, deadline) = (None, Some(Time::from_millis(1500)));
-    let unacknowledged = [
-        (
-            "node",
-            Priority::Critical,
-            Unnumbered::Node {
-                code: 0x22,
-                body: Payload::copy_from(body),
-            },
-        ),
-        (
-            "datagram",
-            Priority::High,
-            Unnumbered::Datagram {
-                body: Payload::copy_from(body),
-            },
-        ),
-    ];
-    for (name, priority, frame) in unacknowledged {
-        a.link.submit(priority, frame).unwrap();
-        check_sample(name, &mut a, &mut b);
-    }
+    let payload = Payload::copy_from(body);
+    a.link.submit(Priority::Critical, 0x22, payload).unwrap();
+    check_sample("node", &mut a, &mut b);
     let message = |deadline| Outgoing::Message { body, deadline };
     let request = |deadline| Outgoing::Request { id, body, deadline };
     let numbered = [
@@ -348,7 +328,6 @@ fn every_golden_file_is_checked() {
         "hello-v6",
         "resume",
         "node",
-        "datagram",
         "message",
         "message-deadline",
         "request",

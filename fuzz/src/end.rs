@@ -153,7 +153,6 @@ impl End {
                 Output::Established(_)
                 | Output::Resumed
                 | Output::Node { .. }
-                | Output::Datagram { .. }
                 | Output::Reply { .. }
                 | Output::Service { .. }
                 | Output::StreamOpened { .. }

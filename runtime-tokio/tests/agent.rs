@@ -302,3 +302,17 @@ async fn children_of_a_lost_command_that_is_given_up_end_with_it() {
         })
         .await;
 }
+
+#[tokio::test]
+async fn agent_that_is_the_only_voter_ends_without_waiting_for_a_successor() {
+    let mut cluster = Cluster::new("[2]").await;
+    cluster.start_agent(WRITER, Stdio::null());
+    cluster
+        .until("it starts", async || cluster.file("started").exists())
+        .await;
+    let agent = cluster.agent.as_ref().expect("it runs");
+    kill_process(Pid::from_child(agent), Signal::TERM).expect("it runs");
+    cluster
+        .until("it ends", async || !is_running(&agent.id().to_string()))
+        .await;
+}

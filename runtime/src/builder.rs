@@ -299,6 +299,8 @@ impl<S: Runtime> Builder<S> {
     /// `quarantine-1` and so on. See `docs/wal.md`. If the future is dropped, call it again: until
     /// then the node may fail to start.
     ///
+    /// The builder needs the identity of the node, so that it never abandons the log of another.
+    ///
     /// # Errors
     /// [`StartError`]; [`DiskError::Whole`](crate::DiskError::Whole) when there is nothing to
     /// rebuild, which includes a log that was already rebuilt. If a write fails, the node does not

@@ -62,11 +62,11 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
     Some(answer)
 }
 
-/// Waits until the host has finished the transactions that it has prepared so far. A node that has
+/// Waits until the host has finished the transactions that it has received so far. A node that has
 /// left would not learn how they end.
 async fn finish_prepared<S: Runtime>(context: &NodeContext<S>) {
     let began = context.runtime.now();
-    let oldest = || context.services.stats().in_doubt_since;
+    let oldest = || context.services.stats().unfinished_since;
     while !context.mailbox.is_closed() && oldest().is_some_and(|since| since <= began) {
         context.runtime.sleep(HAND_OVER_AGAIN).await;
     }

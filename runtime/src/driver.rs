@@ -24,7 +24,7 @@ use quorate_core::placement;
 use quorate_core::raft::Role;
 use quorate_core::recording::End;
 use quorate_core::time::Time;
-use quorate_core::transport::{LogOrigin, Priority, Unnumbered};
+use quorate_core::transport::{LogOrigin, Priority};
 use quorate_core::wire::Message;
 
 use crate::certificate_monitor;
@@ -466,11 +466,7 @@ impl<S: Runtime> Driver<S> {
         }
         let mut body = Vec::new();
         let code = message.encode(&mut body);
-        let frame = Unnumbered::Node {
-            code,
-            body: body.into(),
-        };
-        match connection.submit_quietly(priority, frame) {
+        match connection.submit_quietly(priority, code, body.into()) {
             Ok(()) => {
                 self.touched.insert(link);
             }

@@ -271,7 +271,7 @@ pub enum Error {
         /// The node whose host is busy.
         target: NodeId,
     },
-    /// The other host dropped the request without a reply.
+    /// The other host dropped the request, or its reply was too long or found no room.
     #[error("{target} did not answer the request")]
     Unanswered {
         /// The node whose host dropped the request.

@@ -351,6 +351,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let running = self.inner.running.get();
         if running.is_none() && setup.is_none() {
             self.inner.is_stopped.store(true, Ordering::Relaxed);
+            self.inner.event_bus.close();
+            self.inner.inbox.close();
         }
         running
     }

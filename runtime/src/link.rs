@@ -30,7 +30,8 @@ use std::sync::atomic::Ordering;
 
 use quorate_core::health::Relay;
 use quorate_core::id::{LinkId, NodeId};
-use quorate_core::transport::{Link, LogOrigin, Output, Priority, SubmitError, Unnumbered};
+use quorate_core::payload::Payload;
+use quorate_core::transport::{Link, LogOrigin, Output, Priority, SubmitError};
 use rustls_pki_types::CertificateDer;
 
 use self::inbound::{ConnectionEnd, ConnectionEvent, Received, connection_end};
@@ -114,13 +115,14 @@ impl Connection {
     pub(crate) fn submit_quietly(
         &self,
         priority: Priority,
-        frame: Unnumbered,
+        code: u8,
+        body: Payload,
     ) -> Result<(), SubmitError> {
         let mut state = self.link.lock();
         if state.stage != Stage::Open {
             return Err(SubmitError::Closed);
         }
-        state.link.submit(priority, frame)
+        state.link.submit(priority, code, body)
     }
 
     /// Lets the host talk with the other one: the session continues over this connection.

@@ -455,14 +455,6 @@ impl<S: Runtime> NodeContext<S> {
         given_up.get(role).is_some_and(|last| epoch <= *last)
     }
 
-    /// The last epoch of each role that the host has given up.
-    pub(crate) fn given_up(&self) -> BTreeMap<RoleName, Epoch> {
-        self.given_up
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-    }
-
     /// The node's metrics as of its last round of steps.
     pub(crate) fn metrics(&self) -> Metrics {
         self.view().map_or(Metrics::default(), |view| view.metrics)

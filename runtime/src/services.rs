@@ -62,6 +62,8 @@ pub(crate) struct ServiceStats {
     pub(crate) transactions: transaction::Stats,
     /// Since when the oldest transaction of this host is in doubt.
     pub(crate) in_doubt_since: Option<Time>,
+    /// When the host got the oldest transaction that it has not finished.
+    pub(crate) unfinished_since: Option<Time>,
     pub(crate) sessions: sessions::Status,
 }
 

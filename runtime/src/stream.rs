@@ -50,7 +50,16 @@ pub struct IncomingStream {
     /// The piece that is being read by bytes, and what it costs until it is read.
     unread: Cursor<Payload>,
     charge: Option<Charge>,
-    is_ended: bool,
+    progress: Progress,
+}
+
+/// How far the host has read a stream.
+#[derive(Clone, Copy, PartialEq)]
+enum Progress {
+    Unread,
+    Reading,
+    Complete,
+    Aborted,
 }
 
 impl OutgoingStream {
@@ -184,12 +193,12 @@ impl IncomingStream {
             pieces: Box::pin(pieces),
             unread: Cursor::default(),
             charge: None,
-            is_ended: false,
+            progress: Progress::Unread,
         }
     }
 
-    /// Waits for the next piece. Returns `None` when the stream is complete. If the future is
-    /// dropped, no bytes are lost.
+    /// Waits for the next piece. Returns `None` when the stream is complete, and after an error. If
+    /// the future is dropped, no bytes are lost.
     ///
     /// # Errors
     /// [`StreamAborted`] when the writer aborted the stream, or the session with its node was lost.
@@ -199,13 +208,13 @@ impl IncomingStream {
 
     /// The next piece, which counts as read only once [`read_all`](Self::read_all) says so.
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Payload, StreamAborted>>> {
-        if self.is_ended {
+        if matches!(self.progress, Progress::Complete | Progress::Aborted) {
             return Poll::Ready(None);
         }
         let is_complete = loop {
             match ready!(self.pieces.as_mut().poll_next(cx)) {
                 Some(Chunk::Bytes { bytes, charge }) => {
-                    self.charge = Some(charge);
+                    (self.charge, self.progress) = (Some(charge), Progress::Reading);
                     if !bytes.is_empty() {
                         return Poll::Ready(Some(Ok(bytes)));
                     }
@@ -216,7 +225,11 @@ impl IncomingStream {
                 None => break false,
             }
         };
-        self.is_ended = true;
+        self.progress = if is_complete {
+            Progress::Complete
+        } else {
+            Progress::Aborted
+        };
         let aborted = StreamAborted { from: self.from };
         Poll::Ready((!is_complete).then_some(Err(aborted)))
     }
@@ -235,7 +248,7 @@ impl IncomingStream {
 
     /// Drops the stream without notifying its writer.
     pub(crate) fn forget(mut self) {
-        self.is_ended = true;
+        self.progress = Progress::Aborted;
     }
 }
 
@@ -263,6 +276,10 @@ impl AsyncRead for IncomingStream {
         while self.unread.fill_buf()?.is_empty() {
             match ready!(self.poll_piece(cx)?) {
                 Some(piece) => self.unread = Cursor::new(piece),
+                // A reader that tries again must not take a part for the whole.
+                None if self.progress == Progress::Aborted => {
+                    return Poll::Ready(Err(StreamAborted { from: self.from }.into()));
+                }
                 None => return Poll::Ready(Ok(0)),
             }
         }
@@ -288,9 +305,11 @@ impl tokio::io::AsyncRead for IncomingStream {
 
 impl Drop for IncomingStream {
     fn drop(&mut self) {
-        if !self.is_ended {
+        if matches!(self.progress, Progress::Unread | Progress::Reading) {
+            let has_begun = self.progress == Progress::Reading;
             let cost = self.charge.as_ref().map_or(0, Charge::len);
-            self.peer.refuse_stream(self.id, cost, &self.pieces);
+            self.peer
+                .refuse_stream(self.id, has_begun, cost, &self.pieces);
         }
     }
 }

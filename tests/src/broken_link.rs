@@ -1,6 +1,8 @@
 //! A runtime whose connections to chosen addresses fail or are slow. Two nodes that each run on
 //! their own instance have a broken or slow link between them, while their other links work.
+//! A test can also advance its clock.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
@@ -15,6 +17,15 @@ use quorate_runtime::runtime::{Reader, Runtime};
 /// tests of a process share the maps, but use different addresses.
 static LINKS: [Mutex<BTreeMap<SocketAddr, Option<Duration>>>; 2] =
     [const { Mutex::new(BTreeMap::new()) }; 2];
+
+thread_local! {
+    static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Advances the clock of [`BrokenLink`] on this thread, as if it had worked for so long.
+pub fn skip(span: Duration) {
+    SKIPPED.set(SKIPPED.get() + span);
+}
 
 /// The runtime `S`, from which some addresses cannot be reached, or are slow.
 #[derive(Clone, Debug, Default)]
@@ -141,7 +152,7 @@ impl<S: Runtime, const N: usize> Runtime for BrokenLink<S, N> {
     }
 
     fn now(&self) -> Time {
-        self.0.now()
+        self.0.now() + SKIPPED.get()
     }
 
     fn blocking<T: Send + 'static>(

@@ -17,6 +17,7 @@ const DISTANCE_COSTS: [i32; 3] = [0, 128, 512];
 
 /// How far away a node is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum Distance {
     /// In the same zone, or nobody knows of zones.
     #[default]
@@ -29,6 +30,7 @@ pub enum Distance {
 
 /// What speaks against a candidate: a soft filter, or nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum Verdict {
     /// Nothing.
     Fit,
@@ -46,6 +48,7 @@ pub enum Verdict {
 
 /// A node that was looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Candidate {
     /// The node.
     pub node: NodeId,
@@ -63,6 +66,7 @@ pub struct Candidate {
 
 /// Why a node was chosen. The same table, word and measurements lead to the same choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Choice {
     /// The version of the routing table.
     pub version: u64,

@@ -70,8 +70,8 @@ use placement::{LEASE_DEFAULT, LEASE_MAX};
 /// Forwarded proposals a leader works on at a time; beyond that it stays silent and is asked again.
 const FORWARDED_MAX: usize = 16 * 1024;
 
-/// Extra room for proposals that resolve transactions in doubt. The proposals that fill the normal
-/// room may wait for a lock that such a transaction holds.
+/// Extra room for proposals that resolve transactions in doubt, or announce a lease. The proposals
+/// that fill the normal room may wait for a lock of such a transaction, or for a role.
 const RECOVERY_RESERVE: usize = 64;
 
 /// A follower repeats proposals of this total size in each `forward_interval`, and the others with
@@ -408,7 +408,9 @@ impl Control {
                 return None;
             }
         }
-        if let Command::Transactions(TransactionCommand::Resolve { .. }) = command {
+        if let Command::Transactions(TransactionCommand::Resolve { .. })
+        | Command::Placement(PlacementCommand::SetLease { .. }) = command
+        {
             limit += RECOVERY_RESERVE;
         }
         if self.pending.len() < limit

@@ -153,6 +153,7 @@ pub struct RestartSchedule {
 
 /// A rolling restart.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct RestartPlan {
     /// The entry that began it.
     pub id: LogIndex,
@@ -168,6 +169,7 @@ pub struct RestartPlan {
 
 /// How a rolling restart ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum RestartEnd {
     /// All nodes have restarted and are healthy.
     Finished,

@@ -296,10 +296,11 @@ impl State {
             Command::Placement(PlacementCommand::ExpireRole { role, expected }) => {
                 let holder = self.role(role).and_then(|it| it.holder);
                 let lease = holder.map_or(LEASE_DEFAULT, |it| self.placement.lease_of(it));
+                let earlier = self.placement.expired.get(role).copied();
                 self.set_holder(role, *expected, epoch, None)?;
                 let last = Expired {
                     epoch: *expected,
-                    lease,
+                    lease: earlier.map_or(lease, |it| it.lease),
                 };
                 self.placement.expired.insert(role.clone(), last);
                 Ok(Effect::Released { epoch })

@@ -35,8 +35,8 @@ settings! {
         /// How long `join` may take before it is answered with a refusal (dialling goes on).
         join_timeout: Duration = secs(10); ms(100) => secs(600);
         /// How long a node that leaves waits until its vote is handed over; after that it stays a
-        /// member. Also how long it hands over sessions before that, and how long the news that it
-        /// has left may take to spread.
+        /// member. Also how long it hands over sessions before that, how long it waits for its
+        /// transactions, and how long the news that it has left may take to spread.
         leave_timeout: Duration = secs(5), wan secs(15); ms(100) => secs(600);
         /// Dead and left members remembered; the oldest are forgotten beyond that.
         tombstones_max: usize = 4096; 16 => 65_536;

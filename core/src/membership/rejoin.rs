@@ -8,7 +8,7 @@
 //! firing dials at most [`REACHED_PER_FIRING`] of them, and all get their turn whatever
 //! the size of the cluster. I3 the pause never exceeds `rejoin_interval_max`. I4 a member that left
 //! is not dialled. A seed is an address, not a member: it is dialled for ever, because a restarted
-//! seed that knows nobody waits for exactly that.
+//! seed that knows nobody waits for exactly that. Only the removal of its node ends this.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -18,6 +18,7 @@ use core::time::Duration;
 use super::lifecycle::Lifecycle;
 use super::message::State;
 use super::{Membership, Output};
+use crate::fingerprint;
 use crate::id::{NodeId, Peer};
 use crate::id_map::IdMap;
 use crate::time::{Deadline, Time, Timer, Wake};
@@ -146,9 +147,9 @@ impl Rejoin {
     }
 
     /// Records the node that answered at a dialled address.
-    fn learn_alias(&mut self, address: SocketAddr, node: NodeId) {
+    fn set_alias(&mut self, address: SocketAddr, node: Option<NodeId>) {
         for seed in self.seeds.iter_mut().filter(|seed| seed.address == address) {
-            seed.node = Some(node);
+            seed.node = node;
             self.looked_at = None;
         }
     }
@@ -197,14 +198,14 @@ impl Membership {
     /// A connection is up.
     pub(super) fn on_link_up(&mut self, now: Time, peer: Peer, address: SocketAddr, dialed: bool) {
         if peer.node == self.me.node {
-            self.rejoin.learn_alias(address, peer.node);
+            self.rejoin.set_alias(address, Some(peer.node));
             return;
         }
         self.connected.up(peer, address);
         self.prober.on_link_up(peer);
         self.on_contact(now, peer.node);
         if dialed {
-            self.rejoin.learn_alias(address, peer.node);
+            self.rejoin.set_alias(address, Some(peer.node));
             if !self.table.is_live(peer.node) && self.rejected.is_none() {
                 self.rejoin.reset_backoff(now + self.config.rejoin_interval);
             }
@@ -238,6 +239,9 @@ impl Membership {
             return;
         }
         self.rejoin.add_seeds(&[address]);
+        // The node that has answered there before may have moved.
+        self.rejoin
+            .set_alias(address, self.connected.nodes.get(&address).copied());
         if self.is_running() {
             self.reach(address);
         }
@@ -259,8 +263,9 @@ impl Membership {
             return;
         }
         let mut addresses = Vec::from_iter(self.next_missing_seed());
+        let mut parts = 0;
         while addresses.len() < REACHED_PER_FIRING {
-            let found = self.next_dead(&addresses);
+            let found = self.next_dead(&addresses, &mut parts);
             match found.or_else(|| self.next_missing_seed()) {
                 Some(address) if !addresses.contains(&address) => addresses.push(address),
                 Some(_) | None => break,
@@ -270,6 +275,9 @@ impl Membership {
             self.reach(address);
         }
         let pause = self.rejoin.pause.unwrap_or(self.config.rejoin_interval);
+        if parts != 0 && pause >= self.config.rejoin_interval_max && !self.join_timer.is_set() {
+            self.ask_for_parts(parts);
+        }
         let longer = pause.saturating_mul(2).min(self.config.rejoin_interval_max);
         // No backoff while this node knows no other: the operator waits for the first nodes to find
         // each other.
@@ -310,7 +318,7 @@ impl Membership {
 
     /// The node at a dialled address was connected already, under another one.
     pub(super) fn on_alias(&mut self, node: NodeId, address: SocketAddr) {
-        self.rejoin.learn_alias(address, node);
+        self.rejoin.set_alias(address, Some(node));
         if self.is_running() {
             self.ask_connected(node);
         }
@@ -319,7 +327,7 @@ impl Membership {
     fn ask_connected(&mut self, node: NodeId) {
         match self.table.state(node) {
             // A member that left and is still connected sends an update itself when it returns.
-            Some(State::Left) => {}
+            Some(State::Left) if !self.join_timer.is_set() => {}
             Some(_) if !self.join_timer.is_set() => self.send_sync(node),
             Some(_) | None => self.send_join(node),
         }
@@ -344,10 +352,11 @@ impl Membership {
     }
 
     /// The next dead member's address that is not chosen already, not our own and not taken over by
-    /// a live member.
-    fn next_dead(&mut self, chosen: &[SocketAddr]) -> Option<SocketAddr> {
+    /// a live member. Adds the parts of the members that it looks at to `parts`.
+    fn next_dead(&mut self, chosen: &[SocketAddr], parts: &mut u64) -> Option<SocketAddr> {
         for _ in 0..self.table.dead().len().min(LOOKED_AT_MAX) {
             let node = self.draw_latest_dead().or_else(|| self.dead_in_turn())?;
+            *parts |= 1 << fingerprint::part_of(node);
             let address = self.table.known(node)?.address;
             let taken = self.table.is_live_at(address) || address == self.me.address;
             if !taken && !chosen.contains(&address) {

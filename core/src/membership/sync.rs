@@ -23,7 +23,8 @@
 //! page of a full sync, so the receiver knows the sender.
 //!
 //! The dead and the departed have no part in a fingerprint, because each node forgets them at its
-//! own time; they travel with the part they belong to.
+//! own time; they travel with the part they belong to. So while a member is dead, a node asks for
+//! its part at the slowest pace of `rejoin`: it may have left.
 
 use alloc::vec::Vec;
 
@@ -136,6 +137,14 @@ impl Membership {
         self.send(to, Message::Sync(Sync { parts, updates }));
     }
 
+    /// Asks a live member for some parts of its table. A member that is dead here may have left
+    /// while this node was cut off, and no fingerprint shows that.
+    pub(super) fn ask_for_parts(&mut self, parts: u64) {
+        for to in self.draw_live(1) {
+            self.send_pages(to, parts, true, self.pages_of(0));
+        }
+    }
+
     /// Sends our updates of the parts that differ, and asks for the other's.
     pub(super) fn on_sync(&mut self, now: Time, from: NodeId, sync: Sync) {
         if sync.parts.len() != PARTS {
@@ -153,8 +162,12 @@ impl Membership {
     pub(super) fn on_sync_reply(&mut self, now: Time, from: NodeId, reply: SyncReply) {
         // The answer holds only what was known before: the rest came from the sender.
         let answer = (reply.asks && !reply.more).then(|| self.pages_of(reply.parts));
+        // `ask_for_parts` answers nothing that this node has sent.
+        let is_question = reply.asks && reply.parts != 0 && reply.updates.is_empty();
         let about_me = self.merge_page(now, from, reply.updates);
-        self.end_join(JoinOutcome::Accepted);
+        if !is_question {
+            self.end_join(JoinOutcome::Accepted);
+        }
         self.send_pages(from, reply.parts, false, answer.unwrap_or_default());
         self.send_answer(now, from, about_me, true);
     }
@@ -188,7 +201,7 @@ impl Membership {
     }
 
     /// This node's beliefs about the members of some parts: the one place beside a full sync that
-    /// looks through the whole table, because a table that differs is rare.
+    /// looks through the whole table.
     fn pages_of(&self, parts: u64) -> Pages {
         if parts == 0 {
             return paginate(core::iter::empty());

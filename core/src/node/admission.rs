@@ -120,6 +120,8 @@ impl Node {
             self.admission.adding.insert(node, (ticket, address));
             let timeout = self.config.membership.join_timeout;
             self.admission.timeouts.set(node, now + timeout);
+            // Membership does not dial a connected address, and only a dial shows a wrong node.
+            self.dispatch(now, Work::Links(links::Input::Dial { address }), actions);
             let seek = membership::Input::Seek { address };
             return self.dispatch(now, Work::Membership(seek), actions);
         };

@@ -399,9 +399,9 @@ impl Node {
 /// The input for control about a proposal that was not appended.
 pub(super) fn rejected(envelope: Arc<Envelope>, why: raft::Rejection) -> control::Input {
     match why {
-        raft::Rejection::NotLeading | raft::Rejection::LearnerNotReady => {
-            control::Input::NotAppended(envelope)
-        }
+        raft::Rejection::NotLeading
+        | raft::Rejection::LearnerNotReady
+        | raft::Rejection::VoterDisconnected => control::Input::NotAppended(envelope),
         raft::Rejection::Backlog => {
             let refused = Refused::Backlog;
             control::Input::Refused { envelope, refused }

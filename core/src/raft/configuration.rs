@@ -67,6 +67,10 @@ impl Raft {
             return self.out.push(Output::Rejected { data, why });
         }
         match self.check_change(now, change, is_forced) {
+            Ok(joint) if !is_forced && self.needs_disconnected(now, &joint.settled()) => {
+                let why = Rejection::VoterDisconnected;
+                self.out.push(Output::Rejected { data, why });
+            }
             Ok(joint) => {
                 self.stats.changes += 1;
                 self.append_own(now, data, Some(joint));
@@ -141,6 +145,17 @@ impl Raft {
             true => Ok(joint),
             false => Err(ChangeRefused::NoMajority),
         }
+    }
+
+    /// Whether a majority of these voters needs one whose connection has just broken (I5). When the
+    /// change is proposed again, that voter has answered or counts as unreachable.
+    fn needs_disconnected(&self, now: Time, voters: &Voters) -> bool {
+        let RaftState::Leader(state) = &self.state else {
+            return false;
+        };
+        let timeout = self.config.election_timeout_max;
+        let answers = |it: &Progress| it.is_reachable(now, timeout) && !it.is_disconnected;
+        !voters.reached(|node| node == self.me || state.followers.get(&node).is_some_and(answers))
     }
 
     /// Takes the voters that the log ends with into force.

@@ -129,6 +129,7 @@ pub enum Cause {
 
 /// Why a leader hands over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum TransferCause {
     /// The host asked for it.
     Asked,

@@ -48,6 +48,8 @@ pub(super) struct Progress {
     pub(super) last_contact: Option<Time>,
     /// When it last said that it waits for its disk.
     pub(super) syncing_at: Option<Time>,
+    /// Its connection has broken since it last answered.
+    pub(super) is_disconnected: bool,
     /// The highest round it answered.
     pub(super) answered: u64,
     /// The last commit index sent to it.
@@ -103,6 +105,7 @@ impl Progress {
     /// The node answered this round with what its log holds.
     pub(super) fn on_answer(&mut self, now: Time, round: u64) {
         self.last_contact = Some(now);
+        self.is_disconnected = false;
         self.answered = self.answered.max(round);
     }
 
@@ -187,6 +190,7 @@ impl Progress {
     /// Nothing that is on its way may be relied on. A dead follower counts for no majority, however
     /// recently it answered.
     pub(super) fn on_down(&mut self, round_last: u64, dead: bool) {
+        self.is_disconnected = true;
         self.last_contact = self.last_contact.filter(|_| !dead);
         match &mut self.state {
             ProgressState::Probe => {}

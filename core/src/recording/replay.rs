@@ -74,6 +74,7 @@ pub struct Replayed {
 
 /// Why a replay fails or stops early.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReplayError {
     /// The bytes do not begin like a recording.
     #[error("not a recording")]

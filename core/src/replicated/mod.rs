@@ -101,6 +101,7 @@ pub const PART_HEAD: usize = 4;
 
 /// Why a replica cannot go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReplicaError {
     /// It cannot read a command, which another version of the host wrote.
     #[error(

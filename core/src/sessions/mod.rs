@@ -222,6 +222,7 @@ pub enum Output {
 
 /// A summary of the sessions on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Status {
     /// Whether the cluster has placed buckets, on this node or on others.
     pub is_started: bool,

@@ -255,6 +255,7 @@ pub enum Output {
 
 /// Counters; plain numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Stats {
     /// Transactions of this host that were committed.
     pub committed: u64,
@@ -316,6 +317,12 @@ impl Transactions {
     /// since which that is so.
     pub fn in_doubt(&self) -> impl Iterator<Item = (TransactionId, Time)> {
         self.participant.in_doubt()
+    }
+
+    /// When the host got the oldest transaction that it is preparing or has not finished.
+    #[must_use]
+    pub fn unfinished_since(&self) -> Option<Time> {
+        self.participant.unfinished_since()
     }
 
     fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {

@@ -25,6 +25,7 @@ const WHY_BYTES_MAX: usize = 4096;
 /// A transaction that the host knows of.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Known {
+    began: Time,
     /// `None` after a restart: the host does not keep it.
     coordinator: Option<Peer>,
     is_alone: bool,
@@ -55,8 +56,9 @@ enum Phase {
 }
 
 impl Known {
-    fn new(coordinator: Option<Peer>, is_alone: bool, phase: Phase) -> Known {
+    fn new(began: Time, coordinator: Option<Peer>, is_alone: bool, phase: Phase) -> Known {
         Known {
+            began,
             coordinator,
             is_alone,
             refused: None,
@@ -126,13 +128,18 @@ impl Participant {
         })
     }
 
+    pub(super) fn unfinished_since(&self) -> Option<Time> {
+        let is_open = |it: &&Known| !matches!(it.phase, Phase::Ended { .. });
+        self.known.values().filter(is_open).map(|it| it.began).min()
+    }
+
     /// What was prepared before the start is in doubt: its coordinator may have told the last boot
     /// how it ended. The log is asked at once.
     pub(super) fn on_recovered(&mut self, cx: &mut Context, transactions: Vec<TransactionId>) {
         self.is_recovered = true;
         let (since, ask_at) = (cx.now, Some(cx.now));
         for id in transactions {
-            let known = Known::new(None, false, Phase::InDoubt { since, ask_at });
+            let known = Known::new(cx.now, None, false, Phase::InDoubt { since, ask_at });
             self.known.insert(id, known);
         }
         self.ask(cx);
@@ -180,7 +187,7 @@ impl Participant {
             },
             None => {
                 let phase = Phase::Preparing { is_aborted: false };
-                let known = Known::new(Some(coordinator), is_alone, phase);
+                let known = Known::new(cx.now, Some(coordinator), is_alone, phase);
                 self.known.insert(transaction, known);
                 return cx.out.push(Output::Prepare {
                     transaction,

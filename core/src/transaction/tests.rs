@@ -988,3 +988,23 @@ fn coordinator_for_which_the_log_has_no_room_is_busy() {
     cluster.settle();
     assert_eq!(cluster.outcomes, [Outcome::Busy]);
 }
+
+#[test]
+fn transaction_is_unfinished_from_the_start_of_its_prepare() {
+    let mut machine = Cluster::new(2).hosts.remove(1).machine;
+    let mut step = |millis, input| {
+        machine.step(Time::from_millis(millis), input, &mut Vec::new());
+        machine.unfinished_since().map(Time::as_millis)
+    };
+    let (from, epoch, vote, commits) = (NodeId(1), Epoch(1), Vote::Yes, true);
+    let transaction = TransactionId { epoch, number: 0 };
+    let message = question_of_first_node(transaction);
+    assert_eq!(step(1, Input::Received { from, message }), Some(1));
+    assert_eq!(step(2, Input::Prepared { transaction, vote }), Some(1));
+    let message = Message::Finish {
+        transaction,
+        commits,
+    };
+    assert_eq!(step(3, Input::Received { from, message }), Some(1));
+    assert_eq!(step(4, Input::Finished { transaction }), None);
+}

@@ -99,6 +99,7 @@ pub enum CloseReason {
 
 /// How a peer violated the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum LinkFault {
     /// A frame with a kind, field or flag that this version does not know.
     UnknownFrame,

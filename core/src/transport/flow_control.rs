@@ -88,6 +88,18 @@ impl ReceiveWindow {
         Some(limit)
     }
 
+    /// Returns a new limit in small steps while the sender may be waiting for it. A slow host takes
+    /// so long for half of the window that the sender would give up.
+    pub(super) fn grant_early(&mut self) -> Option<u64> {
+        let limit = self.consumed + self.window;
+        let is_low = self.limit.saturating_sub(self.received) < self.window / 3;
+        if !is_low || limit - self.limit < self.window / 64 {
+            return None;
+        }
+        self.limit = limit;
+        Some(limit)
+    }
+
     /// Bytes that have arrived so far.
     pub(super) fn received(&self) -> u64 {
         self.received

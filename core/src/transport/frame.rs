@@ -68,10 +68,8 @@ pub(super) enum Kind {
     Data = 11,
     /// Raises a flow-control limit, or closes or refuses a stream.
     Credit = 12,
-    /// A datagram of the host.
-    Datagram = 13,
     /// A message of the machines beside the node: transactions, sessions.
-    Service = 14,
+    Service = 13,
 }
 
 // The fields of a header as bits of a little-endian number.
@@ -83,7 +81,7 @@ const STREAM: u128 = 0xffff << 48;
 const NUMBER: u128 = (u64::MAX as u128) << 64;
 
 /// Each kind in the order of its number, the fields that it uses, and its longest body.
-static KINDS: [(Kind, u128, usize); 14] = [
+static KINDS: [(Kind, u128, usize); 13] = [
     (Kind::Hello, 0, HELLO_BYTES_MAX),
     (Kind::Node, CLASS | MORE | CODE, BODY_BYTES_MAX),
     (Kind::Message, CLASS | MORE | CODE | NUMBER, BODY_BYTES_MAX),
@@ -96,7 +94,6 @@ static KINDS: [(Kind, u128, usize); 14] = [
     (Kind::Probe, 0, 0),
     (Kind::Data, CLASS | CODE | STREAM | NUMBER, BODY_BYTES_MAX),
     (Kind::Credit, CLASS | CODE | STREAM | NUMBER, 8),
-    (Kind::Datagram, CLASS, BODY_BYTES_MAX),
     (Kind::Service, CLASS | MORE | NUMBER, BODY_BYTES_MAX),
 ];
 

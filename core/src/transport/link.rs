@@ -28,17 +28,18 @@ use core::time::Duration;
 
 use super::congestion::CongestionWindow;
 use super::frame::{
-    BODY_BYTES_MAX, Deframer, Frame, HEADER_LEN, HELLO_VERSION, Header, Kind, LAST, Partial,
-    SEGMENT_BYTES, reassemble,
+    Deframer, Frame, HEADER_LEN, HELLO_VERSION, Header, Kind, LAST, Partial, SEGMENT_BYTES,
+    reassemble,
 };
 use super::handshake::{Limits, Resume};
 use super::send_queue::DatagramQueue;
 use super::session::Attachment;
 use super::{
     CloseReason, Config, Hello, LinkFault, Output, PathMeasurement, PerClass, Priority, Session,
-    Stats, SubmitError, Unnumbered, VersionRange,
+    Stats, SubmitError, VersionRange,
 };
 use crate::id::NodeId;
+use crate::payload::Payload;
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::wire::codec;
 
@@ -232,13 +233,6 @@ impl Link {
                 Ok(())
             }
             Kind::Node => self.on_node(frame, sink),
-            Kind::Datagram => {
-                let priority = header.class;
-                if self.is_admitted {
-                    sink(Output::Datagram { priority, body });
-                }
-                Ok(())
-            }
             Kind::Resume => codec::decode(body)
                 .map_err(|_malformed| LinkFault::Malformed)
                 .and_then(|resume| self.on_resume(now, resume, session, sink)),
@@ -388,26 +382,28 @@ impl Link {
 
     // Sending.
 
-    /// Queues a frame that the peer does not acknowledge.
+    /// Queues a message of the node's state machine; `code` is its type in `wire`. It is neither
+    /// acknowledged nor retransmitted: the node repeats what it needs.
     ///
     /// # Errors
     /// [`SubmitError`]: nothing was queued.
-    pub fn submit(&mut self, priority: Priority, frame: Unnumbered) -> Result<(), SubmitError> {
+    pub fn submit(
+        &mut self,
+        priority: Priority,
+        code: u8,
+        body: Payload,
+    ) -> Result<(), SubmitError> {
         if self.phase == Phase::Closed || self.close_state != CloseState::Open {
             return Err(SubmitError::Closed);
         }
-        let (kind, code, body, max) = match frame {
-            Unnumbered::Node { code, body } => (Kind::Node, code, body, NODE_BYTES_MAX),
-            Unnumbered::Datagram { body } => (Kind::Datagram, 0, body, BODY_BYTES_MAX),
-        };
-        if body.len() > max {
-            let len = body.len();
+        let (len, max) = (body.len(), NODE_BYTES_MAX);
+        if len > max {
             return Err(SubmitError::TooLarge { len, max });
         }
         let header = Header {
             class: priority,
             code,
-            ..Header::new(0, kind)
+            ..Header::new(0, Kind::Node)
         };
         self.datagrams[priority.index()].push(header, body, self.config.queue_bytes_max)
     }

@@ -37,8 +37,8 @@
 //! | [`Link::tick`] | a connection | nothing arrives within `idle_timeout` |
 //! | Linux, by `TCP_USER_TIMEOUT` | a connection | TCP retransmits in vain |
 //!
-//! Datagrams and the messages of nodes are not numbered. They wait in a `DatagramQueue` of the
-//! link, and are lost with it.
+//! The messages of nodes are not numbered. They wait in a `DatagramQueue` of the link, and are lost
+//! with it.
 //!
 //! # Example
 //!
@@ -85,7 +85,6 @@ pub use stats::{PathMeasurement, SessionStats, Stats};
 pub use traffic::{Outcome, Traffic, TrafficOutput};
 
 use self::handshake::Limits;
-use crate::payload::Payload;
 use crate::settings::{ms, secs, settings};
 use crate::time::Time;
 
@@ -221,24 +220,6 @@ pub enum Outgoing<'a> {
     },
 }
 
-/// What [`Link::submit`] takes: it is neither numbered, acknowledged nor retransmitted, and is lost
-/// with its connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unnumbered {
-    /// A message of the node's state machine, which repeats what it needs.
-    Node {
-        /// The message type in `wire`.
-        code: u8,
-        /// The encoded message.
-        body: Payload,
-    },
-    /// A datagram of the host.
-    Datagram {
-        /// The host's bytes; they must fit into one frame.
-        body: Payload,
-    },
-}
-
 /// What a link reports to its owner. Bodies borrow from the received bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output<'a> {
@@ -255,13 +236,6 @@ pub enum Output<'a> {
         /// The message type, for `wire::decode`.
         code: u8,
         /// The encoded message.
-        body: &'a [u8],
-    },
-    /// A datagram for the host.
-    Datagram {
-        /// Its class.
-        priority: Priority,
-        /// The bytes.
         body: &'a [u8],
     },
     /// A message for the host. The next transmission acknowledges it.

@@ -47,6 +47,8 @@ pub(super) struct SendQueue {
     pub(super) is_exceeded: bool,
     pub(super) reservation: Reservation,
     pub(super) turns: Turns,
+    /// Frames of stream bytes that it has taken so far.
+    pub(super) stream_frames: u64,
 }
 
 /// Shares the room of a queue between messages and streams. A stream takes any room, but a message
@@ -321,8 +323,7 @@ pub(super) struct Sent<'a> {
     pub(super) waited: Duration,
 }
 
-/// The unnumbered frames of one class: node messages, which may be longer than a frame, and
-/// datagrams.
+/// The unnumbered frames of one class: node messages, which may be longer than a frame.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct DatagramQueue {
     waiting: VecDeque<Datagram>,

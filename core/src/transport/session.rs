@@ -571,9 +571,18 @@ impl Session {
     /// The host has taken `cost` bytes of messages of a class.
     pub fn consume(&mut self, now: Time, priority: Priority, cost: usize) {
         let window = &mut self.received[priority.index()].window;
-        if let Some(limit) = window.on_consumed(cost) {
+        if let Some(limit) = window.on_consumed(cost).or_else(|| window.grant_early()) {
             self.push_credit(now, 0, priority as u8, limit);
         }
+    }
+
+    pub(super) fn stream_frames(&self, priority: Priority) -> u64 {
+        self.send_queues[priority.index()].stream_frames
+    }
+
+    /// Whether the peer's window of a class has room for any message, which is at most a quarter.
+    pub(super) fn has_credit(&self, priority: Priority) -> bool {
+        self.send_windows[priority.index()].available() >= self.peer_limits.credit_bytes / 3
     }
 
     // Acknowledgements.
@@ -679,6 +688,7 @@ impl Session {
             let len_max = BODY_BYTES_MAX.min(left - HEADER_LEN);
             let len = len_max.min(bytes.len() - taken);
             self.push_data(now, id, class, 0, &bytes[taken..taken + len]);
+            self.send_queues[class.index()].stream_frames += 1;
             let reservation = &mut self.send_queues[class.index()].reservation;
             reservation.on_stream_written(HEADER_LEN + len);
             left -= HEADER_LEN + len;

@@ -7,6 +7,7 @@ use crate::histogram::Histogram;
 
 /// Counters of one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Stats {
     /// Frames received.
     pub frames_received: u64,
@@ -18,6 +19,7 @@ pub struct Stats {
 
 /// Counters of a session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct SessionStats {
     /// Numbered frames sent for the first time.
     pub frames_sent: u64,

@@ -27,6 +27,8 @@ pub struct Traffic<W> {
     pub session: Session,
     waiters: Waiters<W>,
     backlogs: PerClass<Backlog>,
+    /// `Session::stream_frames` when the wait of each class began.
+    streamed: PerClass<u64>,
     /// The boot of the peer that was admitted last. The session is with that one.
     boot: u64,
     connections: usize,
@@ -92,6 +94,7 @@ impl<W> Traffic<W> {
             session: Session::new(config),
             waiters: Waiters::new(),
             backlogs: PerClass::default(),
+            streamed: PerClass::default(),
             boot: 0,
             connections: 0,
             address: None,
@@ -123,8 +126,16 @@ impl<W> Traffic<W> {
         let class = priority.index();
         match submitted {
             Ok(_) => self.backlogs[class] = Backlog::None,
-            Err(SubmitError::Full) if self.backlogs[class] == Backlog::None => {
-                self.backlogs[class] = Backlog::Until(now + self.give_up_after());
+            Err(SubmitError::Full) => {
+                // A stream keeps the queue full while the peer takes everything. Unlike replies,
+                // it leaves the next room to a message that waits.
+                let streamed = self.session.stream_frames(priority);
+                let is_moving =
+                    streamed != self.streamed[class] && self.session.has_credit(priority);
+                if self.backlogs[class] == Backlog::None || is_moving {
+                    self.backlogs[class] = Backlog::Until(now + self.give_up_after());
+                    self.streamed[class] = streamed;
+                }
             }
             Err(_) => {}
         }
@@ -181,8 +192,8 @@ impl<W> Traffic<W> {
         Ok(())
     }
 
-    /// Whether a class has been full for `attempts` times `retry_interval`. Its senders give up
-    /// then, until it takes a message again.
+    /// Whether a class has been full for `attempts` times `retry_interval`, and not because of a
+    /// running stream. Its senders give up then. Ask after a refused [`submit`](Self::submit).
     #[must_use]
     pub fn is_stuck(&self, priority: Priority) -> bool {
         self.backlogs[priority.index()] == Backlog::Stuck
@@ -414,7 +425,6 @@ impl<W> Waiters<W> {
             Output::Established(_)
             | Output::Resumed
             | Output::Node { .. }
-            | Output::Datagram { .. }
             | Output::Message { .. }
             | Output::Request { .. }
             | Output::Service { .. }

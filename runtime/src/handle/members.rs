@@ -146,7 +146,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// A voter that cannot be replaced ends that drain and stays, without the roles and sessions
     /// that it has handed over. Without a quorum, that takes up to three times the timeout.
     ///
-    /// It also waits up to that timeout until its host has finished the prepared transactions.
+    /// It waits for up to one more timeout until its host has finished the transactions that it has
+    /// prepared or is preparing.
     ///
     /// To stop a node for a while, such as for an upgrade, call only `shutdown`: it keeps its vote.
     /// If all nodes leave, the last one remains the only voter: start that one first.

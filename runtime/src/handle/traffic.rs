@@ -51,13 +51,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`Error::Unreachable`] when there is no connection and none can be made, or the session
     /// ended and the message has certainly not arrived.
     /// [`Error::PeerBusy`] when a long message found no room there. [`Error::Backlog`] when the
-    /// other host has taken nothing of this priority for `transport.attempts` times
-    /// `transport.retry_interval`: the message was not sent. [`Error::Disconnected`] when nothing
-    /// was acknowledged for as long, or the other node ended the session or started anew: the
-    /// message may have arrived. [`Error::Timeout`] when the other node stays connected but does
-    /// not confirm the message, for twice as long over an idle connection or for ten minutes over
-    /// a busy one: it may have arrived, too. [`Error::TooLarge`] when the message is longer than
-    /// `transport.message_bytes_max`.
+    /// other host has made no room for it within `transport.attempts` times
+    /// `transport.retry_interval`, in steps of a 64th of `transport.credit_bytes`: the message was
+    /// not sent. [`Error::Disconnected`] when nothing was acknowledged for as long, or the other
+    /// node ended the session or started anew: the message may have arrived. [`Error::Timeout`]
+    /// when the other node stays connected but does not confirm the message, for twice as long over
+    /// an idle connection or for ten minutes over a busy one: it may have arrived, too.
+    /// [`Error::TooLarge`] when the message is longer than `transport.message_bytes_max`.
+    /// [`Error::TooManyStreams`] when a long message finds all streams in use.
     pub async fn send(
         &self,
         target: NodeId,

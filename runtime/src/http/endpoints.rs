@@ -15,7 +15,6 @@
 //! Anything else is 503, with the reason. A view that is older than [`VIEW_AGE_MAX`] answers 503,
 //! since nobody knows what has happened since.
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -67,18 +66,20 @@ impl<S: Runtime> Endpoints<S> {
         Endpoints { context }
     }
 
-    fn host(&self) -> Host {
+    fn host(&self, view: Option<&PublishedView>) -> Host {
+        let roles = view.into_iter().flat_map(|it| it.roles.iter());
+        let given_up = roles.filter(|(name, it)| self.context.has_given_up(name, it.epoch));
         Host {
             state_problems: self.context.machines.problems(),
             backlog: self.context.machines.backlog(),
-            given_up: self.context.given_up(),
+            given_up: given_up.map(|(name, _)| name.clone()).collect(),
         }
     }
 
     pub(super) fn respond(&self, request: &Request) -> Response {
         let (now, view) = (self.context.runtime.now(), self.context.view());
         let view = view.as_deref();
-        if let Some(check) = check(now, view, &self.host(), &request.path, &request.query) {
+        if let Some(check) = check(now, view, &self.host(view), &request.path, &request.query) {
             self.context.checks.count(check.is_ok());
             return self.respond_to_check(now, view, request, &check);
         }
@@ -131,7 +132,7 @@ impl<S: Runtime> Endpoints<S> {
         });
         let is_verbose = request.query.split('&').any(|part| part == "verbose");
         if let (true, Some(view)) = (is_verbose, view) {
-            let host = self.host();
+            let host = self.host(Some(view));
             let checks = ["/livez", "/readyz", "/health/quorum", "/health/leader"].map(|path| {
                 let check = self::check(now, Some(view), &host, path, "");
                 let (ok, reason) = match check.unwrap_or(Err(String::new())) {
@@ -340,8 +341,8 @@ struct Host {
     state_problems: Vec<String>,
     /// Committed entries that its replicated states have not applied.
     backlog: u64,
-    /// The last epoch of each role that it has given up.
-    given_up: BTreeMap<RoleName, Epoch>,
+    /// The roles that it has given up under their current epoch.
+    given_up: BTreeSet<RoleName>,
 }
 
 /// What a path checks, and its result; `None` for a path that checks nothing.
@@ -474,7 +475,7 @@ fn holds(now: Time, view: &PublishedView, host: &Host, role: &str) -> Check {
         return Err(format!("the role {role} was never granted"));
     };
     let may_act = view.role_lease_end.is_some_and(|end| now < end);
-    let must_stop = view.must_release(name) || host.given_up.get(name) >= Some(&state.epoch);
+    let must_stop = view.must_release(name) || host.given_up.contains(name);
     match state.holder {
         Some(holder) if holder != view.status.me => Err(format!("{} holds it", holder.node)),
         Some(_) if must_stop => Err("it is giving the role up".to_owned()),
@@ -546,14 +547,9 @@ mod tests {
             "/health/role/primary",
         ];
         assert_eq!(well(Time::ZERO, &view), leader);
-        for (epoch, holds) in [(6, true), (7, false)] {
-            let mut host = Host::default();
-            host.given_up.insert(role.clone(), Epoch(epoch));
-            assert_eq!(
-                super::holds(Time::ZERO, &view, &host, "primary").is_ok(),
-                holds
-            );
-        }
+        let mut host = Host::default();
+        host.given_up.insert(role.clone());
+        assert!(holds(Time::ZERO, &view, &host, "primary").is_err());
         // A node that drains must stop acting on an exclusive role.
         let mut spec = crate::RoleSpec::new(role.clone(), crate::Placement::Voter);
         spec.exclusive = true;

@@ -168,8 +168,7 @@ impl InboundContext<'_> {
     fn on_output(&mut self, output: Output<'_>) {
         let external = self.peer.external();
         if let Some(reason) = external.and_then(|it| it.forbidden.as_ref())
-            && let Output::Message { .. } | Output::Datagram { .. } | Output::StreamOpened { .. } =
-                output
+            && let Output::Message { .. } | Output::StreamOpened { .. } = output
         {
             let refused = ConnectionEvent::Ended(ConnectionEnd::Refused(reason.clone()));
             return self.received.events.push(refused);
@@ -199,8 +198,6 @@ impl InboundContext<'_> {
                 cost,
             } => self.on_request(priority, id, deadline, body, cost),
             Output::Service { body } => self.on_service(body),
-            // No host sends any, and no flow control would limit them.
-            Output::Datagram { .. } => {}
             Output::StreamOpened {
                 stream,
                 priority,
@@ -339,6 +336,8 @@ impl InboundContext<'_> {
                 if sender.try_send(Chunk::Bytes { bytes, charge }).is_ok() {
                     return;
                 }
+                reassembly.streams.remove(&stream);
+                reassembly.refused.push(stream);
             }
             Some(InboundStream::Message { room, bytes, .. }) => {
                 if bytes.len() + body.len() <= room.len() {

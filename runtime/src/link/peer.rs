@@ -177,7 +177,7 @@ impl Peer {
             watched: Event::new(),
             ticked: Event::new(),
             taken: Default::default(),
-            taken_step: config.credit_bytes / 8,
+            taken_step: config.credit_bytes / 64,
         })
     }
 

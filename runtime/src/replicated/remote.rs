@@ -272,7 +272,10 @@ impl<S: Runtime> Requests<S> {
             let client = self.access.client().await;
             let runtime = client.runtime();
             let limit = end.since(runtime.now()).min(attempt_timeout);
+            let attempt_end = runtime.now() + limit;
             let reply = client.ask_state(&body, limit).await;
+            let has_hung =
+                matches!(reply, Err(Error::NotConnected { .. })) && runtime.now() >= attempt_end;
             let is_repeated = is_sent;
             let has_arrived = reply.as_ref().err().is_none_or(Error::may_have_happened);
             let judged = self.judge(reply);
@@ -325,10 +328,8 @@ impl<S: Runtime> Requests<S> {
             ) {
                 let is_useless = is_forgotten
                     || is_not_served
-                    || matches!(
-                        error,
-                        Error::StateHalted { .. } | Error::NotConnected { .. }
-                    );
+                    || has_hung
+                    || matches!(error, Error::StateHalted { .. });
                 self.access.leave(&client, is_useless);
             }
         }

@@ -302,6 +302,7 @@ impl<S: Runtime> Task<S> {
         let mut shown = shown.unwrap_or_else(PoisonError::into_inner);
         shown.transactions = self.transactions.stats();
         shown.in_doubt_since = in_doubt_since;
+        shown.unfinished_since = self.transactions.unfinished_since();
         let sessions = sessions.unwrap_or(shown.sessions);
         let count = sessions.migrated - shown.sessions.migrated;
         shown.sessions = sessions;

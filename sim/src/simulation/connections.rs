@@ -8,7 +8,7 @@ use quorate_core::payload::Payload;
 use quorate_core::time::Time;
 use quorate_core::transport::{
     CONNECT_INTERVAL, CONNECT_TIMEOUT, Hello, Link, LogOrigin, Priority, Traffic, TrafficOutput,
-    Unnumbered, VersionRange,
+    VersionRange,
 };
 use quorate_core::wire::Message;
 
@@ -216,7 +216,7 @@ impl Simulation {
         let code = message.encode(&mut self.scratch);
         let body = Payload::copy_from(&self.scratch);
         // What a full queue refuses is lost, as the contract of `Send` allows.
-        let sent = from.link.submit(priority, Unnumbered::Node { code, body });
+        let sent = from.link.submit(priority, code, body);
         self.totals.messages += u64::from(sent.is_ok());
         if let (Err(_), Some(record)) = (&sent, &mut self.record) {
             record.refused((conn, end), message);

@@ -125,7 +125,6 @@ fn owned_output(output: TrafficOutput<'_, Waiter>) -> LinkOutput {
         }
         Output::Node { code, body } => return LinkOutput::NodeInput(NodeInput::of(code, body)),
         Output::Closed(reason) => return LinkOutput::NodeInput(NodeInput::Closed(reason.into())),
-        Output::Datagram { .. } => return LinkOutput::NodeInput(NodeInput::Unexpected),
         Output::Service { body } => {
             let decoded = codec::decode(body).ok();
             return decoded.map_or(LinkOutput::NodeInput(NodeInput::Unexpected), |message| {

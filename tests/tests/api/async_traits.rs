@@ -105,6 +105,8 @@ async fn stream_that_ends_early_is_an_io_error() {
     drop(to);
     let given_up = from.read(&mut head).await.expect_err("it is incomplete");
     assert_eq!(given_up.kind(), ErrorKind::ConnectionReset);
+    let again = from.read(&mut head).await.expect_err("it stays incomplete");
+    assert_eq!(again.kind(), ErrorKind::ConnectionReset);
 
     let (mut to, mut from) = members.stream().await;
     to.write_all(b"head, body").await.expect("room");
@@ -171,4 +173,18 @@ async fn messages_and_events_are_streams() {
 
     node.shutdown().await;
     assert_eq!((stream.count().await, leaders.count().await), (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_that_drops_a_stream_refuses_only_further_bytes() {
+    let members = Members::new().await;
+    for more in [&b""[..], b"more"] {
+        let (mut to, mut from) = members.stream().await;
+        to.write_all(b"all").await.expect("room");
+        from.read_exact(&mut [0; 3]).await.expect("they are here");
+        drop(from);
+        to.write_all(more).await.expect("room");
+        let end = with_timeout(&TokioRuntime::default(), "the end", to.finish()).await;
+        assert_eq!(end.is_ok(), more.is_empty(), "{end:?}");
+    }
 }

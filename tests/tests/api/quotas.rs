@@ -9,9 +9,9 @@ use quorate_tests::cluster::{CLUSTER, TIMEOUT, members, with_timeout};
 use quorate_tests::pki::Certificates;
 use quorate_tests::untrusted_client::UntrustedClient;
 use quorate_tokio::core::time::Time;
-use quorate_tokio::core::transport::{Link, Outgoing, Output, Session, Unnumbered};
+use quorate_tokio::core::transport::{Link, Outgoing, Output, Session};
 use quorate_tokio::runtime::TokioRuntime;
-use quorate_tokio::{ClusterNetworkManager, Config, Error, MessagePriority, NodeId, Payload};
+use quorate_tokio::{ClusterNetworkManager, Config, Error, MessagePriority, NodeId};
 
 use crate::refusals::{ProtectedNode, connect_silently, join_of, link_of, link_with, transmit};
 
@@ -50,7 +50,8 @@ impl HostilePeer {
         let mut socket = UntrustedClient::over(socket, Some(certificates), || {})?;
         let (mut link, mut session) = link_with(node, CLUSTER, small_and_patient);
         if node != 0 {
-            let join = link.submit(MessagePriority::Normal, join_of(node));
+            let (code, body) = join_of(node);
+            let join = link.submit(MessagePriority::Normal, code, body);
             join.expect("it is up");
         }
         socket.resume(&mut link, &mut session)?;
@@ -185,36 +186,6 @@ async fn peer_that_opens_streams_and_acknowledges_nothing_loses_its_session() {
     protected_node.survives(act).await;
 }
 
-/// No flow control limits them, and no host sends any.
-#[tokio::test(flavor = "multi_thread")]
-async fn datagrams_take_no_room_in_the_inbox() {
-    let protected_node = ProtectedNode::with(small_and_patient).await;
-    let certificates = node_7(&protected_node);
-    let messages = protected_node.node.messages();
-    let act = move |at| {
-        let mut peer = HostilePeer::connect(at, &certificates, 7)?;
-        let class = MessagePriority::Normal;
-        for _ in 0..1000 {
-            let body = Payload::copy_from(&[]);
-            let datagram = peer.link.submit(class, Unnumbered::Datagram { body });
-            datagram.expect("room");
-        }
-        let (body, deadline) = (&b"behind them"[..], None);
-        let message = Outgoing::Message { body, deadline };
-        peer.session
-            .submit(Time::ZERO, class, message)
-            .expect("room");
-        peer.send()?;
-        while peer.session.owed() > 0 {
-            peer.receive(|_| {})?;
-        }
-        Ok(())
-    };
-    protected_node.survives(act).await;
-    let first = messages.try_next().expect("it is acknowledged");
-    assert_eq!(&*first.payload, b"behind them");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_to_a_member_that_never_confirms_them_time_out() {
     let protected_node = ProtectedNode::with(|config| {
@@ -328,7 +299,8 @@ async fn member_introduces_only_nodes_that_are_allowed() {
     let liar = tokio::task::spawn_blocking(move || {
         let mut peer = HostilePeer::connect(at, &certificates, 7)?;
         for invented in [8, 9] {
-            let join = peer.link.submit(MessagePriority::Normal, join_of(invented));
+            let (code, body) = join_of(invented);
+            let join = peer.link.submit(MessagePriority::Normal, code, body);
             join.expect("room");
         }
         peer.send().map(|()| peer)

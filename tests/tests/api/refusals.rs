@@ -12,7 +12,7 @@ use quorate_tokio::core::level::LevelRange;
 use quorate_tokio::core::membership::{self, Join, Update};
 use quorate_tokio::core::time::Time;
 use quorate_tokio::core::transport::{
-    CloseReason, Hello, Link, LinkFault, Outgoing, Session, Unnumbered, VersionRange,
+    CloseReason, Hello, Link, LinkFault, Outgoing, Session, VersionRange,
 };
 use quorate_tokio::core::wire::{DecodeError, Message};
 use quorate_tokio::id::{ClusterId, Incarnation};
@@ -167,18 +167,21 @@ fn hello_of(node: u64, cluster: &str) -> Vec<u8> {
     transmit(&mut link, &mut session)
 }
 
+/// The code and the body of a message between nodes.
+type NodeFrame = (u8, Payload);
+
 /// A hello of `node`, followed by one frame.
-fn hello_and(node: u64, frame: Unnumbered) -> Vec<u8> {
+fn hello_and(node: u64, frame: NodeFrame) -> Vec<u8> {
     hello_and_all(node, [frame])
 }
 
-pub(crate) fn hello_and_all<const N: usize>(node: u64, frames: [Unnumbered; N]) -> Vec<u8> {
+pub(crate) fn hello_and_all<const N: usize>(node: u64, frames: [NodeFrame; N]) -> Vec<u8> {
     let (mut here, mut session) = link_of(node, CLUSTER);
     let mut bytes = transmit(&mut here, &mut session);
     let answer = hello_of(1, CLUSTER);
     here.receive(Time::ZERO, &answer, &mut session, &mut |_| {});
-    for frame in frames {
-        here.submit(MessagePriority::Normal, frame)
+    for (code, body) in frames {
+        here.submit(MessagePriority::Normal, code, body)
             .expect("it is up");
     }
     bytes.extend(transmit(&mut here, &mut session));
@@ -186,7 +189,7 @@ pub(crate) fn hello_and_all<const N: usize>(node: u64, frames: [Unnumbered; N]) 
 }
 
 /// The message by which a node joins.
-pub(crate) fn join_of(node: u64) -> Unnumbered {
+pub(crate) fn join_of(node: u64) -> NodeFrame {
     let update = Update {
         node: NodeId(node),
         incarnation: Incarnation::of_boot(1),
@@ -202,19 +205,16 @@ pub(crate) fn join_of(node: u64) -> Unnumbered {
     frame_of(Message::Membership(join))
 }
 
-pub(crate) fn frame_of(message: Message) -> Unnumbered {
+pub(crate) fn frame_of(message: Message) -> NodeFrame {
     let mut body = Vec::new();
     let code = message.encode(&mut body);
     let body = body.into();
-    Unnumbered::Node { code, body }
+    (code, body)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_behaves_as_a_member_is_refused() {
-    let message = Unnumbered::Node {
-        code: 1,
-        body: Payload::from(vec![0; 8]),
-    };
+    let message = (1, Payload::from(vec![0; 8]));
     // One client claims a node id in its hello. The other sends a node-to-node message.
     for bytes in [hello_of(2, CLUSTER), hello_and(0, message)] {
         let protected_node = ProtectedNode::new().await;
@@ -364,7 +364,7 @@ async fn malformed_frames_end_only_their_connection() {
 
     // A frame longer than allowed, refused by its header.
     let body = Payload::copy_from(b"x");
-    let mut bytes = hello_and(7, Unnumbered::Datagram { body });
+    let mut bytes = hello_and(7, (250, body));
     let length = bytes.len() - 13;
     bytes[length..length + 2].copy_from_slice(&16_369u16.to_le_bytes());
     let refused = protected_node
@@ -373,10 +373,7 @@ async fn malformed_frames_end_only_their_connection() {
     assert_eq!(fault(&refused), Some(LinkFault::Oversized));
 
     // An unknown message type is tolerated. A known type with a malformed body is a fault.
-    let frames = [250, 0x10].map(|code| Unnumbered::Node {
-        code,
-        body: Payload::copy_from(b"?"),
-    });
+    let frames = [250, 0x10].map(|code| (code, Payload::copy_from(b"?")));
     let refused = protected_node
         .refusal_of(send_raw(certificates.clone(), hello_and_all(7, frames)))
         .await;
@@ -392,12 +389,7 @@ async fn silent_connection_is_closed_after_half_a_frame() {
         .authority
         .certificates(7, CLUSTER);
     // Half a frame and then nothing is no fault: the peer just died.
-    let bytes = hello_and(
-        7,
-        Unnumbered::Datagram {
-            body: Payload::copy_from(b"never complete"),
-        },
-    );
+    let bytes = hello_and(7, (250, Payload::copy_from(b"never complete")));
     let mut events = protected_node.node.subscribe_to_events();
     let address = protected_node.address;
     tokio::task::spawn_blocking(move || {
@@ -591,7 +583,8 @@ async fn announced_messages_of_one_peer_leave_room_for_others() {
     let greedy = tokio::task::spawn_blocking(move || {
         let mut greedy = UntrustedClient::connect(at, Some(&certificates))?;
         let (mut link, mut session) = link_of(7, CLUSTER);
-        link.submit(MessagePriority::Normal, join_of(7))
+        let (code, body) = join_of(7);
+        link.submit(MessagePriority::Normal, code, body)
             .expect("it is up");
         greedy.resume(&mut link, &mut session)?;
         let (class, longest) = (MessagePriority::Low, 64 << 20);

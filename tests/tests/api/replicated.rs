@@ -22,6 +22,7 @@ use quorate_runtime::{
     StateMachine, StateOnDisk,
 };
 use quorate_smol::SmolRuntime;
+use quorate_tests::broken_link::{BrokenLink, skip};
 use quorate_tests::cluster::{CLUSTER, TestCluster, leader, with_timeout};
 use quorate_tokio::runtime::TokioRuntime;
 use serde::de::DeserializeOwned;
@@ -1192,17 +1193,27 @@ async fn remote<S: Runtime, M: StateMachine>(
     client.expect("connected").replicated("c").expect("a name")
 }
 
-/// On one thread, the questions share a request. Together they take longer than it may.
+/// On one thread, the questions share a request. Each answer says how many arrived before it.
 #[tokio::test]
 async fn slow_questions_are_answered_in_several_replies() {
+    static ARRIVED: AtomicU64 = AtomicU64::new(0);
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let node = test_cluster.started::<SmolRuntime>(1, 1).await;
+    let node = test_cluster
+        .started::<BrokenLink<TokioRuntime, 0>>(1, 1)
+        .await;
     let state = node.replicated::<Counter>("c").await.expect("it runs");
-    state.answer(|_, (): ()| std::thread::sleep(Duration::from_millis(50)));
+    state.answer(|_, (): ()| {
+        skip(Duration::from_millis(60));
+        ARRIVED.load(Relaxed)
+    });
     let remote = remote::<_, Counter>(&test_cluster, &node).await;
-    let answers = all_of((0..90).map(|_| remote.ask::<(), ()>(()))).await;
-    assert_eq!(answers, vec![Ok(()); 90]);
+    let ask = |_| async {
+        let answer = remote.ask::<(), u64>(()).await;
+        ARRIVED.fetch_add(1, Relaxed);
+        answer
+    };
+    assert_eq!(all_of((0..3).map(ask)).await, [Ok(0), Ok(1), Ok(2)]);
 }
 
 #[tokio::test]

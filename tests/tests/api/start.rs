@@ -256,6 +256,9 @@ async fn node_does_not_run_when_it_is_stopped_while_it_starts() {
     assert!(poll_once(start.as_mut()).await.is_none());
     node.shutdown().await;
     assert!(matches!(start.await, Err(StartError::Stopped)));
+    let event = poll_once(node.subscribe_to_events().next()).await;
+    let message = poll_once(node.messages().next()).await;
+    assert!(matches!((event, message), (Some(None), Some(None))));
     assert_eq!(node.status().await, Err(Error::NotStarted));
 }
 

@@ -113,9 +113,8 @@ async fn transfer_is_atomic<S: Runtime>() {
     }
 }
 
-async fn transaction_of_a_coordinator_that_stops_is_resolved_by_the_others<S: Runtime>() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let test_cluster = TestCluster::new(directory.path());
+/// Bob has 10 at the second bank. The third one prepares only when the test sends a token.
+fn gated_banks(test_cluster: &TestCluster) -> ([Bank; 3], async_channel::Sender<()>) {
     let (open, gate) = async_channel::bounded(1);
     let banks = [
         Bank::open(&test_cluster.home(1)),
@@ -123,6 +122,13 @@ async fn transaction_of_a_coordinator_that_stops_is_resolved_by_the_others<S: Ru
         Bank::gated(&test_cluster.home(3), Some(gate)),
     ];
     banks[1].deposit("bob", 10);
+    (banks, open)
+}
+
+async fn transaction_of_a_coordinator_that_stops_is_resolved_by_the_others<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (banks, open) = gated_banks(&test_cluster);
     let all = three::<S>(&test_cluster, &banks).await;
     let coordinator = all[0].clone();
     let pay = [(NodeId(2), "bob -7"), (NodeId(3), "carol 7")];
@@ -309,13 +315,7 @@ async fn prepare_that_outlasts_the_node_is_aborted<S: Runtime>() {
 async fn participant_finishes_what_it_has_prepared_before_it_leaves<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let (open, gate) = async_channel::bounded(1);
-    let banks = [
-        Bank::open(&test_cluster.home(1)),
-        Bank::open(&test_cluster.home(2)),
-        Bank::gated(&test_cluster.home(3), Some(gate)),
-    ];
-    banks[1].deposit("bob", 10);
+    let (banks, open) = gated_banks(&test_cluster);
     let (runtime, all) = (S::default(), three::<S>(&test_cluster, &banks).await);
     let left = async {
         let voted = async {

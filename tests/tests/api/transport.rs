@@ -629,3 +629,21 @@ async fn message_that_never_left_has_not_happened() {
     drop(paused);
     process.shutdown_background();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_ends_when_its_reply_is_too_long() {
+    let pair =
+        Pair::<TokioRuntime, TokioRuntime>::adjusted(|it| it.transport.message_bytes_max = 2 << 20)
+            .await;
+    let class = MessagePriority::Normal;
+    assert_eq!(pair.send(class, text(1)).await, Ok(()));
+    pair.next().await;
+    let answering = async {
+        let asked = pair.b.messages().next().await.expect("it runs");
+        let reply = asked.reply.expect("a request");
+        reply.send(text(3 << 20)).expect_err("too long");
+    };
+    let (answer, ()) = zip(pair.a.request(B, "?", class, TIMEOUT), answering).await;
+    assert_eq!(answer, Err(Error::Unanswered { target: B }));
+    pair.end().await;
+}

@@ -492,3 +492,41 @@ fn old_dead_members_do_not_delay_healing() {
     net.run(SECOND * 120);
     assert_eq!(net.state(2, 3), Some(State::Alive));
 }
+
+#[test]
+fn leave_missed_during_a_partition_is_learnt_afterwards() {
+    let mut net = Net::joined(5);
+    net.block(&[4], &[1, 2, 3, 5]);
+    net.step(NodeId(5), Input::Leave);
+    net.run(SECOND * 60);
+    net.crash(5);
+    net.blocked.clear();
+    net.run(SECOND * 60);
+    assert_eq!(net.state(4, 5), Some(State::Left));
+}
+
+#[test]
+fn nodes_that_have_both_left_join_each_other_again() {
+    let mut net = Net::joined(2);
+    for node in [2, 1] {
+        net.step(NodeId(node), Input::Leave);
+        net.run(SECOND * 10);
+    }
+    for (node, seed) in [(2, 1), (1, 2)] {
+        let seeds = [address(seed)].to_vec();
+        net.step(NodeId(node), Input::Join { seeds });
+        net.run(SECOND * 20);
+    }
+    net.assert_all_alive(2);
+}
+
+#[test]
+fn address_given_again_is_dialled_until_somebody_answers() {
+    let mut machine = knowing(&[2]);
+    let (node, address) = (NodeId(2), address(9));
+    step(&mut machine, Time(0), Input::Seek { address });
+    step(&mut machine, Time(0), Input::Alias { node, address });
+    assert!(machine.rejoin.deadline().is_none());
+    step(&mut machine, Time(0), Input::Seek { address });
+    assert!(machine.rejoin.deadline().is_some());
+}

@@ -317,3 +317,18 @@ fn removed_voter_that_lacks_the_removal_neither_disturbs_nor_wins() {
     assert_eq!(cluster.raft(gone).soft_state().role, Role::Learner);
     assert_eq!((cluster.leader(), cluster.term()), (Some(leader), term));
 }
+
+#[test]
+fn change_that_needs_a_voter_whose_connection_has_just_broken_waits_for_its_answer() {
+    let (mut cluster, leader) = elected(3, 0, 56);
+    let [node, near] = others(&cluster, leader)[..] else {
+        panic!("three voters")
+    };
+    cluster.step(leader, Input::PeerDown { node, dead: false });
+    change(&mut cluster, leader, VoterChange::remove(near), 7);
+    assert!(!votes_in(&cluster, leader).is_joint());
+    assert_eq!(cluster.nodes[&leader].rejected, 1);
+    cluster.run(100 * MS);
+    change(&mut cluster, leader, VoterChange::remove(near), 7);
+    assert!(votes_in(&cluster, leader).is_joint());
+}

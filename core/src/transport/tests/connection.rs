@@ -7,6 +7,7 @@ use super::super::frame::{HEADER_LEN, Header, Kind};
 use super::super::*;
 use super::harness::*;
 use crate::id::{ClusterId, NodeId};
+use crate::payload::Payload;
 use crate::seed::{Seed, Stream};
 
 fn outputs_for(theirs: Hello, expected: Option<NodeId>) -> Vec<Event> {
@@ -148,9 +149,7 @@ fn conversation() -> (Vec<u8>, End) {
     a.session.submit(NOW, Priority::High, reply).unwrap();
     let stream = a.session.open_stream(NOW, Priority::Low, 0).unwrap();
     a.session.write_stream(NOW, stream, &[1; 100]).unwrap();
-    let body = Payload::copy_from(b"fire");
-    let datagram = Unnumbered::Datagram { body };
-    a.link.submit(Priority::Normal, datagram).unwrap();
+    a.send_node(Priority::Normal, 5, 4);
     for _ in 0..8 {
         let from_a = a.transmit_all();
         sent.extend(&from_a);
@@ -301,9 +300,7 @@ fn goodbye_follows_everything_submitted() {
     a.link.close();
     a.link.close();
     let (code, body) = (7, Payload::copy_from(b""));
-    let late = a
-        .link
-        .submit(Priority::Low, Unnumbered::Node { code, body });
+    let late = a.link.submit(Priority::Low, code, body);
     assert_eq!(late, Err(SubmitError::Closed));
     b.send(Priority::Low, b"crossing").unwrap();
     let (at_a, at_b) = exchange(&mut a, &mut b);

@@ -30,7 +30,7 @@ fn invalid_headers_are_rejected() {
     let cases = [
         ([2, 2, 0, 1], 1, 0, 0, UnknownFrame, "another version"),
         ([1, 0, 0, 0], 1, 0, 0, UnknownFrame, "no such kind"),
-        ([1, 15, 0, 0], 1, 0, 0, UnknownFrame, "no such kind"),
+        ([1, 14, 0, 0], 1, 0, 0, UnknownFrame, "no such kind"),
         ([1, 2, 4, 1], 1, 0, 0, UnknownFrame, "no such class"),
         (
             [1, 2, 0, 1],

@@ -6,8 +6,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::super::{
-    Config, Hello, Link, LinkFault, Outgoing, Output, Priority, Session, SubmitError, Unnumbered,
-    VersionRange,
+    Config, Hello, Link, LinkFault, Outgoing, Output, Priority, Session, SubmitError, VersionRange,
 };
 use crate::id::{ClusterId, NodeId, Peer};
 use crate::payload::Payload;
@@ -56,7 +55,6 @@ pub(super) enum Event {
     Resumed,
     Lost([u64; 4]),
     Node(u8, usize),
-    Datagram(usize),
     Message(Priority, u64, Vec<u8>),
     Request(u64, Option<Time>, Vec<u8>),
     Reply(u64, Vec<u8>),
@@ -114,8 +112,7 @@ impl End {
 
     pub(super) fn send_node(&mut self, class: Priority, code: u8, len: usize) {
         let body = Payload::from(vec![code; len]);
-        let frame = Unnumbered::Node { code, body };
-        self.link.submit(class, frame).unwrap();
+        self.link.submit(class, code, body).unwrap();
     }
 
     /// The next record, empty if there is none.
@@ -202,7 +199,6 @@ fn keep(output: Output<'_>) -> (Event, Cost) {
         Output::Resumed => Event::Resumed,
         Output::Lost(lost) => Event::Lost(lost.reached),
         Output::Node { code, body } => Event::Node(code, body.len()),
-        Output::Datagram { body, .. } => Event::Datagram(body.len()),
         Output::Message {
             priority,
             number,

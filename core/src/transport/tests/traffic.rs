@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::super::{Link, Outcome, Outgoing, Priority, Stall, Traffic, TrafficOutput};
-use super::harness::{End, Event, NOW, config, hello};
+use super::harness::{End, Event, NOW, config, exchange, hello, pair};
 use crate::time::Time;
 
 /// How the sends of A ended, by who waits.
@@ -271,4 +271,57 @@ fn senders_to_a_class_that_stays_full_give_up() {
     a.exchange();
     a.traffic.submit(NOW, Priority::Low, message).unwrap();
     assert!(!a.traffic.is_stuck(Priority::Low));
+}
+
+#[test]
+fn class_that_a_stream_keeps_full_is_not_stuck() {
+    let mut a = Host::new();
+    let (body, deadline) = (&[0; 15_000][..], None);
+    let message = Outgoing::Message { body, deadline };
+    let stream = a
+        .traffic
+        .session
+        .open_stream(NOW, Priority::Low, 0)
+        .unwrap();
+    for millis in [0, 6000] {
+        a.tick(millis);
+        while a.traffic.session.write_stream(NOW, stream, body).is_ok() {}
+        assert!(a.traffic.submit(NOW, Priority::Low, message).is_err());
+        assert!(!a.traffic.is_stuck(Priority::Low), "{millis}");
+        // Nobody repeats the message, and the stream goes on.
+        for _ in 0..20 {
+            while a.traffic.session.write_stream(NOW, stream, body).is_ok() {}
+            a.exchange();
+        }
+    }
+}
+
+#[test]
+fn slow_reader_gives_credit_before_half_of_the_window_is_free() {
+    let (mut a, mut b) = pair();
+    b.consumes = false;
+    while a.send(Priority::Normal, &[0; 1000]).is_ok() {
+        exchange(&mut a, &mut b);
+    }
+    b.consume(Priority::Normal, 0, 2 * 1016);
+    exchange(&mut a, &mut b);
+    assert!(a.send(Priority::Normal, &[0; 1000]).is_ok());
+}
+
+#[test]
+fn class_without_credit_is_stuck_although_its_stream_goes_on() {
+    let mut a = Host::new();
+    a.other.consumes = false;
+    let (body, deadline) = (&[0; 15_000][..], None);
+    let message = Outgoing::Message { body, deadline };
+    while a.traffic.submit(NOW, Priority::Low, message).is_ok() {
+        a.exchange();
+    }
+    let session = &mut a.traffic.session;
+    let stream = session.open_stream(NOW, Priority::Low, 0).unwrap();
+    session.write_stream(NOW, stream, body).unwrap();
+    a.exchange();
+    a.tick(6000);
+    assert!(a.traffic.submit(NOW, Priority::Low, message).is_err());
+    assert!(a.traffic.is_stuck(Priority::Low));
 }

@@ -134,6 +134,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     let known = settings.roles.keys();
     let halted = give_back_others(manager.clone(), events, known.cloned().collect());
     let halted = tokio::spawn(halted);
+    let slowest = settings.roles.values().map(|it| it.stops_within).max();
     let mut programs = JoinSet::new();
     for (name, hooks) in settings.roles {
         programs.spawn(serve(manager.clone(), name, hooks));
@@ -150,7 +151,12 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     }
     tell_supervisor("STOPPING=1");
     // The roles go back one by one, as their programs stop.
-    let drained = manager.drain(DRAIN).await;
+    let limit = match manager.status().await {
+        // It cannot hand over leadership, so its drain never completes.
+        Ok(status) if status.voters.is_only(status.me.node) => slowest.unwrap_or_default() + AGAIN,
+        Ok(_) | Err(_) => DRAIN,
+    };
+    let drained = manager.drain(limit).await;
     manager.shutdown().await;
     programs.join_all().await;
     // Without a majority nobody takes the roles over: the programs have still stopped.

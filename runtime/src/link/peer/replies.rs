@@ -12,6 +12,8 @@ use crate::link::requests::{Answered, Waiter};
 
 /// No further reply waits behind this many bytes.
 const WAITING_BYTES_MAX: usize = 16 << 20;
+/// The one-byte refusal that replaces it still does, behind fewer replies than this.
+const WAITING_REFUSALS_MAX: usize = 1024;
 
 impl Peer {
     /// Whether replies count against the requester's quota. The session's queues and its congestion
@@ -50,7 +52,9 @@ impl Peer {
         // Requests that were accepted within the quota get their replies up to twice the quota.
         let is_beyond = |times| has_quota && self.usage.replies_beyond(times) > WAITING_BYTES_MAX;
         if !is_beyond(2) {
-            return self.queue_reply(priority, reply(body));
+            return self.queue_reply(priority, reply(body)).inspect_err(|_| {
+                let _times_out = self.queue_reply(priority, reply(Answered::Unanswered.to_body()));
+            });
         }
         // Up to three times the quota, a one-byte reply saves the requester its timeout.
         if !is_beyond(3) {
@@ -70,7 +74,9 @@ impl Peer {
             Err(SubmitError::Full) => {}
             sent => return sent,
         }
-        if replies.bytes > WAITING_BYTES_MAX {
+        let waiting = replies.by_class[priority.index()].len();
+        let may_exceed = reply.body.len() == 1 && waiting < WAITING_REFUSALS_MAX;
+        if replies.bytes > WAITING_BYTES_MAX && !may_exceed {
             return Err(SubmitError::Full);
         }
         replies.bytes += reply.bytes();

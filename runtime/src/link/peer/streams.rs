@@ -84,8 +84,15 @@ impl Peer {
 
     /// Refuses a stream that the host has dropped. Returns the credit for the pieces in `unread`
     /// and for the partly read piece, `cost`. A stream that has ended with nothing unread is left
-    /// alone, because its number may already belong to another stream.
-    pub(crate) fn refuse_stream(&self, stream: StreamId, cost: usize, unread: &Receiver<Chunk>) {
+    /// alone, because its number may already belong to another stream. So is one that the host
+    /// `has_begun` and has read as far as it has arrived.
+    pub(crate) fn refuse_stream(
+        &self,
+        stream: StreamId,
+        has_begun: bool,
+        cost: usize,
+        unread: &Receiver<Chunk>,
+    ) {
         let Ok(mut state) = self.lock_of(stream.generation) else {
             return;
         };
@@ -97,7 +104,9 @@ impl Peer {
                 Chunk::End { .. } => is_over = true,
             }
         }
-        if is_over && cost_unread == 0 {
+        if (is_over || has_begun) && cost_unread == 0 {
+            // The host may know that it has all. Only further bytes are refused.
+            unread.close();
             return;
         }
         let (now, number) = (self.now(), stream.number);
