@@ -32,7 +32,7 @@ pub(crate) struct Config {
     pub(crate) synchronous: Synchronous,
     /// Without synchronous replication, a standby that lacks more bytes is not promoted.
     pub(crate) lag_max: Option<u64>,
-    /// How long a primary keeps serving without a majority, in milliseconds. Equal on all nodes.
+    /// How long a primary keeps serving without a majority, in milliseconds.
     pub(crate) lease_ms: Option<u64>,
     #[serde(default)]
     pub(crate) tags: Tags,

@@ -265,11 +265,12 @@ impl Node {
             if lag <= self.config.lag_max.unwrap_or(1 << 20) {
                 return Ok(Verdict::Promote(BTreeSet::new(), BTreeSet::new()));
             }
-            if let Some(last) = last
-                && let Ok(DataState {
-                    position: Some(_), ..
-                }) = self.ask(last, epoch).await
+            let mut next_return = self.next_return.lock().await;
+            if let Some(last) = last.filter(|_| Instant::now() >= *next_return)
+                && let Ok(data) = self.ask(last, epoch).await
+                && data.position.is_some()
             {
+                *next_return = Instant::now() + 30 * ABSENCE;
                 return Ok(Verdict::HandOver(last));
             }
             return Ok(Verdict::Wait(format!(
@@ -394,6 +395,8 @@ impl Node {
             // What is written now need not be written while nobody serves.
             self.server.checkpoint().await?;
             self.server.stop_quickly(synchronous.len().max(1)).await;
+        } else {
+            self.server.stop_foreign().await?;
         }
         self.is_primary.store(false, Ordering::SeqCst);
         self.change(|it| (it.is_primary, it.state) = (false, State::Stopped));
@@ -414,6 +417,10 @@ impl Node {
         }
         self.server.is_retired.store(true, Ordering::SeqCst);
         self.server.stop().await;
+        // One that was started by hand has no watchdog, and would stay a primary.
+        if let Err(error) = self.server.stop_foreign().await {
+            eprintln!("{error}");
+        }
     }
 
     /// Counts the standbys that commits may wait for.
