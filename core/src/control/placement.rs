@@ -124,7 +124,7 @@ pub enum PlacementCommand {
     },
     /// A node announces its `control.role_lease`, so that every leader knows how long it may act.
     SetLease {
-        /// The boot that counts with this lease.
+        /// The boot that uses this lease.
         peer: Peer,
         /// The length of the lease.
         lease: Duration,

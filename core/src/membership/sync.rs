@@ -162,7 +162,7 @@ impl Membership {
     pub(super) fn on_sync_reply(&mut self, now: Time, from: NodeId, reply: SyncReply) {
         // The answer holds only what was known before: the rest came from the sender.
         let answer = (reply.asks && !reply.more).then(|| self.pages_of(reply.parts));
-        // `ask_for_parts` answers nothing that this node has sent.
+        // A peer's `ask_for_parts` is not an answer to this node's join.
         let is_question = reply.asks && reply.parts != 0 && reply.updates.is_empty();
         let about_me = self.merge_page(now, from, reply.updates);
         if !is_question {

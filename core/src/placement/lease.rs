@@ -6,7 +6,7 @@
 //! `control.role_lease`, and asks again long before.
 //!
 //! * I1. A lease counts from when it was asked for, never from when the answer came.
-//! * I2. A node acts only while the log gives it at least the lease that it counts with, because
+//! * I2. A node acts only while the log gives it at least its own configured lease, because
 //!   every leader waits as long as the log says.
 
 use alloc::vec::Vec;

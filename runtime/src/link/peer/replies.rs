@@ -12,7 +12,7 @@ use crate::link::requests::{Answered, Waiter};
 
 /// No further reply waits behind this many bytes.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// The one-byte refusal that replaces it still does, behind fewer replies than this.
+/// Beyond that, a one-byte refusal may still wait, behind fewer replies than this.
 const WAITING_REFUSALS_MAX: usize = 1024;
 
 impl Peer {
