@@ -227,7 +227,7 @@ impl Links {
             Input::DialFailed {
                 address,
                 is_refused,
-            } => self.on_dial_failed(now, (address, is_refused), out),
+            } => self.on_dial_failed(now, address, is_refused, out),
             Input::Known { node, address } => {
                 let route = self.route(node);
                 route.address = Some(address);
@@ -242,9 +242,7 @@ impl Links {
             Input::Gone { node } => self.on_gone(node),
             Input::Rejected { by } => self.route(by).address = None,
             Input::LeaveRelay { node } => {
-                let traffic = self.routes.get(&node).and_then(|it| it.traffic.as_ref());
-                let both = traffic.into_iter().flat_map(|it| [it.spare, it.active]);
-                let relayed = both.flatten().filter(|it| it.relay.is_some());
+                let relayed = self.connections(node).filter(|it| it.relay.is_some());
                 out.extend(relayed.map(|it| Output::Hangup { link: it.link }));
             }
             Input::Dial { address } => {
@@ -269,27 +267,19 @@ impl Links {
         self.detours.contains(&link)
     }
 
-    /// The connection in use to a node, and where that node is.
+    /// The connection in use to a node.
     pub(super) fn active(&self, node: NodeId) -> Option<LinkId> {
         self.routes.get(&node)?.active().map(|active| active.link)
     }
 
     /// The process at the other end of the connection in use to a node.
     pub(super) fn process(&self, node: NodeId) -> Option<u64> {
-        self.routes
-            .get(&node)?
-            .active()
-            .map(|active| active.process)
+        Some(self.routes.get(&node)?.active()?.process)
     }
 
     /// The connection in use to a node, and the spare one.
     pub(super) fn all_of(&self, node: NodeId) -> impl Iterator<Item = LinkId> {
-        let traffic = self
-            .routes
-            .get(&node)
-            .and_then(|route| route.traffic.as_ref());
-        let both = traffic.into_iter().flat_map(|it| [it.spare, it.active]);
-        both.flatten().map(|active| active.link)
+        self.connections(node).map(|it| it.link)
     }
 
     /// The connections in use, by node.
@@ -298,10 +288,16 @@ impl Links {
         routes.filter_map(|(node, route)| Some((node, route.active()?.link)))
     }
 
-    /// The nodes for whom messages wait, and how many.
+    /// The nodes that messages wait for, and how many.
     pub(super) fn outboxes(&self) -> impl Iterator<Item = (NodeId, usize)> {
         let waiting = self.outboxes.iter().map(|(node, it)| (node, it.len()));
         waiting.filter(|(_, messages)| *messages > 0)
+    }
+
+    fn connections(&self, node: NodeId) -> impl Iterator<Item = Active> {
+        let traffic = self.routes.get(&node).and_then(|it| it.traffic.as_ref());
+        let both = traffic.into_iter().flat_map(|it| [it.spare, it.active]);
+        both.flatten()
     }
 
     fn route(&mut self, node: NodeId) -> &mut Route {
@@ -448,14 +444,14 @@ impl Links {
                 relay: detour.relay.map(|relay| relay.node),
             });
         }
-        if next.is_none() {
-            self.remove_if_gone(node);
-        }
+        self.remove_if_gone(node);
     }
 
+    /// Drops the route to a former member once no connection with it is left.
     fn remove_if_gone(&mut self, node: NodeId) {
         let traffic = self.routes.get(&node).and_then(|it| it.traffic.as_ref());
-        if traffic.is_some_and(|it| it.is_gone) && !self.keep.contains(&node) {
+        let is_unused = traffic.is_some_and(|it| it.is_gone && it.active.is_none());
+        if is_unused && !self.keep.contains(&node) {
             self.routes.remove(&node);
             self.outboxes.remove(&node);
         }
@@ -464,7 +460,8 @@ impl Links {
     fn on_dial_failed(
         &mut self,
         now: Time,
-        (address, is_refused): (SocketAddr, bool),
+        address: SocketAddr,
+        is_refused: bool,
         out: &mut Vec<Output>,
     ) {
         let knew_all = self.dialing.remove(&address);
@@ -498,13 +495,7 @@ impl Links {
             self.dial_if_in_mesh(now, node, out);
         }
         for node in before {
-            if self
-                .routes
-                .get(&node)
-                .is_some_and(|it| it.active().is_none())
-            {
-                self.remove_if_gone(node);
-            }
+            self.remove_if_gone(node);
         }
     }
 
@@ -523,15 +514,10 @@ impl Links {
 
     fn on_gone(&mut self, node: NodeId) {
         self.outboxes.remove(&node);
-        let idle = self
-            .routes
-            .get(&node)
-            .is_some_and(|route| route.active().is_none());
-        if idle && !self.keep.contains(&node) {
-            self.routes.remove(&node);
-        } else if let Some(route) = self.routes.get_mut(&node) {
+        if let Some(route) = self.routes.get_mut(&node) {
             route.traffic().is_gone = true;
         }
+        self.remove_if_gone(node);
     }
 
     fn on_send(&mut self, now: Time, to: NodeId, message: Message, out: &mut Vec<Output>) {
