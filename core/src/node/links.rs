@@ -23,6 +23,7 @@
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::net::SocketAddr;
 use core::time::Duration;
 
@@ -316,7 +317,7 @@ impl Links {
         let me = self.me;
         let route = self.route(peer.node).traffic();
         let old = route.active;
-        let settled = old.map_or(Settled::First, |old| settle(me, new, old));
+        let settled = old.map_or(Settled::KeepNew, |old| settle(me, new, old));
         match settled {
             Settled::KeepOld => {
                 out.push(Output::Hangup { link });
@@ -328,7 +329,7 @@ impl Links {
                 return;
             }
             Settled::Detour => return self.on_detour(new, out),
-            Settled::First | Settled::KeepNew | Settled::KeepBoth => {}
+            Settled::KeepNew | Settled::KeepBoth => {}
         }
         // The hosts' messages take the new connection.
         self.end_detour(peer.node, out);
@@ -342,7 +343,7 @@ impl Links {
             Some(spare) => route.spare.replace(spare),
             None => old,
         };
-        hang_up(replaced, out);
+        out.extend(replaced.map(|it| Output::Hangup { link: it.link }));
         route.active = Some(new);
         route.backoff = Duration::ZERO;
         route.dial_after = now;
@@ -399,7 +400,7 @@ impl Links {
         let spare = &mut self.route(node).traffic().spare;
         if let Some(detour) = spare.take_if(|spare| spare.is_detour()) {
             self.detours.remove(&detour.link);
-            hang_up(Some(detour), out);
+            out.push(Output::Hangup { link: detour.link });
             out.push(Output::Detour { node, relay: None });
         }
     }
@@ -567,7 +568,6 @@ impl Links {
 /// Which of two connections to a node to keep (I1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Settled {
-    First,
     KeepOld,
     KeepNew,
     KeepBoth,
@@ -577,28 +577,17 @@ enum Settled {
 
 fn settle(me: NodeId, new: Active, old: Active) -> Settled {
     match (new.relay, old.relay) {
-        (None, Some(_)) => return Settled::KeepNew,
-        (Some(relay), None) if relay.is_detour => return Settled::Detour,
-        (Some(_), None) if new.dialer == me => return Settled::KeepOld,
-        (Some(_), None) => return Settled::KeepBoth,
-        (Some(_), Some(_)) | (None, None) => {}
+        (None, Some(_)) => Settled::KeepNew,
+        (Some(relay), None) if relay.is_detour => Settled::Detour,
+        (Some(_), None) if new.dialer == me => Settled::KeepOld,
+        (Some(_), None) => Settled::KeepBoth,
+        (Some(_), Some(_)) | (None, None) => match new.dialer.cmp(&old.dialer) {
+            Ordering::Less => Settled::KeepNew,
+            Ordering::Greater => Settled::KeepOld,
+            Ordering::Equal if new.dialer == me => Settled::KeepOld,
+            Ordering::Equal => Settled::KeepBoth,
+        },
     }
-    if new.dialer != old.dialer {
-        return if new.dialer < old.dialer {
-            Settled::KeepNew
-        } else {
-            Settled::KeepOld
-        };
-    }
-    if new.dialer == me {
-        Settled::KeepOld
-    } else {
-        Settled::KeepBoth
-    }
-}
-
-fn hang_up(loser: Option<Active>, out: &mut Vec<Output>) {
-    out.extend(loser.map(|loser| Output::Hangup { link: loser.link }));
 }
 
 #[cfg(test)]
