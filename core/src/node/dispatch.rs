@@ -246,29 +246,7 @@ impl Node {
         let earlier = next.len();
         while let Some(held) = self.gate.release() {
             match held {
-                Held::Start => {
-                    self.started = true;
-                    self.other_deadline = None;
-                    let placed = self.control.state().buckets().all().iter();
-                    let placed: Vec<_> = placed.map(|(number, it)| (*number, *it)).collect();
-                    let incarnation = self.membership.incarnation();
-                    actions.push(Action::Notify(Notice::Started { incarnation }));
-                    next.extend(self.offer_at_start(now, actions));
-                    if !placed.is_empty() {
-                        actions.push(Action::Notify(Notice::SessionsPlaced(placed)));
-                    }
-                    let transactions = self.control.state().transactions();
-                    let coordinators: Vec<_> = transactions.coordinators().collect();
-                    if !coordinators.is_empty() {
-                        actions.push(Action::Notify(Notice::Coordinators(coordinators)));
-                    }
-                    // A snapshot may have removed nodes.
-                    next.push(Work::UpdateRemoved);
-                    let level = self.control.state().level();
-                    next.push(Work::Membership(membership::Input::Level(level)));
-                    next.push(Work::Membership(membership::Input::Started));
-                    next.push(Work::Gossip(gossip::Input::Started));
-                }
+                Held::Start => self.on_started(now, next, actions),
                 // A promise to oneself comes back as a message, now that it is durable.
                 Held::Promise { to, message } if to == self.me.node => {
                     next.push(Work::Raft(raft::Input::Received { from: to, message }));
@@ -279,6 +257,34 @@ impl Node {
                 Held::Promise { to, message } => next.push(send(to, Message::Raft(message))),
             }
         }
+    }
+
+    /// The record of this boot is durable, so the node may send.
+    fn on_started(&mut self, now: Time, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
+        self.started = true;
+        self.other_deadline = None;
+        let incarnation = self.membership.incarnation();
+        actions.push(Action::Notify(Notice::Started { incarnation }));
+        // The offer is spread from the start only if the configuration says anything about it.
+        if let Ok(offer) = self.balance.offer()
+            && !self.config.datacenters.is_empty()
+        {
+            self.publish(now, balance::OFFER_KEY, Some(offer), next, actions);
+        }
+        let state = self.control.state();
+        let placed: Vec<_> = state.buckets().all().clone().into_iter().collect();
+        if !placed.is_empty() {
+            actions.push(Action::Notify(Notice::SessionsPlaced(placed)));
+        }
+        let coordinators: Vec<_> = state.transactions().coordinators().collect();
+        if !coordinators.is_empty() {
+            actions.push(Action::Notify(Notice::Coordinators(coordinators)));
+        }
+        // A snapshot may have removed nodes.
+        next.push(Work::UpdateRemoved);
+        next.push(Work::Membership(membership::Input::Level(state.level())));
+        next.push(Work::Membership(membership::Input::Started));
+        next.push(Work::Gossip(gossip::Input::Started));
     }
 
     fn on_membership(

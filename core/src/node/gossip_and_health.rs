@@ -9,7 +9,7 @@ use super::dispatch::{Work, send};
 use super::links;
 use super::{Action, Node, Refusal};
 use crate::balance::{self, OFFER_KEY};
-use crate::gossip::{self, Gossip, RESERVED_PREFIX, StateEntry, StateEvent, StateRefused};
+use crate::gossip::{self, Gossip, RESERVED_PREFIX, StateEntry, StateEvent};
 use crate::health::{self, LINKS_KEY, UNREACHABLE_KEY};
 use crate::id::{NodeId, Peer};
 use crate::membership::{self, State};
@@ -94,7 +94,7 @@ impl Node {
     }
 
     /// Writes a reserved key.
-    fn publish(
+    pub(super) fn publish(
         &mut self,
         now: Time,
         key: &str,
@@ -114,20 +114,19 @@ impl Node {
         self.is_disk_stalled = stalls;
         // The write starts a timer of gossip.
         self.other_deadline = None;
-        let (value, mut next) = (stalls.then(Payload::default), Vec::new());
-        self.publish(now, STALLED_KEY, value, &mut next, actions);
-        for work in next {
-            self.dispatch(now, work, actions);
-        }
+        let value = stalls.then(Payload::default);
+        self.write_state(now, actions, |gossip, out| {
+            gossip.write(now, STALLED_KEY.into(), value, out)
+        });
     }
 
-    /// Writes a key of the host, and handles the outputs.
+    /// Changes this node's gossip state, and dispatches what that leads to.
     pub(super) fn write_state<T>(
         &mut self,
         now: Time,
         actions: &mut Vec<Action>,
-        write: impl FnOnce(&mut Gossip, &mut Vec<gossip::Output>) -> Result<T, StateRefused>,
-    ) -> Result<T, Refusal> {
+        write: impl FnOnce(&mut Gossip, &mut Vec<gossip::Output>) -> T,
+    ) -> T {
         let (mut out, mut next) = (Vec::new(), Vec::new());
         let written = write(&mut self.gossip, &mut out);
         for output in out {
@@ -136,7 +135,7 @@ impl Node {
         for work in next {
             self.dispatch(now, work, actions);
         }
-        written.map_err(Refusal::State)
+        written
     }
 
     /// Changes what this node offers to those that distribute requests, and spreads it.
@@ -147,20 +146,9 @@ impl Node {
         actions: &mut Vec<Action>,
     ) -> Result<u64, Refusal> {
         let offer = self.balance.change_offer(change).map_err(Refusal::State)?;
-        self.write_state(now, actions, |gossip, out| {
-            Ok(gossip.write(now, OFFER_KEY.into(), Some(offer), out))
-        })
-    }
-
-    /// Spreads what this node offers from the start, if the configuration says anything about it.
-    pub(super) fn offer_at_start(&mut self, now: Time, actions: &mut Vec<Action>) -> Vec<Work> {
-        let mut next = Vec::new();
-        if let Ok(offer) = self.balance.offer()
-            && !self.config.datacenters.is_empty()
-        {
-            self.publish(now, OFFER_KEY, Some(offer), &mut next, actions);
-        }
-        next
+        Ok(self.write_state(now, actions, |gossip, out| {
+            gossip.write(now, OFFER_KEY.into(), Some(offer), out)
+        }))
     }
 
     /// What the hosts wrote, of one node or of all.

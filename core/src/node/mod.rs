@@ -543,9 +543,11 @@ impl Node {
             Command::Status => Ok(Answer::Status(self.view().status())),
             Command::SetState { key, value } => self
                 .write_state(now, actions, |gossip, out| gossip.set(now, key, value, out))
+                .map_err(Refusal::State)
                 .map(|version| Answer::StateSet { version }),
             Command::DeleteState { key } => self
                 .write_state(now, actions, |gossip, out| gossip.delete(now, key, out))
+                .map_err(Refusal::State)
                 .map(|existed| Answer::StateDeleted { existed }),
             Command::Offer(change) => self
                 .change_offer(now, change, actions)
