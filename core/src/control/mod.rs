@@ -633,7 +633,15 @@ impl Control {
     /// Answers the node that forwarded a proposal, if one did.
     fn answer_proposer(&mut self, key: Key, applied: &Applied, out: &mut Vec<Output>) {
         if let Some(to) = self.forwarded.remove(&key).filter(|to| *to != self.me) {
-            out.push(send_answer(to, key, applied.clone()));
+            let (client, request, epoch) = key;
+            let message = Message::Answer(Answer {
+                client,
+                request,
+                epoch,
+                index: applied.index,
+                outcome: applied.outcome.clone(),
+            });
+            out.push(Output::Send { to, message });
         }
     }
 
@@ -675,17 +683,6 @@ impl Control {
             out.push(Output::Reply { ticket, result });
         }
     }
-}
-
-fn send_answer(to: NodeId, (client, request, epoch): Key, applied: Applied) -> Output {
-    let message = Message::Answer(Answer {
-        client,
-        request,
-        epoch,
-        index: applied.index,
-        outcome: applied.outcome,
-    });
-    Output::Send { to, message }
 }
 
 /// Whether a command can have no effect after a pending one. Of two grants that expect the same

@@ -10,7 +10,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Action, Answer, Node, Refusal, links, log};
+use super::{Action, Answer, Leave, Node, Refusal, links, log};
 use crate::control;
 use crate::durable::Record;
 use crate::id::{LinkId, LogIndex, NodeId, Ticket};
@@ -332,11 +332,10 @@ impl Node {
                 actions.push(Action::Reply { ticket, answer });
             }
             membership::Output::LeaveDone => {
-                let leaves = self.leaving.take().into_iter();
-                actions.extend(leaves.map(|leave| Action::Reply {
-                    ticket: leave.ticket,
-                    answer: Ok(Answer::Left),
-                }));
+                if let Some(Leave { ticket, .. }) = self.leaving.take() {
+                    let answer = Ok(Answer::Left);
+                    actions.push(Action::Reply { ticket, answer });
+                }
             }
             membership::Output::RoundTrip { node, took } => {
                 // The answer may be handled before a timer that is as late.
@@ -435,22 +434,6 @@ impl Node {
         }
     }
 
-    fn on_transferred(
-        &mut self,
-        outcome: Result<NodeId, raft::TransferRefused>,
-        actions: &mut Vec<Action>,
-    ) {
-        let answer = match outcome {
-            Ok(to) => Ok(Answer::Transferred { to }),
-            Err(refused) => Err(Refusal::Transfer(refused)),
-        };
-        let tickets = self.transferring.take().into_iter();
-        actions.extend(tickets.map(|ticket| Action::Reply {
-            ticket,
-            answer: answer.clone(),
-        }));
-    }
-
     /// `is_next`: no earlier output has left work or halted the node, so a message leaves at once.
     fn on_raft(
         &mut self,
@@ -523,7 +506,13 @@ impl Node {
                 next.push(Work::Placement(placement::Input::Changed));
             }
             raft::Output::DemotionNeeded { token } => next.extend(self.demote_self(now, token)),
-            raft::Output::Transferred(outcome) => self.on_transferred(outcome, actions),
+            raft::Output::Transferred(outcome) => {
+                if let Some(ticket) = self.transferring.take() {
+                    let answer = outcome.map(|to| Answer::Transferred { to });
+                    let answer = answer.map_err(Refusal::Transfer);
+                    actions.push(Action::Reply { ticket, answer });
+                }
+            }
             raft::Output::Changed(soft_state) => {
                 actions.push(Action::Notify(Notice::Leadership(soft_state)));
                 next.push(control::Input::Leader(soft_state.leader).into());

@@ -1,10 +1,8 @@
 //! Connects gossip, health and the host: gossip carries the lists of unreachable members under a
 //! reserved key, health judges them, and the host writes and reads all other keys.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::command::Quorum;
 use super::dispatch::{Work, send};
 use super::links;
 use super::{Action, Node, Refusal};
@@ -12,11 +10,10 @@ use crate::balance::{self, OFFER_KEY};
 use crate::gossip::{self, Gossip, RESERVED_PREFIX, StateEntry, StateEvent};
 use crate::health::{self, LINKS_KEY, UNREACHABLE_KEY};
 use crate::id::{NodeId, Peer};
-use crate::membership::{self, State};
+use crate::membership;
 use crate::notice::Notice;
 use crate::payload::Payload;
 use crate::placement::STALLED_KEY;
-use crate::quorum;
 use crate::time::Time;
 use crate::wire::Message;
 
@@ -156,15 +153,5 @@ impl Node {
         let entries = self.gossip.entries(of, prefix);
         let of_hosts = entries.filter(|entry| !entry.key.starts_with(RESERVED_PREFIX));
         of_hosts.collect()
-    }
-
-    /// Whether there is a quorum, and what is missing for it.
-    pub(super) fn judge_quorum(&self) -> Quorum {
-        let members = self.membership.members();
-        let alive = members.filter(|member| member.state == State::Alive);
-        let live = alive.map(|member| (member.node, member.zone));
-        let voters: BTreeSet<NodeId> = self.raft.voters().iter().collect();
-        let shortfalls = quorum::shortfalls(&self.config.quorum, &voters, live);
-        Quorum::new(self.raft.has_quorum(self.now), shortfalls)
     }
 }

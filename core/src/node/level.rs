@@ -3,12 +3,10 @@
 
 use alloc::vec::Vec;
 
-use super::dispatch::Work;
 use super::{Action, Node, Refusal};
 use crate::control::{Command, Envelope};
 use crate::level::{Incompatible, Level, RaiseRefused};
 use crate::membership;
-use crate::notice::Notice;
 use crate::raft::Unconfirmed;
 
 impl Node {
@@ -50,16 +48,6 @@ impl Node {
     pub(super) fn halt(&mut self, incompatible: Incompatible, actions: &mut Vec<Action>) {
         self.halted = Some(incompatible);
         actions.push(Action::Halt(incompatible));
-    }
-
-    pub(super) fn on_level_raised(
-        &self,
-        level: Level,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
-        actions.push(Action::Notify(Notice::LevelRaised { level }));
-        next.push(Work::Membership(membership::Input::Level(level)));
     }
 
     /// Why a read must wait for the level that brings it: an older leader is never asked what it

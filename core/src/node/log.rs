@@ -20,7 +20,7 @@ use crate::raft::{Snapshot, Unconfirmed};
 use crate::time::Time;
 use crate::voters::VoterChange;
 use crate::wire::{Message, codec};
-use crate::{balance, placement, raft};
+use crate::{balance, membership, placement, raft};
 
 /// Tells placement that the control state has changed.
 const REVIEW_PLACEMENT: Work = Work::Placement(placement::Input::Changed);
@@ -266,7 +266,10 @@ impl Node {
                 }
                 next.push(REVIEW_PLACEMENT);
             }
-            Output::LevelRaised(level) => self.on_level_raised(level, next, actions),
+            Output::LevelRaised(level) => {
+                actions.push(Action::Notify(Notice::LevelRaised { level }));
+                next.push(Work::Membership(membership::Input::Level(level)));
+            }
             Output::StrategySet(strategy) => {
                 next.push(Work::Balance(balance::Input::Strategy(strategy)));
             }

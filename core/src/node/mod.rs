@@ -392,7 +392,7 @@ impl Node {
     /// Read-only getters.
     #[must_use]
     pub fn view(&self) -> View<'_> {
-        View::new(self)
+        View { node: self }
     }
 
     /// Reports to health how late the earliest due timer is. Batched writes and reads are due at
@@ -531,10 +531,12 @@ impl Node {
             },
             Command::Discovered { source, addresses } => {
                 let found = membership::Input::Discovered { source, addresses };
-                self.take_note(now, Work::Membership(found), actions)
+                self.dispatch(now, Work::Membership(found), actions);
+                Ok(Answer::Noted)
             }
             Command::Measured(links) => {
-                self.take_note(now, Work::Health(health::Input::Measured(links)), actions)
+                self.dispatch(now, Work::Health(health::Input::Measured(links)), actions);
+                Ok(Answer::Noted)
             }
             Command::AddNode { node, address } => {
                 return self.on_add_node(now, ticket, node, address, actions);
@@ -582,16 +584,5 @@ impl Node {
             )),
         };
         actions.push(Action::Reply { ticket, answer });
-    }
-
-    /// Passes on what the host has found out.
-    fn take_note(
-        &mut self,
-        now: Time,
-        found: Work,
-        actions: &mut Vec<Action>,
-    ) -> Result<Answer, Refusal> {
-        self.dispatch(now, found, actions);
-        Ok(Answer::Noted)
     }
 }

@@ -5,8 +5,9 @@ use crate::control::Control;
 use crate::gossip::Gossip;
 use crate::health::Health;
 use crate::id::{LinkId, Lsn, NodeId, Peer};
-use crate::membership::Membership;
+use crate::membership::{Membership, State};
 use crate::metrics::Metrics;
+use crate::quorum;
 use crate::raft::{Raft, Role};
 use crate::time::Time;
 use crate::transport::LogOrigin;
@@ -14,14 +15,10 @@ use crate::transport::LogOrigin;
 /// A look at a node between two steps.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
-    node: &'a Node,
+    pub(super) node: &'a Node,
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(node: &'a Node) -> View<'a> {
-        View { node }
-    }
-
     /// The node and its boot.
     #[must_use]
     pub fn me(&self) -> Peer {
@@ -115,7 +112,7 @@ impl<'a> View<'a> {
         self.node.links.all_active()
     }
 
-    /// The nodes for whom messages wait, and how many.
+    /// The nodes that messages wait for, and how many.
     pub fn outboxes(&self) -> impl Iterator<Item = (NodeId, usize)> + 'a {
         self.node.links.outboxes()
     }
@@ -158,7 +155,12 @@ impl<'a> View<'a> {
     /// Whether there is a quorum, and what is missing for it, as of the last step.
     #[must_use]
     pub fn quorum(&self) -> Quorum {
-        self.node.judge_quorum()
+        let members = self.membership().members();
+        let alive = members.filter(|member| member.state == State::Alive);
+        let live = alive.map(|member| (member.node, member.zone));
+        let voters = self.raft().voters().iter().collect();
+        let shortfalls = quorum::shortfalls(&self.config().quorum, &voters, live);
+        Quorum::new(self.raft().has_quorum(self.node.now), shortfalls)
     }
 
     /// The status of the node, as of its last step.
