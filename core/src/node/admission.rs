@@ -153,11 +153,11 @@ impl Node {
         actions: &mut Vec<Action>,
     ) {
         let adding = self.admission.adding.iter();
-        let deceived: Vec<NodeId> = adding
+        let misplaced: Vec<NodeId> = adding
             .filter(|(node, (_, at))| *at == address && **node != found)
             .map(|(node, _)| *node)
             .collect();
-        for expected in deceived {
+        for expected in misplaced {
             if let Some((ticket, address)) = self.admission.take(expected) {
                 let answer = Err(Refusal::OtherNode {
                     address,
@@ -266,8 +266,8 @@ impl Node {
         }
         let old = core::mem::replace(&mut self.admission.removed, removed);
         let all: BTreeSet<NodeId> = self.admission.removed.keys().copied().collect();
-        let bar = membership::Input::Removed(all);
-        self.dispatch(now, Work::Membership(bar), actions);
+        let removed = membership::Input::Removed(all);
+        self.dispatch(now, Work::Membership(removed), actions);
         for (node, at) in self.admission.removed.clone() {
             if !old.contains_key(&node) {
                 actions.push(Action::Notify(Notice::Removed { node, at }));
@@ -307,9 +307,7 @@ impl Node {
         while let Some(link) = self.links.active(node) {
             let rejected = membership::Message::JoinRejected(JoinRejected { reason });
             actions.push(send_over(link, node, Message::Membership(rejected)));
-            actions.push(Action::Hangup { link });
-            let down = links::Input::Down { link };
-            self.dispatch(now, Work::Links(down), actions);
+            self.close_link(now, link, actions);
         }
     }
 }

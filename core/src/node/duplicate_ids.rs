@@ -221,9 +221,7 @@ impl Node {
         while let Some(old) = self.links.active(peer.node)
             && self.links.process(peer.node) != Some(process)
         {
-            actions.push(Action::Hangup { link: old });
-            let down = links::Input::Down { link: old };
-            self.dispatch(now, Work::Links(down), actions);
+            self.close_link(now, old, actions);
         }
         if dialed {
             self.on_answered_dial(address, peer.node, actions);

@@ -453,9 +453,7 @@ impl Node {
             && let Some(broken) = self.links.active(from)
         {
             // The other node has lost the direct connection, or it would use that.
-            actions.push(Action::Hangup { link: broken });
-            let down = links::Input::Down { link: broken };
-            self.dispatch(now, Work::Links(down), actions);
+            self.close_link(now, broken, actions);
         }
         if !matches!(message, Message::Membership(_)) && !self.is_admitted(from) {
             // The sender's join may still be in flight, so report this only if it lasts.
@@ -482,6 +480,12 @@ impl Node {
             Message::Gossip(message) => Work::Gossip(gossip::Input::Received { from, message }),
         };
         self.dispatch(now, work, actions);
+    }
+
+    /// Hangs up, and stops using the connection before the driver reports that it is down.
+    fn close_link(&mut self, now: Time, link: LinkId, actions: &mut Vec<Action>) {
+        actions.push(Action::Hangup { link });
+        self.dispatch(now, Work::Links(links::Input::Down { link }), actions);
     }
 
     fn run_early(&mut self, now: Time, actions: &mut Vec<Action>) {
