@@ -59,8 +59,7 @@ impl Node {
         let raft = begin_raft(me, &config, past, &seed, now);
         let random = seed.stream(Stream::Control);
         let voters: BTreeSet<NodeId> = raft.voters().iter().collect();
-        let mut balance = begin_balance(me, &config);
-        tell_roles(&config, &state, &mut balance);
+        let balance = begin_balance(me, &config, &state);
         let admission = Admission::new(me.node, &state);
         Node {
             me,
@@ -127,10 +126,8 @@ fn begin_membership(me: Peer, config: &Config, seed: &Seed) -> Membership {
         is_witness: config.witness,
         levels: config.levels,
     };
-    let (incarnation, random) = (
-        Incarnation::of_boot(me.boot),
-        seed.stream(Stream::Membership),
-    );
+    let incarnation = Incarnation::of_boot(me.boot);
+    let random = seed.stream(Stream::Membership);
     Membership::new(config.membership.clone(), myself, incarnation, random)
 }
 
@@ -169,17 +166,13 @@ fn bootstrap_entry(config: &Config, seed: &Seed) -> Payload {
     Payload::from(bytes)
 }
 
-/// No request goes to a witness.
-fn begin_balance(me: Peer, config: &Config) -> Balance {
+/// Balance starts with the roles of the configuration and of the state.
+fn begin_balance(me: Peer, config: &Config, state: &control::State) -> Balance {
     let mut balance = Balance::new(config.datacenters.first().cloned());
+    // No request goes to a witness.
     if !config.witness {
         balance.add(me, config.address, config.zone.clone());
     }
-    balance
-}
-
-/// Balance starts with the roles of the configuration and of the state.
-fn tell_roles(config: &Config, state: &control::State, balance: &mut Balance) {
     for spec in config.roles.iter().chain(&state.placement().roles) {
         balance.add_role(&spec.name);
     }
@@ -190,4 +183,5 @@ fn tell_roles(config: &Config, state: &control::State, balance: &mut Balance) {
     if let Some(strategy) = state.strategy() {
         balance.step(balance::Input::Strategy(strategy));
     }
+    balance
 }
