@@ -371,7 +371,7 @@ impl Transactions {
         let recent = except.range(coordinator.settled..);
         let mut decisions: BTreeMap<u64, bool> = recent.map(|number| (*number, false)).collect();
         let held = coordinator.decisions.iter();
-        let held = held.filter(|(number, _)| **number >= before || except.contains(number));
+        let held = held.filter(|(number, _)| !is_acknowledged(number));
         decisions.extend(held.map(|(number, commits)| (*number, *commits)));
         (coordinator.decisions, coordinator.settled) = (decisions, before);
         // Both lists may have grown, and a node can have a thousand epochs.

@@ -162,9 +162,7 @@ impl<'a> Plan<'a> {
     fn stays(&self, peer: Peer) -> bool {
         match self.members.get(&peer.node) {
             Some(member) if member.peer().boot > peer.boot => false,
-            Some(member) if member.peer() == peer => {
-                matches!(member.state, State::Alive | State::Suspect)
-            }
+            Some(member) if member.peer() == peer => member.state.is_live(),
             Some(_) | None => !self.is_grace_over,
         }
     }
