@@ -9,7 +9,7 @@ use quorate_core::id::{
     ClientId, Epoch, LinkId, LogIndex, NodeId, Peer, RequestId, RoleName, Ticket,
 };
 use quorate_core::membership::{self, Reason, State};
-use quorate_core::node::{Answer, Command, Event, Refusal};
+use quorate_core::node::{Answer, Arrival, Command, Event, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::time::Time;
 use quorate_core::voters::VoterChange;
@@ -283,14 +283,14 @@ fn nodes_that_swap_addresses_are_both_accepted() {
     for (id, at) in [(3, 2), (2, 3)] {
         let old = cluster.node(id).view().me();
         let boot = old.boot + 1;
-        events.push(Event::LinkUp {
+        events.push(Event::LinkUp(Arrival {
             link: link_to(id),
             peer: Peer { boot, ..old },
             process: 1_000_000 + id,
             address: address(at),
             dialed: true,
             relay: None,
-        });
+        }));
     }
     for event in events {
         node.step(now, event, &mut Vec::new());
@@ -479,14 +479,14 @@ fn only_a_voter_with_a_later_state_ends_a_rejection() {
             link: n4.view().link(NodeId(from)).expect("connected"),
             message: Message::Control(info),
         };
-        let arrival = Event::LinkUp {
+        let arrival = Event::LinkUp(Arrival {
             link: LinkId(1_000_000),
             peer: cluster.node(6).view().me(),
             process: 1_000_000,
             address: address(6),
             dialed: false,
             relay: None,
-        };
+        });
         for event in [received, arrival] {
             n4.step(now, event, &mut Vec::new());
         }

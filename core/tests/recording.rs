@@ -11,7 +11,7 @@ use harness::{Cluster, address, primary};
 use quorate_core::control;
 use quorate_core::durable::Durable;
 use quorate_core::id::{ClusterId, Epoch, LinkId, LogIndex, Lsn, NodeId, Peer, Term, Ticket};
-use quorate_core::node::{Command, Config, Event};
+use quorate_core::node::{Arrival, Command, Config, Event};
 use quorate_core::payload::Payload;
 use quorate_core::raft::Entry;
 use quorate_core::recording::{
@@ -215,14 +215,14 @@ fn replay_of_another_boot_diverges_at_the_first_difference() {
         },
         LinkId(1),
     );
-    let up = Event::LinkUp {
+    let up = Event::LinkUp(Arrival {
         link,
         peer,
         process: 2,
         address: address(2),
         dialed: false,
         relay: None,
-    };
+    });
     let mut in_memory = in_memory_recording(2);
     in_memory.start = start_among(3, 1);
     in_memory.events.push((Time::from_millis(6), up));

@@ -18,7 +18,7 @@ use quorate_core::control::{self, Refused};
 use quorate_core::durable::segments::Writer;
 use quorate_core::id::{LinkId, Lsn, NodeId, Peer, Ticket};
 use quorate_core::membership::MemberEvent;
-use quorate_core::node::{Action, Answer, Command, Event, Node, Refusal};
+use quorate_core::node::{Action, Answer, Arrival, Command, Event, Node, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::placement;
 use quorate_core::raft::Role;
@@ -272,14 +272,14 @@ impl<S: Runtime> Driver<S> {
                 }
                 self.connections.insert(link, connection);
                 self.unadmitted.insert(link, address);
-                Event::LinkUp {
+                Event::LinkUp(Arrival {
                     link,
                     peer,
                     process,
                     address,
                     dialed,
                     relay,
-                }
+                })
             }
             DriverEvent::LinkDown {
                 link,

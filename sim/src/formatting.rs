@@ -6,7 +6,7 @@ mod notices;
 use quorate_core::durable::Record as Durable;
 use quorate_core::gossip::StateEntry;
 use quorate_core::id::NodeId;
-use quorate_core::node::{Action, Answer, Command, Event, MachineWork, Refusal};
+use quorate_core::node::{Action, Answer, Arrival, Command, Event, MachineWork, Refusal};
 use quorate_core::raft;
 use quorate_core::recording::Tail;
 use quorate_core::time::Wake;
@@ -103,7 +103,7 @@ pub fn event(event: &Event, due: Option<Wake>, peer: Option<NodeId>) -> String {
             Some(due) => format!("timer {due:?}"),
             None => "tick".to_string(),
         },
-        Event::LinkUp { peer, dialed, .. } => {
+        Event::LinkUp(Arrival { peer, dialed, .. }) => {
             let who = if *dialed {
                 "which it dialled"
             } else {

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use quorate_core::id::{LinkId, Lsn, NodeId};
-use quorate_core::node::{Action, Event};
+use quorate_core::node::{Action, Arrival, Event};
 use quorate_core::notice::Notice;
 use quorate_core::recording::{Start, Tail};
 use quorate_core::time::{Time, Wake};
@@ -231,7 +231,7 @@ impl Record {
     pub fn stepped(&mut self, step: Step<'_>) {
         let number = self.all.len();
         let conn = link_of(&step.event).and_then(step.ends);
-        if let (Event::LinkUp { peer, .. }, Some(end)) = (&step.event, conn) {
+        if let (Event::LinkUp(Arrival { peer, .. }), Some(end)) = (&step.event, conn) {
             self.peers.insert(end, peer.node);
         }
         let cause = self.cause_of(step.node, &step.event, conn);
@@ -371,9 +371,9 @@ impl Record {
                 self.sent.get_mut(&key)?.pop_front()
             }
             Event::Persisted(lsn) => self.written.get(&(node, *lsn)).copied(),
-            Event::LinkUp {
+            Event::LinkUp(Arrival {
                 address, dialed, ..
-            } => dialed.then(|| self.dialed.get(&(node, *address)).copied())?,
+            }) => dialed.then(|| self.dialed.get(&(node, *address)).copied())?,
             Event::DialFailed { address, .. } => self.dialed.get(&(node, *address)).copied(),
             Event::LinkDown { .. } => self.closed.get(&conn?.0).copied(),
             Event::Tick | Event::DiskStalled | Event::Command { .. } => None,
@@ -405,8 +405,9 @@ impl Record {
 }
 
 fn link_of(event: &Event) -> Option<LinkId> {
-    let (Event::LinkUp { link, .. } | Event::LinkDown { link } | Event::Received { link, .. }) =
-        event
+    let (Event::LinkUp(Arrival { link, .. })
+    | Event::LinkDown { link }
+    | Event::Received { link, .. }) = event
     else {
         return None;
     };

@@ -56,7 +56,7 @@ impl Kind {
             },
             Event::Persisted(_) | Event::DiskStalled => Kind::Persisted,
             Event::Command { .. } => Kind::Command,
-            Event::LinkUp { .. } | Event::LinkDown { .. } | Event::DialFailed { .. } => {
+            Event::LinkUp(_) | Event::LinkDown { .. } | Event::DialFailed { .. } => {
                 Kind::Connection
             }
         }

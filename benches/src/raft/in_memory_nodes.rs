@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_core::control;
 use quorate_core::durable::Durable;
 use quorate_core::id::{ClusterId, Epoch, LinkId, Lsn, NodeId, Peer, RoleName, Ticket};
-use quorate_core::node::{Action, Answer, Command, Config, Event, Node};
+use quorate_core::node::{Action, Answer, Arrival, Command, Config, Event, Node};
 use quorate_core::payload::Payload;
 use quorate_core::placement::{Placement, RoleSpec};
 use quorate_core::seed::Seed;
@@ -80,14 +80,14 @@ impl InMemoryNodes {
     }
 
     fn connect(&mut self, at: usize, other: usize, dialed: bool) {
-        let up = Event::LinkUp {
+        let up = Event::LinkUp(Arrival {
             link: LinkId(other as u64),
             peer: self.nodes[other].view().me(),
             process: 1,
             address: address(other),
             dialed,
             relay: None,
-        };
+        });
         self.step(at, up);
     }
 

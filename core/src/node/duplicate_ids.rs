@@ -19,9 +19,8 @@ use alloc::vec::Vec;
 use core::net::SocketAddr;
 
 use super::dispatch::{Work, send_over};
-use super::{Action, Event, Node, OUTBOX_MAX, links};
-use crate::health::Relay;
-use crate::id::{LinkId, NodeId, Peer};
+use super::{Action, Arrival, Event, Node, OUTBOX_MAX, links};
+use crate::id::{LinkId, NodeId};
 use crate::membership::{self, JoinRejected, Reason};
 use crate::raft;
 use crate::time::Time;
@@ -29,17 +28,6 @@ use crate::wire::Message;
 
 /// Connections held at a time; further ones are closed, and their nodes try again.
 const DUPLICATE_IDS_MAX: usize = 64;
-
-/// A connection that is authenticated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Arrival {
-    pub(super) link: LinkId,
-    pub(super) peer: Peer,
-    pub(super) process: u64,
-    pub(super) address: SocketAddr,
-    pub(super) dialed: bool,
-    pub(super) relay: Option<Relay>,
-}
 
 /// A connection that waits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -209,21 +197,14 @@ impl Node {
     }
 
     fn accept(&mut self, now: Time, arrival: Arrival, actions: &mut Vec<Action>) {
-        let Arrival {
-            link,
-            peer,
-            process,
-            address,
-            dialed,
-            relay,
-        } = arrival;
+        let Arrival { peer, address, .. } = arrival;
         // Connections with another process of the node are over.
         while let Some(old) = self.links.active(peer.node)
-            && self.links.process(peer.node) != Some(process)
+            && self.links.process(peer.node) != Some(arrival.process)
         {
             self.close_link(now, old, actions);
         }
-        if dialed {
+        if arrival.dialed {
             self.on_answered_dial(address, peer.node, actions);
             let seeds = self.joining.as_ref().map(|(_, seeds)| seeds);
             if seeds.is_some_and(|seeds| seeds.contains(&address)) {
@@ -231,15 +212,7 @@ impl Node {
                 self.dispatch(now, Work::Raft(introduced), actions);
             }
         }
-        let up = links::Input::Up {
-            link,
-            peer,
-            process,
-            address,
-            dialed,
-            relay,
-        };
-        self.dispatch(now, Work::Links(up), actions);
+        self.dispatch(now, Work::Links(links::Input::Up(arrival)), actions);
         self.admit(peer.node, actions);
     }
 

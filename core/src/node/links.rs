@@ -44,18 +44,28 @@ pub(super) const MESH_MAX: usize = 64;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
+/// A connection that has come up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Arrival {
+    /// The driver's name for the connection, used in all later events and actions.
+    pub link: LinkId,
+    /// The other end, as its certificate and hello say.
+    pub peer: Peer,
+    /// The number of its process, as its hello says.
+    pub process: u64,
+    /// Where the other end listens: the address dialled, or the one in its hello.
+    pub address: SocketAddr,
+    /// True when this node dialled.
+    pub dialed: bool,
+    /// Who forwards its bytes, if anybody does.
+    pub relay: Option<Relay>,
+}
+
 /// The inputs of the connection table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Input {
     /// A connection is authenticated.
-    Up {
-        link: LinkId,
-        peer: Peer,
-        process: u64,
-        address: SocketAddr,
-        dialed: bool,
-        relay: Option<Relay>,
-    },
+    Up(Arrival),
     /// A connection is gone.
     Down { link: LinkId },
     /// Nobody answered, or nobody listens.
@@ -205,24 +215,7 @@ impl Links {
     /// Handles one input and appends the outputs.
     pub(super) fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         match input {
-            Input::Up {
-                link,
-                peer,
-                process,
-                address,
-                dialed,
-                relay,
-            } => {
-                let dialer = if dialed { self.me } else { peer.node };
-                let new = Active {
-                    link,
-                    peer,
-                    process,
-                    dialer,
-                    relay,
-                };
-                self.on_up(now, new, address, out);
-            }
+            Input::Up(arrival) => self.on_up(now, arrival, out),
             Input::Keep(keep) => self.on_keep(now, keep, out),
             Input::Down { link } => self.on_down(link, out),
             Input::DialFailed {
@@ -305,10 +298,22 @@ impl Links {
         self.routes.get_or_insert_with(node, Route::default)
     }
 
-    fn on_up(&mut self, now: Time, new: Active, address: SocketAddr, out: &mut Vec<Output>) {
-        let Active {
-            link, peer, relay, ..
-        } = new;
+    fn on_up(&mut self, now: Time, arrival: Arrival, out: &mut Vec<Output>) {
+        let Arrival {
+            link,
+            peer,
+            process,
+            address,
+            dialed,
+            relay,
+        } = arrival;
+        let new = Active {
+            link,
+            peer,
+            process,
+            dialer: if dialed { self.me } else { peer.node },
+            relay,
+        };
         let dialed = new.dialer == self.me;
         if dialed && relay.is_none() {
             self.dialing.remove(&address);
@@ -620,14 +625,14 @@ mod tests {
             node: NodeId(node),
             boot,
         };
-        Input::Up {
+        Input::Up(Arrival {
             link: LinkId(link),
             peer,
             process: boot,
             address: address(node),
             dialed,
             relay,
-        }
+        })
     }
 
     fn through(node: u64, is_detour: bool) -> Option<Relay> {
@@ -807,7 +812,7 @@ mod tests {
         let crossing = step(&mut links, 1, up(2, 1, 1, true));
         assert_eq!(crossing, [Output::Hangup { link: LinkId(2) }]);
         let mut arriving = up(3, 1, 1, true);
-        if let Input::Up { address: at, .. } = &mut arriving {
+        if let Input::Up(Arrival { address: at, .. }) = &mut arriving {
             *at = address(9);
         }
         let (node, address) = (NodeId(1), address(9));

@@ -26,14 +26,14 @@ use core::net::SocketAddr;
 
 pub use command::{Answer, Command, Quorum, Refusal, Status};
 pub use config::{Bootstrap, Config, ConfigError, Key, Problem, VOTERS_MAX, ValidConfig};
-pub use links::{OUTBOX_AGE, OUTBOX_MAX};
+pub use links::{Arrival, OUTBOX_AGE, OUTBOX_MAX};
 pub use machines::MachineWork;
 pub use view::View;
 
 use self::admission::Admission;
 use self::batch::{Batch, Proposed};
 use self::dispatch::{Buffers, Held, Work};
-use self::duplicate_ids::{Arrival, DuplicateIds};
+use self::duplicate_ids::DuplicateIds;
 use self::faults::Faults;
 use self::leave::Leave;
 use self::links::Links;
@@ -60,20 +60,7 @@ pub enum Event {
     /// Time has passed.
     Tick,
     /// A connection is authenticated and its hellos are exchanged.
-    LinkUp {
-        /// The driver's name for the connection, used in all later events and actions.
-        link: LinkId,
-        /// The other end, as its certificate and hello say.
-        peer: Peer,
-        /// The number of its process, as its hello says.
-        process: u64,
-        /// Where the other end listens: the address dialled, or the one in its hello.
-        address: SocketAddr,
-        /// True when this node dialled.
-        dialed: bool,
-        /// Who forwards its bytes, if anybody does.
-        relay: Option<Relay>,
-    },
+    LinkUp(Arrival),
     /// A connection is gone, for whatever reason; also after a `Hangup`.
     LinkDown {
         /// The connection, as `LinkUp` named it.
@@ -267,24 +254,7 @@ impl Node {
                 self.note_lateness();
                 self.on_tick(now, actions);
             }
-            Event::LinkUp {
-                link,
-                peer,
-                process,
-                address,
-                dialed,
-                relay,
-            } => {
-                let arrival = Arrival {
-                    link,
-                    peer,
-                    process,
-                    address,
-                    dialed,
-                    relay,
-                };
-                self.on_arrival(now, arrival, actions);
-            }
+            Event::LinkUp(arrival) => self.on_arrival(now, arrival, actions),
             Event::LinkDown { link } => {
                 self.on_held_connection_closed(now, link, actions);
                 self.dispatch(now, Work::Links(links::Input::Down { link }), actions);

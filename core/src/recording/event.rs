@@ -10,7 +10,7 @@ use core::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Peer, Ticket};
-use crate::node::{Command, Event};
+use crate::node::{Arrival, Command, Event};
 use crate::wire::Message;
 use crate::wire::codec::{self, DecodeError};
 
@@ -66,14 +66,14 @@ fn convert<A: Copy, B: From<A>>(addresses: &[A]) -> Vec<B> {
 pub(super) fn encode(event: &Event, bytes: &mut Vec<u8>) {
     match event {
         Event::Tick => bytes.push(TICK),
-        Event::LinkUp {
+        Event::LinkUp(Arrival {
             link,
             peer,
             process,
             address,
             dialed,
             relay,
-        } => {
+        }) => {
             let remote = (peer, process, Address::from(*address));
             codec::encode(&(LINK_UP, link, remote, dialed, relay), bytes);
         }
@@ -116,14 +116,14 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Event, DecodeError> {
         LINK_UP => {
             let (link, remote, dialed, relay) = codec::decode(rest)?;
             let (peer, process, address): (Peer, u64, Address) = remote;
-            Ok(Event::LinkUp {
+            Ok(Event::LinkUp(Arrival {
                 link,
                 peer,
                 process,
                 address: address.into(),
                 dialed,
                 relay,
-            })
+            }))
         }
         LINK_DOWN => codec::decode(rest).map(|link| Event::LinkDown { link }),
         DIAL_FAILED => {
@@ -191,7 +191,7 @@ mod tests {
     fn variant(event: &Event) -> usize {
         match event {
             Event::Tick => 0,
-            Event::LinkUp { .. } => 1,
+            Event::LinkUp(_) => 1,
             Event::LinkDown { .. } => 2,
             Event::DialFailed { .. } => 3,
             Event::Received { .. } => 4,
@@ -321,16 +321,18 @@ mod tests {
             node: NodeId(2),
             boot: 5,
         };
-        let up = |address, dialed| Event::LinkUp {
-            link: LinkId(3),
-            peer,
-            process: 6,
-            address,
-            dialed,
-            relay: (!dialed).then_some(Relay {
-                node: NodeId(4),
-                is_detour: true,
-            }),
+        let up = |address, dialed| {
+            Event::LinkUp(Arrival {
+                link: LinkId(3),
+                peer,
+                process: 6,
+                address,
+                dialed,
+                relay: (!dialed).then_some(Relay {
+                    node: NodeId(4),
+                    is_detour: true,
+                }),
+            })
         };
         let mut samples = vec![
             Event::Tick,

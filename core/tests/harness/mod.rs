@@ -7,7 +7,9 @@ use std::net::SocketAddr;
 use quorate_core::durable::{Durable, Record};
 use quorate_core::id::{ClusterId, LinkId, Lsn, NodeId, RoleName, Ticket};
 use quorate_core::level::{Incompatible, LevelRange};
-use quorate_core::node::{Action, Answer, Command, Config, Event, MachineWork, Node, Refusal};
+use quorate_core::node::{
+    Action, Answer, Arrival, Command, Config, Event, MachineWork, Node, Refusal,
+};
 use quorate_core::notice::Notice;
 use quorate_core::placement::{Placement, RoleSpec};
 use quorate_core::raft;
@@ -253,7 +255,7 @@ impl Cluster {
                 break;
             }
             let (node, event) = entry.remove();
-            if let Event::Persisted(_) | Event::LinkUp { .. } = &event {
+            if let Event::Persisted(_) | Event::LinkUp(_) = &event {
                 assert!(
                     self.nodes.contains_key(&node),
                     "events of dead nodes are dropped"
@@ -363,13 +365,15 @@ impl Cluster {
         let (ours, theirs) = (LinkId(self.counter), LinkId(self.counter + 1_000_000_000));
         self.links.insert(ours, (theirs, to));
         self.links.insert(theirs, (ours, from));
-        let up = |link, node, dialed| Event::LinkUp {
-            link,
-            peer: self.nodes[&node].node().view().me(),
-            process: self.processes[&node],
-            address: address(node),
-            dialed,
-            relay: None,
+        let up = |link, node, dialed| {
+            Event::LinkUp(Arrival {
+                link,
+                peer: self.nodes[&node].node().view().me(),
+                process: self.processes[&node],
+                address: address(node),
+                dialed,
+                relay: None,
+            })
         };
         let [at_dialler, at_target] = [up(ours, to, true), up(theirs, from, false)];
         self.schedule(from, at_dialler);

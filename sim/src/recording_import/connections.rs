@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::id::{LinkId, Peer};
-use quorate_core::node::{Action, Event};
+use quorate_core::node::{Action, Arrival, Event};
 
 use super::boot::ReplayedBoot;
 use crate::record::End;
@@ -103,9 +103,9 @@ fn ends_of(index: usize, this: &ReplayedBoot) -> Vec<LocalEnd> {
     let mut places: BTreeMap<LinkId, usize> = BTreeMap::new();
     let mut seen: Vec<LocalEnd> = Vec::new();
     for step in &this.steps {
-        if let Event::LinkUp {
+        if let Event::LinkUp(Arrival {
             link, peer, dialed, ..
-        } = &step.event
+        }) = &step.event
         {
             places.insert(*link, seen.len());
             seen.push(LocalEnd {

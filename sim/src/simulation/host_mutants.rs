@@ -14,7 +14,9 @@ use quorate_core::gossip;
 use quorate_core::id::{LogIndex, Term};
 use quorate_core::level::LevelRange;
 use quorate_core::membership::{self, State};
-use quorate_core::node::{Action, Command, Config, Event, Node, Refusal, ValidConfig, View};
+use quorate_core::node::{
+    Action, Arrival, Command, Config, Event, Node, Refusal, ValidConfig, View,
+};
 use quorate_core::notice::Notice;
 use quorate_core::raft::{
     self, AppendOutcome, AppendReply, PreVoteReply, Role, TimeoutNow, VoteReply,
@@ -543,7 +545,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         "keeps-wrong-duplicate",
         "Of two connections a node keeps the one that the wrong end dialled.",
         HostFault::AltersEvent(|_, event| {
-            if let Event::LinkUp { dialed, .. } = event {
+            if let Event::LinkUp(Arrival { dialed, .. }) = event {
                 *dialed = !*dialed;
             }
         }),

@@ -23,7 +23,7 @@ use quorate_core::control;
 use quorate_core::id::{ClientId, Incarnation, LogIndex, NodeId, Peer, RequestId, Ticket};
 use quorate_core::membership::{State, Update};
 use quorate_core::node::access::{Kind, Right};
-use quorate_core::node::{Command, Event};
+use quorate_core::node::{Arrival, Command, Event};
 use quorate_core::seed::{Random, Stream};
 use quorate_core::wire::Message;
 
@@ -370,7 +370,7 @@ impl Simulation {
 
     /// Whether a message comes from a hostile peer.
     pub(super) fn is_from_hostile(&self, index: usize, event: &Event) -> bool {
-        let (Event::Received { link, .. } | Event::LinkUp { link, .. }) = event else {
+        let (Event::Received { link, .. } | Event::LinkUp(Arrival { link, .. })) = event else {
             return false;
         };
         let other = self.other_end(index, *link);

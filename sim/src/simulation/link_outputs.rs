@@ -2,7 +2,7 @@
 //! to the host.
 
 use quorate_core::health::Relay;
-use quorate_core::node::Event;
+use quorate_core::node::{Arrival, Event};
 use quorate_core::transport::CloseReason;
 
 use super::Simulation;
@@ -73,14 +73,14 @@ impl Simulation {
                 });
                 let address = to.dialed.unwrap_or(hello.address);
                 let (peer, dialed) = (hello.peer, to.dialed.is_some());
-                let up = Event::LinkUp {
+                let up = Event::LinkUp(Arrival {
                     link,
                     peer,
                     process: hello.process,
                     address,
                     dialed,
                     relay,
-                };
+                });
                 self.step(host, up);
             }
             NodeInput::Message(message) => {

@@ -1,9 +1,8 @@
 //! The input of a step, as far as the checkers need it, and the node's state before the step.
 
-use quorate_core::health::Relay;
-use quorate_core::id::{Incarnation, LinkId, LogIndex, NodeId, Peer, Term, Ticket};
+use quorate_core::id::{Incarnation, LinkId, LogIndex, NodeId, Term, Ticket};
 use quorate_core::membership::{self, State, Update};
-use quorate_core::node::{Event, View};
+use quorate_core::node::{Arrival, Event, View};
 use quorate_core::raft::{self, SoftState};
 use quorate_core::wire::Message;
 
@@ -31,12 +30,7 @@ pub(super) enum StepInput {
         target: NodeId,
     },
     RelayedAck,
-    Up {
-        link: LinkId,
-        peer: Peer,
-        dialed: bool,
-        relay: Option<Relay>,
-    },
+    Up(Arrival),
     Down(LinkId),
     Asked(Ticket),
     Other,
@@ -88,8 +82,7 @@ impl Simulation {
             ),
         };
         let raft = view.raft();
-        let has_another =
-            matches!(input, StepInput::Up { peer, .. } if view.link(peer.node).is_some());
+        let has_another = matches!(input, StepInput::Up(it) if view.link(it.peer.node).is_some());
         Some(Before {
             input,
             soft_state: raft.soft_state(),
@@ -109,18 +102,7 @@ impl Simulation {
                 Some(from) => self.message_input(index, Host::id_of(from), message),
                 None => StepInput::Other,
             },
-            Event::LinkUp {
-                link,
-                peer,
-                dialed,
-                relay,
-                ..
-            } => StepInput::Up {
-                link: *link,
-                peer: *peer,
-                dialed: *dialed,
-                relay: *relay,
-            },
+            Event::LinkUp(arrival) => StepInput::Up(*arrival),
             Event::LinkDown { link } => StepInput::Down(*link),
             Event::Command { ticket, .. } if *ticket != Ticket(0) => StepInput::Asked(*ticket),
             Event::Command { .. }

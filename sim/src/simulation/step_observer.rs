@@ -12,7 +12,7 @@ use quorate_core::gossip;
 use quorate_core::health::PartitionStatus;
 use quorate_core::id::{LinkId, Lsn, NodeId, Ticket};
 use quorate_core::membership::{self, MemberEvent};
-use quorate_core::node::{Action, Refusal};
+use quorate_core::node::{Action, Arrival, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::placement;
 use quorate_core::raft::{self, AppendOutcome, Cause, Role};
@@ -98,12 +98,13 @@ impl Simulation {
                     self.checkers.relay_answers.excused(id, Some(from));
                 }
             }
-            StepInput::Up {
+            StepInput::Up(Arrival {
                 link,
                 peer,
                 dialed,
                 relay,
-            } => {
+                ..
+            }) => {
                 if !dialed && relay.is_some_and(|relay| !relay.is_detour) {
                     let checker = &mut self.checkers.duplicates_settle;
                     checker.called_through_relay(id, peer);
@@ -323,8 +324,8 @@ impl Simulation {
             return self.checkers.duplicates_settle.down(id, link);
         }
         verify!(self: duplicates_settle.hangs_up(id, link));
-        if let StepInput::Up { link: new, .. } = input {
-            self.marks.hit(match new == link {
+        if let StepInput::Up(new) = input {
+            self.marks.hit(match new.link == link {
                 true => Mark::DuplicateKeptOld,
                 false => Mark::DuplicateKeptNew,
             });

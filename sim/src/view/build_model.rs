@@ -417,14 +417,14 @@ mod tests {
                     node: peer,
                     boot: 1,
                 };
-                let up = Input::LinkUp {
+                let up = Input::LinkUp(quorate_core::node::Arrival {
                     link,
                     peer,
                     process: 1,
                     address,
                     dialed: node == NodeId(1),
                     relay: None,
-                };
+                });
                 step(&mut record, 0, node.0, up, &[]);
             }
         }
