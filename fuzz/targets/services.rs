@@ -303,15 +303,12 @@ impl Simulation {
                     },
                     _ => Request::End,
                 };
-                self.sessions(
-                    node(at),
-                    sessions::Input::Ask {
-                        ticket,
-                        session,
-                        holder: Holder { peer, number },
-                        request,
-                    },
-                );
+                let ask = sessions::Ask {
+                    session,
+                    holder: Holder { peer, number },
+                    request,
+                };
+                self.sessions(node(at), sessions::Input::Ask { ticket, ask });
             }
             Act::Switchover { at } => self.sessions(node(at), sessions::Input::Switchover),
             Act::Move {

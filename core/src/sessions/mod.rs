@@ -99,6 +99,17 @@ pub enum Request {
     End,
 }
 
+/// A [`Request`], with its session and its holder.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Ask {
+    /// The session it concerns.
+    pub session: SessionId,
+    /// Who holds it, or wants to.
+    pub holder: Holder,
+    /// What the holder asks for.
+    pub request: Request,
+}
+
 /// The answer to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Answer {
@@ -128,12 +139,8 @@ pub enum Message {
         /// Since which entry the owner holds the bucket, as far as the sender knows. An owner that
         /// started empty later lacks the sessions opened before, and must not open them again.
         since: Epoch,
-        /// The session it concerns.
-        session: SessionId,
-        /// Who holds it, or wants to.
-        holder: Holder,
-        /// What the holder asks for.
-        request: Request,
+        /// What the owner is to do.
+        ask: Ask,
     },
     /// The answer.
     Answer {
@@ -173,12 +180,8 @@ pub enum Input {
     Ask {
         /// Identifies the reply.
         ticket: Ticket,
-        /// The session it concerns.
-        session: SessionId,
-        /// The holder that the host acts as.
-        holder: Holder,
-        /// What the holder asks for.
-        request: Request,
+        /// What the owner is to do.
+        ask: Ask,
     },
     /// The host waits no longer for what it asked. It may have been done.
     Abandoned {
@@ -241,14 +244,6 @@ pub struct Status {
     pub copied_in: Option<Duration>,
     /// Sessions that have come to this node because their owner was gone or has handed them over.
     pub migrated: u64,
-}
-
-/// A pending request of this node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Ask {
-    session: SessionId,
-    holder: Holder,
-    request: Request,
 }
 
 /// The node that sent a request, and the request's number there.
@@ -338,17 +333,7 @@ impl Sessions {
                 let answer = Answer::Full;
                 out.push(Output::Reply { ticket, answer });
             }
-            Input::Ask {
-                ticket,
-                session,
-                holder,
-                request,
-            } => {
-                let ask = Ask {
-                    session,
-                    holder,
-                    request,
-                };
+            Input::Ask { ticket, ask } => {
                 self.asks.insert(ticket, (ask, now));
                 self.send_ask(now, ticket, out);
             }
@@ -417,26 +402,12 @@ impl Sessions {
 
     fn on_message(&mut self, now: Time, from: NodeId, message: Message, out: &mut Vec<Output>) {
         match message {
-            Message::Ask {
-                number,
-                since,
-                session,
-                holder,
-                request,
-            } => {
-                let bucket = self.bucket(session.bucket());
+            Message::Ask { number, since, ask } => {
+                let bucket = self.bucket(ask.session.bucket());
                 // A node speaks only for the clients that are connected to it.
-                if holder.peer.node == from && bucket.is_some_and(|it| it.owner.since == since) {
-                    self.on_ask(
-                        now,
-                        (from, number),
-                        Ask {
-                            session,
-                            holder,
-                            request,
-                        },
-                        out,
-                    );
+                if ask.holder.peer.node == from && bucket.is_some_and(|it| it.owner.since == since)
+                {
+                    self.on_ask(now, (from, number), ask, out);
                 }
             }
             Message::Answer { number, answer } => {
@@ -455,15 +426,12 @@ impl Sessions {
                 if pair.is_some_and(|(owner, backup)| owner.node == from && backup == self.me)
                     && self.store(session).accept_copy(now, session, stamp, record)
                 {
-                    self.send(
-                        from,
-                        Message::Copied {
-                            epoch,
-                            session,
-                            stamp,
-                        },
-                        out,
-                    );
+                    let copied = Message::Copied {
+                        epoch,
+                        session,
+                        stamp,
+                    };
+                    self.send(from, copied, out);
                 }
             }
             Message::Copied {
@@ -493,9 +461,7 @@ impl Sessions {
             let message = Message::Ask {
                 number: ticket,
                 since: bucket.owner.since,
-                session: ask.session,
-                holder: ask.holder,
-                request: ask.request.clone(),
+                ask: ask.clone(),
             };
             self.send(bucket.owner.peer.node, message, out);
         } else if self.buckets.is_empty() && now >= self.propose_start_at {

@@ -29,6 +29,16 @@ fn peer(node: u64) -> Peer {
     Peer { node, boot: 1 }
 }
 
+fn ask_input(ticket: u64, session: SessionId, holder: Holder, request: Request) -> Input {
+    let ticket = Ticket(ticket);
+    let ask = Ask {
+        session,
+        holder,
+        request,
+    };
+    Input::Ask { ticket, ask }
+}
+
 fn holder(node: u64, number: u64) -> Holder {
     let peer = peer(node);
     Holder { peer, number }
@@ -131,12 +141,7 @@ impl Cluster {
 
     fn ask(&mut self, node: u64, holder: Holder, request: Request) -> u64 {
         self.next += 1;
-        let ask = Input::Ask {
-            ticket: Ticket(self.next),
-            session: SESSION,
-            holder,
-            request,
-        };
+        let ask = ask_input(self.next, SESSION, holder, request);
         self.step(node, ask);
         self.run();
         self.next
@@ -328,12 +333,7 @@ fn bucket_is_handed_over_once_its_backup_has_everything() {
     };
     cluster.held(1, holder(1, 1), Request::Open);
     // It is answered at once, and the copy is under way.
-    let input = Input::Ask {
-        ticket: Ticket(99),
-        session: SESSION,
-        holder: holder(1, 1),
-        request: lazy,
-    };
+    let input = ask_input(99, SESSION, holder(1, 1), lazy);
     cluster.step(1, input);
     assert_eq!(cluster.answers[&99], Answer::Saved);
     cluster.step(1, Input::Switchover);
@@ -371,12 +371,7 @@ fn lost_messages_are_repeated_and_every_question_is_answered_once() {
     for sequence in 1..=20 {
         cluster.next += 1;
         let ticket = cluster.next;
-        let ask = Input::Ask {
-            ticket: Ticket(ticket),
-            session: SESSION,
-            holder: holder(3, 1),
-            request: save(sequence, "x"),
-        };
+        let ask = ask_input(ticket, SESSION, holder(3, 1), save(sequence, "x"));
         cluster.step(3, ask);
         loop {
             let Some((from, to, message)) = cluster.messages.pop_front() else {
@@ -403,12 +398,7 @@ fn lost_messages_are_repeated_and_every_question_is_answered_once() {
 #[test]
 fn late_open_does_not_bring_a_lost_session_back_empty() {
     let mut cluster = Cluster::new();
-    let ask = |ticket, node, request| Input::Ask {
-        ticket: Ticket(ticket),
-        session: SESSION,
-        holder: holder(node, 1),
-        request,
-    };
+    let ask = |ticket, node, request| ask_input(ticket, SESSION, holder(node, 1), request);
     cluster.step(3, ask(101, 3, Request::Open));
     cluster.cut.insert(3);
     let (from, to, opening) = cluster.messages.pop_front().unwrap();
@@ -446,15 +436,15 @@ fn restarted_node_does_not_take_an_answer_for_its_last_process() {
     cluster.nodes.insert(3, Sessions::new(next));
     cluster.learn(3);
     let (from, message) = (NodeId(1), late);
-    let ask = Input::Ask {
-        ticket: Ticket(1),
-        session: SESSION,
-        holder: Holder {
+    let ask = ask_input(
+        1,
+        SESSION,
+        Holder {
             peer: next,
             number: 1,
         },
-        request: Request::Resume,
-    };
+        Request::Resume,
+    );
     cluster.answers.clear();
     cluster.step(3, ask);
     cluster.step(3, Input::Received { from, message });
@@ -569,9 +559,11 @@ fn backup_that_asks_and_confirms_nothing_fills_no_memory() {
             let message = Message::Ask {
                 number: Ticket(1),
                 since,
-                session: SessionId(100 + step * nth),
-                holder: holder(2, 1),
-                request: Request::End,
+                ask: Ask {
+                    session: SessionId(100 + step * nth),
+                    holder: holder(2, 1),
+                    request: Request::End,
+                },
             };
             let from = NodeId(2);
             cluster.step(1, Input::Received { from, message });
@@ -647,12 +639,12 @@ fn request_is_resent_with_backoff_that_starts_anew_for_another_owner() {
 fn open_at_first_node(cluster: &mut Cluster, bucket: u16) {
     cluster.next += 1;
     let first = SessionId::all_of(bucket).start().0;
-    let ask = Input::Ask {
-        ticket: Ticket(cluster.next),
-        session: SessionId(first + u128::from(cluster.next)),
-        holder: holder(1, cluster.next),
-        request: Request::Open,
-    };
+    let ask = ask_input(
+        cluster.next,
+        SessionId(first + u128::from(cluster.next)),
+        holder(1, cluster.next),
+        Request::Open,
+    );
     cluster.step(1, ask);
 }
 

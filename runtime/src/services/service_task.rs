@@ -238,12 +238,12 @@ impl<S: Runtime> Task<S> {
             } => {
                 let ticket = self.ticket(number);
                 self.answers.insert(ticket, answer);
-                self.step_sessions(sessions::Input::Ask {
-                    ticket,
+                let ask = sessions::Ask {
                     session,
                     holder,
                     request,
-                });
+                };
+                self.step_sessions(sessions::Input::Ask { ticket, ask });
             }
         }
     }

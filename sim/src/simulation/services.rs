@@ -773,13 +773,12 @@ impl Simulation {
         state.answers.clear();
         let session = state.session?;
         self.checkers.sessions_go_on.asked(client, self.now);
-        let ask = sessions::Input::Ask {
-            ticket,
+        let ask = sessions::Ask {
             session,
             holder,
             request,
         };
-        self.step_sessions(host, ask)
+        self.step_sessions(host, sessions::Input::Ask { ticket, ask })
     }
 
     /// Executes the client's request, or repeats the stored reply. Each execution gets a unique

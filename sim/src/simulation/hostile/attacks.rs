@@ -698,9 +698,11 @@ fn session_requests(random: &mut Random, it: &Knowledge) -> services::Message {
     services::Message::Session(sessions::Message::Ask {
         number: Ticket(random.word()),
         since: it.session.since,
-        session,
-        holder,
-        request,
+        ask: sessions::Ask {
+            session,
+            holder,
+            request,
+        },
     })
 }
 
