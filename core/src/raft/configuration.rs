@@ -66,8 +66,17 @@ impl Raft {
             let why = Rejection::LearnerNotReady;
             return self.out.push(Output::Rejected { data, why });
         }
-        match self.check_change(now, change, is_forced) {
-            Ok(joint) if !is_forced && self.needs_disconnected(now, &joint.settled()) => {
+        let timeout = self.config.election_timeout_max;
+        let is_reachable = |it: &Progress| it.is_reachable(now, timeout);
+        let is_connected = |it: &Progress| is_reachable(it) && !it.is_disconnected;
+        match self.check_change(now, change) {
+            Ok(joint) if !is_forced && !self.has_new_majority(&joint, is_reachable) => {
+                let why = ChangeRefused::NoMajority;
+                self.out.push(Output::ChangeRefused { data, why });
+            }
+            // The majority needs a voter whose connection has just broken. When the change is
+            // proposed again, that voter has answered or counts as unreachable.
+            Ok(joint) if !is_forced && !self.has_new_majority(&joint, is_connected) => {
                 let why = Rejection::VoterDisconnected;
                 self.out.push(Output::Rejected { data, why });
             }
@@ -108,12 +117,7 @@ impl Raft {
     }
 
     /// The joint state that the change begins with, if it may begin now.
-    fn check_change(
-        &self,
-        now: Time,
-        change: &VoterChange,
-        is_forced: bool,
-    ) -> Result<Voters, ChangeRefused> {
+    fn check_change(&self, now: Time, change: &VoterChange) -> Result<Voters, ChangeRefused> {
         let RaftState::Leader(state) = &self.state else {
             return Err(ChangeRefused::Pending);
         };
@@ -138,24 +142,15 @@ impl Raft {
                 return Err(ChangeRefused::Behind(*node));
             }
         }
-        // Whether the voters to come could decide anything now (I5).
-        let joint = self.voters.changing_to(next);
-        let last_contact = state.quorum_last_contact(now, self.me, &joint.settled());
-        match is_forced || last_contact.is_some_and(|at| now.since(at) < timeout) {
-            true => Ok(joint),
-            false => Err(ChangeRefused::NoMajority),
-        }
+        Ok(self.voters.changing_to(next))
     }
 
-    /// Whether a majority of these voters needs one whose connection has just broken (I5). When the
-    /// change is proposed again, that voter has answered or counts as unreachable.
-    fn needs_disconnected(&self, now: Time, voters: &Voters) -> bool {
+    /// Whether this leader and the followers that count are a majority of the new voters (I5).
+    fn has_new_majority(&self, joint: &Voters, counts: impl Fn(&Progress) -> bool) -> bool {
         let RaftState::Leader(state) = &self.state else {
             return false;
         };
-        let timeout = self.config.election_timeout_max;
-        let answers = |it: &Progress| it.is_reachable(now, timeout) && !it.is_disconnected;
-        !voters.reached(|node| node == self.me || state.followers.get(&node).is_some_and(answers))
+        state.reached(&joint.settled(), (self.me, true), counts)
     }
 
     /// Takes the voters that the log ends with into force.

@@ -76,20 +76,20 @@ pub(super) struct LeaderState {
 }
 
 impl LeaderState {
-    /// The time since which a majority, the leader included, has answered.
-    pub(super) fn quorum_last_contact(
+    /// The highest value that a majority has reached, where the leader `me` has the value `own`.
+    pub(super) fn reached<T: Ord + Copy + Default>(
         &self,
-        now: Time,
-        me: NodeId,
         voters: &Voters,
-    ) -> Option<Time> {
+        (me, own): (NodeId, T),
+        value: impl Fn(&Progress) -> T,
+    ) -> T {
         voters.reached(|voter| match voter == me {
-            true => Some(now),
-            false => self.followers.get(&voter).and_then(|it| it.last_contact),
+            true => own,
+            false => self.followers.get(&voter).map_or(T::default(), &value),
         })
     }
 
-    /// When the leader has no majority any more, unless more answers come. An answer counts for
+    /// When the leader loses its majority, unless more answers come. An answer counts for
     /// `timeout`, and up to [`QUORUM_TIMEOUT_MAX`] while the follower says that it syncs.
     pub(super) fn quorum_end(
         &self,
@@ -103,18 +103,12 @@ impl LeaderState {
             let syncing = progress.syncing_at.unwrap_or(answered) + timeout;
             Some((answered + timeout).max(syncing.min(answered + QUORUM_TIMEOUT_MAX)))
         };
-        voters.reached(|voter| match voter == me {
-            true => Some(now + timeout),
-            false => self.followers.get(&voter).and_then(counts_until),
-        })
+        self.reached(voters, (me, Some(now + timeout)), counts_until)
     }
 
     /// The last message that a majority, the leader included, has answered.
     pub(super) fn answered_by_quorum(&self, me: NodeId, voters: &Voters) -> u64 {
-        voters.reached(|voter| match voter == me {
-            true => u64::MAX,
-            false => self.followers.get(&voter).map_or(0, |it| it.answered),
-        })
+        self.reached(voters, (me, u64::MAX), |it| it.answered)
     }
 }
 
@@ -245,7 +239,8 @@ impl Raft {
             state.lease.on_heartbeat(state.round, now);
             let last_index = self.log.last_index();
             self.jitter.check_disk(now, state.matched, last_index);
-            if let Some(last_contact) = state.quorum_last_contact(now, self.me, &self.voters) {
+            let own = (self.me, Some(now));
+            if let Some(last_contact) = state.reached(&self.voters, own, |it| it.last_contact) {
                 let silence = now.since(last_contact);
                 self.jitter.on_heartbeat(now, silence, &self.config);
             }
