@@ -11,15 +11,16 @@ use serde::{Deserialize, Serialize};
 use crate::id::{NodeId, Zone};
 use crate::settings::settings;
 
-/// The outcome of a vote.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// The outcome of a vote, from the worst to the best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Verdict {
-    /// A majority said yes.
-    Won,
-    /// A majority said no, or this many that yes cannot reach a majority.
+    /// Too many said no for yes to reach a majority.
+    #[default]
     Lost,
     /// Still open.
     Pending,
+    /// A majority said yes.
+    Won,
 }
 
 /// The number of voters that make a majority of `voters`.
@@ -31,22 +32,11 @@ pub const fn majority(voters: usize) -> usize {
 /// Counts a vote: `answer` tells what each voter said, `None` for silence.
 #[must_use]
 pub fn tally(voters: &BTreeSet<NodeId>, mut answer: impl FnMut(NodeId) -> Option<bool>) -> Verdict {
-    let (mut yes, mut no) = (0, 0);
-    for voter in voters {
-        match answer(*voter) {
-            Some(true) => yes += 1,
-            Some(false) => no += 1,
-            None => {}
-        }
-    }
-    let needed = majority(voters.len());
-    if yes >= needed {
-        Verdict::Won
-    } else if voters.len() - no < needed {
-        Verdict::Lost
-    } else {
-        Verdict::Pending
-    }
+    reached(voters, |voter| match answer(voter) {
+        Some(false) => Verdict::Lost,
+        None => Verdict::Pending,
+        Some(true) => Verdict::Won,
+    })
 }
 
 /// The highest value that a majority of `voters` has reached: of match indexes, the commit index.

@@ -92,13 +92,9 @@ impl Voters {
     #[must_use]
     pub fn tally(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> Verdict {
         let now = quorum::tally(&self.now, &mut answer);
-        if !self.is_joint() {
-            return now;
-        }
-        match (now, quorum::tally(&self.before, answer)) {
-            (Verdict::Won, Verdict::Won) => Verdict::Won,
-            (Verdict::Lost, _) | (_, Verdict::Lost) => Verdict::Lost,
-            (Verdict::Won | Verdict::Pending, Verdict::Won | Verdict::Pending) => Verdict::Pending,
+        match self.is_joint() {
+            true => now.min(quorum::tally(&self.before, answer)),
+            false => now,
         }
     }
 
