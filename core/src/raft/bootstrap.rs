@@ -180,9 +180,8 @@ impl Raft {
         }
         bootstrap.ask.set(now + self.config.election_timeout_max);
         bootstrap.asked_with_leader += u32::from(self.leader.is_some());
-        let known_to = &bootstrap.known_to;
-        let others = self.reachable.keys();
-        let silent: Vec<NodeId> = others.filter(|it| !known_to.contains_key(it)).collect();
+        let mut silent: Vec<NodeId> = self.reachable.keys().collect();
+        silent.retain(|it| !bootstrap.known_to.contains_key(it));
         for node in silent {
             self.ask_about_log(node);
         }
@@ -373,7 +372,7 @@ impl Raft {
         self.rebuild.is_some_and(is_open) && (self.had_vote() || is_initial)
     }
 
-    /// Asks the leader to demote this node, whose log is lost.
+    /// Asks the leader to demote this node, whose log is lost, unless it is demoted already.
     fn request_demotion(&mut self, leader: NodeId) {
         // A node that never voted joins in the same way, but has lost nothing worth a notice.
         let (had_vote, must) = (self.had_vote(), self.must_be_rebuilt());
@@ -443,9 +442,7 @@ impl Raft {
             return true;
         }
         self.on_leader_contact(now, from, term);
-        if rebuild.demoted_at.is_none() {
-            self.request_demotion(from);
-        }
+        self.request_demotion(from);
         let is_shown = rebuild.demoted_at.is_some_and(|at| committed >= at);
         if let Some(rebuild) = &mut self.rebuild {
             rebuild.is_shown = is_shown;

@@ -127,10 +127,10 @@ impl Raft {
         };
         let inquiries = &mut self.eligibility.inquiries;
         inquiries.insert(node, inquiry);
-        if inquiries.len() > INQUIRIES_MAX {
-            let oldest = inquiries.iter().min_by_key(|(_, it)| it.asked_at);
-            let oldest = oldest.map(|(node, _)| *node);
-            oldest.and_then(|node| inquiries.remove(&node));
+        if inquiries.len() > INQUIRIES_MAX
+            && let Some((&oldest, _)) = inquiries.iter().min_by_key(|(_, it)| it.asked_at)
+        {
+            inquiries.remove(&oldest);
         }
         for to in others {
             self.send(to, Message::VoterQuery(VoterQuery { node }));

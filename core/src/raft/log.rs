@@ -15,7 +15,7 @@ pub(super) struct Log {
     base: LogIndex,
     base_term: Term,
     entries: Vec<Entry>,
-    /// The voters as of the base, then those of each entry that changes them.
+    /// The voters as of the base, then those of each entry that changes them. Never empty.
     voters: Vec<(LogIndex, Voters)>,
 }
 
@@ -52,10 +52,8 @@ impl Log {
     /// The voters in force as of an entry, and the one that established them.
     pub(super) fn voters_at(&self, index: LogIndex) -> (LogIndex, &Voters) {
         let until = self.voters.partition_point(|(at, _)| *at <= index);
-        match self.voters.get(until.saturating_sub(1)) {
-            Some((at, voters)) => (*at, voters),
-            None => unreachable!("there are always voters as of the base"),
-        }
+        let (at, voters) = &self.voters[until.saturating_sub(1)];
+        (*at, voters)
     }
 
     /// Whether a node votes in any configuration that may take effect: the last voters that are

@@ -249,7 +249,6 @@ impl Raft {
             // The leader connects to one more node: it does not dial a large cluster at once.
             let first = self.unconnected.keys().next();
             if let Some(node) = first {
-                self.unconnected.remove(&node);
                 self.on_peer_up(node);
             }
             self.transfer_if_should_not_lead(now);

@@ -169,17 +169,11 @@ impl Recovered {
         if part.offset == 0 {
             self.assembly = Assembly::of(&part.of);
         }
-        let Some(assembly) = &mut self.assembly else {
-            return;
-        };
-        if !assembly.add(part) {
-            self.assembly = None;
-        } else if assembly.is_whole() {
-            let snapshot = assembly.finish();
-            self.assembly = None;
-            if let Some(snapshot) = snapshot {
-                self.take(snapshot);
-            }
+        // A part that does not follow discards the snapshot.
+        self.assembly.take_if(|it| !it.add(part));
+        let whole = self.assembly.take_if(|it| it.is_whole());
+        if let Some(snapshot) = whole.and_then(|it| it.finish()) {
+            self.take(snapshot);
         }
     }
 
