@@ -7,7 +7,6 @@ use core::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::wire_update::WireUpdate;
 use crate::id::{Incarnation, LogIndex, NodeId, Peer, Zone};
 use crate::level::{Incompatible, LevelRange};
 
@@ -92,9 +91,8 @@ impl State {
     }
 }
 
-/// One belief about one member: the unit of dissemination.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
-#[serde(from = "WireUpdate")]
+/// One belief about one member: the unit of dissemination. `wire_update.rs` encodes it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Update {
     /// The member it is about.
     pub node: NodeId,
