@@ -93,17 +93,13 @@ pub(crate) fn digest<T: Serialize>(value: &T) -> u64 {
 /// [`DecodeError`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     // bincode takes its limit as a constant, so the length of the bytes chooses from a ladder.
-    let (value, read) = match bytes.len() {
+    match bytes.len() {
         0..=0x100 => limited::<T, 0x100>(bytes),
         0x101..=0x1000 => limited::<T, 0x1000>(bytes),
         0x1001..=0x1_0000 => limited::<T, 0x1_0000>(bytes),
         0x1_0001..=0x10_0000 => limited::<T, 0x10_0000>(bytes),
         0x10_0001..=BYTES_MAX => limited::<T, BYTES_MAX>(bytes),
-        len => return Err(DecodeError::TooLong { len }),
-    }?;
-    match bytes.len().saturating_sub(read) {
-        0 => Ok(value),
-        len => Err(DecodeError::Trailing { len }),
+        len => Err(DecodeError::TooLong { len }),
     }
 }
 
@@ -124,11 +120,7 @@ pub fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
     if bytes.len() <= BYTES_MAX {
         return decode(bytes);
     }
-    let (value, read) = limited::<T, LARGE_MAX>(bytes)?;
-    match bytes.len().saturating_sub(read) {
-        0 => Ok(value),
-        len => Err(DecodeError::Trailing { len }),
-    }
+    limited::<T, LARGE_MAX>(bytes)
 }
 
 /// No value of this project has more bytes.
@@ -136,9 +128,14 @@ pub const BYTES_MAX: usize = 16 * 1024 * 1024;
 
 const CONFIG: Configuration<LittleEndian, Fixint> = config::legacy();
 
-fn limited<T: DeserializeOwned, const N: usize>(bytes: &[u8]) -> Result<(T, usize), DecodeError> {
-    bincode::serde::decode_from_slice(bytes, CONFIG.with_limit::<N>())
-        .map_err(|_| DecodeError::Malformed)
+/// Reads exactly one value of at most `N` bytes.
+fn limited<T: DeserializeOwned, const N: usize>(bytes: &[u8]) -> Result<T, DecodeError> {
+    let decoded = bincode::serde::decode_from_slice(bytes, CONFIG.with_limit::<N>());
+    let (value, read) = decoded.map_err(|_| DecodeError::Malformed)?;
+    match bytes.len().saturating_sub(read) {
+        0 => Ok(value),
+        len => Err(DecodeError::Trailing { len }),
+    }
 }
 
 /// Writes at the end of the caller's buffer.
