@@ -174,12 +174,11 @@ struct Link {
     measured_at: Time,
     /// The best time of this span and of the last one, in microseconds; 0 if there is none.
     best: [u64; 2],
+    /// What the measurements show. While the peer is unreachable the link is reported as bad.
     state: LinkState,
     /// Checks in a row that speak for another state.
     checks: u32,
     is_unreachable: bool,
-    /// The state before it was unreachable.
-    before: LinkState,
     relay: Option<NodeId>,
     /// What this node's own lateness adds to the time of a message, as of the last check.
     own_us: u64,
@@ -234,8 +233,7 @@ impl LinkMonitor {
         if core::mem::replace(&mut link.is_unreachable, true) {
             return None;
         }
-        link.before = core::mem::replace(&mut link.state, LinkState::Bad);
-        (link.before != LinkState::Bad).then(|| link.health(node))
+        (link.state != LinkState::Bad).then(|| link.health(node))
     }
 
     /// It is reached again: its link is as it was before. The state is reported if that is new.
@@ -245,7 +243,7 @@ impl LinkMonitor {
             return None;
         }
         self.changes += 1;
-        (link.state, link.checks) = (link.before, 0);
+        link.checks = 0;
         (link.state != LinkState::Bad).then(|| link.health(node))
     }
 
@@ -447,7 +445,10 @@ impl Link {
         let delays = self.delays();
         LinkHealth {
             node,
-            state: self.state,
+            state: match self.is_unreachable {
+                true => LinkState::Bad,
+                false => self.state,
+            },
             quality: self.quality(&delays),
             delays,
             latency: self.window.latency(),
