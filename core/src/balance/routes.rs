@@ -91,12 +91,9 @@ pub(super) struct Node<H> {
     is_suspected: bool,
 }
 
-/// Nodes that may do the same requests, by data centre: the own one first. Under
+/// Nodes that may do the same requests, one tier for each data centre: the own one first. Under
 /// [`Strategy::LocalityAware`] its other zones follow as a tier of their own.
-#[derive(Debug, Default)]
-pub(super) struct Group {
-    pub(super) tiers: Vec<Turns>,
-}
+type Group = Vec<Turns>;
 
 /// The nodes that have a table.
 #[derive(Debug)]
@@ -275,7 +272,7 @@ impl<H> Routes<H> {
         routes.tables = routes.index_tables();
         routes.lost = routes.tables_lost_since(self);
         let compares_all = |turns| routes.compares_all(turns);
-        routes.is_quick = routes.tables.is_empty() && !routes.any.tiers.iter().any(compares_all);
+        routes.is_quick = routes.tables.is_empty() && !routes.any.iter().any(compares_all);
         routes
     }
 
@@ -361,7 +358,7 @@ impl<H> Routes<H> {
                 }
             }
         }
-        Group { tiers }
+        tiers
     }
 
     fn capacity(&self, place: usize) -> u64 {
@@ -614,7 +611,7 @@ impl<H> Routes<H> {
     /// nothing speaks against the cheaper node.
     #[inline(always)]
     fn pick_quickly(&self, now: Time, word: u64) -> Option<Drawn> {
-        let [first, rival] = self.any.tiers.first()?.draw(word);
+        let [first, rival] = self.any.first()?.draw(word);
         let (a, b) = (&self.nodes[first].entry, &self.nodes[rival].entry);
         if a.load().needs_care(now) || b.load().needs_care(now) {
             return None;
@@ -739,7 +736,7 @@ impl<H> Routes<H> {
         asked: &Asked,
     ) -> Result<Option<Drawn>, NoTarget> {
         let mut fallback = None;
-        for turns in &group.tiers {
+        for turns in group {
             for nth in 0..DRAWS {
                 let word = match nth {
                     0 => asked.word,
@@ -780,7 +777,7 @@ impl<H> Routes<H> {
         others: &[String],
         asked: &Asked,
     ) -> Result<Option<Drawn>, NoTarget> {
-        let places = group.tiers.iter().flat_map(|it| it.rotation(asked.word));
+        let places = group.iter().flat_map(|it| it.rotation(asked.word));
         let mut is_any_busy = false;
         for place in places.filter(|place| self.has_all(*place, others)) {
             if self.judge(place, asked) != Verdict::Busy {

@@ -618,7 +618,7 @@ fn turns_follow_the_speed_of_nodes_that_differ_by_more_than_twice() {
         }
     };
     let turns = |table: &Table| {
-        let first = |word| table.routes.any.tiers[0].turn(word);
+        let first = |word| table.routes.any[0].turn(word);
         let mut counts = [0; 4];
         (0..1000).for_each(|word| counts[first(word)] += 1);
         counts
