@@ -168,6 +168,11 @@ impl Timer {
         self.at = Some(at);
     }
 
+    /// Moves an armed timer to `at`, if that is sooner.
+    pub(crate) fn expedite(&mut self, at: Time) {
+        self.at = self.at.map(|armed| armed.min(at));
+    }
+
     /// Disarms the timer.
     pub fn stop(&mut self) {
         self.at = None;
@@ -175,11 +180,7 @@ impl Timer {
 
     /// True exactly once per arming, when its moment has come; disarms.
     pub fn fire(&mut self, now: Time) -> bool {
-        let due = self.at.is_some_and(|at| at <= now);
-        if due {
-            self.at = None;
-        }
-        due
+        self.at.take_if(|at| *at <= now).is_some()
     }
 
     /// True while armed.

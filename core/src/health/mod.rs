@@ -456,8 +456,7 @@ impl Health {
 
     /// A dead member that is removed is no longer the other side of a split.
     fn on_removed(&mut self, node: NodeId) {
-        if self.lost.moment(&node).is_some() {
-            self.lost.stop(&node);
+        if self.lost.stop(&node) {
             self.forget(node);
         }
     }

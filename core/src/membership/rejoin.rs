@@ -169,9 +169,7 @@ impl Rejoin {
     /// A dial worked: the network is healing, so the next tries come soon.
     fn reset_backoff(&mut self, soon: Time) {
         self.pause = None;
-        if self.deadline().is_some_and(|deadline| deadline.at > soon) {
-            self.timer.set(soon);
-        }
+        self.timer.expedite(soon);
     }
 
     /// Stops dialling.

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::id::{LogIndex, NodeId, Term};
 use crate::quorum::Verdict;
-use crate::time::{Time, Wake};
+use crate::time::Time;
 
 /// The answers of the voters to one vote request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -256,10 +256,7 @@ impl Raft {
         self.expedited_by = Some(cause);
         let at = now + self.random.span(low, high) + self.election_delay();
         let at = self.no_vote_until.map_or(at, |until| until.max(at));
-        let armed = self.election.deadline(Wake::Election);
-        if armed.is_some_and(|armed| at < armed.at) {
-            self.election.set(at);
-        }
+        self.election.expedite(at);
     }
 
     fn grant_vote(&mut self, now: Time, to: NodeId) {
