@@ -77,12 +77,6 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// The earliest of some optional deadlines.
-    #[must_use]
-    pub fn first(deadlines: impl IntoIterator<Item = Option<Deadline>>) -> Option<Deadline> {
-        deadlines.into_iter().flatten().min()
-    }
-
     /// The earlier of two optional deadlines.
     #[inline]
     #[must_use]
