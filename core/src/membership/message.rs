@@ -34,8 +34,8 @@ pub struct Evidence {
 impl fmt::Display for Evidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.accuser)?;
-        for witness in &self.confirmations {
-            write!(f, " and {witness}")?;
+        for confirmer in &self.confirmations {
+            write!(f, " and {confirmer}")?;
         }
         match self.health {
             0 => Ok(()),

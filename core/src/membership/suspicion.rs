@@ -372,7 +372,7 @@ mod tests {
         assert_eq!(due(&suspicions), Some(6000));
         assert!(
             !suspicions.confirm(suspect, NodeId(1)),
-            "the accuser is no witness beside itself"
+            "the accuser is no confirmer"
         );
         assert!(
             !suspicions.confirm(suspect, suspect),
@@ -395,7 +395,7 @@ mod tests {
         assert!(!suspicions.confirm(suspect, NodeId(6)));
     }
 
-    /// The rows of Lifeguard's formula, for clusters that have fewer witnesses to offer.
+    /// The rows of Lifeguard's formula, for clusters that have fewer possible confirmers.
     #[test]
     fn small_clusters_need_fewer_confirmations() {
         let with = |confirmations_max, confirmations| {

@@ -85,7 +85,7 @@ impl Message {
             Message::TimeoutNow(call) => call.term,
             Message::InstallSnapshot(install) => install.term,
             Message::SnapshotReply(reply) => reply.term,
-            Message::LeaderStepDown(word) => word.term,
+            Message::LeaderStepDown(hint) => hint.term,
             Message::ReadIndex(_)
             | Message::ReadIndexReply(_)
             | Message::NewLog(_)
@@ -227,7 +227,7 @@ pub struct SnapshotReply {
     pub term: Term,
     /// The round it answers.
     pub round: u64,
-    /// Of which snapshot.
+    /// The last entry that the snapshot covers.
     pub index: LogIndex,
     /// Its bytes that have arrived.
     pub held: u64,

@@ -193,7 +193,7 @@ const MILLION: u64 = 1_000_000;
 /// clocks.
 ///
 /// A voter in contact with a leader elects nobody else for `election_timeout_min`. So a leader
-/// whose heartbeat a majority has answered knows that nobody else leads until so long after it was
+/// whose heartbeat a majority has answered knows that nobody else leads for that long after it was
 /// *sent*, and answers reads from what is committed. `lease_drift_ppm` is how much any clock may
 /// run fast or slow; the lease is shorter by as much: two clocks that drift apart by twice the
 /// bound measure the same time.
@@ -291,7 +291,7 @@ pub enum Unconfirmed {
     /// The connection to the leader broke.
     #[error("the connection to the leader broke")]
     ConnectionLost,
-    /// The leader that was asked leads no more, or too many reads wait there, or it could not
+    /// The leader that was asked has stepped down, or too many reads wait there, or it could not
     /// confirm this one in time.
     #[error("the leader could not confirm it")]
     ByLeader,

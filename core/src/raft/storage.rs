@@ -77,7 +77,7 @@ pub struct Recovered {
     /// Those that bootstrapped the cluster with this node, each with the id of its log. Empty after
     /// a snapshot, which tells the voters itself.
     pub initial_voters: BTreeMap<NodeId, Option<u64>>,
-    /// A snapshot of which not all records have been met.
+    /// A snapshot whose last record has not been read yet.
     pub(crate) assembly: Option<Assembly>,
 }
 
