@@ -26,6 +26,12 @@ impl<'t> Clause<'t> {
         self.tokens.get(self.at)
     }
 
+    /// The tokens that are not taken yet.
+    #[must_use]
+    pub(super) fn rest(&self) -> &'t [Token<'t>] {
+        &self.tokens[self.at..]
+    }
+
     /// Takes the next token.
     pub(super) fn next(&mut self) -> Option<&'t Token<'t>> {
         let token = self.peek()?;
@@ -50,7 +56,7 @@ impl<'t> Clause<'t> {
     /// Takes the next tokens if they are these words.
     pub(super) fn eat_all(&mut self, words: &str) -> bool {
         let count = words.split(' ').count();
-        let next = self.tokens[self.at..].iter().take(count);
+        let next = self.rest().iter().take(count);
         let is_next = next.map(|token| token.text).eq(words.split(' '));
         self.at += if is_next { count } else { 0 };
         is_next
@@ -154,15 +160,10 @@ impl<'t> Clause<'t> {
             return Ok(());
         };
         let near = self.word().and_then(|it| nearest(it, known.split(' ')));
-        let what = match near {
-            Some(word) if word != token.text => {
-                format!(
-                    "`{}` is not understood here; did you mean `{word}`?",
-                    excerpt(token.text)
-                )
-            }
-            Some(_) | None => format!("`{}` is not understood here", excerpt(token.text)),
-        };
+        let mut what = format!("`{}` is not understood here", excerpt(token.text));
+        if let Some(word) = near.filter(|word| *word != token.text) {
+            what.push_str(&format!("; did you mean `{word}`?"));
+        }
         Err(token.place.problem(what))
     }
 }

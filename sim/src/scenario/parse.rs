@@ -86,11 +86,13 @@ fn read_lines(mut draft: Draft, lines: &[Vec<Token<'_>>]) -> Draft {
     let mut header: Vec<&Vec<Token<'_>>> = lines.iter().filter(|line| is_header(line)).collect();
     header.sort_by_key(|line| begins(line));
     for line in header {
-        draft.read(line, Draft::header);
+        let parsed = draft.header(line);
+        draft.problems.extend(parsed.err());
     }
     draft.default_voters();
     for line in lines {
-        draft.read(line, Draft::event);
+        let parsed = draft.event(line);
+        draft.problems.extend(parsed.err());
     }
     draft.check();
     draft
@@ -107,27 +109,13 @@ fn seeds(lines: &[Vec<Token<'_>>], problems: &mut Vec<Problem>) -> (Seeds, Optio
         .iter()
         .filter(|line| matches!(line[0].text, "seed" | "seeds"))
     {
-        let mut clause = Clause::new(line);
-        clause.next();
         let place = line[0].place;
-        let read = (|| {
-            if let Some(Place { line, .. }) = found.1 {
-                return Err(place.problem(format!("`seed` was given in line {line} already")));
+        let read = match found.1 {
+            Some(Place { line, .. }) => {
+                Err(place.problem(format!("`seed` was given in line {line} already")))
             }
-            let first = values::number(&mut clause, "a seed, a whole number", 0, u64::MAX)?;
-            let at = clause.last_place();
-            let is_range = clause.eat("..") || clause.eat("to");
-            let last = if is_range {
-                values::number(&mut clause, "a seed, a whole number", 0, u64::MAX)?
-            } else {
-                first
-            };
-            clause.end("to")?;
-            if last < first {
-                return Err(at.problem(format!("the seeds {first}..{last} are reversed")));
-            }
-            Ok(Seeds { first, last })
-        })();
+            None => seed_range(&mut Clause::new(line)),
+        };
         match read {
             Ok(seeds) => found = (seeds, Some(place)),
             Err(problem) => problems.push(problem),
@@ -136,17 +124,23 @@ fn seeds(lines: &[Vec<Token<'_>>], problems: &mut Vec<Problem>) -> (Seeds, Optio
     found
 }
 
-impl Draft {
-    fn read<'t>(
-        &mut self,
-        line: &'t [Token<'t>],
-        read: impl Fn(&mut Draft, &'t [Token<'t>]) -> Parsed<()>,
-    ) {
-        if let Err(problem) = read(self, line) {
-            self.problems.push(problem);
-        }
+/// `seed 7`, `seeds 1..200`.
+fn seed_range(clause: &mut Clause<'_>) -> Parsed<Seeds> {
+    clause.next();
+    let first = values::number(clause, "a seed, a whole number", 0, u64::MAX)?;
+    let at = clause.last_place();
+    let last = match clause.eat("..") || clause.eat("to") {
+        true => values::number(clause, "a seed, a whole number", 0, u64::MAX)?,
+        false => first,
+    };
+    clause.end("to")?;
+    if last < first {
+        return Err(at.problem(format!("the seeds {first}..{last} are reversed")));
     }
+    Ok(Seeds { first, last })
+}
 
+impl Draft {
     /// Parses a header line.
     fn header(&mut self, line: &[Token<'_>]) -> Parsed<()> {
         let mut clause = Clause::new(line);
@@ -349,7 +343,7 @@ impl Draft {
     }
 
     /// Parses an event line. Skips header lines and rejects unknown ones.
-    fn event<'t>(&mut self, line: &'t [Token<'t>]) -> Parsed<()> {
+    fn event(&mut self, line: &[Token<'_>]) -> Parsed<()> {
         let mut clause = Clause::new(line);
         let place = line[0].place;
         let word = line[0].text;
@@ -366,62 +360,49 @@ impl Draft {
         clause.next();
         match word {
             "expect" => self.expectation(place, &mut clause),
-            "every" => self.repeated(line),
+            "every" => self.repeated(&mut clause),
             _ => {
-                let (at, len) = self.when(word, line)?;
-                self.actions(at, &line[len..], clause.place())
+                let time = clause.place();
+                let at = self.when(word, &mut clause)?;
+                self.actions(at, clause.rest(), time)
             }
         }
     }
 
-    /// Parses the time of an event. Also returns the number of tokens before its actions.
-    fn when(&mut self, word: &str, line: &[Token<'_>]) -> Parsed<(Drawn, usize)> {
-        let mut clause = Clause::new(line);
-        clause.next();
+    /// Parses the time of an event. `word` is `at`, `after` or `between`.
+    fn when(&mut self, word: &str, clause: &mut Clause<'_>) -> Parsed<Drawn> {
         let place = clause.place();
-        let mut at = values::drawn(&mut clause, &mut self.random)?;
+        let mut at = values::drawn(clause, &mut self.random)?;
         if word == "after" {
             at = self.last_event.plus(at);
         }
         if word == "between" {
             clause.require("and")?;
-            let high = values::span(&mut clause)?;
+            let high = values::span(clause)?;
             if high < at.low {
                 return Err(place.problem(format!("the window {} to {high} is reversed", at.low)));
             }
             at = Drawn::from(at.low, high, &mut self.random);
         }
-        let rest = line.len() - line.iter().skip_while(|t| t.place < clause.place()).count();
-        let len = if clause.peek().is_some() {
-            rest
-        } else {
-            line.len()
-        };
-        Ok((at, len))
+        Ok(at)
     }
 
     /// `every 2s from 5s to 20s crash leader, restart after 500ms`.
-    fn repeated(&mut self, line: &[Token<'_>]) -> Parsed<()> {
-        let mut clause = Clause::new(line);
-        clause.next();
-        let step = values::span(&mut clause)?;
+    fn repeated(&mut self, clause: &mut Clause<'_>) -> Parsed<()> {
+        let step = values::span(clause)?;
         let place = clause.last_place();
         clause.require("from")?;
-        let from = values::span(&mut clause)?;
+        let from = values::span(clause)?;
         clause.require("to")?;
-        let to = values::span(&mut clause)?;
+        let to = values::span(clause)?;
         if step == Span::ZERO || to < from {
             return Err(place.problem("nothing is repeated so"));
         }
-        let len = line
-            .iter()
-            .filter(|token| token.place < clause.place())
-            .count();
         let mut at = from;
         while at <= to {
             let count = |draft: &Draft| draft.scheduled_faults.len() + draft.expects.len();
             let before = count(self);
-            self.actions(Drawn::fixed(at), &line[len..], clause.place())?;
+            self.actions(Drawn::fixed(at), clause.rest(), clause.place())?;
             if count(self) == before || self.expects.len() >= FAULTS_MAX {
                 return Ok(());
             }
@@ -435,7 +416,7 @@ impl Draft {
         if tokens.is_empty() {
             return Err(place.problem("expected what happens then, found the end of the line"));
         }
-        let mut verb = None;
+        let mut last_verb = None;
         self.minority_seed = None;
         for tokens in tokens.split(|token| token.text == ";") {
             let Some(first) = tokens.first() else {
@@ -445,22 +426,18 @@ impl Draft {
                 self.with_drawn_nodes.insert(first.place);
             }
             let mut clause = Clause::new(tokens);
-            let read = (|| {
-                let known = known(first.text, actions::VERBS);
-                let is_name = super::nodes::is_name(first.text);
-                let this = match (known, verb) {
-                    (None, Some(verb)) if is_name => verb,
-                    _ => clause.one_of("an action", actions::VERBS)?,
-                };
-                verb = Some(this);
-                match this {
+            let verb = match last_verb {
+                Some(verb) if super::nodes::is_name(first.text) => Ok(verb),
+                _ => clause.one_of("an action", actions::VERBS),
+            };
+            let parsed = verb.and_then(|verb| {
+                last_verb = Some(verb);
+                match verb {
                     "expect" => self.expectation_at(at.value, first.place, &mut clause),
-                    verb => self.action(verb, at, first.place, &mut clause),
+                    _ => self.action(verb, at, first.place, &mut clause),
                 }
-            })();
-            if let Err(problem) = read {
-                self.problems.push(problem);
-            }
+            });
+            self.problems.extend(parsed.err());
         }
         Ok(())
     }
