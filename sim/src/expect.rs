@@ -2,8 +2,6 @@
 //!
 //! `simulation::expectations` evaluates them.
 
-use std::cmp::Ordering;
-
 use quorate_core::membership::State;
 
 use crate::plan::Who;
@@ -106,13 +104,12 @@ impl Compare {
     /// Whether `found` relates to `wanted` in this way.
     #[must_use]
     pub fn holds<T: Ord>(self, found: T, wanted: T) -> bool {
-        let order = found.cmp(&wanted);
         match self {
-            Compare::AtMost => order != Ordering::Greater,
-            Compare::AtLeast => order != Ordering::Less,
-            Compare::Below => order == Ordering::Less,
-            Compare::Above => order == Ordering::Greater,
-            Compare::Equal => order == Ordering::Equal,
+            Compare::AtMost => found <= wanted,
+            Compare::AtLeast => found >= wanted,
+            Compare::Below => found < wanted,
+            Compare::Above => found > wanted,
+            Compare::Equal => found == wanted,
         }
     }
 }

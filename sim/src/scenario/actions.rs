@@ -16,15 +16,6 @@ pub(super) const VERBS: &str = "\
     loss duplication duplicate reordering reorder spikes bandwidth network calm disk half-open \
     reset stall cpu slow clock drift flip hostile join leave ask transfer add remove promote \
     demote drain undrain rolling burst expect";
-/// Verbs that are recognised but not implemented, each with the text for its error.
-const UNSUPPORTED: [(&str, &str); 3] = [
-    ("drain", "drain a node"),
-    ("undrain", "drain a node"),
-    (
-        "rolling",
-        "restart a cluster node by node; say `restart` for each",
-    ),
-];
 
 /// The words that may follow `crash`, for spelling suggestions.
 const CRASH: &str = "\
@@ -102,12 +93,10 @@ impl Draft {
             "add" | "promote" => self.change_voters(clause, NodeCommand::AddVoter),
             "remove" | "demote" => self.change_voters(clause, NodeCommand::RemoveVoter),
             "transfer" => self.transfer(clause),
-            verb if UNSUPPORTED.iter().any(|(it, _)| *it == verb) => {
-                let what = UNSUPPORTED.iter().find(|(it, _)| *it == verb);
-                let what = what.map_or(verb, |(_, what)| what);
-                Err(clause
-                    .last_place()
-                    .problem(format!("this build cannot {what}")))
+            "drain" | "undrain" => Err(unsupported(clause, "drain a node")),
+            "rolling" => {
+                let what = "restart a cluster node by node; say `restart` for each";
+                Err(unsupported(clause, what))
             }
             "calm" => Ok(vec![(Fault::Calm(self.links_or_all(clause)?), None)]),
             "network" => {
@@ -360,6 +349,12 @@ impl Draft {
 /// An empty side is every node.
 fn cut(from: Vec<Who>, to: Vec<Who>, both: bool) -> Fault {
     Fault::Cut(NetworkLinks { from, to, both })
+}
+
+/// The problem for a verb that is recognised but not implemented.
+fn unsupported(clause: &Clause<'_>, what: &str) -> Problem {
+    let place = clause.last_place();
+    place.problem(format!("this build cannot {what}"))
 }
 
 fn needs_node_number(clause: &Clause<'_>) -> Problem {

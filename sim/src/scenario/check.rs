@@ -209,7 +209,6 @@ impl Draft {
 
     /// Runs the core's configuration validation, and attributes each error to a line.
     fn check_settings(&mut self) {
-        let place_of = |word: &str| self.declared.get(word).copied().unwrap_or(Place::START);
         for node in 1..=self.plan.nodes {
             let of_node = |it: &crate::plan::Setting| it.node == Some(node);
             if node > 1 && !self.plan.settings.iter().any(of_node) {
@@ -219,15 +218,14 @@ impl Draft {
                 continue;
             };
             for problem in error.problems {
-                let exact = self.plan.settings.iter().zip(&self.settings);
-                let mut exact = exact.filter(|(it, _)| it.key == problem.key);
                 let section = problem.key.split('.').next().unwrap_or_default();
-                let near = self.plan.settings.iter().zip(&self.settings);
-                let mut near = near.filter(|(it, _)| it.key.starts_with(section));
-                let place = match exact.next_back().or_else(|| near.next_back()) {
+                let settings = || self.plan.settings.iter().zip(&self.settings);
+                let exact = settings().rfind(|(it, _)| it.key == problem.key);
+                let near = settings().rfind(|(it, _)| it.key.starts_with(section));
+                let place = match exact.or(near) {
                     Some((_, place)) => *place,
-                    None if problem.key == "voters" => place_of("voters"),
-                    None => place_of("preset"),
+                    None if problem.key == "voters" => self.place_of("voters"),
+                    None => self.place_of("preset"),
                 };
                 let what = format!("{}: {}", problem.key, problem.what);
                 self.problems.push(place.problem(what));

@@ -70,10 +70,7 @@ impl Draft {
 
     /// Parses one selector, and returns its nodes.
     fn selector(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
-        let Some(word) = clause.word() else {
-            return Err(clause.unknown("a node, such as n1", NODES));
-        };
-        if let Some(number) = numbered(word) {
+        if let Some(number) = clause.word().and_then(numbered) {
             return Ok(vec![self.node(clause, number)?]);
         }
         let nodes = self.plan.nodes;
@@ -101,7 +98,7 @@ impl Draft {
 
     /// `random`, `random 2`, `random voter`, `random 2 voters`, `random learner`.
     fn random_nodes(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
-        let count = super::values::ordinal(clause).map_or(1, u64::from);
+        let count = super::values::ordinal(clause).unwrap_or(1) as usize;
         let (voters, nodes) = (self.plan.voters, self.plan.nodes);
         let place = clause.last_place();
         let among = if clause.eat("voter") || clause.eat("voters") {
@@ -113,12 +110,9 @@ impl Draft {
             1..=nodes
         };
         let mut all: Vec<u64> = among.collect();
-        let Some(count) = usize::try_from(count)
-            .ok()
-            .filter(|count| *count <= all.len())
-        else {
+        if count > all.len() {
             return Err(place.problem(format!("there are only {} of them", all.len())));
-        };
+        }
         self.random.shuffle(&mut all);
         all.truncate(count);
         all.sort_unstable();
@@ -201,52 +195,43 @@ impl Draft {
         if groups.len() == 1 {
             groups.push(vec![PartitionMember::Rest]);
         }
-        let partition_members: Vec<&PartitionMember> = groups.iter().flatten().collect();
-        let is_twice = |(at, partition_member): (usize, &&PartitionMember)| {
-            !matches!(partition_member, PartitionMember::Others(_))
-                && partition_members[..at].contains(partition_member)
-        };
-        if let Some((_, partition_member)) = partition_members
-            .iter()
-            .enumerate()
-            .find(|found| is_twice(*found))
-        {
-            let what = match partition_member {
-                PartitionMember::One(who) => format!("{who} is in two places"),
-                PartitionMember::Others(_) | PartitionMember::Rest => {
-                    "`rest` is in two places".to_string()
-                }
+        let members = groups.concat();
+        for (at, member) in members.iter().enumerate() {
+            let name = match member {
+                PartitionMember::One(who) => who.to_string(),
+                PartitionMember::Rest => "`rest`".to_string(),
+                PartitionMember::Others(_) => continue,
             };
-            return Err(place.conflict(what));
+            if members[..at].contains(member) {
+                return Err(place.conflict(format!("{name} is in two places")));
+            }
         }
         Ok(groups)
     }
 
     fn group(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<PartitionMember>> {
-        let mut partition_members = Vec::new();
+        let mut members = Vec::new();
         loop {
             match clause.word() {
-                Some("nobody") if partition_members.is_empty() => {
+                Some("nobody") if members.is_empty() => {
                     clause.next();
-                    return Ok(partition_members);
+                    return Ok(members);
                 }
                 Some("rest") => {
                     clause.next();
-                    partition_members.push(PartitionMember::Rest);
+                    members.push(PartitionMember::Rest);
                 }
                 Some("+" | "with") => {
                     clause.next();
                     let count = super::values::number(clause, "a number of nodes", 0, 1_000)?;
                     let _ = clause.eat("other") || clause.eat("others");
-                    partition_members
-                        .push(PartitionMember::Others(usize::try_from(count).unwrap_or(0)));
+                    members.push(PartitionMember::Others(usize::try_from(count).unwrap_or(0)));
                 }
                 Some(word) if is_name(word) => {
-                    partition_members
-                        .extend(self.selector(clause)?.into_iter().map(PartitionMember::One));
+                    members.extend(self.selector(clause)?.into_iter().map(PartitionMember::One));
                 }
-                Some("|" | "vs" | "for") | None if !partition_members.is_empty() => {
-                    return Ok(partition_members);
+                Some("|" | "vs" | "for") | None if !members.is_empty() => {
+                    return Ok(members);
                 }
                 Some(_) | None => return Err(clause.unknown("nodes of a group", NODES)),
             }

@@ -12,7 +12,7 @@ use super::lex::{self, Token};
 use super::problem::{Place, Problem, nearest};
 use super::values::{self, Drawn};
 use super::{FAULTS_MAX, Seeds, actions, network, senders};
-use crate::plan::{NODES_MAX, NetworkLinks, Preset, SessionClients};
+use crate::plan::{NODES_MAX, Preset, SessionClients};
 use crate::simulation;
 use crate::span::Span;
 
@@ -286,16 +286,12 @@ impl Draft {
 
     /// `network latency 1ms..2ms`, for the whole network or for the named links.
     fn network(&mut self, clause: &mut Clause<'_>) -> Parsed<()> {
-        let is_everywhere = clause.word().is_some_and(network::is_property);
-        let links = if is_everywhere {
-            NetworkLinks::default()
-        } else {
-            self.links(clause)?
-        };
-        let change = network::change(clause, &mut self.random)?;
-        if is_everywhere {
+        if clause.word().is_some_and(network::is_property) {
+            let change = network::change(clause, &mut self.random)?;
             self.plan.network = self.plan.network.with(&change);
         } else {
+            let links = self.links(clause)?;
+            let change = network::change(clause, &mut self.random)?;
             self.plan.link_profiles.push((links, change));
         }
         Ok(())
@@ -476,14 +472,11 @@ fn unknown_line(line: &[Token<'_>]) -> Problem {
 
 /// Parses the name of an attack by hostile peers.
 fn attack(clause: &mut Clause<'_>) -> Parsed<String> {
-    let place = clause.peek().map(|token| token.place);
     let name = values::name(clause, "the name of an attack", 80)?;
-    match (simulation::attacks().any(|other| other == name), place) {
-        (false, Some(place)) => {
-            let all: Vec<&str> = simulation::attacks().collect();
-            let what = format!("no attack is called `{name}`; there are {}", all.join(", "));
-            Err(place.problem(what))
-        }
-        _ => Ok(name),
+    let all: Vec<&str> = simulation::attacks().collect();
+    if all.contains(&name.as_str()) {
+        return Ok(name);
     }
+    let what = format!("no attack is called `{name}`; there are {}", all.join(", "));
+    Err(clause.last_place().problem(what))
 }

@@ -76,17 +76,15 @@ impl Problems {
         let more = found.len().saturating_sub(PROBLEMS_MAX);
         found.truncate(PROBLEMS_MAX);
         let lines: Vec<&str> = text.lines().collect();
-        let line = |problem: &Problem| {
+        let with_line = |problem: Problem| {
             let line = lines.get(problem.place.line.wrapping_sub(1)).copied();
             let line = line.unwrap_or_default().chars().take(LINE_CHARS_MAX);
-            line.map(|c| if c.is_control() { ' ' } else { c }).collect()
+            let line = line.map(|c| if c.is_control() { ' ' } else { c });
+            (problem, line.collect())
         };
         Problems {
             file: file.to_string(),
-            all: found
-                .into_iter()
-                .map(|it| (it.clone(), line(&it)))
-                .collect(),
+            all: found.into_iter().map(with_line).collect(),
             more,
         }
     }

@@ -63,8 +63,8 @@ impl Draft {
         if let Err(error) = apply([&setting], &preset(Preset::Lan, 1)) {
             return Err(at.problem(format!("`{}`: {error}", setting.key)));
         }
-        let same = |it: &&Setting| (&it.key, it.node) == (&setting.key, setting.node);
-        if self.plan.settings.iter().any(|it| same(&it)) {
+        let same = |it: &Setting| (&it.key, it.node) == (&setting.key, setting.node);
+        if self.plan.settings.iter().any(same) {
             return Err(at.problem(format!("`{}` is set twice", setting.key)));
         }
         self.plan.settings.push(setting);
@@ -146,22 +146,15 @@ fn find<'a>(input: &str, keys: &'a [Key]) -> Result<&'a Key, String> {
     let mut alike = keys.iter().filter(|key| {
         key.name.starts_with(stem) && stem.contains('.') && (!is_time || key.kind == Kind::Span)
     });
-    match (alike.next(), alike.next()) {
-        (Some(key), None) => Ok(key),
-        _ => Err(
-            match nearest(input, keys.iter().map(|key| key.name.as_str())) {
-                Some(near) => format!("no key `{}`; did you mean `{near}`?", excerpt(input)),
-                None => {
-                    let names: Vec<&str> = keys.iter().map(|key| key.name.as_str()).collect();
-                    format!(
-                        "no key `{}`; there are {}",
-                        excerpt(input),
-                        names.join(", ")
-                    )
-                }
-            },
-        ),
+    if let (Some(key), None) = (alike.next(), alike.next()) {
+        return Ok(key);
     }
+    let names: Vec<&str> = keys.iter().map(|key| key.name.as_str()).collect();
+    let hint = match nearest(input, names.iter().copied()) {
+        Some(near) => format!("did you mean `{near}`?"),
+        None => format!("there are {}", names.join(", ")),
+    };
+    Err(format!("no key `{}`; {hint}", excerpt(input)))
 }
 
 fn preset(preset: Preset, node: u64) -> Config {
@@ -226,18 +219,15 @@ pub fn config(plan: &Plan, node: u64, moves: u8) -> Result<ValidConfig, ConfigEr
 fn with_settings(plan: &Plan, node: u64) -> Config {
     let config = preset(plan.preset, node);
     let applies = |it: &&Setting| it.node.is_none_or(|its| its == node);
-    if !plan.settings.iter().any(|it| applies(&it)) {
+    let mut settings: Vec<&Setting> = plan.settings.iter().filter(applies).collect();
+    if settings.is_empty() {
         return config;
     }
     // A setting for one node overrides a setting for all nodes.
-    let (of_all, of_one): (Vec<_>, Vec<_>) = plan
-        .settings
-        .iter()
-        .filter(applies)
-        .partition(|it| it.node.is_none());
-    let mut config = apply(of_all.into_iter().chain(of_one), &config).unwrap_or(config);
+    settings.sort_by_key(|it| it.node.is_some());
+    let mut config = apply(settings.iter().copied(), &config).unwrap_or(config);
     // An election timeout that the scenario does not set follows the heartbeat and the other one.
-    let is_set = |key| plan.settings.iter().filter(applies).any(|it| it.key == key);
+    let is_set = |key| settings.iter().any(|it| it.key == key);
     let raft = &mut config.raft;
     let (min, max) = (raft.election_timeout_min, raft.election_timeout_max);
     let is_narrow = max < min.saturating_mul(5) / 4;
