@@ -112,10 +112,10 @@ pub fn shrink(plan: &Plan, config: ShrinkConfig) -> Option<Shrunk> {
     search.try_early_windows();
     search.drop_faults();
     loop {
-        let before = search.best.clone();
+        let before = search.best.faults.len();
         search.simplify();
         search.drop_faults();
-        if search.best.faults.len() == before.faults.len() || search.is_exhausted() {
+        if search.best.faults.len() == before || search.is_exhausted() {
             break;
         }
     }
@@ -186,9 +186,7 @@ impl Search {
             return;
         }
         let plan = trimmed(&self.best, &self.violation, Span::from_ms(1));
-        if let Some((plan, violation)) = self.first_failing(&[plan], &[self.best.seed]) {
-            (self.best, self.violation) = (plan, violation);
-        }
+        self.accept_first_under(&[plan], &[self.best.seed]);
     }
 
     /// Tries one, two or three neighbouring faults alone, near the start. Most bugs need no more,
@@ -239,11 +237,7 @@ impl Search {
             _ => &simpler::STEPS,
         };
         for step in steps {
-            while !self.is_exhausted() {
-                let candidates: Vec<Plan> = step(&self.best).collect();
-                if !self.accept_first(&candidates) {
-                    break;
-                }
+            while !self.is_exhausted() && self.accept_first(&step(&self.best)) {
                 self.trim();
             }
         }
@@ -259,16 +253,12 @@ impl Search {
             .into_iter()
             .chain(from..from + more)
             .collect();
-        let Some((plan, violation)) = self.first_failing(plans, &timings) else {
-            return false;
-        };
-        (self.best, self.violation) = (plan, violation);
-        true
+        self.accept_first_under(plans, &timings)
     }
 
     /// All threads work through the attempts in order. The earliest failing attempt wins, so the
     /// outcome does not depend on thread scheduling.
-    fn first_failing(&mut self, plans: &[Plan], timings: &[u64]) -> Option<(Plan, Violation)> {
+    fn accept_first_under(&mut self, plans: &[Plan], timings: &[u64]) -> bool {
         let attempts = plans.len() * timings.len();
         let (next, limit) = (AtomicUsize::new(0), AtomicUsize::new(attempts));
         let found: Mutex<Option<(usize, Plan, Violation)>> = Mutex::new(None);
@@ -301,8 +291,13 @@ impl Search {
         let found = found
             .into_inner()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-        self.runs += found.as_ref().map_or(attempts, |(attempt, ..)| attempt + 1);
-        found.map(|(_, plan, violation)| (plan, violation))
+        let Some((attempt, plan, violation)) = found else {
+            self.runs += attempts;
+            return false;
+        };
+        self.runs += attempt + 1;
+        (self.best, self.violation) = (plan, violation);
+        true
     }
 }
 

@@ -3,14 +3,13 @@
 //! Each step yields candidates that are strictly simpler than the plan, so shrinking terminates.
 
 use crate::plan::{
-    Crash, CrashPoint, DiskOutcome, Fault, Hostile, NodeCommand, Plan, Quality, ScheduledFault,
-    Senders, Who,
+    CrashPoint, DiskOutcome, Fault, Hostile, NodeCommand, Plan, Quality, ScheduledFault, Senders,
+    Who,
 };
 use crate::span::Span;
 
-/// Simpler variants of a plan, generated lazily, the largest simplification first.
-type Candidates<'a> = Box<dyn Iterator<Item = Plan> + 'a>;
-pub(super) type Step = fn(&Plan) -> Candidates<'_>;
+/// Returns simpler variants of a plan, the largest simplification first.
+pub(super) type Step = fn(&Plan) -> Vec<Plan>;
 
 /// All steps, most useful first: fewer nodes and shorter runs make the later steps cheap.
 pub(super) const STEPS: [Step; 8] = [
@@ -58,9 +57,9 @@ pub(super) fn early_windows(plan: &Plan) -> Vec<Plan> {
     candidates
 }
 
-fn fewer_nodes(plan: &Plan) -> Candidates<'_> {
+fn fewer_nodes(plan: &Plan) -> Vec<Plan> {
     let nodes = (1..=plan.nodes).rev().filter(|_| plan.nodes > 1);
-    Box::new(nodes.map(|node| without_node(plan, node)))
+    nodes.map(|node| without_node(plan, node)).collect()
 }
 
 /// The plan without a node; the higher nodes are renumbered.
@@ -115,57 +114,37 @@ fn stays(node: &mut u64, gone: u64) -> bool {
 }
 
 /// The same faults, sooner: all of them, or those from one of them on.
-fn earlier(plan: &Plan) -> Candidates<'_> {
-    let candidates = (0..plan.faults.len()).flat_map(move |from| {
-        let before = from
-            .checked_sub(1)
-            .map_or(Span::ZERO, |index| plan.faults[index].at);
-        let gap = plan.faults[from].at.minus(before);
-        let long = [gap, gap.half()].into_iter().filter(|less| *less >= SHORT);
-        long.map(move |less| {
+fn earlier(plan: &Plan) -> Vec<Plan> {
+    let (mut candidates, mut before) = (Vec::new(), Span::ZERO);
+    for (from, first) in plan.faults.iter().enumerate() {
+        let gap = first.at.minus(before);
+        before = first.at;
+        for less in [gap, gap.half()].into_iter().filter(|less| *less >= SHORT) {
             let mut plan = plan.clone();
             for scheduled in &mut plan.faults[from..] {
                 scheduled.at = scheduled.at.minus(less);
             }
-            plan
-        })
-    });
-    Box::new(candidates)
-}
-
-fn fewer_clients(plan: &Plan) -> Candidates<'_> {
-    let mut candidates = Vec::new();
-    let mut offer = |clients: u32, zombies: u32| {
-        let mut plan = plan.clone();
-        let before = plan.workload;
-        plan.workload.clients = clients.min(before.clients);
-        plan.workload.zombies = zombies.min(before.zombies);
-        if plan.workload != before {
             candidates.push(plan);
         }
-    };
-    offer(0, 0);
-    offer(1, 0);
-    offer(1, 1);
-    offer(u32::MAX, 0);
+    }
+    candidates
+}
+
+fn fewer_clients(plan: &Plan) -> Vec<Plan> {
+    let mut candidates = Vec::new();
+    for (clients, zombies) in [(0, 0), (1, 0), (1, 1), (u32::MAX, 0)] {
+        candidates.extend(changed(plan, |it| {
+            it.workload.clients = it.workload.clients.min(clients);
+            it.workload.zombies = it.workload.zombies.min(zombies);
+        }));
+    }
     for readers in 0..plan.readers.readers.min(2) {
-        let mut simpler = plan.clone();
-        simpler.readers.readers = readers;
-        candidates.push(simpler);
+        candidates.extend(changed(plan, |it| it.readers.readers = readers));
     }
-    for (transactions, sessions) in [
-        (None, plan.workload.sessions),
-        (plan.workload.transactions, None),
-    ] {
-        let mut simpler = plan.clone();
-        simpler.workload.transactions = transactions;
-        simpler.workload.sessions = sessions;
-        if simpler.workload != plan.workload {
-            candidates.push(simpler);
-        }
-    }
+    candidates.extend(changed(plan, |it| it.workload.transactions = None));
+    candidates.extend(changed(plan, |it| it.workload.sessions = None));
     let Some(senders) = plan.workload.senders else {
-        return Box::new(candidates.into_iter());
+        return candidates;
     };
     let plainer = Senders {
         large_permille: 0,
@@ -178,102 +157,72 @@ fn fewer_clients(plan: &Plan) -> Candidates<'_> {
         ..senders
     };
     for senders in [None, Some(plainer), Some(fewer)] {
-        let mut simpler = plan.clone();
-        simpler.workload.senders = senders;
-        if simpler.workload != plan.workload {
-            candidates.push(simpler);
-        }
+        candidates.extend(changed(plan, |it| it.workload.senders = senders));
     }
-    Box::new(candidates.into_iter())
+    candidates
 }
 
-fn quiet_network(plan: &Plan) -> Candidates<'_> {
-    let quiet = Plan::quiet("", 0, 1).network;
+fn quiet_network(plan: &Plan) -> Vec<Plan> {
+    let (own, quiet) = (plan.network, Plan::quiet("", 0, 1).network);
     let mut candidates = Vec::new();
-    let mut offer = |network: Quality| {
-        let mut simpler = plan.clone();
-        (simpler.network, simpler.link_profiles) = (network, Vec::new());
-        if (simpler.network, &simpler.link_profiles) != (plan.network, &plan.link_profiles) {
-            candidates.push(simpler);
-        }
-    };
-    offer(quiet);
-    // Nothing but its latencies, or everything but them.
-    let (latency_min, latency_max) = (plan.network.latency_min, plan.network.latency_max);
-    offer(Quality {
-        latency_min,
-        latency_max,
-        ..quiet
-    });
-    let (latency_min, latency_max) = (quiet.latency_min, quiet.latency_max);
-    offer(Quality {
-        latency_min,
-        latency_max,
-        ..plan.network
-    });
-    offer(plan.network);
-    Box::new(candidates.into_iter())
+    for (latency, rest) in [(quiet, quiet), (own, quiet), (quiet, own), (own, own)] {
+        candidates.extend(changed(plan, |it| {
+            it.link_profiles.clear();
+            it.network = Quality {
+                latency_min: latency.latency_min,
+                latency_max: latency.latency_max,
+                ..rest
+            };
+        }));
+    }
+    candidates
 }
 
-fn quiet_disk(plan: &Plan) -> Candidates<'_> {
-    let mut simpler = plan.clone();
-    simpler.disk = Plan::quiet("", 0, 1).disk;
-    let is_simpler = simpler.disk != plan.disk;
-    Box::new(is_simpler.then_some(simpler).into_iter())
+fn quiet_disk(plan: &Plan) -> Vec<Plan> {
+    Vec::from_iter(changed(plan, |it| it.disk = Plan::quiet("", 0, 1).disk))
 }
 
 /// One fault a little plainer: an untorn crash, a crash at the first such moment.
-fn plainer_faults(plan: &Plan) -> Candidates<'_> {
+fn plainer_faults(plan: &Plan) -> Vec<Plan> {
     each_fault(plan, |scheduled| {
-        let Fault::Crash(
-            _,
-            Crash {
-                moment,
-                disk_outcome,
-                ..
-            },
-        ) = &mut scheduled.fault
-        else {
-            return false;
+        let Fault::Crash(_, crash) = &mut scheduled.fault else {
+            return;
         };
-        let nth = match moment {
-            CrashPoint::Persist(nth) | CrashPoint::Synced(nth) => Some(nth),
-            CrashPoint::Vote(nth) | CrashPoint::VoteSent(nth) => Some(nth),
-            CrashPoint::Now => None,
-        };
-        let counts_more = nth.is_some_and(|nth| std::mem::replace(nth, 1) > 1);
-        std::mem::replace(disk_outcome, DiskOutcome::Lost) != DiskOutcome::Lost || counts_more
+        crash.disk_outcome = DiskOutcome::Lost;
+        match &mut crash.moment {
+            CrashPoint::Persist(nth) | CrashPoint::Synced(nth) => *nth = 1,
+            CrashPoint::Vote(nth) | CrashPoint::VoteSent(nth) => *nth = 1,
+            CrashPoint::Now => {}
+        }
     })
 }
 
 /// One fault half as long.
-fn shorter_faults(plan: &Plan) -> Candidates<'_> {
+fn shorter_faults(plan: &Plan) -> Vec<Plan> {
     each_fault(plan, |scheduled| {
         let restart = if let Fault::Crash(_, crash) = &mut scheduled.fault {
             crash.restart.as_mut()
         } else {
             None
         };
-        let Some(span) = restart.or(scheduled.lasts.as_mut()) else {
-            return false;
-        };
-        let is_long = *span > SHORT;
-        if is_long {
+        if let Some(span) = restart.or(scheduled.lasts.as_mut())
+            && *span > SHORT
+        {
             *span = Span::from_ms(span.half().ms());
         }
-        is_long
     })
 }
 
-fn each_fault(
-    plan: &Plan,
-    change: impl Fn(&mut ScheduledFault) -> bool + 'static,
-) -> Candidates<'_> {
-    let changed = move |index: usize| {
-        let mut plan = plan.clone();
-        change(&mut plan.faults[index]).then_some(plan)
-    };
-    Box::new((0..plan.faults.len()).filter_map(changed))
+fn each_fault(plan: &Plan, change: fn(&mut ScheduledFault)) -> Vec<Plan> {
+    let candidate = |index| changed(plan, |it| change(&mut it.faults[index]));
+    (0..plan.faults.len()).filter_map(candidate).collect()
+}
+
+/// The plan after a change, unless the change has no effect.
+fn changed(plan: &Plan, change: impl FnOnce(&mut Plan)) -> Option<Plan> {
+    let mut simpler = plan.clone();
+    change(&mut simpler);
+    (simpler != *plan).then_some(simpler)
 }
 
 #[cfg(test)]
@@ -289,7 +238,7 @@ mod tests {
                 let (mut plan, mut taken) = (first.clone(), 0);
                 // The longest fault is halved 13 times until it is short.
                 let most = 100 + 16 * first.faults.len();
-                while let Some(next) = { step(&plan).next() } {
+                while let Some(next) = step(&plan).into_iter().next() {
                     assert_ne!(next, plan);
                     assert_eq!(Plan::from_text("x", &next.to_text()).as_ref(), Ok(&next));
                     (plan, taken) = (next, taken + 1);
