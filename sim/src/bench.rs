@@ -87,8 +87,7 @@ impl Outcome {
     fn add_violations(&mut self, reports: &[Report]) {
         let violated = reports.iter().filter_map(|report| {
             let violation = report.violation.as_ref()?;
-            let (name, checker, what) = (&report.name, violation.checker, &violation.what);
-            Some(format!("{name}: {checker}: {what}"))
+            Some(format!("{}: {violation}", report.name))
         });
         self.problems.extend(violated);
     }

@@ -8,6 +8,7 @@ mod run;
 mod soak;
 mod view;
 
+use std::fmt::Display;
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -104,8 +105,18 @@ pub fn main() -> ExitCode {
     }))
 }
 
-fn names() -> Vec<&'static str> {
+fn mutant_names() -> Vec<&'static str> {
     mutants::all().into_iter().map(|(name, _)| name).collect()
+}
+
+fn exit_code(is_ok: bool) -> u8 {
+    if is_ok { OK } else { VIOLATED }
+}
+
+fn as_json(report: &Report) -> serde_json::Value {
+    let mut object = serde_json::json!(report);
+    object["ok"] = report.is_ok().into();
+    object
 }
 
 fn summary(plan: &Plan, report: &Report) -> String {
@@ -143,28 +154,23 @@ fn summary(plan: &Plan, report: &Report) -> String {
         text.push_str(&format!("\nwarning: {warning}"));
     }
     match &report.violation {
-        Some(violation) => {
-            text.push_str(&format!(
-                "\nVIOLATION {}: {}",
-                violation.checker, violation.what
-            ));
-        }
+        Some(violation) => text.push_str(&format!("\nVIOLATION {violation}")),
         None => text.push_str("\nno property violated"),
     }
-    text
+    let (trace, fingerprint) = (&report.trace, &report.fingerprint);
+    format!("{text}\ntrace {trace}\nfingerprint {fingerprint}")
 }
 
-/// Why a mutant cannot be activated: a build without mutants must not pass for one that caught
-/// them.
-fn mutant_problem(name: &str) -> Option<String> {
-    let names = names();
-    if names.is_empty() {
-        return Some(format!(
-            "mutant `{name}` needs a build with `--features mutants`"
-        ));
-    }
-    let is_known = names.contains(&name);
-    (!is_known).then(|| format!("no mutant `{name}`; there are {}", names.join(", ")))
+/// Rejects a mutant that is not in this build: a build without mutants must not pass for one that
+/// caught them.
+fn check_mutant(name: Option<&str>) -> Result<(), String> {
+    let Some(name) = name.filter(|name| !mutant_names().contains(name)) else {
+        return Ok(());
+    };
+    Err(match mutant_names().as_slice() {
+        [] => format!("mutant `{name}` needs a build with `--features mutants`"),
+        names => format!("no mutant `{name}`; there are {}", names.join(", ")),
+    })
 }
 
 fn cores() -> usize {
@@ -172,10 +178,10 @@ fn cores() -> usize {
 }
 
 /// Prints a line to stdout. Ignores errors such as a closed pipe.
-fn say(line: &str) {
+fn say(line: impl Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-fn complain(line: &str) {
+fn complain(line: impl Display) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }

@@ -66,7 +66,7 @@ pub fn trace_event(this: &TraceEvent) -> String {
         What::Resumed => "process goes on after its pause".to_string(),
         What::Healed => "everything heals".to_string(),
         What::Violated(violation) => {
-            format!("VIOLATION {}: {}", violation.checker, violation.what)
+            format!("VIOLATION {violation}")
         }
     }
 }

@@ -3,7 +3,7 @@
 use clap::{Args as Arguments, ValueEnum};
 use serde_json::json;
 
-use super::{OK, VIOLATED, VerbResult, complain, cores, say};
+use super::{VerbResult, complain, cores, exit_code, say};
 use crate::bench::{self, Goal, Outcome, Row};
 use crate::{meter, mutants};
 
@@ -53,7 +53,7 @@ pub(super) fn run(args: &Args, json: bool) -> VerbResult {
     let threads = args.jobs.unwrap_or(cores);
     if !json {
         let load = meter::load().unwrap_or_else(|| "unknown".to_string());
-        say(&format!(
+        say(format!(
             "{threads} threads on {cores} cores; load before: {load}; all checkers are on"
         ));
     }
@@ -61,25 +61,21 @@ pub(super) fn run(args: &Args, json: bool) -> VerbResult {
     for case in cases {
         let outcome = measure(*case, threads, args.plans.max(1));
         if !json {
-            outcome.rows.iter().for_each(|row| say(&line(row)));
+            outcome.rows.iter().for_each(|row| say(line(row)));
         }
-        outcome
-            .problems
-            .iter()
-            .for_each(|problem| complain(problem));
+        outcome.problems.iter().for_each(complain);
         rows.extend(outcome.rows);
         problems.extend(outcome.problems);
     }
     let is_met = rows.iter().all(Row::is_met) && problems.is_empty();
     if json {
         let figures: Vec<_> = rows.iter().map(object).collect();
-        let object = json!({
+        say(json!({
             "ok": is_met, "threads": threads, "cores": cores, "load": meter::load(),
             "figures": figures, "problems": problems,
-        });
-        say(&object.to_string());
+        }));
     }
-    Ok(if is_met { OK } else { VIOLATED })
+    Ok(exit_code(is_met))
 }
 
 fn measure(case: Case, threads: usize, plans: usize) -> Outcome {
@@ -89,7 +85,7 @@ fn measure(case: Case, threads: usize, plans: usize) -> Outcome {
         Case::Hundred => bench::hundred(),
         Case::Thousand => bench::thousand(),
         Case::Day => bench::day(),
-        Case::Shrink => bench::shrinking(threads, complain),
+        Case::Shrink => bench::shrinking(threads, |line| complain(line)),
     }
 }
 
@@ -102,22 +98,13 @@ fn object(row: &Row) -> serde_json::Value {
 }
 
 fn line(row: &Row) -> String {
-    let with_result = |goal: String| match row.is_met() {
-        true => format!("  goal {goal}: met"),
-        false => format!("  goal {goal}: MISSED"),
+    let result = if row.is_met() { "met" } else { "MISSED" };
+    let goal = match row.goal {
+        Some(Goal::AtLeast(least)) => format!("  goal >= {least}: {result}"),
+        Some(Goal::AtMost(most)) => format!("  goal <= {most}: {result}"),
+        None => String::new(),
     };
-    let goal = row.goal.map_or_else(String::new, |goal| match goal {
-        Goal::AtLeast(least) => with_result(format!(">= {least}")),
-        Goal::AtMost(most) => with_result(format!("<= {most}")),
-    });
-    let Row {
-        case,
-        figure,
-        value,
-        unit,
-        ..
-    } = row;
-    format!("{case:<33} {figure:<37} {value:>10.1} {unit:<6}{goal}")
-        .trim_end()
-        .to_string()
+    let (case, figure, value, unit) = (row.case, &row.figure, row.value, row.unit);
+    let line = format!("{case:<33} {figure:<37} {value:>10.1} {unit:<6}{goal}");
+    line.trim_end().to_string()
 }

@@ -7,7 +7,8 @@ use quorate_core::id::NodeId;
 use serde_json::json;
 
 use super::{
-    Failure, OK, VIOLATED, VerbResult, complain, cores, mutant_problem, recordings, say, summary,
+    Failure, OK, VerbResult, as_json, check_mutant, complain, cores, exit_code, recordings, say,
+    summary,
 };
 use crate::diff::{self, Row};
 use crate::engine::des::{self, Options};
@@ -182,14 +183,15 @@ pub(super) fn find(what: &str, seed: Option<u64>) -> Result<Plan, Failure> {
     let input = ResolvedInput::find(what)?;
     let Seeds { first, last } = input.seeds();
     if seed.is_none() && first < last {
-        complain(&format!(
+        complain(format!(
             "seed {first} of {first}..{last}; --seed names another"
         ));
     }
     let mut plan = input.plan(seed.unwrap_or(first))?;
     // The fingerprint in a file is that of its own seed.
     plan.fingerprint.take_if(|_| plan.seed != first);
-    runnable(plan)
+    check_mutant(plan.mutant.as_deref())?;
+    Ok(plan)
 }
 
 /// Like [`find`], but a file wins over a built-in scenario of the same name.
@@ -198,14 +200,6 @@ fn find_file_first(path: &Path, seed: Option<u64>) -> Result<Plan, Failure> {
     match (what == SWARM || scenarios::find(&what).is_some()) && path.is_file() {
         true => find(&format!("./{what}"), seed),
         false => find(&what, seed),
-    }
-}
-
-/// Rejects a plan whose mutant is not in this build.
-pub(super) fn runnable(plan: Plan) -> Result<Plan, Failure> {
-    match plan.mutant.as_deref().and_then(mutant_problem) {
-        Some(problem) => Err(problem.into()),
-        None => Ok(plan),
     }
 }
 
@@ -228,7 +222,7 @@ fn default_output(plan: &Path) -> PathBuf {
 fn shrink_plan(plan: &Plan, config: shrink::ShrinkConfig, output: &Path, json: bool) -> VerbResult {
     if !json {
         let faults = plan.faults.len();
-        complain(&format!(
+        complain(format!(
             "shrinking {}: {faults} faults, {} nodes",
             plan.name, plan.nodes
         ));
@@ -245,11 +239,11 @@ fn shrink_plan(plan: &Plan, config: shrink::ShrinkConfig, output: &Path, json: b
         let mut object = json!(shrunk);
         object["ok"] = true.into();
         object["plan"] = output.display().to_string().into();
-        say(&object.to_string());
+        say(object);
         return Ok(OK);
     }
     let millis = shrunk.wall_ns / 1_000_000;
-    say(&format!(
+    say(format!(
         "faults {} -> {}, nodes {} -> {}, {} -> {}; {} runs in {}.{:03} s",
         shrunk.faults_before,
         shrunk.faults_after,
@@ -261,11 +255,11 @@ fn shrink_plan(plan: &Plan, config: shrink::ShrinkConfig, output: &Path, json: b
         millis / 1_000,
         millis % 1_000,
     ));
-    say(&match (shrunk.violation.checker, &shrunk.violation.what) {
+    say(match (shrunk.violation.checker, &shrunk.violation.what) {
         (shrink::UNMET, what) => format!("UNMET {what}"),
         (checker, what) => format!("VIOLATION {checker}: {what}"),
     });
-    say(&format!("written to {}", output.display()));
+    say(format!("written to {}", output.display()));
     Ok(OK)
 }
 
@@ -314,47 +308,39 @@ impl Replay {
         let second = des::run(plan, Options::default()).fingerprint;
         let events = self.lines(&record, json)?;
         if json {
-            let mut object = json!(report);
-            object["ok"] = report.is_ok().into();
+            let mut object = as_json(&report);
             object["second_fingerprint"] = second.as_str().into();
             object["events"] = events.into();
-            say(&object.to_string());
+            say(object);
         } else {
-            events.iter().for_each(|line| say(line));
-            say(&summary(plan, &report));
-            say(&format!("trace {}", report.trace));
-            say(&format!("fingerprint {}", report.fingerprint));
+            events.iter().for_each(say);
+            say(summary(plan, &report));
         }
-        let expected = [
-            Some(&second),
-            plan.fingerprint.as_ref(),
-            self.expect.as_ref(),
-        ];
-        let names = ["a second run", "the plan file", "--expect"];
-        for (name, expected) in names.into_iter().zip(expected) {
-            let Some(expected) = expected.filter(|expected| **expected != report.fingerprint)
-            else {
-                continue;
-            };
-            let what = format!("nondeterminism, or other code: {name} has {expected}");
-            return Err(Failure::nondeterminism(what));
+        for (name, expected) in [
+            ("a second run", Some(&second)),
+            ("the plan file", plan.fingerprint.as_ref()),
+            ("--expect", self.expect.as_ref()),
+        ] {
+            if let Some(expected) = expected.filter(|it| **it != report.fingerprint) {
+                let what = format!("nondeterminism, or other code: {name} has {expected}");
+                return Err(Failure::nondeterminism(what));
+            }
         }
-        Ok(if report.is_ok() { OK } else { VIOLATED })
+        Ok(exit_code(report.is_ok()))
     }
 }
 
 fn compare(one: &[Row], two: &[Row], json: bool) -> u8 {
     let found = diff::compare(one, two);
     if json {
-        let object = json!({ "ok": found.is_none(), "rows": one.len(), "difference": found });
-        say(&object.to_string());
+        say(json!({ "ok": found.is_none(), "rows": one.len(), "difference": found }));
     } else {
         match &found {
-            Some(found) => diff::describe(found).iter().for_each(|line| say(line)),
-            None => say(&format!("no difference in {} events", one.len())),
+            Some(found) => diff::describe(found).iter().for_each(say),
+            None => say(format!("no difference in {} events", one.len())),
         }
     }
-    if found.is_none() { OK } else { VIOLATED }
+    exit_code(found.is_none())
 }
 
 pub(super) fn explain(
@@ -370,18 +356,18 @@ pub(super) fn explain(
     let down = moment.and_then(|at| why::down_since(record, node, at));
     if let Some(since) = down.filter(|_| !json) {
         let since = Span::from_ms(since / 1_000_000);
-        say(&format!(
+        say(format!(
             "{node} is down at that moment: its process ended at {since}"
         ));
     }
     if json {
         let ok = !evidence.is_empty();
-        say(&json!({ "ok": ok, "evidence": evidence, "down_since_ns": down }).to_string());
+        say(json!({ "ok": ok, "evidence": evidence, "down_since_ns": down }));
     } else if evidence.is_empty() && down.is_none() {
         let when = if at.is_some() { " from then on" } else { "" };
-        say(&format!("that never happened to {node}{when}"));
+        say(format!("that never happened to {node}{when}"));
     } else {
-        evidence.iter().for_each(|piece| say(&why::line(piece)));
+        evidence.iter().for_each(|piece| say(why::line(piece)));
     }
-    if evidence.is_empty() { VIOLATED } else { OK }
+    exit_code(!evidence.is_empty())
 }

@@ -24,19 +24,18 @@ pub(super) fn replay(paths: &[PathBuf], args: &Replay, json: bool) -> VerbResult
     let events = args.lines(&imported.record, json)?;
     let fingerprint = imported.fingerprint();
     if json {
-        let object = json!({
+        say(json!({
             "ok": true,
             "recordings": imported.recorded_boots,
             "unix_ns": imported.unix_ns,
             "drift_ns": imported.drift_ns,
             "fingerprint": fingerprint,
             "events": events,
-        });
-        say(&object.to_string());
+        }));
     } else {
-        events.iter().for_each(|line| say(line));
+        events.iter().for_each(say);
         print_summary(&imported);
-        say(&format!("fingerprint {fingerprint}"));
+        say(format!("fingerprint {fingerprint}"));
     }
     match args.expected().filter(|it| **it != fingerprint) {
         Some(expected) => {
@@ -48,27 +47,20 @@ pub(super) fn replay(paths: &[PathBuf], args: &Replay, json: bool) -> VerbResult
 }
 
 fn print_summary(imported: &ImportedRecordings) {
-    let plural = if imported.recorded_boots.len() == 1 {
-        ""
-    } else {
-        "s"
-    };
-    say(&format!(
-        "{} recording{plural} replayed; every step agrees",
-        imported.recorded_boots.len()
+    let count = imported.recorded_boots.len();
+    let plural = if count == 1 { "" } else { "s" };
+    say(format!(
+        "{count} recording{plural} replayed; every step agrees"
     ));
-    imported
-        .recorded_boots
-        .iter()
-        .for_each(|recorded_boot| say(&line(recorded_boot)));
+    imported.recorded_boots.iter().map(line).for_each(say);
     if let Some(unix_ns) = imported.unix_ns {
         let (seconds, millis) = (unix_ns / 1_000_000_000, unix_ns / 1_000_000 % 1_000);
-        say(&format!(
+        say(format!(
             "t=0 is second {seconds}.{millis:03} of Unix time by the wall clocks"
         ));
     }
     if imported.drift_ns > 0 {
-        say(&format!(
+        say(format!(
             "the clocks drifted apart: moments of different nodes are comparable to {} only",
             span(imported.drift_ns)
         ));

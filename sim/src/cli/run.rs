@@ -4,8 +4,10 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::debugging::{self, runnable};
-use super::{Engine, Failure, OK, VIOLATED, VerbResult, names, say, summary};
+use super::{
+    Engine, Failure, OK, VerbResult, as_json, check_mutant, debugging, exit_code, mutant_names,
+    say, summary,
+};
 use crate::engine::des::{self, Options};
 use crate::input_resolution::{ResolvedInput, SWARM};
 use crate::plan::Plan;
@@ -41,19 +43,15 @@ pub(super) struct Args {
 
 pub(super) fn list(json: bool) -> VerbResult {
     let all = scenarios::ALL.iter().filter_map(|it| it.read().ok());
-    let rows: Vec<(String, String)> = all.map(|it| (it.name, it.about)).collect();
     if json {
-        let rows = rows
-            .iter()
-            .map(|(name, about)| json!({ "name": name, "about": about }));
+        let rows = all.map(|it| json!({ "name": it.name, "about": it.about }));
         let rows: Vec<_> = rows.collect();
-        say(&json!({ "scenarios": rows, "mutants": names() }).to_string());
+        say(json!({ "scenarios": rows, "mutants": mutant_names() }));
         return Ok(OK);
     }
-    rows.iter()
-        .for_each(|(name, about)| say(&format!("{name:<16} {about}")));
-    say(&format!("{SWARM:<16} what the seed draws from everything"));
-    say(&format!("mutants: {}", names().join(" ")));
+    all.for_each(|it| say(format!("{:<16} {}", it.name, it.about)));
+    say(format!("{SWARM:<16} what the seed draws from everything"));
+    say(format!("mutants: {}", mutant_names().join(" ")));
     Ok(OK)
 }
 
@@ -77,7 +75,8 @@ impl Args {
             }
             return self.run_all(&input, seeds, json);
         }
-        let plan = runnable(input.plan(seeds.first)?)?;
+        let plan = input.plan(seeds.first)?;
+        check_mutant(plan.mutant.as_deref())?;
         if let Some(path) = &self.save {
             plan.write(path)?;
         }
@@ -94,13 +93,14 @@ impl Args {
         // Most warnings are alike under all seeds, so only one seed shows them.
         let (mut warnings, mut drew_again) = (Vec::new(), Vec::new());
         for seed in seeds.first..=seeds.last {
-            let plan = runnable(input.plan(seed)?)?;
+            let plan = input.plan(seed)?;
+            check_mutant(plan.mutant.as_deref())?;
             let mut report = des::run(&plan, Options::default());
             if self.check && des::run(&plan, Options::default()).trace != report.trace {
                 let what = format!("nondeterminism: seed {seed} has two traces");
                 return Err(Failure::nondeterminism(what));
             }
-            code = code.max(if report.is_ok() { OK } else { VIOLATED });
+            code = code.max(exit_code(report.is_ok()));
             if warnings.is_empty() {
                 let line = |it| format!("warning: under seed {seed}, {it}");
                 warnings.extend(report.warnings.iter().map(line));
@@ -111,17 +111,16 @@ impl Args {
             if json {
                 rows.push(as_json(&report));
             } else if !self.quiet || !report.is_ok() {
-                say(&row(&report));
+                say(row(&report));
             }
         }
         if json {
-            let object = json!({ "ok": code == OK, "runs": rows });
-            say(&object.to_string());
+            say(json!({ "ok": code == OK, "runs": rows }));
         } else {
-            warnings.iter().for_each(|line| say(line));
+            warnings.iter().for_each(say);
             if let Some(first) = drew_again.first() {
                 let count = drew_again.len();
-                say(&format!(
+                say(format!(
                     "warning: {first} ({count} of the seeds drew again)"
                 ));
             }
@@ -130,7 +129,7 @@ impl Args {
             } else {
                 "some failed"
             };
-            say(&format!("seeds {}..{}: {verdict}", seeds.first, seeds.last));
+            say(format!("seeds {}..{}: {verdict}", seeds.first, seeds.last));
         }
         Ok(code)
     }
@@ -145,25 +144,14 @@ fn row(report: &Report) -> String {
         text.push_str(&format!("\n  UNMET {unmet}"));
     }
     if let Some(violation) = &report.violation {
-        let (checker, what) = (violation.checker, &violation.what);
-        text.push_str(&format!("\n  VIOLATION {checker}: {what}"));
+        text.push_str(&format!("\n  VIOLATION {violation}"));
     }
     text
 }
 
-fn as_json(report: &Report) -> serde_json::Value {
-    let mut object = json!(report);
-    object["ok"] = report.is_ok().into();
-    object
-}
-
 fn run(plan: &Plan, warning: Option<String>, check: bool, quiet: bool, json: bool) -> VerbResult {
-    let mut report = des::run(
-        plan,
-        Options {
-            timeline: !quiet && !json,
-        },
-    );
+    let timeline = !quiet && !json;
+    let mut report = des::run(plan, Options { timeline });
     report.warnings.extend(warning);
     let second = check.then(|| des::run(plan, Options::default()).trace);
     let differs = second.as_ref().filter(|second| **second != report.trace);
@@ -172,16 +160,14 @@ fn run(plan: &Plan, warning: Option<String>, check: bool, quiet: bool, json: boo
         if let Some(second) = &second {
             object["second_trace"] = second.as_str().into();
         }
-        say(&object.to_string());
+        say(object);
     } else {
-        report.timeline.iter().for_each(|line| say(line));
-        say(&summary(plan, &report));
-        say(&format!("trace {}", report.trace));
-        say(&format!("fingerprint {}", report.fingerprint));
+        report.timeline.iter().for_each(say);
+        say(summary(plan, &report));
     }
     if let Some(second) = differs {
         let what = format!("nondeterminism: a second run had trace {second}");
         return Err(Failure::nondeterminism(what));
     }
-    Ok(if report.is_ok() { OK } else { VIOLATED })
+    Ok(exit_code(report.is_ok()))
 }

@@ -12,7 +12,7 @@ use clap::{Args as Arguments, ValueEnum};
 use serde_json::json;
 
 use super::{
-    Failure, NONDETERMINISTIC, OK, VIOLATED, VerbResult, complain, cores, mutant_problem, say,
+    Failure, NONDETERMINISTIC, OK, VerbResult, check_mutant, complain, cores, exit_code, say,
 };
 use crate::marks::Mark;
 use crate::mutants;
@@ -96,9 +96,7 @@ pub(super) fn run(args: &Args, json: bool) -> VerbResult {
     if args.mutants {
         return hunt_mutants(threads, json);
     }
-    if let Some(problem) = args.mutant.as_deref().and_then(mutant_problem) {
-        return Err(problem.into());
-    }
+    check_mutant(args.mutant.as_deref())?;
     let minutes = args
         .minutes
         .map(|minutes| Duration::from_secs(minutes * 60));
@@ -124,10 +122,7 @@ pub(super) fn run(args: &Args, json: bool) -> VerbResult {
         files.extend(save_failure(plan, report, args.focus, json)?);
     }
     print_results(&summary, files, args.marks, json);
-    Ok(match has_passed(&summary, args.marks) {
-        true => OK,
-        false => VIOLATED,
-    })
+    Ok(exit_code(has_passed(&summary, args.marks)))
 }
 
 fn has_passed(summary: &SoakSummary, marks: Option<Marks>) -> bool {
@@ -153,13 +148,11 @@ fn save_failure(
             None => "",
         };
         let focus = focus.map_or_else(String::new, |area| format!(" focus {}", area.name()));
-        say(&format!(
-            "commit {} seed {}{focus} plan {path} VIOLATION {}: {}; replay: cargo run --release -q \
-             -p quorate-sim{features} -- replay {path}",
+        say(format!(
+            "commit {} seed {}{focus} plan {path} VIOLATION {violation}; replay: cargo run \
+             --release -q -p quorate-sim{features} -- replay {path}",
             commit(),
             plan.seed,
-            violation.checker,
-            violation.what,
         ));
     }
     Ok(Some(path))
@@ -217,7 +210,7 @@ impl Progress {
             let of = self
                 .seeds
                 .map_or_else(String::new, |seeds| format!(" of {seeds}"));
-            complain(&format!("{}{of} seeds{}", summary.runs, status(summary)));
+            complain(format!("{}{of} seeds{}", summary.runs, status(summary)));
         }
     }
 
@@ -266,33 +259,33 @@ fn print_results(summary: &SoakSummary, plans: Vec<String>, marks: Option<Marks>
         object["seeds_per_second_milli"] = per_second.into();
         object["simulated_hours_per_minute"] = hours.into();
         object["plans"] = plans.into();
-        say(&object.to_string());
+        say(object);
         return;
     }
-    say(&format!(
+    say(format!(
         "{} seeds, {}; {} writes acknowledged, {} refused as stale",
         summary.runs,
         throughput(summary),
         summary.acknowledged,
         summary.stale_refused,
     ));
-    say(&format!(
+    say(format!(
         "slowest after a heal: first write {} ms, member lists agree {} ms",
         summary.progress_after_ns_max / 1_000_000,
         summary.converged_after_ns_max / 1_000_000,
     ));
-    say(&format!(
+    say(format!(
         "marks hit {}/{}",
         summary.marks.count(),
         Mark::ALL.len()
     ));
     for mark in summary.marks.missing().filter(|_| marks.is_some()) {
-        say(&format!("  never {}: {}", mark.name(), mark.about().trim()));
+        say(format!("  never {}: {}", mark.name(), mark.about().trim()));
     }
     let violations: u64 = summary.violations.values().sum();
-    say(&format!("{violations} violations"));
+    say(format!("{violations} violations"));
     for (checker, times) in &summary.violations {
-        say(&format!("  {times} of {checker}"));
+        say(format!("  {times} of {checker}"));
     }
 }
 
@@ -305,7 +298,7 @@ fn hunt_mutants(threads: usize, json: bool) -> VerbResult {
     for mutant in all {
         let hunt = mutants::search(mutant, threads, MUTANT_TIMEOUT);
         if !json {
-            say(&format!(
+            say(format!(
                 "{:<30} {:<28} {:>6} seeds {:>4}.{} s",
                 hunt.mutant,
                 hunt.checker.unwrap_or("SURVIVED"),
@@ -318,11 +311,11 @@ fn hunt_mutants(threads: usize, json: bool) -> VerbResult {
     }
     let survivors = hunts.iter().filter(|hunt| hunt.checker.is_none()).count();
     if json {
-        say(&json!({ "ok": survivors == 0, "mutants": hunts }).to_string());
+        say(json!({ "ok": survivors == 0, "mutants": hunts }));
     } else {
-        say(&format!("{} mutants, {survivors} survived", hunts.len()));
+        say(format!("{} mutants, {survivors} survived", hunts.len()));
     }
-    Ok(if survivors == 0 { OK } else { VIOLATED })
+    Ok(exit_code(survivors == 0))
 }
 
 /// Runs the seeds in two processes and compares their trace hashes.
@@ -331,12 +324,8 @@ pub(super) fn check(check: &Check, json: bool) -> VerbResult {
         let file = std::env::temp_dir().join(format!("sim-{}-{name}.hashes", std::process::id()));
         let mut command = Command::new(program);
         command.args(["soak", "--json", "--hashes"]).arg(&file);
-        command.args([
-            "--seeds",
-            &check.seeds.to_string(),
-            "--start",
-            &check.start.to_string(),
-        ]);
+        command.args(["--seeds", &check.seeds.to_string()]);
+        command.args(["--start", &check.start.to_string()]);
         command.args(["-j", &check.jobs.unwrap_or_else(cores).to_string()]);
         let ended = command.output();
         let text = ended.and_then(|_| std::fs::read_to_string(&file));
@@ -349,14 +338,13 @@ pub(super) fn check(check: &Check, json: bool) -> VerbResult {
     let differing = one.lines().zip(two.lines()).filter(|(a, b)| a != b).count();
     let differing = differing + one.lines().count().abs_diff(two.lines().count());
     if json {
-        let object = json!({ "ok": differing == 0, "seeds": check.seeds, "differing": differing });
-        say(&object.to_string());
+        say(json!({ "ok": differing == 0, "seeds": check.seeds, "differing": differing }));
     } else {
         let first = one.lines().zip(two.lines()).find(|(a, b)| a != b);
         if let Some((a, b)) = first {
-            say(&format!("first difference: {a}, in the other process {b}"));
+            say(format!("first difference: {a}, in the other process {b}"));
         }
-        say(&format!(
+        say(format!(
             "{} seeds in two processes, {differing} differ",
             check.seeds
         ));

@@ -82,23 +82,20 @@ fn print_summary(file: &str, caption: &Caption, page: &Page, json: bool) {
             "messages": page.messages,
             "messages_left_out": page.messages_left_out,
         });
-        return say(&object.to_string());
+        return say(object);
     }
     if let Some(violation) = violation {
-        say(&format!(
-            "VIOLATION {}: {}",
-            violation.checker, violation.what
-        ));
+        say(format!("VIOLATION {violation}"));
     }
     caption
         .unmet
         .iter()
-        .for_each(|unmet| say(&format!("UNMET {unmet}")));
+        .for_each(|unmet| say(format!("UNMET {unmet}")));
     let kib = page.html.len() / 1024;
-    say(&format!("{file}: {kib} KiB, {} messages", page.messages));
+    say(format!("{file}: {kib} KiB, {} messages", page.messages));
     if page.messages_left_out > 0 {
         let left_out = page.messages_left_out;
-        complain(&format!(
+        complain(format!(
             "{left_out} messages are left out for the page's size"
         ));
     }
