@@ -107,7 +107,7 @@ pub(super) struct Replay {
     step: bool,
     /// The fingerprint that the run must have.
     #[arg(long)]
-    expect: Option<String>,
+    pub(super) expect: Option<String>,
 }
 
 impl Verb {
@@ -154,12 +154,13 @@ impl Verb {
                 fact,
                 at,
             } => {
-                if is_recording_path(&what) {
-                    return recordings::why(&what, node, fact, at, json);
-                }
-                let plan = find_file_first(&what, seed)?;
-                check_node(&plan, node)?;
-                let (_, record) = des::record(&plan);
+                let record = if is_recording_path(&what) {
+                    recordings::read(&[what])?.record
+                } else {
+                    let plan = find_file_first(&what, seed)?;
+                    check_node(&plan, node)?;
+                    des::record(&plan).1
+                };
                 Ok(explain(&record, node, fact, at, json))
             }
         }
@@ -265,18 +266,12 @@ fn shrink_plan(plan: &Plan, config: shrink::ShrinkConfig, output: &Path, json: b
 
 impl Replay {
     fn run(&self, json: bool) -> VerbResult {
-        let [plan] = self.what.as_slice() else {
-            return recordings::replay(&self.what, self, json);
-        };
-        if is_recording_path(plan) {
-            return recordings::replay(&self.what, self, json);
+        match self.what.as_slice() {
+            [plan] if !is_recording_path(plan) => {
+                self.run_plan(&find_file_first(plan, self.seed)?, json)
+            }
+            paths => recordings::replay(paths, self, json),
         }
-        self.run_plan(&find_file_first(plan, self.seed)?, json)
-    }
-
-    /// The fingerprint that the replay must have.
-    pub(super) fn expected(&self) -> Option<&String> {
-        self.expect.as_ref()
     }
 
     /// Returns the lines of the selected events. With `--step`, runs the stepper instead.
@@ -343,13 +338,7 @@ fn compare(one: &[Row], two: &[Row], json: bool) -> u8 {
     exit_code(found.is_none())
 }
 
-pub(super) fn explain(
-    record: &Record,
-    node: NodeId,
-    fact: Fact,
-    at: Option<u64>,
-    json: bool,
-) -> u8 {
+fn explain(record: &Record, node: NodeId, fact: Fact, at: Option<u64>, json: bool) -> u8 {
     let evidence = why::why(record, node, fact, at);
     // A node that is down knows no leader, but no event says so.
     let moment = at.filter(|_| fact == Fact::NoLeader);

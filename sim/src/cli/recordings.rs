@@ -1,18 +1,15 @@
-//! `replay`, `why` and `view` for recordings of real nodes.
+//! Reads recordings of real nodes, and prints their replay.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use quorate_core::id::NodeId;
 use serde_json::json;
 
-use super::debugging::{self, Replay};
+use super::debugging::Replay;
 use super::{Failure, OK, VerbResult, say};
 use crate::formatting;
 use crate::recording_import::{self, ImportedRecordings, RecordedBoot};
-use crate::view::{Caption, Window, build_model, render};
-use crate::why::Fact;
 
-fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, Failure> {
+pub(super) fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, Failure> {
     recording_import::read(paths).map_err(|error| match error.is_nondeterminism() {
         true => Failure::nondeterminism(format!("nondeterminism, or other code: {error}")),
         false => error.into(),
@@ -37,7 +34,7 @@ pub(super) fn replay(paths: &[PathBuf], args: &Replay, json: bool) -> VerbResult
         print_summary(&imported);
         say(format!("fingerprint {fingerprint}"));
     }
-    match args.expected().filter(|it| **it != fingerprint) {
+    match args.expect.as_ref().filter(|it| **it != fingerprint) {
         Some(expected) => {
             let what = format!("other recordings, or other code: --expect has {expected}");
             Err(Failure::nondeterminism(what))
@@ -97,28 +94,4 @@ fn span(nanos: u64) -> String {
         0..1_000_000 => format!("{} µs", nanos / 1_000),
         1_000_000.. => format!("{}.{} ms", nanos / 1_000_000, nanos / 100_000 % 10),
     }
-}
-
-pub(super) fn why(
-    path: &Path,
-    node: NodeId,
-    fact: Fact,
-    at: Option<u64>,
-    json: bool,
-) -> VerbResult {
-    let record = read(&[path.to_owned()])?.record;
-    Ok(debugging::explain(&record, node, fact, at, json))
-}
-
-/// Renders the page for a recording, or for a directory of them.
-pub(super) fn page(path: &Path, window: Window) -> Result<(Caption, crate::view::Page), Failure> {
-    let imported = read(&[path.to_owned()])?;
-    let caption = Caption {
-        name: format!("recording of {}", imported.nodes()),
-        detail: path.display().to_string(),
-        trace: imported.fingerprint(),
-        ..Caption::default()
-    };
-    let page = render(&caption, &build_model(&imported.record), window);
-    Ok((caption, page))
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::{Failure, OK, VerbResult, complain, debugging, recordings, say};
+use super::{OK, VerbResult, complain, debugging, recordings, say};
 use crate::engine::des;
 use crate::recording_import::is_recording_path;
 use crate::replay;
@@ -36,33 +36,31 @@ pub(super) fn run(args: &Args, json: bool) -> VerbResult {
         from_us: args.from.map(|nanos| nanos / 1_000),
         for_us: args.length.map(|nanos| nanos / 1_000),
     };
-    let path = Path::new(&args.what);
-    let (caption, page) = match is_recording_path(path) {
-        true => recordings::page(path, window)?,
-        false => page_of_plan(args, window)?,
+    let (caption, record) = if is_recording_path(Path::new(&args.what)) {
+        let imported = recordings::read(&[PathBuf::from(&args.what)])?;
+        let caption = Caption {
+            name: format!("recording of {}", imported.nodes()),
+            detail: args.what.clone(),
+            trace: imported.fingerprint(),
+            ..Caption::default()
+        };
+        (caption, imported.record)
+    } else {
+        let plan = debugging::find(&args.what, args.seed)?;
+        let (report, record) = des::record(&plan);
+        (Caption::of_run(&plan, &report), record)
     };
+    let page = render(&caption, &build_model(&record), window);
     if args.out == Path::new("-") {
         say(&page.html);
         return Ok(OK);
     }
-    let parent = args
-        .out
-        .parent()
-        .filter(|path| !path.as_os_str().is_empty());
-    let made = parent.map_or(Ok(()), std::fs::create_dir_all);
+    let made = args.out.parent().map_or(Ok(()), std::fs::create_dir_all);
     let file = args.out.display().to_string();
     made.and_then(|()| std::fs::write(&args.out, &page.html))
         .map_err(|error| format!("page {file}: {error}"))?;
     print_summary(&file, &caption, &page, json);
     Ok(OK)
-}
-
-fn page_of_plan(args: &Args, window: Window) -> Result<(Caption, Page), Failure> {
-    let plan = debugging::find(&args.what, args.seed)?;
-    let (report, record) = des::record(&plan);
-    let caption = Caption::of_run(&plan, &report);
-    let page = render(&caption, &build_model(&record), window);
-    Ok((caption, page))
 }
 
 fn print_summary(file: &str, caption: &Caption, page: &Page, json: bool) {
