@@ -125,6 +125,30 @@ impl TraceEvent {
         };
         Some(event)
     }
+
+    /// The message that the node received in this step.
+    #[must_use]
+    pub fn received(&self) -> Option<&Message> {
+        let Event::Received { message, .. } = self.event()? else {
+            return None;
+        };
+        Some(message)
+    }
+
+    /// Whether a process starts.
+    #[must_use]
+    pub fn is_start(&self) -> bool {
+        matches!(self.what, What::Started { .. })
+    }
+
+    /// Whether a process or its recording ends.
+    #[must_use]
+    pub fn is_end(&self) -> bool {
+        matches!(
+            self.what,
+            What::Crashed { .. } | What::Stopped(_) | What::Ended(_)
+        )
+    }
 }
 
 /// A step of a node, as the simulation saw it.
@@ -221,8 +245,7 @@ impl Record {
     /// The nodes that were ever started, in order.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeId> {
-        let started = |this: &TraceEvent| matches!(this.what, What::Started { .. });
-        let nodes = self.all.iter().filter(|this| started(this));
+        let nodes = self.all.iter().filter(|this| this.is_start());
         let nodes: BTreeSet<NodeId> = nodes.filter_map(|this| this.node).collect();
         nodes.into_iter().collect()
     }

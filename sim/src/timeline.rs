@@ -6,7 +6,7 @@
 
 use quorate_core::gossip::StateEvent;
 use quorate_core::id::NodeId;
-use quorate_core::node::{Action, Event};
+use quorate_core::node::Action;
 use quorate_core::notice::Notice;
 
 use crate::formatting::{self, Change};
@@ -27,12 +27,11 @@ pub fn line(at_ns: u64, node: Option<NodeId>, change: &Change) -> String {
 /// the plan. Writes to gossiped keys are left out: every node reports each of them.
 #[must_use]
 pub fn lines(this: &TraceEvent) -> Vec<String> {
-    let Some(event) = this.event() else {
+    if this.event().is_none() {
         let (what, why) = (formatting::trace_event(this), String::new());
         return vec![line(this.at_ns, this.node, &Change { what, why })];
-    };
-    let is_message = matches!(event, Event::Received { .. });
-    let sender = this.peer.filter(|_| is_message);
+    }
+    let sender = this.received().and(this.peer);
     let change = |action: &Action| {
         if let Action::Reply { ticket, answer } = action
             && is_plan_ticket(*ticket)

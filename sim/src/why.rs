@@ -61,34 +61,30 @@ pub struct Evidence {
 /// then what led to it, nearest first. Nothing if there is no such fact.
 #[must_use]
 pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec<Evidence> {
-    let mut facts = record
-        .all
-        .iter()
-        .enumerate()
-        .filter(|(_, h)| finding(h, node, fact).is_some());
+    let all = record.all.iter().enumerate();
+    let mut facts = all.filter_map(|(number, h)| Some((number, finding(h, node, fact)?)));
     let found = match after {
         // A leader is missing for a while, so that may have begun before.
         Some(after) if fact == Fact::NoLeader => facts.find(|(number, _)| {
             let found = leader::next_leader(record, *number, node);
             found.is_none_or(|found| record.all[found].at_ns >= after)
         }),
-        Some(after) => facts.find(|(_, this)| this.at_ns >= after),
+        Some(after) => facts.find(|(number, _)| record.all[*number].at_ns >= after),
         None => facts.next_back(),
     };
-    let Some((mut number, this)) = found else {
+    let Some((mut number, finding)) = found else {
         return Vec::new();
     };
     let mut explanation = Explanation {
         record,
         found: BTreeMap::new(),
     };
-    match finding(this, node, fact) {
-        Some(Finding::Died(peer)) => explanation.explain_death(number, peer),
-        Some(Finding::Suspected(peer)) => explanation.explain_suspicion(number, peer, number),
-        Some(Finding::Leads(term)) => explanation.explain_leader(number, node, term),
-        Some(Finding::Left(peer)) => explanation.explain_leave(number, peer),
-        Some(Finding::NoLeader) => number = explanation.explain_no_leader(number, node),
-        None => {}
+    match finding {
+        Finding::Died(peer) => explanation.explain_death(number, peer),
+        Finding::Suspected(peer) => explanation.explain_suspicion(number, peer, number),
+        Finding::Leads(term) => explanation.explain_leader(number, node, term),
+        Finding::Left(peer) => explanation.explain_leave(number, peer),
+        Finding::NoLeader => number = explanation.explain_no_leader(number, node),
     }
     explanation.found.insert(number, "the fact");
     let evidence = explanation.found.into_iter().rev();
@@ -105,7 +101,7 @@ pub fn down_since(record: &Record, node: NodeId, at_ns: u64) -> Option<u64> {
         .all
         .iter()
         .filter(|it| it.node == Some(node) && it.at_ns <= at_ns);
-    let last = own.rfind(|it| ends(it) || matches!(it.what, What::Started { .. }));
+    let last = own.rfind(|it| ends(it) || it.is_start());
     last.filter(ends).map(|it| it.at_ns)
 }
 
@@ -128,7 +124,7 @@ enum Finding {
 
 fn finding(this: &TraceEvent, node: NodeId, fact: Fact) -> Option<Finding> {
     let is_own = this.node == Some(node);
-    if fact == Fact::NoLeader && is_own && matches!(this.what, What::Started { .. }) {
+    if fact == Fact::NoLeader && is_own && this.is_start() {
         return Some(Finding::NoLeader);
     }
     this.notices().find_map(|notice| match (fact, notice) {
@@ -165,6 +161,13 @@ struct Explanation<'a> {
 impl<'a> Explanation<'a> {
     fn add(&mut self, number: usize, part: &'static str) {
         self.found.entry(number).or_insert(part);
+    }
+
+    /// Adds the cause of a trace event, if it has one.
+    fn add_cause(&mut self, number: usize, part: &'static str) {
+        if let Some(cause) = self.record.all[number].cause {
+            self.add(cause, part);
+        }
     }
 
     /// The last trace event before `until` that satisfies `is`.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use quorate_core::id::NodeId;
 use quorate_core::node::{Action, Node};
-use quorate_core::recording::Start;
 use quorate_core::time::Time;
 
 use super::{Record, TraceEvent, What};
@@ -20,15 +19,6 @@ pub struct ReplayedNode {
     pub number: u64,
     /// The time by its own clock.
     pub now: Time,
-}
-
-impl ReplayedNode {
-    fn begin(number: u64, start: &Start, mutant: Option<&str>) -> ReplayedNode {
-        mutants::activate(mutant);
-        let node = start.node();
-        let now = start.now;
-        ReplayedNode { node, number, now }
-    }
 }
 
 /// All nodes of a record, replayed side by side.
@@ -72,8 +62,12 @@ impl<'a> ReplayedNodes<'a> {
     fn replay(&mut self, node: NodeId, this: &TraceEvent) {
         match &this.what {
             What::Started { boot, start } => {
-                let mutant = self.record.mutant.as_deref();
-                let boot = ReplayedNode::begin(*boot, start, mutant);
+                mutants::activate(self.record.mutant.as_deref());
+                let boot = ReplayedNode {
+                    node: start.node(),
+                    number: *boot,
+                    now: start.now,
+                };
                 self.running.insert(node, boot);
             }
             What::Step { now, event, .. } => {
@@ -99,10 +93,9 @@ impl Record {
     pub fn node_after(&self, trace_events: usize, node: NodeId) -> Option<ReplayedNode> {
         let until = trace_events.min(self.all.len());
         let own = |this: &&TraceEvent| this.node == Some(node);
-        let is_start = |this: &TraceEvent| matches!(this.what, What::Started { .. });
         let begun = self.all[..until]
             .iter()
-            .rposition(|this| own(&this) && is_start(this))?;
+            .rposition(|this| own(&this) && this.is_start())?;
         let mut boots = ReplayedNodes::new(self);
         for this in self.all[begun..until].iter().filter(own) {
             boots.replay(node, this);

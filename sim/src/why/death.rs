@@ -20,12 +20,10 @@ impl Explanation<'_> {
     ) -> usize {
         loop {
             let this = &self.record.all[number];
-            let is_received = matches!(this.event(), Some(Event::Received { .. }));
-            let sender = this.cause.filter(|_| is_received);
-            let Some(sender) = sender.map(|cause| (cause, self.record.all[cause].node)) else {
+            let Some(sent) = this.received().and(this.cause) else {
                 return number;
             };
-            let (sent, node) = sender;
+            let node = self.record.all[sent].node;
             let Some(earlier) = self.last(sent + 1, |h| h.node == node && is(h)) else {
                 return number;
             };
@@ -95,13 +93,11 @@ impl Explanation<'_> {
     /// Explains a suspicion, and adds further suspicions of the same peer up to `until`.
     pub(super) fn explain_suspicion(&mut self, number: usize, peer: Peer, until: usize) {
         let origin = self.origin(number, "suspicion", |h| is_suspicion(h, peer));
-        let others = self
-            .between(origin, until + 1)
-            .filter(|(_, h)| is_suspicion(h, peer));
-        let others: Vec<usize> = others.map(|(number, _)| number).collect();
-        others
-            .into_iter()
-            .for_each(|number| self.add(number, "also suspected"));
+        for (number, this) in self.between(origin, until + 1) {
+            if is_suspicion(this, peer) {
+                self.add(number, "also suspected");
+            }
+        }
         self.add(origin, "suspicion");
         self.add_failed_probe(origin, peer, until);
     }
@@ -128,7 +124,7 @@ impl Explanation<'_> {
                 self.add(pinged, "probe");
             }
             let begun = answered.unwrap_or(0);
-            self.add_relays((begun, origin), number, accuser, peer.node);
+            self.add_relays(begun, origin, number, accuser, peer.node);
         }
         let since = answered.or(probe).unwrap_or(0);
         self.circumstances(since, until, [accuser, peer.node]);
@@ -142,31 +138,28 @@ impl Explanation<'_> {
     /// Adds the indirect probes: the requests to relays, their receipt, and the nacks.
     fn add_relays(
         &mut self,
-        (from, until): (usize, usize),
+        from: usize,
+        until: usize,
         ping: u64,
         accuser: NodeId,
         target: NodeId,
     ) {
-        let mut found = Vec::new();
         for (number, this) in self.between(from, until + 1) {
             let is_accuser = this.node == Some(accuser);
             let asks = ping_req_of(this, target) == Some(ping);
             if is_accuser && asks {
-                found.push((number, "relay asked"));
+                self.add(number, "relay asked");
             }
             if let (true, Some(membership::Message::Nack(nack))) = (is_accuser, received(this))
                 && nack.probe == ping
             {
-                found.push((number, "nack"));
+                self.add(number, "nack");
             }
             if let Some(membership::Message::PingReq(ask)) = received(this)
                 && (this.peer, ask.probe, ask.target) == (Some(accuser), ping, target)
             {
-                found.push((number, "relay's probe"));
+                self.add(number, "relay's probe");
             }
         }
-        found
-            .into_iter()
-            .for_each(|(number, part)| self.add(number, part));
     }
 }

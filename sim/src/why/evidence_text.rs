@@ -2,7 +2,7 @@
 
 use quorate_core::id::NodeId;
 use quorate_core::membership;
-use quorate_core::node::{Action, Event};
+use quorate_core::node::Action;
 use quorate_core::notice::Notice;
 use quorate_core::raft;
 use quorate_core::wire::Message;
@@ -20,11 +20,11 @@ pub(super) fn to_evidence(
 ) -> Evidence {
     let this = &record.all[number];
     let mut words = formatting::trace_event(this);
-    let from = matches!(this.event(), Some(Event::Received { .. })).then_some(this.peer);
+    let from = this.received().and(this.peer);
     let is_about_leadership = matches!(fact, Fact::Leader | Fact::NoLeader) || part == "hand-over";
     let concerns = |notice: &&Notice| concerns(notice, node) || is_about_leadership;
     for notice in this.notices().filter(concerns) {
-        let change = formatting::notice_among(this.actions(), notice, from.flatten());
+        let change = formatting::notice_among(this.actions(), notice, from);
         words = format!("{words}; {change}");
     }
     let sent = this

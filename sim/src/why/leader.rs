@@ -2,7 +2,6 @@
 //! that end, the last election, and what happened to the other voters.
 
 use quorate_core::id::{NodeId, Term};
-use quorate_core::node::Event;
 use quorate_core::notice::Notice;
 use quorate_core::raft::{self, Role};
 use quorate_core::wire::Message;
@@ -13,13 +12,7 @@ use crate::record::{Record, TraceEvent, What};
 
 /// The first event after `from` by which a node knows a leader, or its process has ended.
 pub(super) fn next_leader(record: &Record, from: usize, node: NodeId) -> Option<usize> {
-    let is_over = |h: &TraceEvent| {
-        knows_leader(h)
-            || matches!(
-                h.what,
-                What::Crashed { .. } | What::Stopped(_) | What::Ended(_)
-            )
-    };
+    let is_over = |h: &TraceEvent| knows_leader(h) || h.is_end();
     let mut later = record.all.iter().skip(from + 1);
     let found = later.position(|h| h.node == Some(node) && is_over(h))?;
     Some(from + 1 + found)
@@ -36,24 +29,23 @@ impl Explanation<'_> {
             h.node == Some(node) && changes_role(h, |_, to| to == Role::PreCandidate)
         };
         let begun = self.last(number, campaigns).unwrap_or(0);
-        let mut found = Vec::new();
         for (number, this) in self
             .between(begun, number)
             .filter(|(_, h)| h.node == Some(node))
         {
             if changes_role(this, |_, _| true) {
-                found.push((number, "role"));
+                self.add(number, "role");
             }
-            let Some(Event::Received { message, .. }) = this.event() else {
+            let Some(message) = this.received() else {
                 continue;
             };
             match message {
                 Message::Raft(raft::Message::PreVoteReply(r)) if r.granted && r.term == term => {
-                    found.push((number, "pre-vote"));
+                    self.add(number, "pre-vote");
                 }
                 Message::Raft(raft::Message::VoteReply(r)) if r.granted && r.term == term => {
-                    found.push((number, "vote"));
-                    found.extend(this.cause.map(|cause| (cause, "vote given")));
+                    self.add(number, "vote");
+                    self.add_cause(number, "vote given");
                 }
                 Message::Membership(_)
                 | Message::Raft(_)
@@ -62,23 +54,15 @@ impl Explanation<'_> {
             }
         }
         // The deciding vote reply is the fact's own event; add the step that sent it.
-        found.extend(
-            self.record.all[number]
-                .cause
-                .map(|cause| (cause, "vote given")),
-        );
-        found
-            .into_iter()
-            .for_each(|(number, part)| self.add(number, part));
+        self.add_cause(number, "vote given");
         self.add_former_leader(begun, number, node);
     }
 
     /// Explains why a node had no leader at `number`. Returns its last Raft event without a leader.
     pub(super) fn explain_no_leader(&mut self, number: usize, node: NodeId) -> usize {
         let is_own = |h: &TraceEvent| h.node == Some(node);
-        let is_start = |h: &TraceEvent| matches!(h.what, What::Started { .. });
         let led = self.last(number + 1, |h| {
-            is_own(h) && (knows_leader(h) || is_start(h))
+            is_own(h) && (knows_leader(h) || h.is_start())
         });
         let mut since = self.between(led.unwrap_or(number), number + 1);
         let lost = since.find(|(_, h)| finding(h, node, Fact::NoLeader).is_some());
@@ -136,14 +120,11 @@ impl Explanation<'_> {
             // It may have ended while that heartbeat was on its way.
             let since = self.record.all[heartbeat].cause.unwrap_or(heartbeat);
             let steps_down = |h: &TraceEvent| changes_role(h, |from, _| from == Role::Leader);
-            let steps = self.between(since, number);
-            let step_downs = steps
-                .filter(|(_, h)| h.node == Some(former) && steps_down(h))
-                .map(|(n, _)| n);
-            let step_downs: Vec<usize> = step_downs.collect();
-            step_downs
-                .into_iter()
-                .for_each(|number| self.add(number, "former leader"));
+            for (number, this) in self.between(since, number) {
+                if this.node == Some(former) && steps_down(this) {
+                    self.add(number, "former leader");
+                }
+            }
             self.circumstances(since, number, [node, former]);
         }
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::membership::{self, MemberEvent};
-use quorate_core::node::{Action, Event};
+use quorate_core::node::Action;
 use quorate_core::notice::Notice;
 use quorate_core::raft::{self, Role};
 use quorate_core::wire::Message;
@@ -24,11 +24,7 @@ pub(super) fn changes_role(this: &TraceEvent, is: impl Fn(Role, Role) -> bool) -
 }
 
 pub(super) fn received(this: &TraceEvent) -> Option<&membership::Message> {
-    let Event::Received {
-        message: Message::Membership(message),
-        ..
-    } = this.event()?
-    else {
+    let Message::Membership(message) = this.received()? else {
         return None;
     };
     Some(message)
@@ -39,13 +35,9 @@ pub(super) fn is_ack_of(this: &TraceEvent, node: NodeId) -> bool {
 }
 
 pub(super) fn is_append(this: &TraceEvent) -> bool {
-    let event = this.event();
     matches!(
-        event,
-        Some(Event::Received {
-            message: Message::Raft(raft::Message::Append(_)),
-            ..
-        })
+        this.received(),
+        Some(Message::Raft(raft::Message::Append(_)))
     )
 }
 
