@@ -30,21 +30,20 @@ const EVENTS_MAX: usize = 60_000;
 pub fn build_model(record: &Record) -> ViewModel {
     let mut builder = ModelBuilder::new(record);
     let mut boots = ReplayedNodes::new(record);
-    let mut turns = record.condition_changes.iter().peekable();
+    let mut changes = record.condition_changes.iter().peekable();
     while let Some((number, this)) = boots.advance() {
-        while let Some(turn) = turns.next_if(|turn| turn.before <= number) {
-            builder.on_condition(turn, &boots);
+        while let Some(change) = changes.next_if(|change| change.before <= number) {
+            builder.on_condition(change, &boots);
         }
         builder.on_trace_event(number, this, &boots);
     }
-    turns.for_each(|turn| builder.on_condition(turn, &boots));
+    changes.for_each(|change| builder.on_condition(change, &boots));
     builder.finish(record)
 }
 
 #[derive(Default)]
 struct ModelBuilder {
     view_model: ViewModel,
-    lane_of: BTreeMap<NodeId, usize>,
     /// Indexes of undelivered messages, keyed by the trace event that sent them, the receiver and
     /// the digest of the content.
     in_flight: BTreeMap<(usize, NodeId, u64), VecDeque<usize>>,
@@ -57,8 +56,7 @@ struct ModelBuilder {
 impl ModelBuilder {
     fn new(record: &Record) -> ModelBuilder {
         let nodes = record.nodes();
-        let lane_of: BTreeMap<_, _> = nodes.iter().copied().zip(0..).collect();
-        let lane = |node| lane_of.get(&node).map_or(0, |index| lane_id(*index));
+        let lane = |node| nodes.binary_search(&node).map_or(0, lane_id);
         let cuts = record.links.iter().map(|network_link| Cut {
             at: network_link.at_ns / 1_000,
             from: lane(network_link.from),
@@ -67,54 +65,53 @@ impl ModelBuilder {
         });
         let view_model = ViewModel {
             lanes: vec![Lane::default(); nodes.len()],
-            nodes,
             cuts: cuts.collect(),
+            nodes,
             end: record.end_ns / 1_000,
             ..ViewModel::default()
         };
         ModelBuilder {
             view_model,
-            lane_of,
             ..ModelBuilder::default()
         }
     }
 
+    /// The index of a node's lane. A node that never started has none.
+    fn lane_of(&self, node: NodeId) -> Option<usize> {
+        self.view_model.nodes.binary_search(&node).ok()
+    }
+
     fn on_trace_event(&mut self, at: usize, this: &TraceEvent, boots: &ReplayedNodes<'_>) {
-        let Some((node, lane)) = this
-            .node
-            .and_then(|node| Some((node, *self.lane_of.get(&node)?)))
+        let Some((node, lane)) = this.node.and_then(|node| Some((node, self.lane_of(node)?)))
         else {
             return self.on_simulation_event(this);
         };
-        match &this.what {
+        let kind = match &this.what {
             What::Step { event, actions, .. } => {
-                self.on_receive(this, event);
+                if let (Some(message), Some(cause)) = (this.received(), this.cause)
+                    && let Some(sent) = self.take_in_flight((cause, node, digest(message)))
+                {
+                    let latency = (this.at_ns / 1_000).saturating_sub(sent.at);
+                    sent.delivery = Delivery::Delivered(latency);
+                }
                 for action in actions {
                     self.on_action(at, this, (node, lane), action);
                 }
                 self.on_command(node, event);
+                None
             }
             What::Started { start, .. } => {
                 self.view_model.voters.extend(start.config.voters.iter());
-                self.mark(this, lane_id(lane), "start", formatting::trace_event(this));
+                Some("start")
             }
-            What::Crashed { .. } => {
-                self.mark(this, lane_id(lane), "crash", formatting::trace_event(this));
-            }
-            What::Stopped(_) => {
-                self.mark(this, lane_id(lane), "stop", formatting::trace_event(this))
-            }
-            What::Ended(tail) => {
-                let kind = match tail {
-                    Tail::Cut { .. } => "crash",
-                    Tail::Ended(_) => "stop",
-                };
-                self.mark(this, lane_id(lane), kind, formatting::trace_event(this));
-            }
-            What::Resumed => {
-                self.mark(this, lane_id(lane), "resume", formatting::trace_event(this))
-            }
-            What::FaultInjected { .. } | What::Healed | What::Violated(_) => {}
+            What::Crashed { .. } | What::Ended(Tail::Cut { .. }) => Some("crash"),
+            What::Stopped(_) | What::Ended(Tail::Ended(_)) => Some("stop"),
+            What::Resumed => Some("resume"),
+            What::FaultInjected { .. } | What::Healed | What::Violated(_) => None,
+        };
+        if let Some(kind) = kind {
+            let text = formatting::trace_event(this);
+            self.mark(this.at_ns, lane_id(lane), kind, text);
         }
         self.record_state(this.at_ns, node, boots);
     }
@@ -129,9 +126,9 @@ impl ModelBuilder {
                 true => "heal",
                 false => "fault",
             };
-            self.mark(this, 0, kind, formatting::fault(scheduled, hits));
+            self.mark(this.at_ns, 0, kind, formatting::fault(scheduled, hits));
         } else if let What::Healed = this.what {
-            self.mark(this, 0, "heal", formatting::trace_event(this));
+            self.mark(this.at_ns, 0, "heal", formatting::trace_event(this));
         }
     }
 
@@ -141,7 +138,7 @@ impl ModelBuilder {
             self.on_send(at, this, lane, *to, message);
         } else if let Action::Notify(notice) = action {
             let text = formatting::notice_among(this.actions(), notice, None).to_string();
-            self.mark(this, lane_id(lane), notice.name(), text);
+            self.mark(this.at_ns, lane_id(lane), notice.name(), text);
         } else if let Action::Reply { ticket, answer } = action {
             self.on_reply(this, node, *ticket, answer);
         }
@@ -155,21 +152,18 @@ impl ModelBuilder {
         to: NodeId,
         message: &Message,
     ) {
-        let Some(lane_to) = self.lane_of.get(&to) else {
+        let has_room = self.view_model.messages.len() < MESSAGES_MAX;
+        let Some(lane_to) = self.lane_of(to).filter(|_| has_room) else {
             self.view_model.messages_omitted += 1;
             return;
         };
-        if self.view_model.messages.len() >= MESSAGES_MAX {
-            self.view_model.messages_omitted += 1;
-            return;
-        }
         let open = self.in_flight.entry((at, to, digest(message))).or_default();
         open.push_back(self.view_model.messages.len());
         let (name, text) = formatting::name_and_text(message);
         self.view_model.messages.push(Sent {
             at: this.at_ns / 1_000,
             from: lane_id(lane),
-            to: lane_id(*lane_to),
+            to: lane_id(lane_to),
             kind: (name, family(message)),
             is_folded: is_routine(message),
             text,
@@ -177,17 +171,10 @@ impl ModelBuilder {
         });
     }
 
-    fn on_receive(&mut self, this: &TraceEvent, event: &Input) {
-        let (Input::Received { message, .. }, Some(cause), Some(node)) =
-            (event, this.cause, this.node)
-        else {
-            return;
-        };
-        let open = self.in_flight.get_mut(&(cause, node, digest(message)));
-        let index = open.and_then(VecDeque::pop_front);
-        if let Some(sent) = index.and_then(|index| self.view_model.messages.get_mut(index)) {
-            sent.delivery = Delivery::Delivered((this.at_ns / 1_000).saturating_sub(sent.at));
-        }
+    /// Takes the oldest message with this key out of `in_flight`.
+    fn take_in_flight(&mut self, key: (usize, NodeId, u64)) -> Option<&mut Sent> {
+        let index = self.in_flight.get_mut(&key)?.pop_front()?;
+        self.view_model.messages.get_mut(index)
     }
 
     fn on_command(&mut self, node: NodeId, event: &Input) {
@@ -221,34 +208,31 @@ impl ModelBuilder {
             Err(Refused::StaleEpoch { .. }) => ("stale", "refused: its epoch is stale".into()),
             Ok(_) | Err(_) => return,
         };
-        self.mark(this, 0, kind, format!("{name} {result}, says {node}"));
+        self.mark(this.at_ns, 0, kind, format!("{name} {result}, says {node}"));
     }
 
-    fn on_condition(&mut self, turn: &ConditionChange, boots: &ReplayedNodes<'_>) {
-        let Some(lane) = self.lane_of.get(&turn.node).copied() else {
+    fn on_condition(&mut self, change: &ConditionChange, boots: &ReplayedNodes<'_>) {
+        let Some(lane) = self.lane_of(change.node) else {
             return;
         };
-        match turn.begins {
-            true => self.conditions.insert((turn.node, turn.machine_condition)),
-            false => self.conditions.remove(&(turn.node, turn.machine_condition)),
+        match change.begins {
+            true => self
+                .conditions
+                .insert((change.node, change.machine_condition)),
+            false => self
+                .conditions
+                .remove(&(change.node, change.machine_condition)),
         };
-        if turn.machine_condition == MachineCondition::Pause
-            && turn.begins
-            && self.view_model.events.len() < EVENTS_MAX
-        {
-            self.view_model.events.push(Event {
-                at: turn.at_ns / 1_000,
-                lane: lane_id(lane),
-                kind: "pause",
-                text: "process stands still".to_string(),
-            });
+        if change.machine_condition == MachineCondition::Pause && change.begins {
+            let text = "process stands still".to_string();
+            self.mark(change.at_ns, lane_id(lane), "pause", text);
         }
-        self.record_state(turn.at_ns, turn.node, boots);
+        self.record_state(change.at_ns, change.node, boots);
     }
 
     /// Appends the node's state to its lane if the state changed.
     fn record_state(&mut self, at_ns: u64, node: NodeId, boots: &ReplayedNodes<'_>) {
-        let Some(lane) = self.lane_of.get(&node).copied() else {
+        let Some(lane) = self.lane_of(node) else {
             return;
         };
         let lane = &mut self.view_model.lanes[lane];
@@ -270,11 +254,10 @@ impl ModelBuilder {
         }
     }
 
-    fn mark(&mut self, this: &TraceEvent, lane: u64, kind: &'static str, text: String) {
+    fn mark(&mut self, at_ns: u64, lane: u64, kind: &'static str, text: String) {
         if self.view_model.events.len() < EVENTS_MAX {
-            let at = this.at_ns / 1_000;
             self.view_model.events.push(Event {
-                at,
+                at: at_ns / 1_000,
                 lane,
                 kind,
                 text,
@@ -284,8 +267,7 @@ impl ModelBuilder {
 
     fn finish(mut self, record: &Record) -> ViewModel {
         for key in record.under_way() {
-            let open = self.in_flight.get_mut(&key).and_then(VecDeque::pop_front);
-            if let Some(sent) = open.and_then(|index| self.view_model.messages.get_mut(index)) {
+            if let Some(sent) = self.take_in_flight(key) {
                 sent.delivery = Delivery::InFlight;
             }
         }

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::id::NodeId;
 use serde_json::{Value, json};
 
 use super::view_model::{Delivery, Lane, Sent, ViewModel};
@@ -107,14 +106,11 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
         let at = violation.at_ns / 1_000;
         json!({ "checker": violation.checker, "at": at, "what": violation.what })
     });
-    let numbers = |nodes: &mut dyn Iterator<Item = &NodeId>| -> Vec<u64> {
-        nodes.map(|node| node.0).collect()
-    };
     let data = json!({
         "name": caption.name,
         "detail": caption.detail,
-        "nodes": numbers(&mut view_model.nodes.iter()),
-        "voters": numbers(&mut view_model.voters.iter()),
+        "nodes": view_model.nodes.iter().map(|node| node.0).collect::<Vec<_>>(),
+        "voters": view_model.voters.iter().map(|node| node.0).collect::<Vec<_>>(),
         "end": view_model.end,
         "trace": caption.trace,
         "checked": caption.is_checked,
@@ -229,18 +225,11 @@ fn data_as_markup(data: &Value) -> String {
 
 /// Escapes text for HTML.
 fn text_as_markup(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '&' => escaped.push_str("&amp;"),
-            '<' => escaped.push_str("&lt;"),
-            '>' => escaped.push_str("&gt;"),
-            '"' => escaped.push_str("&quot;"),
-            '\'' => escaped.push_str("&#39;"),
-            c => escaped.push(c),
-        }
-    }
-    escaped
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
+        .replace('\'', "&#39;")
 }
 
 /// Replaces each placeholder with its part, in template order. Inserted parts are not searched.

@@ -167,7 +167,7 @@ pub struct Sent {
 /// Everything that the page shows of a run.
 #[derive(Clone, Debug, Default)]
 pub struct ViewModel {
-    /// The nodes, a lane for each.
+    /// The nodes in ascending order, a lane for each.
     pub nodes: Vec<NodeId>,
     /// Those of them that vote.
     pub voters: BTreeSet<NodeId>,
