@@ -3,6 +3,8 @@
 mod messages;
 mod notices;
 
+use std::fmt::Display;
+
 use quorate_core::durable::Record as Durable;
 use quorate_core::gossip::StateEntry;
 use quorate_core::id::NodeId;
@@ -24,14 +26,23 @@ pub use notices::{Change, notice, notice_among};
 pub fn moment(at_ns: u64) -> String {
     let millis = at_ns / 1_000_000;
     let time = format!("{}.{:03}s", millis / 1_000, millis % 1_000);
-    let stamp = format!("t={time}");
-    format!("{stamp:<9}")
+    format!("t={time:<7}")
 }
 
 /// Formats a node id; `--` for an event of the whole simulation.
 #[must_use]
 pub fn node(node: Option<NodeId>) -> String {
     node.map_or("--".to_string(), |node| node.to_string())
+}
+
+/// Formats the items with a separator between them.
+pub(crate) fn joined(items: impl IntoIterator<Item: Display>, separator: &str) -> String {
+    let items: Vec<String> = items.into_iter().map(|it| it.to_string()).collect();
+    items.join(separator)
+}
+
+pub(crate) fn or_nobody(node: Option<impl Display>) -> String {
+    node.map_or("nobody".to_string(), |node| node.to_string())
 }
 
 /// Formats one line: the time, the node, and the text.
@@ -44,9 +55,7 @@ pub fn line(at_ns: u64, at: Option<NodeId>, words: &str) -> String {
 #[must_use]
 pub fn trace_event(this: &TraceEvent) -> String {
     match &this.what {
-        What::Step {
-            event: told, due, ..
-        } => event(told, *due, this.peer),
+        What::Step { event, due, .. } => self::event(event, *due, this.peer),
         What::FaultInjected {
             scheduled,
             hits,
@@ -117,7 +126,7 @@ pub fn event(event: &Event, due: Option<Wake>, peer: Option<NodeId>) -> String {
             is_refused: true,
         } => format!("nobody listens at {address}"),
         Event::DialFailed { address, .. } => format!("nobody answers at {address}"),
-        Event::Received { message: told, .. } => format!("{other} says {}", message(told)),
+        Event::Received { message, .. } => format!("{other} says {}", self::message(message)),
         Event::Persisted(lsn) => format!("durable up to record {}", lsn.0),
         Event::DiskStalled => "disk stalled".to_string(),
         Event::Command { command, .. } => format!("is asked to {}", asked(command)),
@@ -159,8 +168,6 @@ fn asked(command: &Command) -> String {
 /// An answer to a command in one phrase.
 #[must_use]
 pub fn answer(answer: &Result<Answer, Refusal>) -> String {
-    let or_nobody = |it: Option<String>| it.unwrap_or_else(|| "nobody".to_string());
-    let list = |items: Vec<String>| format!("[{}]", items.join(", "));
     let answer = match answer {
         Ok(answer) => answer,
         Err(refusal) => return format!("refuses: {refusal}"),
@@ -183,21 +190,18 @@ pub fn answer(answer: &Result<Answer, Refusal>) -> String {
             "{:?} in term {}, led by {}, voters {}, commit {}, applied {}",
             it.role,
             it.term,
-            or_nobody(it.leader.map(|it| it.to_string())),
+            or_nobody(it.leader),
             it.voters,
             it.commit,
             it.applied
         ),
         Answer::Members(members) => {
             let members = members.iter();
-            list(
-                members
-                    .map(|it| format!("{} {}", it.peer(), belief(it.state)))
-                    .collect(),
-            )
+            let members = members.map(|it| format!("{} {}", it.peer(), belief(it.state)));
+            format!("[{}]", joined(members, ", "))
         }
         Answer::Role(Some(role)) => {
-            let holder = or_nobody(role.holder.map(|it| it.to_string()));
+            let holder = or_nobody(role.holder);
             format!("held by {holder} under {}", role.epoch)
         }
         Answer::Register(Some(it)) => {
@@ -210,7 +214,7 @@ pub fn answer(answer: &Result<Answer, Refusal>) -> String {
                 let value = String::from_utf8_lossy(&it.value);
                 format!("{} of {} = {value:?}", it.key, it.owner)
             };
-            list(entries.iter().map(entry).collect())
+            format!("[{}]", joined(entries.iter().map(entry), ", "))
         }
         other => format!("{other:?}"),
     };
@@ -237,9 +241,7 @@ pub fn actions(all: &[Action]) -> impl Iterator<Item = String> {
 #[must_use]
 pub fn action(all: &[Action], action: &Action) -> Option<String> {
     Some(match action {
-        Action::Send {
-            to, message: told, ..
-        } => format!("tells {to} {}", message(told)),
+        Action::Send { to, message, .. } => format!("tells {to} {}", self::message(message)),
         Action::Dial { address, .. } => format!("dials {address}"),
         Action::DialThrough { relay, node, .. } => {
             format!("dials {node} through {}", relay.node)
@@ -253,7 +255,7 @@ pub fn action(all: &[Action], action: &Action) -> Option<String> {
         Action::Machines(work) => machine_work(work),
         Action::Admit { .. } | Action::PublishRoutes(_) => return None,
         Action::Halt(incompatible) => format!("halts: {incompatible}"),
-        Action::Notify(told) => format!("notes: {}", notice_among(all, told, None)),
+        Action::Notify(notice) => format!("notes: {}", notice_among(all, notice, None)),
     })
 }
 
@@ -307,8 +309,7 @@ pub fn fault(scheduled: &ScheduledFault, hits: &[NodeId]) -> String {
     if hits.is_empty() || !scheduled.fault.names().iter().any(is_role) {
         return scheduled.to_string();
     }
-    let names: Vec<String> = hits.iter().map(NodeId::to_string).collect();
-    format!("{scheduled} = {}", names.join(" "))
+    format!("{scheduled} = {}", joined(hits, " "))
 }
 
 #[cfg(test)]

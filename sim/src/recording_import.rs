@@ -21,7 +21,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_core::id::{ClusterId, NodeId, Peer};
+use quorate_core::id::{ClusterId, Peer};
 use quorate_core::recording::{Fingerprint, ReplayError, Tail};
 use serde::Serialize;
 
@@ -189,14 +189,6 @@ impl ImportedRecordings {
             all.note(recorded_boot.fingerprint.word(), &recorded_boot.boot);
         }
         format!("{:016x}", all.hash())
-    }
-
-    /// The node ids, separated by spaces.
-    #[must_use]
-    pub fn nodes(&self) -> String {
-        let nodes = self.record.nodes();
-        let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-        names.join(" ")
     }
 }
 

@@ -153,9 +153,7 @@ pub fn state(record: &Record, trace_events: usize, node: NodeId) -> String {
     };
     let view = boot.node.view();
     let status = view.status();
-    let leader = status
-        .leader
-        .map_or("nobody".to_string(), |leader| leader.to_string());
+    let leader = formatting::or_nobody(status.leader);
     let (written, durable) = view.records();
     let mut text = format!(
         "{} {:?} in term {}, leader {leader}, quorum {}, commit {}, applied {}, \

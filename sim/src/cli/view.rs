@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::{OK, VerbResult, complain, debugging, recordings, say};
 use crate::engine::des;
+use crate::formatting::joined;
 use crate::recording_import::is_recording_path;
 use crate::replay;
 use crate::view::{Caption, Page, Window, build_model, render};
@@ -39,7 +40,7 @@ pub(super) fn run(args: &Args, json: bool) -> VerbResult {
     let (caption, record) = if is_recording_path(Path::new(&args.what)) {
         let imported = recordings::read(&[PathBuf::from(&args.what)])?;
         let caption = Caption {
-            name: format!("recording of {}", imported.nodes()),
+            name: format!("recording of {}", joined(imported.record.nodes(), " ")),
             detail: args.what.clone(),
             trace: imported.fingerprint(),
             ..Caption::default()

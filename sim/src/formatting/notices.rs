@@ -11,6 +11,8 @@ use quorate_core::notice::Notice;
 use quorate_core::placement;
 use quorate_core::raft::{self, Cause};
 
+use super::{joined, or_nobody};
+
 /// A change of state and its cause; the cause may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
@@ -29,18 +31,21 @@ impl fmt::Display for Change {
     }
 }
 
-fn change(what: String, why: String) -> Change {
+fn change(what: impl Into<String>, why: impl Into<String>) -> Change {
+    let (what, why) = (what.into(), why.into());
     Change { what, why }
+}
+
+/// A change without a cause.
+fn plain(what: impl Into<String>) -> Change {
+    change(what, "")
 }
 
 /// Formats a notice as a change and its cause. `from` sent the message that triggered it, if any.
 #[must_use]
 pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
-    let none = String::new;
     match notice {
-        Notice::Started { incarnation } => {
-            change(format!("may speak, incarnation {incarnation}"), none())
-        }
+        Notice::Started { incarnation } => plain(format!("may speak, incarnation {incarnation}")),
         Notice::Member(event) => of_member_event(event, from),
         Notice::Membership(membership::Notice::Refuting {
             accuser,
@@ -50,7 +55,7 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
             accused_by(*accuser),
         ),
         Notice::Membership(membership::Notice::FlapDamped { accuser }) => change(
-            "dead too often, waits before it returns".to_string(),
+            "dead too often, waits before it returns",
             accused_by(*accuser),
         ),
         Notice::Membership(membership::Notice::PeerFault { from, fault }) => change(
@@ -61,21 +66,23 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
         Notice::Membership(membership::Notice::JoinRejected { by, reason }) => {
             change(format!("rejected by {by}"), reason.to_string())
         }
-        Notice::NotAdmitted { node } => change(format!("ignores {node}, no member"), none()),
-        Notice::Removed { node, at } => change(format!("{node} is removed by entry {at}"), none()),
-        Notice::SessionsPlaced(buckets) => change(placed(buckets.len()), none()),
-        Notice::Coordinators(opened) => change(coordinators(opened), none()),
-        Notice::LevelRaised { level } => change(format!("{level} is in force"), none()),
+        Notice::NotAdmitted { node } => plain(format!("ignores {node}, no member")),
+        Notice::Removed { node, at } => plain(format!("{node} is removed by entry {at}")),
+        Notice::SessionsPlaced(buckets) => {
+            plain(format!("{} buckets of sessions placed", buckets.len()))
+        }
+        Notice::Coordinators(opened) => plain(coordinators(opened)),
+        Notice::LevelRaised { level } => plain(format!("{level} is in force")),
         Notice::Incompatible { node, incompatible } => {
             change(format!("rejects {node}"), incompatible.to_string())
         }
         Notice::Leadership(state) => match state.leader {
-            Some(leader) => change(format!("term {} leader is {leader}", state.term), none()),
-            None => change(format!("term {} knows no leader", state.term), none()),
+            Some(leader) => plain(format!("term {} leader is {leader}", state.term)),
+            None => plain(format!("term {} knows no leader", state.term)),
         },
-        Notice::Voters(voters) => change(format!("voters {voters}"), none()),
+        Notice::Voters(voters) => plain(format!("voters {voters}")),
         Notice::Raft(notice) => of_raft_notice(notice),
-        Notice::Partition(status) => change("partition status".to_string(), partition(status)),
+        Notice::Partition(status) => change("partition status", partition(status)),
         Notice::State(event) => of_state(event),
         Notice::GossipFault { from, fault } => {
             change(format!("gossip: {from} broke a rule"), format!("{fault:?}"))
@@ -85,17 +92,17 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
             holder,
             epoch,
         } => {
-            let holder = holder.map_or("nobody".to_string(), |holder| holder.to_string());
-            change(format!("{role} is held by {holder} under {epoch}"), none())
+            let holder = or_nobody(*holder);
+            plain(format!("{role} is held by {holder} under {epoch}"))
         }
         Notice::Link(link) => of_link(link),
         Notice::Route { node, relay } => {
             let route = relay.map_or("directly".to_string(), |relay| format!("through {relay}"));
-            change(format!("the messages to {node} go {route}"), none())
+            plain(format!("the messages to {node} go {route}"))
         }
         Notice::Placement(notice) => of_placement(notice),
-        Notice::LinkUp { peer, .. } => change(format!("connected to {peer}"), none()),
-        Notice::LinkDown { peer } => change(format!("disconnected from {peer}"), none()),
+        Notice::LinkUp { peer, .. } => plain(format!("connected to {peer}")),
+        Notice::LinkDown { peer } => plain(format!("disconnected from {peer}")),
         Notice::UnknownEntry { index, error } => {
             change(format!("skips entry {index}"), error.to_string())
         }
@@ -103,7 +110,7 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
             format!("cannot read the snapshot of {index} from {from}"),
             error.to_string(),
         ),
-        Notice::DiskStalled => change("disk stalled".to_string(), none()),
+        Notice::DiskStalled => plain("disk stalled"),
         Notice::OutboxDropped { to, messages } => {
             let why = "no connection in time, or too many".to_string();
             change(format!("gave up {messages} messages to {to}"), why)
@@ -133,37 +140,28 @@ fn partition(status: &PartitionStatus) -> String {
     match status {
         PartitionStatus::Whole => "all reach each other".to_string(),
         PartitionStatus::Split { groups } => {
-            let names = |group: &Vec<NodeId>| {
-                group
-                    .iter()
-                    .map(NodeId::to_string)
-                    .collect::<Vec<_>>()
-                    .join(" ")
-            };
-            let groups: Vec<String> = groups.iter().map(names).collect();
-            format!("split into {}", groups.join(" | "))
+            let groups = groups.iter().map(|group| joined(group, " "));
+            format!("split into {}", joined(groups, " | "))
         }
         PartitionStatus::OneWay { pairs } | PartitionStatus::Bridged { pairs, .. } => {
             let words = |it: &Unreachable| format!("{} cannot reach {}", it.observer, it.subject);
-            pairs.iter().map(words).collect::<Vec<_>>().join(", ")
+            joined(pairs.iter().map(words), ", ")
         }
     }
 }
 
 fn of_link(link: &LinkHealth) -> Change {
     let state = format!("{:?}", link.state).to_lowercase();
-    let link = format!("the link with {} is {state}", link.node);
-    change(link, String::new())
+    plain(format!("the link with {} is {state}", link.node))
 }
 
 fn of_placement(notice: &placement::Notice) -> Change {
-    let none = String::new;
     match notice {
-        placement::Notice::Drained { restart: None } => change("is drained".to_string(), none()),
+        placement::Notice::Drained { restart: None } => plain("is drained"),
         placement::Notice::Drained {
             restart: Some(plan),
         } => change(
-            "is drained, and to restart".to_string(),
+            "is drained, and to restart",
             format!("the rolling restart of entry {plan}"),
         ),
         placement::Notice::Restart(plan) => {
@@ -220,7 +218,6 @@ fn accused_by(accuser: Option<NodeId>) -> String {
 
 /// Formats a Raft notice.
 fn of_raft_notice(notice: &raft::Notice) -> Change {
-    let none = String::new;
     match notice {
         raft::Notice::RoleChanged {
             from,
@@ -237,19 +234,18 @@ fn of_raft_notice(notice: &raft::Notice) -> Change {
             format!("term {term} is not won"),
             format!("attempt {attempts}: {granted} for, {refused} against, the others silent"),
         ),
-        raft::Notice::Removed { term } => change(
-            format!("term {term} steps down"),
-            "it is no longer a voter".to_string(),
-        ),
+        raft::Notice::Removed { term } => {
+            change(format!("term {term} steps down"), "it is no longer a voter")
+        }
         raft::Notice::TransferBegun { to, why } => {
             change(format!("hands over to {to}"), format!("{why:?}"))
         }
         raft::Notice::TransferEnded { to, outcome } => match outcome {
-            Ok(()) => change(format!("has handed over to {to}"), none()),
+            Ok(()) => plain(format!("has handed over to {to}")),
             Err(refused) => change(format!("did not hand over to {to}"), refused.to_string()),
         },
         raft::Notice::SnapshotTaken { index, bytes } => {
-            change(format!("snapshot of {index}, {bytes} bytes"), none())
+            plain(format!("snapshot of {index}, {bytes} bytes"))
         }
         raft::Notice::SnapshotInstalled { from, index, bytes } => change(
             format!("installs the snapshot of {index}, {bytes} bytes"),
@@ -257,19 +253,17 @@ fn of_raft_notice(notice: &raft::Notice) -> Change {
         ),
         raft::Notice::Rebuilding { leader } => change(
             format!("asks {leader} to take its old vote"),
-            "its disk was lost".to_string(),
+            "its disk was lost",
         ),
         raft::Notice::Rebuilt { at } => change(
-            "is rebuilt, and may vote again".to_string(),
+            "is rebuilt, and may vote again",
             format!("entry {at} took its old vote"),
         ),
         raft::Notice::Bootstrapped => change(
-            "bootstraps the cluster".to_string(),
-            "all initial voters are there, and none has seen one".to_string(),
+            "bootstraps the cluster",
+            "all initial voters are there, and none has seen one",
         ),
-        raft::Notice::Waiting(waiting) => {
-            change("takes no part yet".to_string(), waiting.to_string())
-        }
+        raft::Notice::Waiting(waiting) => change("takes no part yet", waiting.to_string()),
         raft::Notice::PeerFault { from, fault } => {
             change(format!("raft: {from} broke a rule"), format!("{fault:?}"))
         }
@@ -278,7 +272,6 @@ fn of_raft_notice(notice: &raft::Notice) -> Change {
 
 /// Formats a change of the key-value state that a node gossips about itself.
 fn of_state(event: &gossip::StateEvent) -> Change {
-    let none = String::new;
     match event {
         gossip::StateEvent::Changed {
             owner,
@@ -287,46 +280,34 @@ fn of_state(event: &gossip::StateEvent) -> Change {
             value,
         } => {
             let what = value.as_ref().map_or("deleted", |_| "written");
-            change(
-                format!("{key} of {owner} is {what}, version {version}"),
-                none(),
-            )
+            plain(format!("{key} of {owner} is {what}, version {version}"))
         }
         gossip::StateEvent::Forgotten { owner } => {
-            change(format!("the state of {owner} is dropped"), none())
+            plain(format!("the state of {owner} is dropped"))
         }
     }
 }
 
 fn of_member_event(event: &MemberEvent, from: Option<NodeId>) -> Change {
-    let with_from = |why: String| match (from, why.as_str()) {
-        (Some(from), "") => format!("heard from {from}"),
-        (Some(from), why) => format!("{why}, heard from {from}"),
-        (None, _) => why,
-    };
-    match event {
-        MemberEvent::Joined(member) => change(
-            format!("sees {} alive", member.peer()),
-            with_from(String::new()),
-        ),
+    let mut change = match event {
+        MemberEvent::Joined(member) => plain(format!("sees {} alive", member.peer())),
         MemberEvent::Suspected { peer, evidence } => change(
             format!("suspects {peer}"),
-            with_from(format!("accused by {}", evidence.accuser)),
+            format!("accused by {}", evidence.accuser),
         ),
-        MemberEvent::Refuted { peer } => change(
-            format!("trusts {peer} again"),
-            with_from("refuted".to_string()),
+        MemberEvent::Refuted { peer } => change(format!("trusts {peer} again"), "refuted"),
+        MemberEvent::Died { peer, evidence } => change(
+            format!("holds {peer} dead"),
+            format!("accused by {}, not refuted", evidence.accuser),
         ),
-        MemberEvent::Died { peer, evidence } => {
-            let why = format!("accused by {}, not refuted", evidence.accuser);
-            change(format!("holds {peer} dead"), with_from(why))
-        }
-        MemberEvent::Left { peer } => change(format!("saw {peer} leave"), with_from(String::new())),
-        MemberEvent::Moved { peer, address } => change(
-            format!("finds {peer} at {address}"),
-            with_from(String::new()),
-        ),
+        MemberEvent::Left { peer } => plain(format!("saw {peer} leave")),
+        MemberEvent::Moved { peer, address } => plain(format!("finds {peer} at {address}")),
+    };
+    if let Some(from) = from {
+        let comma = if change.why.is_empty() { "" } else { ", " };
+        change.why.push_str(&format!("{comma}heard from {from}"));
     }
+    change
 }
 
 fn cause(cause: Cause) -> String {
@@ -353,8 +334,4 @@ fn coordinators(opened: &[(Peer, Epoch)]) -> String {
         [(peer, epoch)] => format!("{peer} coordinates transactions under {epoch}"),
         _ => format!("{} processes coordinate transactions", opened.len()),
     }
-}
-
-fn placed(buckets: usize) -> String {
-    format!("{buckets} buckets of sessions placed")
 }

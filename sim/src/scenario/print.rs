@@ -7,6 +7,7 @@ use std::fmt::{self, Display, Formatter, Write};
 use quorate_core::membership::State;
 
 use crate::expect::{Claim, Expectation, Observers, RouteKind, When, belief};
+use crate::formatting::joined;
 use crate::plan::{
     Change, CrashPoint, DiskOutcome, Fault, Hostile, NetworkLinks, NodeCommand, PartitionMember,
     Plan, Quality, RaftRole, ScheduledFault, Setting, Who,
@@ -133,10 +134,9 @@ impl Display for Fault {
             Fault::Partition(groups) => {
                 let group = |group: &Vec<PartitionMember>| match &group[..] {
                     [] => "nobody".to_string(),
-                    group => joined(group),
+                    group => joined(group, " "),
                 };
-                let groups: Vec<String> = groups.iter().map(group).collect();
-                write!(f, "partition {}", groups.join(" | "))
+                write!(f, "partition {}", joined(groups.iter().map(group), " | "))
             }
             Fault::Network(links, change) => write!(f, "network {links} {change}"),
             Fault::Calm(links) if *links == everywhere => f.write_str("calm"),
@@ -184,7 +184,7 @@ impl Display for Fault {
             Fault::Pause(who) => write!(f, "pause {who}"),
             Fault::Resume(who) => write!(f, "resume {who}"),
             Fault::SlowDisk(who, sync) => write!(f, "disk {who} slow {sync}"),
-            Fault::Mend(core) => write!(f, "mend {}", joined(core)),
+            Fault::Mend(core) => write!(f, "mend {}", joined(core, " ")),
         }
     }
 }
@@ -269,7 +269,7 @@ impl Display for NetworkLinks {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let side = |side: &[Who]| match side {
             [] => "all".to_string(),
-            side => joined(side),
+            side => joined(side, " "),
         };
         if *self == NetworkLinks::default() {
             return f.write_str("all");
@@ -277,11 +277,6 @@ impl Display for NetworkLinks {
         let sign = if self.both { "<->" } else { "->" };
         write!(f, "{} {sign} {}", side(&self.from), side(&self.to))
     }
-}
-
-fn joined(all: &[impl Display]) -> String {
-    let all: Vec<String> = all.iter().map(ToString::to_string).collect();
-    all.join(" ")
 }
 
 /// Properties that are zero are left out.
@@ -319,8 +314,7 @@ impl Display for Change {
             self.spikes.map(spikes),
             self.bandwidth.map(|it| format!("bandwidth {}", rate(it))),
         ];
-        let properties: Vec<String> = properties.into_iter().flatten().collect();
-        f.write_str(&properties.join(" "))
+        f.write_str(&joined(properties.iter().flatten(), " "))
     }
 }
 
