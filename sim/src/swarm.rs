@@ -69,22 +69,22 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
     let mut plan = Plan::quiet(&format!("{}-{seed}", area.name()), seed, nodes);
     area.tune(&mut plan, &mut random);
     let kinds = subset(area.kinds(), 700, &mut random);
-    if area.loses_disks() {
+    if matches!(area, Area::Raft | Area::Disk) {
         enable_agreed_bootstrap(&mut plan, &mut random);
     }
     enable_leases(&mut plan, &kinds, &mut random);
     let gap = random.within(100..=1_500);
-    if area.has_senders() {
+    if area == Area::Transport {
         senders::add(&mut plan, &mut random);
     }
     add_faults(&mut plan, &kinds, gap, &mut random);
-    if area.shortens_logs() {
+    if matches!(area, Area::Raft | Area::Failover | Area::Disk) {
         shorten_logs(&mut plan, &mut random);
     }
     if area == Area::Failover {
         add_services(&mut plan, 700);
     }
-    if area.has_witnesses() {
+    if matches!(area, Area::Raft | Area::Failover) {
         make_witness(&mut plan, 300, &mut random);
         mix_builds(&mut plan, 250, &mut random);
     }
@@ -122,7 +122,7 @@ fn shorten_logs(plan: &mut Plan, random: &mut Random) {
 fn swarm(seed: u64, random: &mut Random) -> Plan {
     let nodes = match random.chance(LARGE_CLUSTER_PERMILLE) {
         true => random.within(50..=100),
-        false => [1, 2, 3, 3, 4, 5, 5, 5, 6, 7][random.index(10)],
+        false => pick(&[1, 2, 3, 3, 4, 5, 5, 5, 6, 7], random),
     };
     let mut plan = Plan::quiet(&format!("swarm-{seed}"), seed, nodes);
     plan.voters = match random.below(4) {
@@ -145,14 +145,14 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     plan.readers.readers = u32::try_from(random.below(4)).unwrap_or(0);
     plan.readers.interval = ms(random.within(10..=300));
     if random.chance(150) {
-        plan.workload.clients = [4, 6, 8, 10][random.index(4)];
+        plan.workload.clients = pick(&[4, 6, 8, 10], random);
         plan.set(
             "raft.uncommitted_bytes_max",
             random.within(256..=1_000),
             None,
         );
     }
-    let share = [150, 300, 450][random.index(3)];
+    let share = pick(&[150, 300, 450], random);
     let kinds = subset(Kind::value_variants(), share, random);
     enable_leases(&mut plan, &kinds, random);
     let gap = random.within(100..=2_500);
@@ -332,14 +332,14 @@ fn raise_level(plan: &mut Plan, at: u64, random: &mut Random) {
     let nodes = initial_nodes(plan);
     let who = match random.chance(700) || nodes.is_empty() {
         true => Who::Role(RaftRole::Leader),
-        false => Who::Node(nodes[random.index(nodes.len())]),
+        false => Who::Node(pick(&nodes, random)),
     };
-    let level = [2, 2, 2, 2, 1, 3][random.index(6)];
+    let level = pick(&[2, 2, 2, 2, 1, 3], random);
     plan.schedule(at, Fault::Ask(who, NodeCommand::RaiseLevel(level)));
 }
 
 fn fixed_mix(seed: u64, random: &mut Random) -> Plan {
-    let mut plan = Plan::quiet(&format!("mix-{seed}"), seed, [3, 5][random.index(2)]);
+    let mut plan = Plan::quiet(&format!("mix-{seed}"), seed, pick(&[3, 5], random));
     let kinds = [
         Kind::Partition,
         Kind::HealAll,
@@ -354,7 +354,7 @@ fn fixed_mix(seed: u64, random: &mut Random) -> Plan {
 /// Overlapping elections: leaders are paused one after the other on a slow network, and voters
 /// crash in the middle of a vote and restart before the election is decided.
 fn election_storm(seed: u64, random: &mut Random) -> Plan {
-    let nodes = [3, 5, 5][random.index(3)];
+    let nodes = pick(&[3, 5, 5], random);
     let mut plan = Plan::quiet(&format!("storm-{seed}"), seed, nodes);
     plan.network.latency_min = us(random.within(200..=10_000));
     plan.network.latency_max = us(random.within(20_000..=60_000));
@@ -366,7 +366,7 @@ fn election_storm(seed: u64, random: &mut Random) -> Plan {
         for node in 1..=nodes {
             let moment = match random.below(3) {
                 0 => continue,
-                1 => [CrashPoint::Vote(1), CrashPoint::VoteSent(1)][random.index(2)],
+                1 => pick(&[CrashPoint::Vote(1), CrashPoint::VoteSent(1)], random),
                 _ => CrashPoint::Synced(small_count(random)),
             };
             let crash = Crash {
@@ -387,15 +387,11 @@ fn election_storm(seed: u64, random: &mut Random) -> Plan {
 /// Hostile peers in an otherwise healthy cluster, so they cause any violation. None of them has a
 /// vote, since Raft does not tolerate Byzantine voters.
 fn hostile(seed: u64, random: &mut Random) -> Plan {
-    let voters = [3, 5][random.index(2)];
+    let voters = pick(&[3, 5], random);
     let learners = random.within(1..=4);
     let mut plan = Plan::quiet(&format!("hostile-{seed}"), seed, voters + learners);
     plan.voters = voters;
-    plan.settings.push(Setting {
-        key: "voter_management.target".to_string(),
-        value: voters.to_string(),
-        node: None,
-    });
+    plan.set("voter_management.target", voters, None);
     plan.network.latency_max = us(random.within(500..=10_000));
     plan.workload.interval = ms(random.within(20..=200));
     let heal = random.within(20_000..=60_000);
@@ -424,6 +420,11 @@ fn hostile(seed: u64, random: &mut Random) -> Plan {
     plan
 }
 
+/// Picks one of the items.
+fn pick<T: Copy>(items: &[T], random: &mut Random) -> T {
+    items[random.index(items.len())]
+}
+
 /// Picks each of these kinds with the given chance.
 fn subset(kinds: &[Kind], permille: u16, random: &mut Random) -> Vec<Kind> {
     let all = kinds.iter().copied();
@@ -445,11 +446,11 @@ fn add_faults(plan: &mut Plan, kinds: &[Kind], gap_ms: u64, random: &mut Random)
     let mut chaos = Chaos::new(plan, random, kinds, faults_end);
     chaos.disturb_bootstrap();
     while at < faults_end && !kinds.is_empty() {
-        let kind = kinds[chaos.random.index(kinds.len())];
+        let kind = pick(kinds, chaos.random);
         chaos.schedule(kind, at);
         at += chaos.random.within(1..=gap_ms * 2);
     }
-    let lost = chaos.lost().to_vec();
+    let lost = chaos.lost;
     if has_core {
         let core = core_of(plan, &lost, random);
         plan.schedule(faults_end, Fault::Mend(core));

@@ -5,7 +5,7 @@ use clap::ValueEnum;
 use quorate_core::seed::Random;
 
 use super::kind::Kind;
-use super::{ms, us};
+use super::{ms, pick, us};
 use crate::plan::Plan;
 use crate::words::words;
 
@@ -121,41 +121,9 @@ impl Area {
         match self {
             Area::Membership if random.chance(50) => random.within(50..=100),
             Area::Membership => random.within(2..=7),
-            Area::Raft | Area::Disk => [3, 3, 4, 5, 5][random.index(5)],
-            Area::Failover => [3, 5][random.index(2)],
+            Area::Raft | Area::Disk => pick(&[3, 3, 4, 5, 5], random),
+            Area::Failover => pick(&[3, 5], random),
             Area::Transport | Area::Hostile => random.within(2..=4),
-        }
-    }
-
-    /// Whether its nodes should keep little of the log.
-    pub(super) const fn shortens_logs(self) -> bool {
-        match self {
-            Area::Raft | Area::Failover | Area::Disk => true,
-            Area::Membership | Area::Transport | Area::Hostile => false,
-        }
-    }
-
-    /// Whether its nodes should sometimes find out by themselves that they have lost their disk.
-    pub(super) const fn loses_disks(self) -> bool {
-        match self {
-            Area::Raft | Area::Disk => true,
-            Area::Membership | Area::Failover | Area::Transport | Area::Hostile => false,
-        }
-    }
-
-    /// Whether one of its voters should sometimes be a witness.
-    pub(super) const fn has_witnesses(self) -> bool {
-        match self {
-            Area::Raft | Area::Failover => true,
-            Area::Membership | Area::Transport | Area::Disk | Area::Hostile => false,
-        }
-    }
-
-    /// Whether its plans include the transport workload.
-    pub(super) const fn has_senders(self) -> bool {
-        match self {
-            Area::Transport => true,
-            Area::Membership | Area::Raft | Area::Failover | Area::Disk | Area::Hostile => false,
         }
     }
 

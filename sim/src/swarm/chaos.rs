@@ -11,10 +11,10 @@
 use quorate_core::seed::Random;
 
 use super::kind::Kind;
-use super::{ms, small_count};
+use super::{ms, pick, small_count};
 use crate::plan::{
     Change, Crash, CrashPoint, DiskOutcome, Fault, NetworkLinks, NodeCommand, PartitionMember,
-    Plan, RaftRole, RestartOptions, ScheduledFault, Who,
+    Plan, RaftRole, RestartOptions, Who,
 };
 use crate::simulation::RESTART_MS;
 use crate::span::Span;
@@ -40,7 +40,7 @@ pub(super) struct Chaos<'a> {
     /// This many nodes may still be lost for good.
     losses_left: u64,
     /// The nodes that are lost for good.
-    lost: Vec<u64>,
+    pub(super) lost: Vec<u64>,
     /// When the faults end.
     faults_end_ms: u64,
     /// The cluster is bootstrapped by agreement.
@@ -101,11 +101,6 @@ impl<'a> Chaos<'a> {
         }
     }
 
-    /// The nodes that are lost for good.
-    pub(super) fn lost(&self) -> &[u64] {
-        &self.lost
-    }
-
     /// Schedules a fault of this kind, if one is possible.
     pub(super) fn schedule(&mut self, kind: Kind, at: u64) {
         match kind {
@@ -134,7 +129,7 @@ impl<'a> Chaos<'a> {
                 self.crash(at, moment, false);
             }
             Kind::CrashAtVote => {
-                let moment = [CrashPoint::Vote(1), CrashPoint::VoteSent(1)][self.random.index(2)];
+                let moment = pick(&[CrashPoint::Vote(1), CrashPoint::VoteSent(1)], self.random);
                 self.crash(at, moment, false);
             }
             Kind::CrashAtSync => {
@@ -166,7 +161,7 @@ impl<'a> Chaos<'a> {
             }
             Kind::Voters => {
                 let changes = [NodeCommand::AddVoter, NodeCommand::RemoveVoter];
-                let change = changes[self.random.index(2)](self.number());
+                let change = pick(&changes, self.random)(self.number());
                 self.add(at, Fault::Ask(LEADER, change));
             }
             Kind::Ask => {
@@ -197,12 +192,9 @@ impl<'a> Chaos<'a> {
         let mut all = self.present.clone();
         self.random.shuffle(&mut all);
         let right = all.split_off(self.random.index(all.len() + 1));
-        let partition_member = |node| PartitionMember::One(Who::Node(node));
-        let partition_members = |side: Vec<u64>| side.into_iter().map(partition_member).collect();
-        self.add(
-            at,
-            Fault::Partition(vec![partition_members(all), partition_members(right)]),
-        );
+        let member = |node| PartitionMember::One(Who::Node(node));
+        let group = |side: Vec<u64>| side.into_iter().map(member).collect();
+        self.add(at, Fault::Partition(vec![group(all), group(right)]));
     }
 
     fn partition_leader(&mut self, at: u64) {
@@ -301,7 +293,7 @@ impl<'a> Chaos<'a> {
 
     fn drift(&mut self, at: u64) {
         let ppm = self.random.within(20..=DRIFT_PPM_MAX).cast_signed();
-        let sign = [1, -1][self.random.index(2)];
+        let sign = pick(&[1, -1], self.random);
         let who = self.who();
         self.add(at, Fault::Drift(who, sign * ppm));
     }
@@ -400,7 +392,7 @@ impl<'a> Chaos<'a> {
 
     /// A role, and perhaps a guess under which epoch it is held.
     fn placement(&mut self) -> (String, Option<u64>) {
-        let role = ["archive", crate::simulation::PRIMARY][self.random.index(2)].to_string();
+        let role = pick(&["archive", crate::simulation::PRIMARY], self.random).to_string();
         let guess = self.random.within(1..=EPOCHS);
         (role, self.random.chance(500).then_some(guess))
     }
@@ -410,7 +402,7 @@ impl<'a> Chaos<'a> {
         let random = &mut *self.random;
         let key = format!("asked-{}", random.below(4));
         match random.below(13) {
-            12 => NodeCommand::RaiseLevel([1, 2, 2, 3][random.index(4)]),
+            12 => NodeCommand::RaiseLevel(pick(&[1, 2, 2, 3], random)),
             9 | 10 => NodeCommand::Grant(role, to, epoch),
             11 => NodeCommand::Release(role, epoch),
             0 => NodeCommand::Members,
@@ -438,7 +430,7 @@ impl<'a> Chaos<'a> {
     }
 
     fn number(&mut self) -> u64 {
-        self.present[self.random.index(self.present.len())]
+        pick(&self.present, self.random)
     }
 
     /// A node that is lost for good, if one more may be.
@@ -450,16 +442,12 @@ impl<'a> Chaos<'a> {
     }
 
     fn add(&mut self, at: u64, fault: Fault) {
-        self.put(at, fault, None);
+        self.plan.schedule(at.min(self.faults_end_ms), fault);
     }
 
     fn add_for(&mut self, at: u64, fault: Fault, lasts: u64) {
-        self.put(at, fault, Some(ms(lasts)));
-    }
-
-    fn put(&mut self, at: u64, fault: Fault, lasts: Option<Span>) {
-        let at = ms(at.min(self.faults_end_ms));
-        self.plan.faults.push(ScheduledFault { at, fault, lasts });
+        let at = at.min(self.faults_end_ms);
+        self.plan.schedule_for(at, fault, lasts);
     }
 }
 

@@ -3,7 +3,7 @@
 
 use quorate_core::seed::Random;
 
-use super::ms;
+use super::{ms, pick};
 use crate::plan::{Plan, Senders};
 
 /// Bounds of queues and of credit, in bytes: from the least that is allowed to the default.
@@ -18,10 +18,9 @@ const LOSS_PERMILLE_MAX: u16 = 10;
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     let network = &mut plan.network;
     network.loss_permille = network.loss_permille.min(LOSS_PERMILLE_MAX);
-    let mut share = |shares: [u16; 3]| shares[random.index(shares.len())];
-    let large_permille = share([0, 10, 60]);
-    let slow_permille = share([0, 60, 250]);
-    let cancelled_permille = share([0, 60, 200]);
+    let large_permille = pick(&[0, 10, 60], random);
+    let slow_permille = pick(&[0, 60, 250], random);
+    let cancelled_permille = pick(&[0, 60, 200], random);
     plan.workload.senders = Some(Senders {
         per_node: u32::try_from(random.within(1..=3)).unwrap_or(1),
         interval: ms(random.within(20..=200)),
@@ -30,10 +29,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
         slow_permille,
         cancelled_permille,
     });
-    let mut set = |key: &str, values: &[u64]| {
-        plan.set(key, values[random.index(values.len())], None);
-    };
-    set("transport.queue_bytes_max", &BYTES);
-    set("transport.credit_bytes", &BYTES);
-    set("transport.streams_max", &STREAMS);
+    plan.set("transport.queue_bytes_max", pick(&BYTES, random), None);
+    plan.set("transport.credit_bytes", pick(&BYTES, random), None);
+    plan.set("transport.streams_max", pick(&STREAMS, random), None);
 }
