@@ -40,12 +40,12 @@ impl ReplayedBoot {
             path: file.to_owned(),
             error,
         })?;
-        let broken = |error| ImportError::Replay {
+        let broken = |error, instead| ImportError::Replay {
             file: file.to_owned(),
             error,
-            instead: None,
+            instead,
         };
-        let mut replay = Replay::open(&bytes).map_err(broken)?;
+        let mut replay = Replay::open(&bytes).map_err(|error| broken(error, None))?;
         let mut steps = Vec::new();
         loop {
             let deadline = replay.node().deadline();
@@ -61,11 +61,7 @@ impl ReplayedBoot {
                 Ok(None) => break,
                 Err(error) => {
                     let instead = describe_divergence(&replay, &error);
-                    return Err(ImportError::Replay {
-                        file: file.to_owned(),
-                        error,
-                        instead,
-                    });
+                    return Err(broken(error, instead));
                 }
             }
         }

@@ -8,6 +8,7 @@
 //! The messages also give error bounds: those to a node limit how early its boot can be, and those
 //! from it limit how late.
 
+use quorate_core::time::Time;
 use serde::Serialize;
 
 use super::boot::ReplayedBoot;
@@ -91,24 +92,18 @@ fn clamped(nanos: i128) -> u64 {
 
 fn bounds(boots: &[ReplayedBoot], matches: &Matches) -> Bounds {
     let mut bounds: Bounds = vec![vec![None; boots.len()]; boots.len()];
-    let own = |nanos: u64| i128::from(nanos);
-    let mut require = |before: usize, after: usize, least: i128| {
-        let bound = &mut bounds[before][after];
-        *bound = Some(bound.map_or(least, |known: i128| known.max(least)));
+    let mut require = |before: usize, cause: Time, after: usize, effect: Time| {
+        let least = i128::from(cause.as_nanos()) - i128::from(effect.as_nanos());
+        bounds[before][after] = bounds[before][after].max(Some(least));
     };
     for ((receiver, received), (sender, sent)) in matches {
-        let sent = boots[*sender].steps[*sent].now.as_nanos();
-        let received = boots[*receiver].steps[*received].now.as_nanos();
-        require(*sender, *receiver, own(sent) - own(received));
+        let sent = boots[*sender].steps[*sent].now;
+        let received = boots[*receiver].steps[*received].now;
+        require(*sender, sent, *receiver, received);
     }
     for (index, pair) in boots.windows(2).enumerate() {
         if pair[0].peer.node == pair[1].peer.node {
-            let (end, begin) = (pair[0].end(), pair[1].start.now);
-            require(
-                index,
-                index + 1,
-                own(end.as_nanos()) - own(begin.as_nanos()),
-            );
+            require(index, pair[0].end(), index + 1, pair[1].start.now);
         }
     }
     bounds
@@ -148,8 +143,7 @@ fn longest_paths(bounds: &Bounds) -> Option<Bounds> {
         for from in 0..count {
             for to in 0..count {
                 if let (Some(first), Some(second)) = (paths[from][via], paths[via][to]) {
-                    let sum = first + second;
-                    paths[from][to] = Some(paths[from][to].map_or(sum, |known| known.max(sum)));
+                    paths[from][to] = paths[from][to].max(Some(first + second));
                 }
             }
         }

@@ -15,21 +15,7 @@ use crate::record::End;
 use crate::trace::digest;
 
 /// The connection and end of each link of each boot.
-pub(super) struct Connections {
-    ends: Vec<BTreeMap<LinkId, End>>,
-}
-
-impl Connections {
-    /// The connection end that a link of the boot at `index` belongs to.
-    pub(super) fn end(&self, index: usize, link: LinkId) -> Option<End> {
-        self.ends.get(index)?.get(&link).copied()
-    }
-
-    /// All ends of a boot.
-    pub(super) fn of(&self, index: usize) -> Vec<End> {
-        self.ends[index].values().copied().collect()
-    }
-}
+pub(super) type Connections = Vec<BTreeMap<LinkId, End>>;
 
 /// Maps the `(boot, step)` that received a message to the `(boot, step)` that sent it.
 pub(super) type Matches = BTreeMap<(usize, usize), (usize, usize)>;
@@ -52,7 +38,7 @@ pub(super) fn pair(boots: &[ReplayedBoot]) -> Connections {
         seen.extend(ends_of(index, this));
     }
     let called = called_ends(&seen);
-    let mut ends: Vec<BTreeMap<LinkId, End>> = vec![BTreeMap::new(); boots.len()];
+    let mut ends: Connections = vec![BTreeMap::new(); boots.len()];
     let mut next = 0;
     for (place, dialed) in seen.iter().enumerate().filter(|(_, end)| end.is_dialed) {
         ends[dialed.index].insert(dialed.link, (next, 0));
@@ -67,7 +53,7 @@ pub(super) fn pair(boots: &[ReplayedBoot]) -> Connections {
             (next - 1, 1)
         });
     }
-    Connections { ends }
+    ends
 }
 
 /// Maps the place of each dialling end to that of its called end, if that was recorded.
@@ -140,7 +126,7 @@ pub(super) fn matches(boots: &[ReplayedBoot], connections: &Connections) -> Matc
         for (number, step) in this.steps.iter().enumerate() {
             for action in &step.actions {
                 if let Action::Send { link, message, .. } = action
-                    && let Some(end) = connections.end(index, *link)
+                    && let Some(end) = connections[index].get(link).copied()
                 {
                     let key = (end, digest(message));
                     sent.entry(key).or_default().push_back((index, number));
@@ -152,7 +138,7 @@ pub(super) fn matches(boots: &[ReplayedBoot], connections: &Connections) -> Matc
     for (index, this) in boots.iter().enumerate() {
         for (number, step) in this.steps.iter().enumerate() {
             if let Event::Received { link, message } = &step.event
-                && let Some((conn, end)) = connections.end(index, *link)
+                && let Some((conn, end)) = connections[index].get(link).copied()
                 && let Some(open) = sent.get_mut(&((conn, 1 - end), digest(message)))
                 && let Some(sender) = open.pop_front()
             {

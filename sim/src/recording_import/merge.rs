@@ -1,7 +1,5 @@
 //! Merges the steps of all boots in timeline order, but always puts a send before its receive.
 
-use quorate_core::node::Event;
-
 use super::boot::ReplayedBoot;
 use super::clock::Timeline;
 use super::connections::{Connections, Matches};
@@ -101,15 +99,14 @@ impl Merge<'_> {
             return;
         };
         self.taken[index] = Some(number + 1);
-        let connections = self.connections;
         self.record.stepped(Step {
             at_ns: self.now_ns,
             node,
             now: step.now,
             event: step.event.clone(),
-            due: step.due.filter(|_| matches!(step.event, Event::Tick)),
+            due: step.due,
             actions: &step.actions,
-            ends: &|link| connections.end(index, link),
+            ends: &|link| self.connections[index].get(&link).copied(),
         });
         self.end(index);
     }
@@ -123,7 +120,8 @@ impl Merge<'_> {
         let ended = What::Ended(this.tail);
         self.record.noted(self.now_ns, Some(this.peer.node), ended);
         if this.is_over() {
-            self.record.closed(&self.connections.of(index));
+            let ends: Vec<_> = self.connections[index].values().copied().collect();
+            self.record.closed(&ends);
         }
     }
 }
