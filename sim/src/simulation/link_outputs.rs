@@ -43,7 +43,6 @@ impl Simulation {
                         self.on_session_output(directions, session_output);
                     }
                 }
-                LinkOutput::NodeInput(_) => {}
             }
         }
         for input in outputs.for_node.drain(..) {

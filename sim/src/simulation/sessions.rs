@@ -16,7 +16,7 @@ use super::{Direction, NEVER, Simulation, services};
 use crate::checkers::sends_end::Outcome;
 use crate::sends;
 
-/// An owned copy of a connection's output, to be handled after the call that produced it.
+/// An owned copy of an output for the host, to be handled after the call that produced it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum LinkOutput {
     Resumed,
@@ -25,7 +25,6 @@ pub(crate) enum LinkOutput {
     /// A message for the transaction and session machines.
     Service(Box<services::Message>),
     SessionOutput(SessionOutput),
-    NodeInput(NodeInput),
 }
 
 /// An output for the node. It is dropped if the connection has closed.
@@ -39,7 +38,7 @@ pub(crate) enum NodeInput {
     Unexpected,
 }
 
-/// An output for the host. It is delivered even if the connection has closed.
+/// An output for the message workload. It is delivered even if the connection has closed.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum SessionOutput {
     /// A message (`number` is set) or a request (`request` is set). For a workload send, `send`
@@ -86,101 +85,85 @@ pub(super) struct LinkOutputs {
 }
 
 impl LinkOutputs {
-    #[inline]
+    /// Copies the parts of a transport output that the simulation needs.
     pub(super) fn push(&mut self, output: TrafficOutput<'_, Waiter>) {
-        if let TrafficOutput::Link(Output::Node { code, body }) = output {
-            return self.for_node.push(NodeInput::of(code, body));
-        }
-        let output = owned_output(output);
-        if let LinkOutput::NodeInput(input) = output {
-            return self.for_node.push(input);
-        }
-        self.for_host.push(output);
+        let LinkOutputs { for_host, for_node } = self;
+        let output = match output {
+            TrafficOutput::Ended(waiter, outcome) => {
+                return for_host.push(LinkOutput::Ended(waiter, outcome.into()));
+            }
+            TrafficOutput::Link(output) => output,
+        };
+        let session_output = match output {
+            Output::Resumed => return for_host.push(LinkOutput::Resumed),
+            Output::Lost(_) => return for_host.push(LinkOutput::Lost),
+            Output::Established(hello) => {
+                return for_node.push(NodeInput::Established(hello.into()));
+            }
+            Output::Node { code, body } => {
+                return for_node.push(match Message::decode(code, body) {
+                    Ok(message) => NodeInput::Message(message),
+                    Err(error) => NodeInput::Unreadable(format!("type {code}: {error}")),
+                });
+            }
+            Output::Closed(reason) => return for_node.push(NodeInput::Closed(reason.into())),
+            Output::Service { body } => {
+                return match codec::decode(body) {
+                    Ok(message) => for_host.push(LinkOutput::Service(Box::new(message))),
+                    Err(_) => for_node.push(NodeInput::Unexpected),
+                };
+            }
+            Output::Message {
+                priority,
+                number,
+                body,
+                cost,
+                ..
+            } => SessionOutput::Message {
+                priority,
+                number: Some(number),
+                request: None,
+                send: sends::read(body),
+                cost,
+            },
+            Output::Request {
+                priority,
+                id,
+                body,
+                cost,
+                ..
+            } => SessionOutput::Message {
+                priority,
+                number: None,
+                request: Some(id),
+                send: sends::read(body),
+                cost,
+            },
+            Output::Reply { body, .. } => SessionOutput::Reply {
+                send: sends::read(body),
+            },
+            Output::Acked { priority, number } => SessionOutput::Acked { priority, number },
+            Output::StreamOpened { stream, total, .. } => SessionOutput::Opened {
+                stream,
+                is_long: total > 0,
+            },
+            Output::StreamData { stream, body, cost } => SessionOutput::Data {
+                stream,
+                bytes: body.to_vec(),
+                cost,
+            },
+            Output::StreamEnded {
+                stream,
+                is_complete,
+            } => SessionOutput::Ended {
+                stream,
+                is_complete,
+            },
+            Output::StreamRefused { stream } => SessionOutput::Refused { stream },
+            Output::StreamClosed { .. } | Output::Room => SessionOutput::Room,
+        };
+        for_host.push(LinkOutput::SessionOutput(session_output));
     }
-}
-
-impl NodeInput {
-    #[inline]
-    fn of(code: u8, body: &[u8]) -> NodeInput {
-        match Message::decode(code, body) {
-            Ok(message) => NodeInput::Message(message),
-            Err(error) => NodeInput::Unreadable(format!("type {code}: {error}")),
-        }
-    }
-}
-
-/// Copies the parts of a transport output that the simulation needs.
-fn owned_output(output: TrafficOutput<'_, Waiter>) -> LinkOutput {
-    let output = match output {
-        TrafficOutput::Ended(waiter, outcome) => {
-            return LinkOutput::Ended(waiter, Outcome::from(outcome));
-        }
-        TrafficOutput::Link(output) => output,
-    };
-    let session_output = match output {
-        Output::Resumed => return LinkOutput::Resumed,
-        Output::Lost(_) => return LinkOutput::Lost,
-        Output::Established(hello) => {
-            return LinkOutput::NodeInput(NodeInput::Established(hello.into()));
-        }
-        Output::Node { code, body } => return LinkOutput::NodeInput(NodeInput::of(code, body)),
-        Output::Closed(reason) => return LinkOutput::NodeInput(NodeInput::Closed(reason.into())),
-        Output::Service { body } => {
-            let decoded = codec::decode(body).ok();
-            return decoded.map_or(LinkOutput::NodeInput(NodeInput::Unexpected), |message| {
-                LinkOutput::Service(Box::new(message))
-            });
-        }
-        Output::Message {
-            priority,
-            number,
-            body,
-            cost,
-            ..
-        } => SessionOutput::Message {
-            priority,
-            number: Some(number),
-            request: None,
-            send: sends::read(body),
-            cost,
-        },
-        Output::Request {
-            priority,
-            id,
-            body,
-            cost,
-            ..
-        } => SessionOutput::Message {
-            priority,
-            number: None,
-            request: Some(id),
-            send: sends::read(body),
-            cost,
-        },
-        Output::Reply { body, .. } => SessionOutput::Reply {
-            send: sends::read(body),
-        },
-        Output::Acked { priority, number } => SessionOutput::Acked { priority, number },
-        Output::StreamOpened { stream, total, .. } => SessionOutput::Opened {
-            stream,
-            is_long: total > 0,
-        },
-        Output::StreamData { stream, body, cost } => SessionOutput::Data {
-            stream,
-            bytes: body.to_vec(),
-            cost,
-        },
-        Output::StreamEnded {
-            stream,
-            is_complete,
-        } => SessionOutput::Ended {
-            stream,
-            is_complete,
-        },
-        Output::StreamRefused { stream } => SessionOutput::Refused { stream },
-        Output::StreamClosed { .. } | Output::Room => SessionOutput::Room,
-    };
-    LinkOutput::SessionOutput(session_output)
 }
 
 /// The sessions of one process, by the host at the other end.
@@ -270,9 +253,9 @@ impl Simulation {
     pub(super) fn on_peer_dead(&mut self, host: usize, dead: Peer) -> Option<()> {
         let peer = usize::try_from(dead.node.0).ok()?.checked_sub(1)?;
         let traffic = self.hosts[host].process.as_mut()?.sessions.get_mut(peer)?;
-        let mut outputs = Vec::new();
-        traffic.on_dead(dead.boot, &mut |output| outputs.push(owned_output(output)));
-        for output in outputs {
+        let mut outputs = LinkOutputs::default();
+        traffic.on_dead(dead.boot, &mut |output| outputs.push(output));
+        for output in outputs.for_host {
             if let LinkOutput::Ended(waiter, outcome) = output {
                 self.on_send_ended(host, peer, waiter, outcome);
             }
@@ -291,20 +274,17 @@ impl Simulation {
             };
             let now = process.clock.at(self.now);
             for (peer, traffic) in process.sessions.due(now) {
-                let stall = traffic.tick(now, &mut |output| {
-                    outputs.push((index, peer, owned_output(output)));
-                });
+                let mut own = LinkOutputs::default();
+                let stall = traffic.tick(now, &mut |output| own.push(output));
+                outputs.extend(own.for_host.into_iter().map(|it| (index, peer, it)));
                 stalls.extend(stall.map(|stall| (index, peer, stall, traffic.address())));
                 is_idle &= traffic.deadline().is_none_or(|at| at > now);
             }
         }
-        self.verify(
-            "sends_end",
-            match is_idle {
-                true => Ok(()),
-                false => Err("a session is due again at once".to_string()),
-            },
-        );
+        if !is_idle {
+            let what = "a session is due again at once".to_string();
+            self.verify("sends_end", Err(what));
+        }
         for (host, peer, output) in outputs {
             if let LinkOutput::Ended(waiter, outcome) = output {
                 self.on_send_ended(host, peer, waiter, outcome);
