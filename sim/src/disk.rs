@@ -4,23 +4,12 @@
 //! what no completed sync covers, except perhaps a prefix of it (a torn write), and perhaps the
 //! bytes after a missing sector.
 
-use quorate_core::durable::segments::{self, Segment, Write, Writer};
-use quorate_core::durable::wal;
-use quorate_core::durable::{Durable, Record};
-use quorate_core::id::{Lsn, NodeId, Term};
-use quorate_core::raft;
+use quorate_core::durable::segments::{self, Loaded, Segment, Write, Writer};
+use quorate_core::durable::{Record, wal};
+use quorate_core::id::Lsn;
 use quorate_core::seed::Random;
 
 use crate::plan::DiskOutcome;
-
-/// A vote as a record states it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VoteRecord {
-    /// The term of the vote.
-    pub term: Term,
-    /// The candidate.
-    pub to: NodeId,
-}
 
 /// The segments of one log.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +20,6 @@ pub struct Disk {
     written: Lsn,
     /// How many writes are under way in one sync, and their last record.
     syncing: Option<(usize, Lsn)>,
-    votes: Vec<(Lsn, VoteRecord)>,
     /// What the last crash lost of what was written.
     lost: Vec<Write>,
     /// The last crash lost one sector of a write, and kept the bytes after it.
@@ -46,26 +34,12 @@ pub struct Disk {
     was_replaced: bool,
 }
 
-/// What a started process finds.
-#[derive(Clone, Debug)]
-pub struct Found {
-    /// The state that the records add up to.
-    pub durable: Durable,
-    /// The last record's number.
-    pub last: Lsn,
-    /// A torn record was cut off.
-    pub is_torn: bool,
-}
-
 impl Disk {
     /// Writes a record; it is not durable yet. True if a sync must be started.
     pub fn append(&mut self, lsn: Lsn, record: &Record) -> bool {
         self.writer.push(lsn, record);
         self.unsynced.extend(self.writer.take());
         self.written = lsn;
-        if let Some(vote) = vote_of(record) {
-            self.votes.push((lsn, vote));
-        }
         self.syncing.is_none()
     }
 
@@ -80,18 +54,14 @@ impl Disk {
         true
     }
 
-    /// The sync under way is complete: the last durable record, and the votes made durable.
-    pub fn end_sync(&mut self) -> Option<(Lsn, Vec<VoteRecord>)> {
+    /// Completes the sync under way, and returns the last durable record.
+    pub fn end_sync(&mut self) -> Option<Lsn> {
         let (count, lsn) = self.syncing.take()?;
         for write in self.unsynced.drain(..count) {
             write.perform(&mut self.durable);
         }
         self.named = self.durable.last().map_or(Lsn(0), |last| last.first);
-        let done = self.votes.iter().take_while(|(at, _)| *at <= lsn).count();
-        Some((
-            lsn,
-            self.votes.drain(..done).map(|(_, vote)| vote).collect(),
-        ))
+        Some(lsn)
     }
 
     /// Simulates a crash: keeps as much of the unsynced writes as `disk_outcome` says.
@@ -121,7 +91,6 @@ impl Disk {
                 self.keep(all, survives)
             }
         };
-        self.votes.clear();
         self.syncing = None;
     }
 
@@ -226,7 +195,7 @@ impl Disk {
     ///
     /// # Errors
     /// The log is corrupt in a way that no crash can cause.
-    pub fn recover(&mut self, boot: u64) -> Result<Found, String> {
+    pub fn recover(&mut self, boot: u64) -> Result<Loaded, String> {
         if let (true, Some(Write::Append(rest)), Some(last)) =
             (self.has_hole, self.lost.first(), self.durable.last_mut())
             && last.first == self.named
@@ -248,11 +217,7 @@ impl Disk {
         self.writer = Writer::after(&loaded);
         self.written = loaded.last;
         self.named = self.durable.last().map_or(Lsn(0), |last| last.first);
-        Ok(Found {
-            durable: loaded.durable,
-            last: loaded.last,
-            is_torn: loaded.torn > 0,
-        })
+        Ok(loaded)
     }
 }
 
@@ -267,22 +232,11 @@ fn start_of_last(segment: &Segment, last: Lsn) -> Option<usize> {
     len.checked_sub(bytes.len())
 }
 
-/// The vote a record states, if it is one.
-#[must_use]
-pub fn vote_of(record: &Record) -> Option<VoteRecord> {
-    let Record::Raft(raft::Record::HardState {
-        term,
-        vote: Some(to),
-    }) = *record
-    else {
-        return None;
-    };
-    Some(VoteRecord { term, to })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_core::id::{NodeId, Term};
+    use quorate_core::raft;
     use quorate_core::seed::{Seed, Stream};
 
     fn vote(term: u64, to: u64) -> Record {
@@ -298,7 +252,7 @@ mod tests {
         assert!(disk.append(Lsn(1), &Record::Boot { boot: 1 }) && disk.begin_sync());
         assert!(!disk.append(Lsn(2), &vote(1, 2)), "one sync at a time");
         assert!(!disk.begin_sync());
-        assert_eq!(disk.end_sync(), Some((Lsn(1), Vec::new())));
+        assert_eq!(disk.end_sync(), Some(Lsn(1)));
         assert!(disk.begin_sync());
         disk.crash(
             DiskOutcome::Lost,
@@ -315,16 +269,12 @@ mod tests {
     }
 
     #[test]
-    fn a_completed_sync_names_its_votes() {
+    fn a_sync_covers_what_was_written_before_it_began() {
         let mut disk = Disk::default();
         disk.append(Lsn(1), &vote(3, 2));
         assert!(disk.begin_sync());
         disk.append(Lsn(2), &vote(4, 1));
-        let expected = VoteRecord {
-            term: Term(3),
-            to: NodeId(2),
-        };
-        assert_eq!(disk.end_sync(), Some((Lsn(1), vec![expected])));
+        assert_eq!(disk.end_sync(), Some(Lsn(1)));
         assert!(disk.begin_sync(), "what came meanwhile is next");
     }
 

@@ -86,17 +86,11 @@ pub struct DurableState {
 impl DurableState {
     /// A process has started with this state. `lost` is the rebuild token if it lost its disk.
     pub fn started(&mut self, node: NodeId, found: &Durable, lost: Option<u64>) {
+        let snapshot = found.raft.snapshot.as_ref().map(|it| it.meta());
         let disk = Disk {
             boot: found.boot,
             vote: (found.raft.term, found.raft.vote),
-            base: found
-                .raft
-                .snapshot
-                .as_ref()
-                .map_or_else(Default::default, |it| {
-                    let meta = it.meta();
-                    (meta.index, meta.term)
-                }),
+            base: snapshot.map(|it| (it.index, it.term)).unwrap_or_default(),
             log: found.raft.log.iter().map(|entry| entry.term).collect(),
             pending: VecDeque::new(),
         };
@@ -118,14 +112,16 @@ impl DurableState {
         self.disk(node).pending.push_back(pending);
     }
 
-    /// Everything up to `lsn` is durable.
-    pub fn synced(&mut self, node: NodeId, lsn: Lsn) {
-        let disk = self.disk(node);
-        while disk.pending.front().is_some_and(|next| next.lsn <= lsn) {
-            if let Some(next) = disk.pending.pop_front() {
-                disk.apply(&next.record);
-            }
+    /// Everything up to `lsn` is durable. Returns the votes that have become durable.
+    pub fn synced(&mut self, node: NodeId, lsn: Lsn) -> Vec<(Term, NodeId)> {
+        let (disk, mut votes) = (self.disk(node), Vec::new());
+        while disk.pending.front().is_some_and(|next| next.lsn <= lsn)
+            && let Some(next) = disk.pending.pop_front()
+        {
+            disk.apply(&next.record);
+            votes.extend(vote_of(&next.record));
         }
+        votes
     }
 
     /// The last boot number that is durable.
@@ -196,6 +192,15 @@ impl DurableState {
     }
 }
 
+/// The term and the candidate of the vote in a record, if there is one.
+#[must_use]
+pub fn vote_of(record: &Record) -> Option<(Term, NodeId)> {
+    let Record::Raft(raft::Record::HardState { term, vote }) = *record else {
+        return None;
+    };
+    Some((term, vote?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -212,6 +217,17 @@ mod tests {
             voters: None,
         }];
         Record::Raft(raft::Record::Append { entries })
+    }
+
+    #[test]
+    fn a_completed_sync_names_its_votes() {
+        let (mut state, node) = (DurableState::default(), NodeId(1));
+        for number in 1..=2 {
+            let (term, vote) = (Term(number), Some(NodeId(2)));
+            let record = Record::Raft(raft::Record::HardState { term, vote });
+            state.wrote(node, Lsn(number), term, &record);
+        }
+        assert_eq!(state.synced(node, Lsn(1)), [(Term(1), NodeId(2))]);
     }
 
     #[test]

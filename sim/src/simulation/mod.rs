@@ -72,6 +72,7 @@ pub(crate) use self::plan_commands::{RESTART_MS, is_plan_ticket};
 use self::raft_observer::vote_sent;
 use self::services::Services;
 pub(crate) use self::traffic::Direction;
+use crate::checkers::durable_state::vote_of;
 use crate::checkers::{Checkers, Violation};
 use crate::engine::Queue;
 use crate::engine::des::{Due, ProcessDue};
@@ -546,10 +547,9 @@ impl Simulation {
             }
             Action::Persist { lsn, ref record } => {
                 self.hosts[index].disk.append(lsn, record);
-                let is_vote = crate::disk::vote_of(record).is_some();
                 return self.count_down(index, |moment| match moment {
                     CrashPoint::Persist(_) => true,
-                    CrashPoint::Vote(_) => is_vote,
+                    CrashPoint::Vote(_) => vote_of(record).is_some(),
                     CrashPoint::Now | CrashPoint::VoteSent(_) | CrashPoint::Synced(_) => false,
                 });
             }

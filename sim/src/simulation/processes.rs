@@ -45,12 +45,12 @@ impl Simulation {
             Ok(found) => found,
             Err(corrupt) => return self.on_corrupt(index, corrupt),
         };
-        if host.is_flipped && host.disk.is_damaged() {
+        if host.disk.is_damaged() {
             let what = "a flipped bit was not noticed".to_string();
             return self.verify("disk", Err(what));
         }
         host.is_silent = false;
-        if found.is_torn {
+        if found.torn > 0 {
             self.marks.hit(Mark::TornTail);
         }
         let vote = (found.durable.raft.term, found.durable.raft.vote);
@@ -143,16 +143,13 @@ impl Simulation {
         if !self.hosts[index].is_syncing(sync) || !self.is_sync_done(index) {
             return;
         }
-        let Some((lsn, votes)) = self.hosts[index].disk.end_sync() else {
+        let Some(lsn) = self.hosts[index].disk.end_sync() else {
             return;
         };
         let id = self.hosts[index].id;
-        self.checkers.durable_state.synced(id, lsn);
-        for vote in votes {
-            self.checkers
-                .elected_by_majority
-                .voted(id, vote.term, vote.to);
-            verify!(self: one_vote_per_term.voted(id, vote.term, vote.to));
+        for (term, to) in self.checkers.durable_state.synced(id, lsn) {
+            self.checkers.elected_by_majority.voted(id, term, to);
+            verify!(self: one_vote_per_term.voted(id, term, to));
         }
         if self.count_down(index, |moment| matches!(moment, CrashPoint::Synced(_))) {
             return self.execute_pending_crash(index);

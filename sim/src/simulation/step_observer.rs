@@ -20,6 +20,7 @@ use quorate_core::wire::Message;
 
 use super::Simulation;
 use super::step_input::{Before, StepInput};
+use crate::checkers::durable_state::vote_of;
 use crate::checkers::{
     Verdict, commit_is_earned, election_restriction, promises_wait, terms_are_obeyed,
 };
@@ -476,8 +477,5 @@ fn is_vote_for(action: &Action, whom: NodeId) -> bool {
     let Action::Persist { record, .. } = action else {
         return false;
     };
-    matches!(
-        record,
-        Record::Raft(raft::Record::HardState { vote: Some(to), .. }) if *to == whom
-    )
+    vote_of(record).is_some_and(|(_, to)| to == whom)
 }
