@@ -322,6 +322,11 @@ impl Conn {
     pub fn hops(&self, end: usize) -> Hops {
         hops(self.ends[end].host, self.relay, self.ends[1 - end].host)
     }
+
+    /// Whether an end sends over one of these links.
+    pub fn sends_over(&self, end: usize, links: &BTreeSet<(usize, usize)>) -> bool {
+        self.hops(end).any(|hop| links.contains(&hop))
+    }
 }
 
 /// One directed link between two hosts, or two with a relay in between.

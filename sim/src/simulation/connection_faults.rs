@@ -24,21 +24,20 @@ impl Simulation {
         }
     }
 
-    /// The connection ends that send over one of these links.
-    fn along(&self, pairs: &BTreeSet<(usize, usize)>) -> Vec<(usize, usize)> {
-        let mut along = Vec::new();
+    /// The connection ends that pass a test.
+    fn ends_where(&self, test: impl Fn(&Conn, usize) -> bool) -> Vec<(usize, usize)> {
+        let mut found = Vec::new();
         for (conn, state) in self.conns.iter().enumerate() {
             let Some(state) = state else { continue };
-            let is_along = |end: &usize| state.hops(*end).any(|way| pairs.contains(&way));
-            let ends = [0, 1].into_iter().filter(is_along);
-            along.extend(ends.map(|end| (conn, end)));
+            let ends = (0..2).filter(|end| test(state, *end));
+            found.extend(ends.map(|end| (conn, end)));
         }
-        along
+        found
     }
 
     /// Makes existing connections silently drop all they send over these links.
     pub(super) fn half_open(&mut self, pairs: &BTreeSet<(usize, usize)>) {
-        for (conn, end) in self.along(pairs) {
+        for (conn, end) in self.ends_where(|it, end| it.sends_over(end, pairs)) {
             if let Some(state) = self.conns[conn].as_mut() {
                 state.pipes[end].is_dead = true;
                 state.pipes[end].segments.clear();
@@ -48,35 +47,20 @@ impl Simulation {
 
     /// Resets the connections over these links: both ends see a close.
     pub(super) fn reset(&mut self, pairs: &BTreeSet<(usize, usize)>) {
-        let conns: BTreeSet<usize> = self
-            .along(pairs)
-            .into_iter()
-            .map(|(conn, _)| conn)
-            .collect();
-        self.break_all(conns);
+        self.reset_where(|it| it.sends_over(0, pairs) || it.sends_over(1, pairs));
     }
 
     /// Resets the connections that a host relays, because its process has ended.
     pub(super) fn break_relayed_by(&mut self, relay: usize) {
-        let is_relayed =
-            |conn: &Option<Box<Conn>>| conn.as_ref().is_some_and(|conn| conn.relay == Some(relay));
-        let conns = self.conns.iter().enumerate();
-        let relayed = conns.filter(|(_, conn)| is_relayed(conn));
-        let relayed: Vec<usize> = relayed.map(|(conn, _)| conn).collect();
-        self.break_all(relayed);
+        self.reset_where(|it| it.relay == Some(relay));
     }
 
-    fn break_all(&mut self, conns: impl IntoIterator<Item = usize>) {
-        for conn in conns {
-            self.marks.hit(Mark::ConnectionReset);
-            for end in 0..2 {
-                if let Some(state) = self.conns[conn].as_mut() {
-                    state.pipes[1 - end].segments.clear();
-                    state.pipes[1 - end]
-                        .segments
-                        .push_back((self.now, Segment::Close));
-                    self.queue.push(self.now, Due::Arrived { conn, end });
-                }
+    fn reset_where(&mut self, test: impl Fn(&Conn) -> bool) {
+        for (conn, end) in self.ends_where(|it, _| test(it)) {
+            if let Some(state) = self.conns[conn].as_mut() {
+                self.marks.hit(Mark::ConnectionReset);
+                state.pipes[1 - end].segments = [(self.now, Segment::Close)].into();
+                self.queue.push(self.now, Due::Arrived { conn, end });
             }
         }
     }
@@ -84,7 +68,7 @@ impl Simulation {
     /// Sends the segments that wait behind an ended bandwidth limit at the present rate.
     pub(super) fn release_throttled(&mut self) {
         let widened = self.links.take_widened();
-        for (conn, end) in self.along(&widened) {
+        for (conn, end) in self.ends_where(|it, end| it.sends_over(end, &widened)) {
             let Some(state) = self.conns[conn].as_mut() else {
                 continue;
             };
@@ -109,33 +93,20 @@ impl Simulation {
 
     /// Delivers at once the segments that a stall held back.
     pub(super) fn release_stalled(&mut self) {
-        for conn in 0..self.conns.len() {
-            for end in 0..2 {
-                if self.conns[conn]
-                    .as_ref()
-                    .is_some_and(|it| !it.pipes[1 - end].segments.is_empty())
-                {
-                    self.queue.push(self.now, Due::Arrived { conn, end });
-                }
-            }
+        for (conn, end) in self.ends_where(|it, end| !it.pipes[1 - end].segments.is_empty()) {
+            self.queue.push(self.now, Due::Arrived { conn, end });
         }
     }
 
     /// Delivers the segments that a healed cut held back, after a retransmission delay.
     pub(super) fn release_held(&mut self) {
-        for conn in 0..self.conns.len() {
-            for end in 0..2 {
-                let Some(state) = self.conns[conn].as_ref() else {
-                    break;
-                };
-                let path = state.hops(1 - end);
-                let is_cut = path.any(|(from, to)| self.links.is_cut(from, to));
-                if state.pipes[1 - end].segments.is_empty() || is_cut {
-                    continue;
-                }
-                let wait = self.network.within(1_000_000..=200_000_000);
-                self.queue.push(self.now + wait, Due::Arrived { conn, end });
-            }
+        let is_cut = |(from, to)| self.links.is_cut(from, to);
+        let can_receive = |it: &Conn, end: usize| {
+            !it.pipes[1 - end].segments.is_empty() && !it.hops(1 - end).any(is_cut)
+        };
+        for (conn, end) in self.ends_where(can_receive) {
+            let wait = self.network.within(1_000_000..=200_000_000);
+            self.queue.push(self.now + wait, Due::Arrived { conn, end });
         }
     }
 }

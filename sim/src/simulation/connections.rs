@@ -5,10 +5,8 @@ use std::time::Duration;
 use quorate_core::id::LinkId;
 use quorate_core::node::Event;
 use quorate_core::payload::Payload;
-use quorate_core::time::Time;
 use quorate_core::transport::{
-    CONNECT_INTERVAL, CONNECT_TIMEOUT, Hello, Link, LogOrigin, Priority, Traffic, TrafficOutput,
-    VersionRange,
+    CONNECT_INTERVAL, CONNECT_TIMEOUT, Hello, Link, Priority, Traffic, TrafficOutput, VersionRange,
 };
 use quorate_core::wire::Message;
 
@@ -100,11 +98,11 @@ impl Simulation {
         self.establish(from, to, pending);
     }
 
-    fn establish(&mut self, from: usize, to: usize, dial: PendingDial) {
+    fn establish(&mut self, from: usize, to: usize, dial: PendingDial) -> Option<()> {
         let (conn, relay) = (self.conns.len(), dial.relay);
         let ends = [
-            self.new_end(from, (conn, 0), to, Some(dial)),
-            self.new_end(to, (conn, 1), from, None),
+            self.new_end(from, (conn, 0), to, Some(dial))?,
+            self.new_end(to, (conn, 1), from, None)?,
         ];
         let pipes = [Pipe::default(), Pipe::default()];
         self.conns.push(Some(Box::new(Conn {
@@ -117,6 +115,7 @@ impl Simulation {
             self.flush(conn, end);
             self.arm_link(conn, end);
         }
+        Some(())
     }
 
     fn new_end(
@@ -125,43 +124,29 @@ impl Simulation {
         (conn, end): (usize, usize),
         other: usize,
         dial: Option<PendingDial>,
-    ) -> End {
+    ) -> Option<End> {
         let claimed = self.claimed_identity(host);
-        let host_state = &mut self.hosts[host];
-        let config = &host_state.config;
-        let (cluster, address) = (config.cluster.clone(), config.address);
-        let shared = host_state.process.as_ref().map(|it| it.transport.clone());
-        let transport = shared.unwrap_or_else(|| config.transport.clone().into());
-        let mut now = Time::ZERO;
-        let mut peer = quorate_core::id::Peer {
-            node: host_state.id,
-            boot: 0,
-        };
-        let (mut link_id, mut origin) = (LinkId(0), LogOrigin::default());
-        if let Some(process) = host_state.process.as_mut() {
-            now = process.clock.at(self.now);
-            peer = process.node.view().me();
-            origin = process.node.view().log_origin();
-            link_id = LinkId(process.links.len() as u64);
-            process.links.push((conn, end));
-            process.open_links.insert((conn, end));
-            // The simulated certificate says who is at the other end.
-            process
-                .sessions
-                .begin(other, || Traffic::new(transport.clone()));
-        }
-        let peer = claimed.unwrap_or(peer);
+        let state = &mut self.hosts[host];
+        let (config, process) = (&state.config, state.process.as_mut()?);
+        let link_id = LinkId(process.links.len() as u64);
+        process.links.push((conn, end));
+        process.open_links.insert((conn, end));
+        let (now, transport) = (process.clock.at(self.now), process.transport.clone());
+        // The simulated certificate says who is at the other end.
+        let traffic = || Traffic::new(transport.clone());
+        process.sessions.begin(other, traffic);
+        let peer = claimed.unwrap_or(process.node.view().me());
         let hello = Hello {
             versions: VersionRange::OURS,
-            cluster,
+            cluster: config.cluster.clone(),
             peer,
             // The boot serves as process id. A peer with a copied key claims a random one.
             process: peer.boot,
-            address,
-            origin,
+            address: config.address,
+            origin: process.node.view().log_origin(),
         };
         let link = Link::new(transport, hello, dial.and_then(|it| it.expected), now);
-        End {
+        Some(End {
             host,
             link_id,
             link,
@@ -172,7 +157,7 @@ impl Simulation {
             is_solicited: dial.is_some_and(|it| it.is_solicited),
             armed: NEVER,
             is_abandoned: false,
-        }
+        })
     }
 
     pub(super) fn on_dial_failed(&mut self, host: usize, dial: usize, is_refused: bool) {
@@ -188,17 +173,6 @@ impl Simulation {
             };
             self.step(host, failed);
         }
-    }
-
-    pub(super) fn submit(
-        &mut self,
-        host: usize,
-        link: LinkId,
-        priority: Priority,
-        message: &Message,
-    ) {
-        let altered = self.altered(host);
-        self.transmit(host, link, priority, altered.as_ref().unwrap_or(message));
     }
 
     /// Queues a genuine or forged message on a link.
@@ -256,14 +230,14 @@ impl Simulation {
         let process = self.hosts[from.host].process.as_mut()?;
         let traffic = process.sessions.get_mut(peer).filter(|_| from.open)?;
         let session = &mut traffic.session;
-        if !from.link.wants_transmit(session) {
+        if room == 0 || !from.link.wants_transmit(session) {
             return None;
         }
         let now = process.clock.at(self.now);
         let (mut bytes, mut verdict) = (self.spare_segments.pop().unwrap_or_default(), Ok(()));
         let checker = self.checkers.critical_first.get_mut(&(from.host, peer));
         let mut checker = checker.filter(|_| from.link.carries(session));
-        let mut has_more = room > 0;
+        let mut has_more = true;
         while has_more && bytes.len() < SEGMENT_BYTES.min(room) {
             let record = |record: &[u8]| {
                 bytes.extend_from_slice(record);
@@ -311,13 +285,11 @@ impl Simulation {
             return None;
         }
         let (_, segment) = pipe.segments.pop_front()?;
-        if let Segment::Bytes(bytes) = &segment {
-            let was_full = pipe.bytes >= SOCKET_BYTES;
-            pipe.bytes -= bytes.len();
-            if was_full && pipe.bytes < SOCKET_BYTES {
-                let end = 1 - end;
-                self.queue.push(self.now, Due::Writable { conn, end });
-            }
+        let was_full = pipe.bytes >= SOCKET_BYTES;
+        pipe.bytes -= segment.bytes();
+        if was_full && pipe.bytes < SOCKET_BYTES {
+            let end = 1 - end;
+            self.queue.push(self.now, Due::Writable { conn, end });
         }
         if !state.ends[end].open {
             self.reset_abandoned(conn, end);

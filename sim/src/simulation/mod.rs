@@ -512,7 +512,8 @@ impl Simulation {
                 ref message,
                 ..
             } => {
-                self.submit(index, link, priority, message);
+                let altered = self.altered(index);
+                self.transmit(index, link, priority, altered.as_ref().unwrap_or(message));
                 return vote_sent(action).is_some()
                     && self.count_down(index, |moment| matches!(moment, CrashPoint::VoteSent(_)));
             }
