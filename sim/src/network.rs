@@ -18,12 +18,37 @@ use crate::plan::{Change, Quality};
 /// A retransmission comes after this long.
 const RETRANSMIT_NS: u64 = 200_000_000;
 
+/// A set of directed links, with one bit for each ordered pair of nodes.
+#[derive(Clone, Debug)]
+struct LinkSet {
+    nodes: usize,
+    bits: Vec<u64>,
+}
+
+impl LinkSet {
+    fn empty(nodes: usize) -> LinkSet {
+        let bits = vec![0; (nodes * nodes).div_ceil(64)];
+        LinkSet { nodes, bits }
+    }
+
+    fn contains(&self, (from, to): (usize, usize)) -> bool {
+        let pair = from * self.nodes + to;
+        self.bits[pair / 64] & (1 << (pair % 64)) != 0
+    }
+
+    fn set(&mut self, (from, to): (usize, usize), is_member: bool) {
+        let pair = from * self.nodes + to;
+        match is_member {
+            true => self.bits[pair / 64] |= 1 << (pair % 64),
+            false => self.bits[pair / 64] &= !(1 << (pair % 64)),
+        }
+    }
+}
+
 /// The state and quality of every directed link.
 #[derive(Clone, Debug)]
 pub struct NetworkLinks {
-    nodes: usize,
-    /// One bit for each ordered pair of nodes.
-    cut: Vec<u64>,
+    cut: LinkSet,
     changes: u64,
     /// The cut links that reopen when a fault ends, each with the index of that fault.
     holders: BTreeMap<(usize, usize), usize>,
@@ -41,8 +66,7 @@ pub struct NetworkLinks {
 struct Layer {
     /// The fault that it belongs to; `None` for a link profile, which is permanent.
     fault: Option<usize>,
-    /// The affected links; `None` means all.
-    pairs: Option<BTreeSet<(usize, usize)>>,
+    links: LinkSet,
     change: Change,
 }
 
@@ -51,8 +75,7 @@ impl NetworkLinks {
     #[must_use]
     pub fn new(nodes: usize, base: Quality) -> NetworkLinks {
         NetworkLinks {
-            nodes,
-            cut: vec![0; (nodes * nodes).div_ceil(64)],
+            cut: LinkSet::empty(nodes),
             changes: 0,
             holders: BTreeMap::new(),
             base,
@@ -65,8 +88,7 @@ impl NetworkLinks {
     /// Whether nothing gets from one node to another.
     #[must_use]
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
-        let (word, bit) = self.place(from, to);
-        self.cut[word] & bit != 0
+        self.cut.contains((from, to))
     }
 
     /// Cuts one directed link, indefinitely or until a fault ends. A node always reaches itself.
@@ -74,9 +96,8 @@ impl NetworkLinks {
         if from == to {
             return;
         }
-        let (word, bit) = self.place(from, to);
         self.changes += 1;
-        self.cut[word] |= bit;
+        self.cut.set((from, to), true);
         match until {
             Some(fault) => self.holders.insert((from, to), fault),
             None => self.holders.remove(&(from, to)),
@@ -85,9 +106,8 @@ impl NetworkLinks {
 
     /// Opens one directed link.
     pub fn open(&mut self, from: usize, to: usize) {
-        let (word, bit) = self.place(from, to);
         self.changes += 1;
-        self.cut[word] &= !bit;
+        self.cut.set((from, to), false);
         self.holders.remove(&(from, to));
         self.stalled.remove(&(from, to));
     }
@@ -95,7 +115,7 @@ impl NetworkLinks {
     /// Opens every link.
     pub fn open_all(&mut self) {
         self.changes += 1;
-        self.cut.fill(0);
+        self.cut.bits.fill(0);
         self.holders.clear();
         self.stalled.clear();
     }
@@ -120,11 +140,6 @@ impl NetworkLinks {
         !self.stalled.is_empty() && self.stalled.contains_key(&(from, to))
     }
 
-    fn place(&self, from: usize, to: usize) -> (usize, u64) {
-        let pair = from * self.nodes + to;
-        (pair / 64, 1 << (pair % 64))
-    }
-
     /// How often links were cut or opened.
     #[must_use]
     pub fn changes(&self) -> u64 {
@@ -138,9 +153,14 @@ impl NetworkLinks {
         pairs: Option<BTreeSet<(usize, usize)>>,
         change: Change,
     ) {
+        let mut links = LinkSet::empty(self.cut.nodes);
+        match pairs {
+            Some(pairs) => pairs.iter().for_each(|it| links.set(*it, true)),
+            None => links.bits.fill(u64::MAX),
+        }
         self.layers.push(Layer {
             fault,
-            pairs,
+            links,
             change,
         });
     }
@@ -151,11 +171,8 @@ impl NetworkLinks {
             self.layers.retain(|layer| layer.fault.is_none());
             return;
         };
-        let nodes = self.nodes;
         for layer in self.layers.iter_mut().filter(|it| it.fault.is_some()) {
-            let all = || (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
-            let left = layer.pairs.get_or_insert_with(|| all().collect());
-            left.retain(|pair| !pairs.contains(pair));
+            pairs.iter().for_each(|it| layer.links.set(*it, false));
         }
     }
 
@@ -175,10 +192,7 @@ impl NetworkLinks {
 
     /// The present properties of a link.
     pub fn quality(&self, from: usize, to: usize) -> Quality {
-        let is_here = |layer: &&Layer| {
-            let pairs = layer.pairs.as_ref();
-            pairs.is_none_or(|pairs| pairs.contains(&(from, to)))
-        };
+        let is_here = |layer: &&Layer| layer.links.contains((from, to));
         let here = self.layers.iter().filter(is_here);
         here.fold(self.base, |quality, layer| quality.with(&layer.change))
     }
