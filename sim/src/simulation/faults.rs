@@ -241,14 +241,11 @@ impl Simulation {
 
     /// Counts an event towards a pending crash. Returns true when the crash is due.
     pub(super) fn count_down(&mut self, host: usize, counts: impl Fn(CrashPoint) -> bool) -> bool {
-        let Some(pending_crash) = self.hosts[host]
-            .pending_crash
-            .as_mut()
-            .filter(|pending_crash| counts(pending_crash.moment))
-        else {
+        let crash = self.hosts[host].pending_crash.as_mut();
+        let Some(crash) = crash.filter(|it| counts(it.moment)) else {
             return false;
         };
-        match &mut pending_crash.moment {
+        match &mut crash.moment {
             CrashPoint::Now => true,
             CrashPoint::Persist(left)
             | CrashPoint::Vote(left)
@@ -285,9 +282,11 @@ impl Simulation {
 
     /// The directed links between two sides, as pairs of hosts. `None` means all links.
     pub(super) fn pairs(&self, links: &NetworkLinks) -> Option<BTreeSet<(usize, usize)>> {
-        if links.from.is_empty() && links.to.is_empty() {
-            return None;
-        }
+        let is_all = links.from.is_empty() && links.to.is_empty();
+        (!is_all).then(|| self.each_pair(links))
+    }
+
+    fn each_pair(&self, links: &NetworkLinks) -> BTreeSet<(usize, usize)> {
         let side = |named: &[Who]| -> Vec<usize> {
             match named {
                 [] => (0..self.hosts.len()).collect(),
@@ -299,12 +298,7 @@ impl Simulation {
             .iter()
             .flat_map(|from| to.iter().map(move |to| (*from, *to)));
         let back = |(from, to)| links.both.then_some((to, from));
-        Some(
-            there
-                .flat_map(|pair| [Some(pair), back(pair)])
-                .flatten()
-                .collect(),
-        )
+        there.clone().chain(there.filter_map(back)).collect()
     }
 
     fn cut(&mut self, links: &NetworkLinks, until: Option<usize>) {
@@ -320,25 +314,14 @@ impl Simulation {
         self.release_held();
     }
 
-    fn each_pair(&self, links: &NetworkLinks) -> BTreeSet<(usize, usize)> {
-        self.pairs(links).unwrap_or_else(|| {
-            let hosts = || 0..self.hosts.len();
-            hosts()
-                .flat_map(|from| hosts().map(move |to| (from, to)))
-                .collect()
-        })
-    }
-
     /// Opens the links within each group and cuts all others.
     fn partition(&mut self, groups: &[Vec<PartitionMember>], until: Option<usize>) {
         let Some(groups) = self.partition_groups(groups) else {
             return;
         };
-        let group = |host: usize| groups.iter().position(|group| group.contains(&host));
         for from in 0..self.hosts.len() {
             for to in 0..self.hosts.len() {
-                let together = group(from).is_some() && group(from) == group(to);
-                if together {
+                if groups[from].is_some() && groups[from] == groups[to] {
                     self.links.open(from, to);
                 } else {
                     self.links.close(from, to, until);
@@ -348,28 +331,25 @@ impl Simulation {
         self.release_held();
     }
 
-    /// The hosts of each group. Returns `None` if a named node cannot be resolved, because the
+    /// The group of each host. Returns `None` if a named node cannot be resolved, because the
     /// partition would then not be the one that the plan means.
-    fn partition_groups(&self, groups: &[Vec<PartitionMember>]) -> Option<Vec<Vec<usize>>> {
-        let mut free: BTreeSet<usize> = (0..self.hosts.len()).collect();
-        let mut hosts: Vec<Vec<usize>> = vec![Vec::new(); groups.len()];
-        for (group, hosts) in groups.iter().zip(&mut hosts) {
-            for member in group {
+    fn partition_groups(&self, groups: &[Vec<PartitionMember>]) -> Option<Vec<Option<usize>>> {
+        let mut hosts = vec![None; self.hosts.len()];
+        let mut unnamed = Vec::new();
+        for (group, members) in groups.iter().enumerate() {
+            for member in members {
                 if let PartitionMember::One(who) = member {
-                    hosts.extend(free.take(&self.resolve(*who)?));
-                }
-            }
-        }
-        for (group, hosts) in groups.iter().zip(&mut hosts) {
-            for member in group {
-                if let PartitionMember::Others(count) = member {
-                    hosts.extend((0..*count).map_while(|_| free.pop_first()));
+                    hosts[self.resolve(*who)?].get_or_insert(group);
+                } else if let PartitionMember::Others(count) = member {
+                    unnamed.push((0..*count).map(move |_| group));
                 }
             }
         }
         let is_rest = |group: &Vec<PartitionMember>| group.contains(&PartitionMember::Rest);
-        if let Some(at) = groups.iter().position(is_rest) {
-            hosts[at].extend(free);
+        let rest = groups.iter().position(is_rest);
+        let mut unnamed = unnamed.into_iter().flatten();
+        for group in hosts.iter_mut().filter(|it| it.is_none()) {
+            *group = unnamed.next().or(rest);
         }
         Some(hosts)
     }
