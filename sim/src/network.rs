@@ -91,6 +91,12 @@ impl NetworkLinks {
         self.cut.contains((from, to))
     }
 
+    /// Whether neither direction between two nodes is cut.
+    #[must_use]
+    pub fn connects(&self, one: usize, other: usize) -> bool {
+        !self.is_cut(one, other) && !self.is_cut(other, one)
+    }
+
     /// Cuts one directed link, indefinitely or until a fault ends. A node always reaches itself.
     pub fn close(&mut self, from: usize, to: usize, until: Option<usize>) {
         if from == to {

@@ -7,7 +7,7 @@ use quorate_core::voters::Voters;
 
 use super::Verdict;
 use super::durable_state::DurableState;
-use super::elected_by_majority::voter_sets;
+use super::elected_by_majority::is_quorum;
 
 /// A node is the first to commit the entry at `index`, under these voters.
 ///
@@ -19,11 +19,11 @@ pub fn check(
     index: LogIndex,
     term: Term,
 ) -> Verdict {
-    let holds = |node: &&NodeId| durable_state.held(**node, index, term);
+    let holds = |node: NodeId| durable_state.held(node, index, term);
     must!(
-        voter_sets(voters).all(|side| 2 * side.iter().filter(holds).count() > side.len()),
+        is_quorum(voters, holds),
         "entry {index} of term {term} is committed, and of the voters {voters} hold it {:?}",
-        Vec::from_iter(voters.iter().filter(|node| holds(&node)))
+        Vec::from_iter(voters.iter().filter(|node| holds(*node)))
     )
 }
 

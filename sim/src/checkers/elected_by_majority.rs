@@ -28,10 +28,15 @@ impl Checker {
         let none = BTreeSet::new();
         let votes = self.votes.get(&(term, node)).unwrap_or(&none);
         must!(
-            voter_sets(voters).all(|side| 2 * side.intersection(votes).count() > side.len()),
+            is_quorum(voters, |voter| votes.contains(&voter)),
             "{node} leads term {term} with {votes:?} of the voters {voters}"
         )
     }
+}
+
+/// Whether the voters that pass a test are a majority of each voter set.
+pub fn is_quorum(voters: &Voters, test: impl Fn(NodeId) -> bool) -> bool {
+    voter_sets(voters).all(|side| 2 * side.iter().filter(|it| test(**it)).count() > side.len())
 }
 
 /// The voter sets that each need a majority: one, or two in a joint configuration.

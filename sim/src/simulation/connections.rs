@@ -78,8 +78,7 @@ impl Simulation {
             return self.queue.push(at, Due::Opened { from, boot, dial });
         }
         let answers = |to: &usize| {
-            let is_cut = self.links.is_cut(from, *to) || self.links.is_cut(*to, from);
-            self.is_at(*to, address) && !is_cut && !self.hosts[*to].is_silent
+            self.is_at(*to, address) && self.links.connects(from, *to) && !self.hosts[*to].is_silent
         };
         let failed = |is_refused| ProcessDue::DialFailed { dial, is_refused };
         let Some(to) = target.filter(answers) else {

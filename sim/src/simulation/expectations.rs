@@ -13,7 +13,7 @@ use quorate_core::raft::Role;
 use super::Simulation;
 use super::host::{Condition, Host};
 use super::plan_commands::CommandResult;
-use crate::checkers::elected_by_majority::voter_sets;
+use crate::checkers::elected_by_majority::is_quorum;
 use crate::expect::{self, Claim, Count, Expectation, Observers, Process, RouteKind, When};
 use crate::plan::{Fault, RaftRole, Who};
 use crate::report::ExpectationResult;
@@ -260,28 +260,22 @@ impl Simulation {
 
     /// The leader that a majority of the voters follows, and its term.
     fn quorum_leader(&self) -> Option<(NodeId, Term)> {
-        let runs = |host: &Host| {
-            host.process
+        let running = |index: usize| {
+            self.hosts
+                .get(index)
+                .filter(|it| !it.paused)?
+                .process
                 .as_ref()
-                .filter(|_| !host.paused)
-                .map(|p| p.soft_state)
         };
-        let hosts = || self.hosts.iter().enumerate();
-        hosts().find_map(|(index, host)| {
-            let own = runs(host).filter(|soft_state| soft_state.role == Role::Leader)?;
-            let follows = |node: &&NodeId| {
-                let other = usize::try_from(node.0).unwrap_or(0).wrapping_sub(1);
-                let Some(it) = self.hosts.get(other) else {
-                    return false;
-                };
-                let is_cut = self.links.is_cut(index, other) || self.links.is_cut(other, index);
-                let its = runs(it).filter(|_| !is_cut);
-                its.is_some_and(|its| its.term == own.term && its.leader == Some(host.id))
+        (0..self.hosts.len()).find_map(|index| {
+            let leader = running(index).filter(|it| it.soft_state.role == Role::Leader)?;
+            let (id, term) = (Host::id_of(index), leader.soft_state.term);
+            let follows = |node| {
+                let other = Host::index_of(node);
+                let state = running(other).map(|it| (it.soft_state.term, it.soft_state.leader));
+                state == Some((term, Some(id))) && self.links.connects(index, other)
             };
-            let voters = &host.process.as_ref()?.voters;
-            let leads =
-                voter_sets(voters).all(|side| 2 * side.iter().filter(follows).count() > side.len());
-            leads.then_some((host.id, own.term))
+            is_quorum(&leader.voters, follows).then_some((id, term))
         })
     }
 
@@ -381,7 +375,7 @@ impl Simulation {
         };
         // Prefer the leader that a majority follows to one that is cut off.
         match (who, self.quorum_leader()) {
-            (Who::Role(RaftRole::Leader), Some((leader, _))) => self.resolve(Who::Node(leader.0)),
+            (Who::Role(RaftRole::Leader), Some((leader, _))) => self.index_of(leader),
             (who, _) => self.resolve(who),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::node::Event;
+use quorate_core::id::NodeId;
 use quorate_core::raft::Role;
 
 use super::Simulation;
@@ -235,7 +235,7 @@ impl Simulation {
             self.queue.push(self.now, due);
         }
         for (ticket, command) in std::mem::take(&mut self.hosts[host].commands) {
-            self.step(host, Event::Command { ticket, command });
+            self.command(host, ticket, command);
         }
     }
 
@@ -260,10 +260,7 @@ impl Simulation {
     /// The index of the host that `who` refers to now, if any.
     pub(super) fn resolve(&self, who: Who) -> Option<usize> {
         match who {
-            Who::Node(number) => {
-                let index = usize::try_from(number).ok()?.checked_sub(1)?;
-                (index < self.hosts.len()).then_some(index)
-            }
+            Who::Node(number) => self.index_of(NodeId(number)),
             Who::Role(RaftRole::Leader) => {
                 let hosts = self.hosts.iter().enumerate();
                 let leads = hosts.filter_map(|(index, host)| {

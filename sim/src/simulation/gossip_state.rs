@@ -3,7 +3,7 @@
 use quorate_core::health::PartitionStatus;
 use quorate_core::id::{NodeId, Ticket};
 use quorate_core::membership::State;
-use quorate_core::node::{Command, Event};
+use quorate_core::node::Command;
 use quorate_core::payload::Payload;
 
 use super::Simulation;
@@ -35,12 +35,12 @@ impl Simulation {
         let key = format!("key-{key}");
         match kind {
             0..=74 => self.write_state(index, key),
-            75..=96 => self.command_state(index, Command::DeleteState { key }),
+            75..=96 => self.command(index, Ticket(0), Command::DeleteState { key }),
             _ => {
                 for number in 0..BURST {
                     let key = format!("burst-{number}");
                     self.write_state(index, key.clone());
-                    self.command_state(index, Command::DeleteState { key });
+                    self.command(index, Ticket(0), Command::DeleteState { key });
                 }
             }
         }
@@ -48,12 +48,7 @@ impl Simulation {
 
     fn write_state(&mut self, index: usize, key: String) {
         let value = Payload::copy_from(&self.now.to_le_bytes());
-        self.command_state(index, Command::SetState { key, value });
-    }
-
-    fn command_state(&mut self, index: usize, command: Command) {
-        let ticket = Ticket(0);
-        self.step(index, Event::Command { ticket, command });
+        self.command(index, Ticket(0), Command::SetState { key, value });
     }
 
     /// Shows the checker any change that a step made to the node's own gossip state.

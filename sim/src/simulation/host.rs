@@ -162,6 +162,11 @@ impl Host {
         NodeId(index as u64 + 1)
     }
 
+    /// The index that a host with this id would have.
+    pub(super) fn index_of(node: NodeId) -> usize {
+        usize::try_from(node.0.wrapping_sub(1)).unwrap_or(usize::MAX)
+    }
+
     /// Whether its process runs and the node has reported `Started`.
     pub(super) fn is_up(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.started)

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_core::control::{self, Guard, MachineCommand, MachineOperation};
 use quorate_core::id::{ClientId, LogIndex, MachineName, Ticket};
-use quorate_core::node::{Command, Event, MachineWork};
+use quorate_core::node::{Command, MachineWork};
 use quorate_core::payload::Payload;
 use quorate_core::replicated::Checksum;
 use quorate_core::seed::{Seed, Stream};
@@ -72,12 +72,8 @@ impl Simulation {
         let MachineOperation::Apply(data) = &command.operation else {
             return true;
         };
-        process
-            .node
-            .view()
-            .raft()
-            .voters()
-            .contains(self.hosts[from].id)
+        let voters = process.node.view().raft().voters();
+        voters.contains(self.hosts[from].id)
             || command.machine == name() && process.host_state.can_apply(data)
     }
 
@@ -180,8 +176,7 @@ impl Simulation {
                 part: Payload::copy_from(part),
                 is_last,
             };
-            let ticket = Ticket(0);
-            self.step(host, Event::Command { ticket, command });
+            self.command(host, Ticket(0), command);
         }
     }
 

@@ -28,7 +28,7 @@ use quorate_core::seed::{Random, Stream};
 use quorate_core::wire::Message;
 
 use self::attacks::{ATTACKS, Attack, Knowledge};
-use super::host::Condition;
+use super::host::{Condition, Host};
 use super::{Simulation, host_states, services};
 use crate::checkers::{applied_agree, hostile_peer};
 use crate::engine::des::Due;
@@ -202,8 +202,7 @@ impl Simulation {
             return;
         }
         let (to, link) = links[self.hostile_peers[at].random.index(links.len())];
-        let to = usize::try_from(to.0 - 1).unwrap_or(usize::MAX);
-        match self.forge(at, to) {
+        match self.forge(at, Host::index_of(to)) {
             Some(Forgery::Node(message)) => {
                 self.transmit(host, link, message.priority(), &message);
                 self.flush_submitted();
@@ -240,8 +239,7 @@ impl Simulation {
         );
         let is_allowed = Right::of(&command).is_of(Kind::Client) && !is_for_state;
         if is_allowed && self.hosts[host].is_up() && !self.hosts[host].paused {
-            let ticket = Ticket(0);
-            self.step(host, Event::Command { ticket, command });
+            self.command(host, Ticket(0), command);
         }
     }
 

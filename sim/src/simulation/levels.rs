@@ -10,6 +10,7 @@ use quorate_core::node::{Action, Config};
 use quorate_core::notice::Notice;
 
 use super::Simulation;
+use super::host::Host;
 use crate::checkers::levels_are_kept;
 use crate::marks::Mark;
 use crate::plan::{Fault, NodeCommand, ScheduledFault};
@@ -82,7 +83,7 @@ impl Simulation {
             return None;
         }
         let voters = self.hosts[index].view()?.raft().voters();
-        let of = |node: NodeId| self.hosts.iter().find(|host| host.id == node);
+        let of = |node: NodeId| self.hosts.get(Host::index_of(node));
         let known = voters.iter().filter_map(of);
         let known: Vec<_> = known.map(|host| (host.id, host.config.levels)).collect();
         verify!(self: levels_are_kept::raises(self.hosts[index].id, to, &known));

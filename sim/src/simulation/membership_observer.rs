@@ -70,9 +70,9 @@ impl Simulation {
             .forget_leader(by, Some(peer.node));
     }
 
-    fn is_running(&self, peer: Peer) -> bool {
-        let mut views = self.hosts.iter().filter_map(Host::view);
-        views.any(|it| it.me() == peer)
+    pub(super) fn is_running(&self, peer: Peer) -> bool {
+        let host = self.hosts.get(Host::index_of(peer.node));
+        host.and_then(Host::view).is_some_and(|it| it.me() == peer)
     }
 
     /// Checks a node's whole member list, if it has changed since the last check.

@@ -405,6 +405,11 @@ impl Simulation {
         Some(self.conns[*conn].as_ref()?.ends[*end].host)
     }
 
+    /// The index of a node's host. Nodes that a hostile peer invented have none.
+    fn index_of(&self, node: NodeId) -> Option<usize> {
+        Some(Host::index_of(node)).filter(|index| *index < self.hosts.len())
+    }
+
     fn is_current_boot(&self, host: usize, boot: u64) -> bool {
         self.hosts[host].process.is_some() && self.hosts[host].boot == boot
     }

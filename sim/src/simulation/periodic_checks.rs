@@ -91,24 +91,23 @@ impl Simulation {
 
     /// If the witness leads, the reachable followers that could take over from it.
     fn transfer_targets_of(&self, witness: NodeId, witnesses: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        let at = |node: NodeId| usize::try_from(node.0 - 1).unwrap_or(usize::MAX);
+        let from = Host::index_of(witness);
         let runs = |index: usize| {
             let host = self.hosts.get(index).filter(|it| !it.paused)?;
             host.process.as_ref().filter(|_| !host.is_behind())
         };
         let leads = |it: &&Process| it.soft_state.role == Role::Leader;
-        let Some(leader) = runs(at(witness)).filter(leads) else {
+        let Some(leader) = runs(from).filter(leads) else {
             return Vec::new();
         };
         let (own, commit) = (leader.soft_state, leader.node.view().raft().commit());
         let could = |node: &NodeId| {
-            let (from, to) = (at(witness), at(*node));
+            let to = Host::index_of(*node);
             let follows = runs(to).is_some_and(|it| {
                 (it.soft_state.term, it.soft_state.leader) == (own.term, Some(witness))
             });
-            let is_cut = self.links.is_cut(from, to) || self.links.is_cut(to, from);
             let holds = self.checkers.durable_state.holds(*node, commit);
-            follows && !is_cut && holds && !witnesses.contains(node)
+            follows && self.links.connects(from, to) && holds && !witnesses.contains(node)
         };
         let voters = leader.voters.iter();
         voters.filter(could).collect()

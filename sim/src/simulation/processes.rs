@@ -126,8 +126,7 @@ impl Simulation {
         let seeds = others.take(SEEDS_MAX).map(|host| host.config.address);
         let seeds: Vec<SocketAddr> = seeds.collect();
         if !seeds.is_empty() {
-            let (ticket, command) = (Ticket(0), Command::Join { seeds });
-            self.step(index, Event::Command { ticket, command });
+            self.command(index, Ticket(0), Command::Join { seeds });
         }
     }
 

@@ -1,7 +1,7 @@
 //! Sends the linearizable reads of the readers to nodes and handles the replies.
 
 use quorate_core::control::Register;
-use quorate_core::id::{NodeId, Ticket};
+use quorate_core::id::Ticket;
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::raft::Unconfirmed;
 
@@ -52,8 +52,7 @@ impl Simulation {
                 if raft.is_some_and(|raft| raft.stats().leased_reads > 0) {
                     self.marks.hit(Mark::ReadByLease);
                 }
-                let leader = raft.and_then(|raft| raft.soft_state().leader);
-                let leader = self.index_of(leader);
+                let leader = raft.and_then(|raft| self.index_of(raft.soft_state().leader?));
                 if leader != Some(host) {
                     self.marks.hit(Mark::ReadElsewhere);
                 }
@@ -68,7 +67,7 @@ impl Simulation {
                     Unconfirmed::Late => Mark::ReadTooLate,
                     Unconfirmed::Level => Mark::ReadTooEarly,
                 });
-                self.index_of(*leader)
+                leader.and_then(|leader| self.index_of(leader))
             }
             Err(Refusal::Stopping | Refusal::Pending) => None,
             Ok(_) | Err(_) => {
@@ -89,10 +88,6 @@ impl Simulation {
         true
     }
 
-    fn index_of(&self, node: Option<NodeId>) -> Option<usize> {
-        self.hosts.iter().position(|host| Some(host.id) == node)
-    }
-
     fn on_register(&mut self, asked: &Asked, register: Option<&Register>) {
         let (of, least) = (asked.register, asked.least);
         let bytes = register.map(|it| <[u8; 8]>::try_from(&*it.value));
@@ -102,10 +97,8 @@ impl Simulation {
             Some(Err(_)) => u64::MAX,
         };
         let written = self.workload.requests(of);
-        let checker = &mut self.checkers.reads_are_linearizable;
-        let verdict = checker.read(of, least, value, written);
         self.totals.reads += 1;
         self.marks.hit(Mark::ReadConfirmed);
-        self.verify("reads_are_linearizable", verdict);
+        verify!(self: reads_are_linearizable.read(of, least, value, written));
     }
 }

@@ -333,7 +333,7 @@ impl Simulation {
             match output {
                 transaction::Output::Send { to, message } => {
                     let message = Message::Transaction(message);
-                    self.send_service(index, host_of(to), &message);
+                    self.send_service(index, Host::index_of(to), &message);
                 }
                 transaction::Output::Propose(command) => {
                     if let Some(HostFault::Decides(decide)) = self.host_fault
@@ -612,7 +612,7 @@ impl Simulation {
                         self.observe_owner_answer(index, to, *number, answer);
                     }
                     let message = Message::Session(message);
-                    self.send_service(index, host_of(to), &message);
+                    self.send_service(index, Host::index_of(to), &message);
                 }
                 sessions::Output::Propose(command) => {
                     let logged = control::Command::Sessions(command);
@@ -855,8 +855,4 @@ impl Simulation {
         self.wait_for_session(client, Some(pause));
         Some(())
     }
-}
-
-fn host_of(node: NodeId) -> usize {
-    usize::try_from(node.0 - 1).unwrap_or(usize::MAX)
 }

@@ -251,7 +251,7 @@ impl Simulation {
 
     /// Fails the requests to a boot that the host's node has declared dead.
     pub(super) fn on_peer_dead(&mut self, host: usize, dead: Peer) -> Option<()> {
-        let peer = usize::try_from(dead.node.0).ok()?.checked_sub(1)?;
+        let peer = self.index_of(dead.node)?;
         let traffic = self.hosts[host].process.as_mut()?.sessions.get_mut(peer)?;
         let mut outputs = LinkOutputs::default();
         traffic.on_dead(dead.boot, &mut |output| outputs.push(output));

@@ -122,12 +122,10 @@ impl Simulation {
 
     /// Whether a relay sends no ping to a running target that it sees alive and is connected to.
     fn omits_ping(&self, index: usize, target: NodeId, actions: &[Action]) -> bool {
-        let host = self.hosts.iter().find(|it| it.id == target);
-        let running = host.and_then(|it| it.view()).map(|it| it.me());
         let can_ping = self.hosts[index].view().is_some_and(|view| {
             let member = view.membership().member(target);
             let is_alive = member.is_some_and(|it| {
-                it.state == membership::State::Alive && Some(it.peer()) == running
+                it.state == membership::State::Alive && self.is_running(it.peer())
             });
             is_alive && view.link(target).is_some() && view.outboxes().all(|(to, _)| to != target)
         });
