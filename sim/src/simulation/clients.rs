@@ -38,9 +38,7 @@ impl Simulation {
         }
         // An immediate reply may already have scheduled the next turn.
         if self.workload.is_turn(client, turn) {
-            let turn = self.workload.next_turn(client);
-            self.queue
-                .push(self.now + TIMEOUT_NS, Due::Client { client, turn });
+            self.schedule_client(client, TIMEOUT_NS);
         }
     }
 
@@ -68,7 +66,7 @@ impl Simulation {
         ticket: Ticket,
         answer: &Result<Answer, Refusal>,
     ) {
-        if self.on_service_reply(ticket, answer)
+        if self.on_service_reply(host, ticket, answer)
             || self.on_plan_reply(host, ticket, answer)
             || self.on_read(host, ticket, answer)
         {
@@ -125,14 +123,12 @@ impl Simulation {
             }
         };
         let wait = self.workload.answered(asked.client, ending);
-        let turn = self.workload.next_turn(asked.client);
-        self.queue.push(
-            self.now + wait,
-            Due::Client {
-                client: asked.client,
-                turn,
-            },
-        );
+        self.schedule_client(asked.client, wait);
+    }
+
+    fn schedule_client(&mut self, client: usize, wait_ns: u64) {
+        let (at, turn) = (self.now + wait_ns, self.workload.next_turn(client));
+        self.queue.push(at, Due::Client { client, turn });
     }
 
     fn on_stale(&mut self, asked: Asked, current: Epoch, is_held: bool) {

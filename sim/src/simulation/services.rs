@@ -18,7 +18,7 @@ use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
 use quorate_core::seed::{Random, Seed, Stream};
 use quorate_core::sessions::{self, Holder, Record, Request, SessionId, Sessions, Turn};
-use quorate_core::time::Deadline;
+use quorate_core::time::{Deadline, Time};
 use quorate_core::transaction::{self, Outcome, Transactions, Vote};
 use quorate_core::transport::{Outgoing, Priority};
 use quorate_core::wire::codec;
@@ -63,13 +63,6 @@ impl Message {
 enum Input {
     Transactions(transaction::Input),
     Sessions(sessions::Input),
-}
-
-/// A command of a machine that its node has not answered.
-#[derive(Clone, Debug)]
-enum Proposed {
-    Transaction(TransactionCommand),
-    Session,
 }
 
 /// The machines of one process.
@@ -148,7 +141,8 @@ struct Connection {
 /// The workload state that all hosts share.
 pub(super) struct Services {
     pub(super) random: Random,
-    proposed: BTreeMap<Ticket, (usize, u64, Proposed)>,
+    /// The transaction commands that their nodes have not answered.
+    proposed: BTreeMap<Ticket, TransactionCommand>,
     clients: Vec<Client>,
     last: u64,
 }
@@ -254,18 +248,14 @@ impl Simulation {
     /// Handles the reply to a machine's command. Returns false for any other ticket.
     pub(super) fn on_service_reply(
         &mut self,
+        index: usize,
         ticket: Ticket,
         answer: &Result<Answer, Refusal>,
     ) -> bool {
-        if ticket.0 & TICKETS != TICKETS || ticket.0 >> 62 != 1 {
+        if ticket.0 >> 62 != TICKETS >> 62 {
             return false;
         }
-        let Some((index, boot, proposed)) = self.services.proposed.remove(&ticket) else {
-            return true;
-        };
-        if let (Proposed::Transaction(command), true) =
-            (proposed, self.is_current_boot(index, boot))
-        {
+        if let Some(command) = self.services.proposed.remove(&ticket) {
             let outcome = match answer {
                 Ok(Answer::Applied { outcome, .. }) => Some(outcome.clone()),
                 Ok(_) | Err(_) => None,
@@ -281,20 +271,20 @@ impl Simulation {
         process.services.as_deref_mut()
     }
 
-    fn propose_for(&mut self, index: usize, command: control::Command, proposed: Proposed) {
+    fn propose_for(&mut self, index: usize, command: control::Command) {
         let ticket = Ticket(TICKETS | self.services.next());
-        let boot = self.hosts[index].boot;
-        let waiting = (index, boot, proposed);
-        self.services.proposed.insert(ticket, waiting);
+        if let control::Command::Transactions(command) = &command {
+            self.services.proposed.insert(ticket, command.clone());
+        }
         let request = None;
         self.command(index, ticket, Command::Propose { request, command });
     }
 
     /// Sends a message to the machines of another host. It may be lost; the machines retry.
     pub(super) fn send_service(&mut self, index: usize, other: usize, message: &Message) {
-        if self.carrier(index, other).is_none() {
+        let Some((conn, end)) = self.carrier(index, other) else {
             return;
-        }
+        };
         if let Some(process) = &mut self.hosts[index].process
             && let Some(traffic) = process.sessions.get_mut(other)
         {
@@ -303,7 +293,7 @@ impl Simulation {
             let message = Outgoing::Service { body: &body };
             let _repeated_later = traffic.session.submit(now, Priority::High, message);
         }
-        self.flush_to(index, other);
+        self.flush(conn, end);
     }
 
     fn arm_services(&mut self, index: usize) -> Option<()> {
@@ -342,14 +332,11 @@ impl Simulation {
                         let is_open = true;
                         let effect = control::TransactionEffect::Decided { decisions, is_open };
                         let outcome = Some(Ok(control::Effect::Transactions(effect)));
-                        self.step_transactions(
-                            index,
-                            transaction::Input::Decided { command, outcome },
-                        );
+                        let decided = transaction::Input::Decided { command, outcome };
+                        self.step_transactions(index, decided);
                         continue;
                     }
-                    let logged = control::Command::Transactions(command.clone());
-                    self.propose_for(index, logged, Proposed::Transaction(command));
+                    self.propose_for(index, control::Command::Transactions(command));
                 }
                 transaction::Output::Reply { ticket, outcome } => {
                     self.on_transfer_ended(ticket.0, &outcome);
@@ -359,10 +346,8 @@ impl Simulation {
                     operations,
                 } => {
                     let vote = self.prepare_transfer(index, transaction, &operations);
-                    self.step_transactions(
-                        index,
-                        transaction::Input::Prepared { transaction, vote },
-                    );
+                    let prepared = transaction::Input::Prepared { transaction, vote };
+                    self.step_transactions(index, prepared);
                 }
                 transaction::Output::Finish {
                     transaction,
@@ -398,14 +383,9 @@ impl Simulation {
         let random = &mut self.services.random;
         random.shuffle(&mut live);
         live.truncate(1 + random.index(3));
-        let mut left = 0;
-        let mut amounts: Vec<i64> = Vec::new();
-        for _ in 1..live.len() {
-            let amount = i64::try_from(random.below(200)).unwrap_or(0) - 100;
-            left -= amount;
-            amounts.push(amount);
-        }
-        amounts.push(left);
+        let amount = |_| i64::try_from(random.below(200)).unwrap_or(0) - 100;
+        let mut amounts: Vec<i64> = (1..live.len()).map(amount).collect();
+        amounts.push(-amounts.iter().sum::<i64>());
         let transfer = self.services.next();
         let operation = |amount: i64| {
             let mut bytes = transfer.to_le_bytes().to_vec();
@@ -469,19 +449,15 @@ impl Simulation {
     }
 
     fn on_transfer_ended(&mut self, transfer: u64, outcome: &Outcome) {
-        let commits = match outcome {
-            Outcome::Committed => true,
-            Outcome::Aborted { why } => {
-                if *why == transaction::Abort::Resolved {
-                    self.marks.hit(Mark::TransactionResolved);
-                }
-                false
+        match outcome {
+            Outcome::Committed => self.marks.hit(Mark::TransactionCommitted),
+            Outcome::Aborted { why } if *why == transaction::Abort::Resolved => {
+                self.marks.hit(Mark::TransactionResolved);
             }
+            Outcome::Aborted { .. } => {}
             Outcome::Unknown | Outcome::Busy => return,
-        };
-        if commits {
-            self.marks.hit(Mark::TransactionCommitted);
         }
+        let commits = matches!(outcome, Outcome::Committed);
         verify!(self: transfers_agree.replied(transfer, commits));
     }
 
@@ -495,15 +471,12 @@ impl Simulation {
             if host.paused || host.is_behind() || !host.is_up() {
                 continue;
             }
-            // A restarted process gets the full time again.
-            let process = host.process.as_ref();
-            let started = process.map_or(0, |process| {
-                process.clock.when(quorate_core::time::Time::ZERO)
-            });
             let oldest = host.account.prepared.values().min_by_key(|it| it.since);
-            let Some(oldest) = oldest.copied() else {
+            let (Some(oldest), Some(process)) = (oldest, &host.process) else {
                 continue;
             };
+            // A restarted process gets the full time again.
+            let started = process.clock.when(Time::ZERO);
             let since = oldest.since.max(heal).max(started);
             let in_doubt = self.now.saturating_sub(since);
             let verdict = Transfers::in_doubt(oldest.transfer, host.id, in_doubt);
@@ -615,16 +588,15 @@ impl Simulation {
                     self.send_service(index, Host::index_of(to), &message);
                 }
                 sessions::Output::Propose(command) => {
-                    let logged = control::Command::Sessions(command);
-                    self.propose_for(index, logged, Proposed::Session);
+                    self.propose_for(index, control::Command::Sessions(command));
                 }
                 sessions::Output::Reply { ticket, answer } => {
+                    let id = self.hosts[index].id;
                     if is_answer {
                         self.check_session_answer(ticket, &answer);
-                    }
-                    let id = self.hosts[index].id;
-                    let bucket = self.bucket_of(index, ticket);
-                    if !is_answer && bucket.is_some_and(|it| it.owner.peer.node == id) {
+                    } else if let Some(bucket) = self.bucket_of(index, ticket)
+                        && bucket.owner.peer.node == id
+                    {
                         self.observe_owner_answer(index, id, ticket, &answer);
                     }
                     self.on_session_answer(ticket, answer);
