@@ -51,22 +51,20 @@ impl Checker {
         }
     }
 
-    /// `seen` tells whether the third node reports the cut; it is `None` if it does not have to.
+    /// `missed` are all cuts that a third node must report and does not.
     ///
     /// # Errors
-    /// It has missed the cut for too long.
-    pub fn check(&mut self, now: u64, cut: ObservedCut, seen: Option<bool>) -> Verdict {
-        if seen != Some(false) {
-            self.since.remove(&cut);
-            return Ok(());
-        }
-        let since = *self.since.entry(cut).or_insert(now);
-        let (third, [one, other]) = cut;
-        must!(
-            now - since <= SEEN_NS.saturating_add(self.extra_ns),
-            "{third} sees a whole cluster, {} ms after {one} and {other} lost each other",
-            (now - since) / 1_000_000
-        )
+    /// It has missed one for too long.
+    pub fn check(&mut self, now: u64, missed: &[ObservedCut]) -> Verdict {
+        self.since.retain(|cut, _| missed.contains(cut));
+        missed.iter().try_for_each(|cut @ (third, [one, other])| {
+            let since = *self.since.entry(*cut).or_insert(now);
+            must!(
+                now - since <= SEEN_NS.saturating_add(self.extra_ns),
+                "{third} sees a whole cluster, {} ms after {one} and {other} lost each other",
+                (now - since) / 1_000_000
+            )
+        })
     }
 
     /// The member lists have agreed for `since` ns; `partitioned` still reports a partition.
@@ -94,12 +92,12 @@ mod tests {
     fn undetected_cut_is_rejected() {
         let mut checker = Checker::default();
         let cut = (NodeId(3), [NodeId(1), NodeId(2)]);
-        assert_eq!(checker.check(0, cut, Some(false)), Ok(()));
-        assert_eq!(checker.check(SEEN_NS, cut, None), Ok(()), "it was excused");
-        assert_eq!(checker.check(SEEN_NS + 1, cut, Some(false)), Ok(()));
-        assert_eq!(checker.check(2 * SEEN_NS, cut, Some(true)), Ok(()));
-        assert_eq!(checker.check(3 * SEEN_NS, cut, Some(false)), Ok(()));
-        assert!(checker.check(4 * SEEN_NS + 1, cut, Some(false)).is_err());
+        assert_eq!(checker.check(0, &[cut]), Ok(()));
+        assert_eq!(checker.check(SEEN_NS, &[]), Ok(()), "it was excused");
+        assert_eq!(checker.check(SEEN_NS + 1, &[cut]), Ok(()));
+        assert_eq!(checker.check(2 * SEEN_NS, &[]), Ok(()));
+        assert_eq!(checker.check(3 * SEEN_NS, &[cut]), Ok(()));
+        assert!(checker.check(4 * SEEN_NS + 1, &[cut]).is_err());
     }
 
     #[test]

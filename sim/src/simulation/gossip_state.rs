@@ -1,7 +1,7 @@
 //! The gossip workload: nodes write state about themselves, and checkers verify how it spreads.
 
 use quorate_core::health::PartitionStatus;
-use quorate_core::id::{NodeId, Ticket};
+use quorate_core::id::Ticket;
 use quorate_core::membership::State;
 use quorate_core::node::Command;
 use quorate_core::payload::Payload;
@@ -114,33 +114,29 @@ impl Simulation {
 
     /// Checks that a node that reaches both ends of a cut, and considers both alive, reports it.
     fn check_cuts(&mut self) {
-        let nodes = self.hosts.len();
+        let (nodes, links) = (self.hosts.len(), &self.links);
+        let runs = |host: usize| self.hosts[host].is_up() && !self.hosts[host].paused;
+        let mut missed = Vec::new();
         for (one, other) in (0..nodes).flat_map(|one| (one + 1..nodes).map(move |it| (one, it))) {
-            let is_cut = self.links.is_cut(one, other) && self.links.is_cut(other, one);
-            for third in (0..nodes).filter(|third| ![one, other].contains(third)) {
-                let ends = [one, other].map(|end| self.hosts[end].id);
-                let reaches =
-                    |end| !self.links.is_cut(third, end) && !self.links.is_cut(end, third);
-                let between = is_cut && reaches(one) && reaches(other);
-                let is_up = |host: usize| {
-                    let host = &self.hosts[host];
-                    host.view().filter(|_| host.is_up() && !host.paused)
+            if !(links.is_cut(one, other) && links.is_cut(other, one)) {
+                continue;
+            }
+            for (third, host) in self.hosts.iter().enumerate() {
+                let Some(view) = host.view().filter(|_| runs(third)) else {
+                    continue;
                 };
-                let ends_are_up = is_up(one).is_some() && is_up(other).is_some();
-                let seen = is_up(third)
-                    .filter(|_| between && ends_are_up)
-                    .and_then(|view| {
-                        let holds = |end: &NodeId| {
-                            let member = view.membership().member(*end);
-                            member.is_some_and(|member| member.state == State::Alive)
-                        };
-                        let is_whole = *view.health().status() == PartitionStatus::Whole;
-                        ends.iter().all(holds).then_some(!is_whole)
-                    });
-                let place = (self.hosts[third].id, ends);
-                verify!(self: cut_is_seen.check(self.now, place, seen));
+                let reaches = |end: usize| {
+                    let member = view.membership().member(Host::id_of(end));
+                    let is_alive = member.is_some_and(|it| it.state == State::Alive);
+                    is_alive && runs(end) && links.connects(third, end)
+                };
+                let is_whole = *view.health().status() == PartitionStatus::Whole;
+                if is_whole && reaches(one) && reaches(other) {
+                    missed.push((host.id, [one, other].map(Host::id_of)));
+                }
             }
         }
+        verify!(self: cut_is_seen.check(self.now, &missed));
     }
 
     fn check_state(&mut self, index: usize) -> Option<()> {
