@@ -126,11 +126,8 @@ impl Simulation {
     /// Ends the hostile peers of one fault, or all of them. A compromised host does not become
     /// honest again: its process stops.
     pub(super) fn end_hostile(&mut self, fault: Option<usize>) {
-        let all = std::mem::take(&mut self.hostile_peers);
-        let is_over = |peer: &HostilePeer| fault.is_none_or(|fault| fault == peer.fault);
-        let (over, rest) = all.into_iter().partition(is_over);
-        self.hostile_peers = rest;
-        let over: Vec<HostilePeer> = over;
+        let is_over = |peer: &mut HostilePeer| fault.is_none_or(|fault| fault == peer.fault);
+        let over: Vec<_> = self.hostile_peers.extract_if(.., is_over).collect();
         for peer in over.iter().filter(|peer| peer.kind != Hostile::Client) {
             self.hosts[peer.host].condition = Condition::Gone;
             self.stop_departed(peer.host);
@@ -327,17 +324,17 @@ impl Simulation {
         }
         let honest = |index: &usize| !self.is_hostile(*index) && self.hosts[*index].is_up();
         let honest: Vec<usize> = (0..self.hosts.len()).filter(honest).collect();
-        let truth: Vec<Peer> = honest.iter().map(|it| self.me(*it)).collect();
+        let views = honest.iter().filter_map(|it| self.hosts[*it].view());
+        let truth: Vec<Peer> = views.map(|it| it.me()).collect();
         let initial: BTreeSet<NodeId> = (1..=self.plan.voters).map(NodeId).collect();
         if self.workload.asks_for(self.now).is_none() {
             self.checkers.hostile_peer.decided(self.now);
         }
         let mut verdict = self.checkers.hostile_peer.check(self.now);
         for index in honest {
-            let Some(process) = &self.hosts[index].process else {
+            let Some(view) = self.hosts[index].view() else {
                 continue;
             };
-            let view = process.node.view();
             let (me, members) = (view.me(), view.membership());
             let is_live = |peer: Peer| {
                 let member = members.member(peer.node);
@@ -360,18 +357,12 @@ impl Simulation {
         self.verify("hostile_peer", verdict);
     }
 
-    fn me(&self, index: usize) -> Peer {
-        let (host, boot) = (&self.hosts[index], 0);
-        let node = host.id;
-        host.view().map_or(Peer { node, boot }, |it| it.me())
-    }
-
     /// Whether a message comes from a hostile peer.
     pub(super) fn is_from_hostile(&self, index: usize, event: &Event) -> bool {
         let (Event::Received { link, .. } | Event::LinkUp(Arrival { link, .. })) = event else {
             return false;
         };
         let other = self.other_end(index, *link);
-        other.is_some_and(|other| self.is_hostile(other))
+        other.is_some_and(|(other, _)| self.is_hostile(other))
     }
 }

@@ -59,9 +59,7 @@ impl Simulation {
         let Event::Received { link, .. } = event else {
             return None;
         };
-        let (conn, end) = self.end_of(index, *link)?;
-        let conn = self.conns[conn].as_ref()?;
-        Some((conn.ends[1 - end].host, conn.is_detour))
+        self.other_end(index, *link)
     }
 
     /// Captures a node's state before it handles an event.
@@ -127,10 +125,11 @@ impl Simulation {
         }
     }
 
-    /// The host at the other end of a connection.
-    pub(super) fn other_end(&self, index: usize, link: LinkId) -> Option<usize> {
+    /// The host at the other end of a connection, and whether the connection is a detour.
+    pub(super) fn other_end(&self, index: usize, link: LinkId) -> Option<(usize, bool)> {
         let (conn, end) = self.end_of(index, link)?;
-        Some(self.conns[conn].as_ref()?.ends[1 - end].host)
+        let conn = self.conns[conn].as_ref()?;
+        Some((conn.ends[1 - end].host, conn.is_detour))
     }
 }
 

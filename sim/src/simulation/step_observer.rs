@@ -11,19 +11,18 @@ use quorate_core::durable::Record;
 use quorate_core::gossip;
 use quorate_core::health::PartitionStatus;
 use quorate_core::id::{LinkId, Lsn, NodeId, Ticket};
+use quorate_core::id_map::IdSet;
 use quorate_core::membership::{self, MemberEvent};
 use quorate_core::node::{Action, Arrival, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::placement;
-use quorate_core::raft::{self, AppendOutcome, Cause, Role};
+use quorate_core::raft::{self, AppendOutcome, Cause, Role, SoftState};
 use quorate_core::wire::Message;
 
 use super::Simulation;
 use super::step_input::{Before, StepInput};
 use crate::checkers::durable_state::vote_of;
-use crate::checkers::{
-    Verdict, commit_is_earned, election_restriction, promises_wait, terms_are_obeyed,
-};
+use crate::checkers::promises_wait;
 use crate::marks::Mark;
 
 impl Simulation {
@@ -32,14 +31,12 @@ impl Simulation {
         let input = before.input;
         self.observe_incarnation(index, before);
         self.observe_input(index, input, actions);
-        let view = self.hosts[index].view();
-        if let Some(soft_state) = view.map(|it| it.raft().soft_state())
-            && (before.soft_state.role, soft_state.role) == (Role::Leader, Role::Candidate)
+        if before.soft_state.role == Role::Leader
+            && let Some(after) = self.hosts[index].view().map(|it| it.raft().soft_state())
+            && after.role == Role::Candidate
         {
-            let id = self.hosts[index].id;
-            self.checkers
-                .transfer_targets_hold_the_log
-                .transfers_to_self(id, soft_state.term);
+            let checker = &mut self.checkers.transfer_targets_hold_the_log;
+            checker.transfers_to_self(self.hosts[index].id, after.term);
         }
         let mut sends_page = false;
         for action in actions {
@@ -145,82 +142,63 @@ impl Simulation {
         lsn: Lsn,
         record: &Record,
     ) -> Option<()> {
-        let (id, soft_state) = (
-            self.hosts[index].id,
-            self.hosts[index].view()?.raft().soft_state(),
-        );
-        self.checkers
-            .durable_state
-            .wrote(id, lsn, soft_state.term, record);
-        if let Record::Raft(record) = record {
-            verify!(self: bootstrap_is_agreed.wrote(id, record));
-            if let raft::Record::Bootstrapped { .. } = record {
+        let id = self.hosts[index].id;
+        let SoftState { term, role, .. } = self.hosts[index].view()?.raft().soft_state();
+        self.checkers.durable_state.wrote(id, lsn, term, record);
+        let Record::Raft(record) = record else {
+            return None;
+        };
+        verify!(self: bootstrap_is_agreed.wrote(id, record));
+        match record {
+            raft::Record::Bootstrapped { .. } => {
                 self.checkers.rebuilding_nodes_are_passive.started(id, None);
                 self.checkers.one_vote_per_term.forget_votes(id);
             }
-        }
-        if let Record::Raft(raft::Record::LogTail { entries, .. }) = record {
-            verify!(self: removes_only_conflicts.kept(id, entries));
-        }
-        let Record::Raft(raft::Record::Append { entries }) = record else {
-            return None;
-        };
-        if entries
-            .first()
-            .is_some_and(|first| first.index <= before.last)
-        {
-            self.marks.hit(Mark::ConflictCut);
-        }
-        verify!(self: removes_only_conflicts.wrote(id, entries));
-        if soft_state.role == Role::Leader {
-            for entry in entries.iter().filter(|entry| entry.term == soft_state.term) {
-                self.observe_own_entry(index, entry);
+            raft::Record::LogTail { entries, .. } => {
+                verify!(self: removes_only_conflicts.kept(id, entries));
             }
+            raft::Record::Append { entries } => {
+                if entries.first()?.index <= before.last {
+                    self.marks.hit(Mark::ConflictCut);
+                }
+                verify!(self: removes_only_conflicts.wrote(id, entries));
+                if role == Role::Leader {
+                    for entry in entries.iter().filter(|entry| entry.term == term) {
+                        self.observe_own_entry(index, entry);
+                    }
+                }
+            }
+            _ => {}
         }
         Some(())
     }
 
-    fn observe_send(&mut self, index: usize, to: NodeId, message: &Message) {
-        let Some(view) = self.hosts[index].view() else {
-            return;
-        };
-        let (id, boot) = (self.hosts[index].id, view.me().boot);
-        let durable_state = &self.checkers.durable_state;
-        let mut verdict = promises_wait::sends(durable_state, id, boot);
-        let passive = match message {
-            Message::Raft(message) => {
-                let commit = view.raft().commit();
-                self.checkers
-                    .rebuilding_nodes_are_passive
-                    .sent(id, commit, message)
-            }
-            _ => Ok(()),
-        };
+    fn observe_send(&mut self, index: usize, to: NodeId, message: &Message) -> Option<()> {
+        let (id, view) = (self.hosts[index].id, self.hosts[index].view()?);
+        let (commit, durable) = (view.raft().commit(), &self.checkers.durable_state);
+        let mut waited = promises_wait::sends(durable, id, view.me().boot);
         match message {
             Message::Raft(raft::Message::VoteReply(reply)) if reply.granted => {
-                verdict = verdict.and(promises_wait::votes(durable_state, id, reply.term, to));
+                waited = waited.and(promises_wait::votes(durable, id, reply.term, to));
                 self.checkers.elected_by_majority.voted(id, reply.term, to);
             }
             Message::Raft(raft::Message::Vote(ask)) => {
-                verdict = verdict.and(promises_wait::votes(durable_state, id, ask.term, id));
+                waited = waited.and(promises_wait::votes(durable, id, ask.term, id));
                 if ask.by_transfer {
                     verify!(self: transfer_targets_hold_the_log.campaigns(id, ask.term));
                 }
             }
             Message::Raft(raft::Message::TimeoutNow(call)) => {
-                let (last, term) = (view.raft().last_index(), call.term);
-                let by_transfer = self
-                    .checkers
-                    .transfer_targets_hold_the_log
-                    .sent_timeout_now(durable_state, to, term, last);
                 self.marks.hit(Mark::TimeoutNowSent);
-                self.verify("transfer_targets_hold_the_log", by_transfer);
+                let checker = &mut self.checkers.transfer_targets_hold_the_log;
+                let held =
+                    checker.sent_timeout_now(durable, to, call.term, view.raft().last_index());
+                self.verify("transfer_targets_hold_the_log", held);
             }
             Message::Raft(raft::Message::AppendReply(reply)) => {
                 if let AppendOutcome::Matched { index } = reply.outcome {
-                    let acknowledges =
-                        promises_wait::acknowledges(durable_state, id, reply.term, index);
-                    verdict = verdict.and(acknowledges);
+                    waited =
+                        waited.and(promises_wait::acknowledges(durable, id, reply.term, index));
                 }
             }
             Message::Membership(membership::Message::Ack(ack)) => {
@@ -232,8 +210,11 @@ impl Simulation {
             Message::Raft(raft::Message::ReadIndex(_)) => self.observe_forwarded_read(index),
             _ => {}
         }
-        self.verify("promises_wait", verdict);
-        self.verify("rebuilding_nodes_are_passive", passive);
+        self.verify("promises_wait", waited);
+        if let Message::Raft(message) = message {
+            verify!(self: rebuilding_nodes_are_passive.sent(id, commit, message));
+        }
+        Some(())
     }
 
     fn observe_notice(&mut self, index: usize, before: &Before, notice: &Notice) {
@@ -337,7 +318,7 @@ impl Simulation {
         if actions.iter().any(is_up) {
             return None;
         }
-        let mut sent: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
+        let mut sent: BTreeMap<NodeId, IdSet<NodeId>> = BTreeMap::new();
         // Members learnt after the list was sent, from messages held until their sender joined.
         let mut learnt_later = BTreeSet::new();
         for action in actions {
@@ -347,15 +328,16 @@ impl Simulation {
                 learnt_later.insert(member.node);
             }
             if let Some((to, page)) = page_sent(action) {
-                let names = page.iter().map(|update| update.node);
-                sent.entry(to).or_default().extend(names);
+                let names = sent.entry(to).or_default();
+                for update in page {
+                    names.insert(update.node, ());
+                }
             }
         }
         let members = self.hosts[index].view()?.membership().members();
         let known = members.map(|member| member.node);
         let known: Vec<_> = known.filter(|node| !learnt_later.contains(node)).collect();
         for (to, sent) in sent {
-            let sent = sent.into_iter().map(|node| (node, ())).collect();
             verify!(self: exchange_is_full::check(self.hosts[index].id, to, &sent, &known));
         }
         Some(())
@@ -375,16 +357,12 @@ impl Simulation {
         let process = self.hosts[index].process.as_ref()?;
         let (id, raft) = (self.hosts[index].id, process.node.view().raft());
         let last = raft.term_at(before.last).unwrap_or_default();
-        let verdict = election_restriction::check(id, (last, before.last), from, end);
         let leads = before.soft_state.role == Role::Leader;
         let local_ns = process.clock.at(self.now).0;
-        let by_transfer = matches!(before.input, StepInput::TransferVote(..));
-        let kept = match by_transfer {
-            true => Ok(()),
-            false => (self.checkers.leader_is_kept).granted_vote(id, from, local_ns, leads),
-        };
-        self.verify("election_restriction", verdict);
-        self.verify("leader_is_kept", kept);
+        verify!(self: election_restriction::check(id, (last, before.last), from, end));
+        if !matches!(before.input, StepInput::TransferVote(..)) {
+            verify!(self: leader_is_kept.granted_vote(id, from, local_ns, leads));
+        }
         Some(())
     }
 
@@ -392,44 +370,38 @@ impl Simulation {
         let process = self.hosts[index].process.as_ref()?;
         let (id, view) = (self.hosts[index].id, process.node.view());
         let (raft, soft_state) = (view.raft(), view.raft().soft_state());
-        let commit = raft.commit();
-        let mut obeyed: Verdict = Ok(());
-        let mut earned: Verdict = Ok(());
+        let commits = (before.commit, raft.commit());
         match before.input {
             StepInput::Append {
                 from,
                 term,
                 matched,
-                commit: reported,
+                commit,
             } => {
-                obeyed = terms_are_obeyed::check(id, term, soft_state.term);
-                earned = commit_is_earned::follows(id, (before.commit, commit), matched, reported);
                 if (soft_state.leader, soft_state.term) == (Some(from), term) {
                     let local_ns = process.clock.at(self.now).0;
                     self.checkers.leader_is_kept.heard(id, from, local_ns);
                 }
+                verify!(self: terms_are_obeyed::check(id, term, soft_state.term));
+                verify!(self: commit_is_earned::follows(id, commits, matched, commit));
             }
             StepInput::AppendReply(term) => {
-                obeyed = terms_are_obeyed::check(id, term, soft_state.term);
+                verify!(self: terms_are_obeyed::check(id, term, soft_state.term));
             }
             _ => {}
         }
-        self.verify("terms_are_obeyed", obeyed);
-        self.verify("commit_is_earned", earned);
-        self.observe_leader(index, before);
-        Some(())
+        self.observe_leader(index, before)
     }
 
     fn observe_leader(&mut self, index: usize, before: &Before) -> Option<()> {
         let process = self.hosts[index].process.as_ref()?;
         let (id, view) = (self.hosts[index].id, process.node.view());
         let (raft, soft_state) = (view.raft(), view.raft().soft_state());
-        let is_resent = view.control().stats().forwarded_count > before.forwarded_count;
         if soft_state.leader != before.soft_state.leader {
             self.checkers
                 .leader_is_kept
                 .forget_leader(id, before.soft_state.leader);
-            if is_resent {
+            if view.control().stats().forwarded_count > before.forwarded_count {
                 self.marks.hit(Mark::ProposalResent);
             }
         }
@@ -446,7 +418,7 @@ impl Simulation {
             self.verify("promises_wait", waited);
         } else if raft.commit() > before.commit {
             let last = raft.term_at(raft.commit());
-            self.verify("commit_is_earned", commit_is_earned::leads(id, term, last));
+            verify!(self: commit_is_earned::leads(id, term, last));
         }
         Some(())
     }
