@@ -46,7 +46,8 @@ pub fn piece(id: u64, at: usize, len: usize) -> &'static [u8] {
 /// The body of a message, request or reply: its id, then pattern bytes up to `len`.
 #[must_use]
 pub fn body(id: u64, len: usize) -> Vec<u8> {
-    let mut body = id.to_le_bytes().to_vec();
+    let mut body = Vec::with_capacity(len);
+    body.extend_from_slice(&id.to_le_bytes());
     while body.len() < len {
         let at = body.len() - ID_BYTES;
         body.extend_from_slice(piece(id, at, len - body.len()));

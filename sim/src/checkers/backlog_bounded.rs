@@ -6,7 +6,7 @@ use quorate_core::id::NodeId;
 use super::Verdict;
 
 /// What is uncommitted at a leader as it appends a command, that command included.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Backlog {
     /// The number of entries.
     pub entries: usize,

@@ -4,6 +4,7 @@
 //! Checked by its induction step: an index and a term determine the command and the term of the
 //! entry before.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quorate_core::id::{LogIndex, NodeId, Term};
@@ -23,7 +24,8 @@ struct Seen {
 /// All entries any node has written.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    entries: BTreeMap<(LogIndex, Term), Seen>,
+    /// Newest first: the map searches from the front, and nodes mostly write recent entries.
+    entries: BTreeMap<Reverse<(LogIndex, Term)>, Seen>,
 }
 
 impl Checker {
@@ -39,10 +41,7 @@ impl Checker {
             before,
             at: node,
         };
-        let first = self
-            .entries
-            .entry((index, term))
-            .or_insert_with(|| seen.clone());
+        let first = self.entries.entry(Reverse((index, term))).or_insert(seen);
         must!(
             (first.data, first.before) == (data, before),
             "entry {index} of term {term} differs between {} and {node}",

@@ -14,8 +14,8 @@ pub const DOUBT_MAX_NS: u64 = 10_000_000_000;
 /// How the transfers have ended.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    /// By transfer number: whether it committed, and who reported that first.
-    ended: BTreeMap<u64, (bool, String)>,
+    /// By transfer: whether it committed, and who reported that first (`None`: the client).
+    ended: BTreeMap<u64, (bool, Option<NodeId>)>,
 }
 
 impl Checker {
@@ -24,7 +24,7 @@ impl Checker {
     /// # Errors
     /// A participant saw the opposite outcome.
     pub fn replied(&mut self, transfer: u64, commits: bool) -> Verdict {
-        self.ended(transfer, commits, "the client".to_string())
+        self.ended(transfer, commits, None)
     }
 
     /// A participant commits or aborts a transfer.
@@ -32,16 +32,19 @@ impl Checker {
     /// # Errors
     /// The client or another participant saw the opposite outcome.
     pub fn finished(&mut self, transfer: u64, by: NodeId, commits: bool) -> Verdict {
-        self.ended(transfer, commits, by.to_string())
+        self.ended(transfer, commits, Some(by))
     }
 
-    fn ended(&mut self, transfer: u64, commits: bool, by: String) -> Verdict {
+    fn ended(&mut self, transfer: u64, commits: bool, by: Option<NodeId>) -> Verdict {
         let word = |commits| if commits { "committed" } else { "aborted" };
-        let first = self.ended.entry(transfer).or_insert((commits, by.clone()));
-        let (ours, theirs, other) = (word(commits), word(first.0), &first.1);
+        let name = |by: Option<NodeId>| by.map_or("the client".to_string(), |it| it.to_string());
+        let (first, other) = *self.ended.entry(transfer).or_insert((commits, by));
+        let (ours, theirs) = (word(commits), word(first));
         must!(
-            ours == theirs,
-            "transfer {transfer} is {ours} for {by} and {theirs} for {other}"
+            commits == first,
+            "transfer {transfer} is {ours} for {} and {theirs} for {}",
+            name(by),
+            name(other)
         )
     }
 

@@ -54,10 +54,11 @@ impl Simulation {
         }
         let waiting = raft.commit().0 + 1..=entry.index.0;
         let waiting = waiting.filter_map(|at| raft.entry(LogIndex(at)));
-        let backlog = Backlog {
-            entries: waiting.clone().count(),
-            bytes: waiting.map(|entry| entry.data.len()).sum(),
-        };
+        let mut backlog = Backlog::default();
+        for entry in waiting {
+            backlog.entries += 1;
+            backlog.bytes += entry.data.len();
+        }
         let bounds = (config.uncommitted_max, config.uncommitted_bytes_max);
         let is_write = matches!(
             command,

@@ -11,7 +11,6 @@ use crate::marks::Mark;
 impl Simulation {
     pub(super) fn observe_member_event(&mut self, index: usize, event: &MemberEvent) {
         let id = self.hosts[index].id;
-        let is_quiet = !self.had_fault && self.plan.is_calm();
         if let MemberEvent::Suspected { peer, evidence } | MemberEvent::Died { peer, evidence } =
             event
         {
@@ -30,6 +29,7 @@ impl Simulation {
                 let belief = (self.now, id, peer.node, State::Suspect);
                 self.history.beliefs.push(belief);
                 self.checkers.suspects_may_refute.suspected(peer, self.now);
+                let is_quiet = !self.had_fault && self.plan.is_calm();
                 verify!(self: no_suspicion_without_faults::check(id, peer, is_quiet));
             }
             MemberEvent::Died { peer, .. } => {
