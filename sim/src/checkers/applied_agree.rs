@@ -32,22 +32,19 @@ impl Checker {
     /// Another entry was applied at this index, or no node has applied the entry before it.
     pub fn applied(&mut self, node: NodeId, entry: &Entry) -> Result<bool, String> {
         let digest = digest(entry);
-        let index = usize::try_from(entry.index.0).unwrap_or(usize::MAX);
-        match index
-            .checked_sub(1)
-            .map(|slot| (slot, self.applied.get(slot)))
-        {
-            Some((_, Some(first))) if first.digest == digest => Ok(false),
-            Some((_, Some(_))) => Err(format!(
+        let slot = usize::try_from(entry.index.0.wrapping_sub(1)).unwrap_or(usize::MAX);
+        match self.applied.get(slot) {
+            Some(first) if first.digest == digest => Ok(false),
+            Some(_) => Err(format!(
                 "{node} applied another entry at {} (term {}) than the first to apply there",
                 entry.index, entry.term
             )),
-            Some((slot, None)) if slot == self.applied.len() => {
+            None if slot == self.applied.len() => {
                 let request = request_of(entry);
                 self.applied.push(Applied { digest, request });
                 Ok(true)
             }
-            Some((_, None)) | None => Err(format!("{node} applied {} out of order", entry.index)),
+            None => Err(format!("{node} applied {} out of order", entry.index)),
         }
     }
 

@@ -38,7 +38,7 @@ impl Checker {
     /// # Errors
     /// Too much bulk data goes out ahead of a waiting critical frame.
     pub fn left(&mut self, record: &[u8]) -> Verdict {
-        let Some(mut waiting) = self.waiting else {
+        let Some(waiting) = self.waiting else {
             return Ok(());
         };
         let mut rest = record;
@@ -65,7 +65,6 @@ impl Checker {
                     self.waiting = None;
                     return Ok(());
                 }
-                waiting = waiting.max(number);
             }
         }
         Ok(())

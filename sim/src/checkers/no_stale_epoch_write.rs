@@ -94,8 +94,8 @@ impl Checker {
         role: &RoleName,
         epoch: Epoch,
     ) -> bool {
-        let in_force = self.roles.get(role).copied().unwrap_or_default();
-        let is_accepted = in_force.0 == epoch && in_force.1.is_some();
+        let (current, holder) = self.role(role);
+        let is_accepted = current == epoch && holder.is_some();
         if is_accepted {
             let request = (envelope.client, envelope.request);
             self.written.insert(index, request);
@@ -110,9 +110,9 @@ impl Checker {
         expected: Epoch,
         to: Option<Peer>,
     ) -> bool {
-        let current = self.roles.get(role).copied().unwrap_or_default();
-        let is_known = current.0 != Epoch(0);
-        let is_accepted = current.0 == expected && (to.is_some() || is_known);
+        let (current, _) = self.role(role);
+        let is_known = current != Epoch(0);
+        let is_accepted = current == expected && (to.is_some() || is_known);
         if is_accepted {
             self.roles.insert(role.clone(), (Epoch(index.0), to));
         }

@@ -10,16 +10,16 @@ use quorate_core::id::{NodeId, Peer, Term};
 use quorate_core::membership::{Member, State};
 use quorate_core::raft::Role;
 
-use super::Simulation;
 use super::host::{Condition, Host};
 use super::plan_commands::CommandResult;
+use super::{NEVER, Simulation};
 use crate::checkers::elected_by_majority::is_quorum;
 use crate::expect::{self, Claim, Count, Expectation, Observers, Process, RouteKind, When};
 use crate::plan::{Fault, RaftRole, Who};
 use crate::report::ExpectationResult;
 use crate::span::Span;
 
-const NEVER: u64 = u64::MAX;
+const NO_SUCH_NODE: &str = "no node has that Raft role";
 /// The interval between two evaluations of a claim.
 const STEP_NS: u64 = 10_000_000;
 
@@ -115,16 +115,11 @@ impl Simulation {
             return None;
         }
         let found = match expectation.when {
-            When::By(_) if !is_last => return None,
-            When::By(_) => self.check_claim(tracker, now),
-            When::Within(_) => match self.check_claim(tracker, now) {
-                Err(_) if !is_last => return None,
-                found => found,
-            },
-            When::Until(_) => match self.check_claim(tracker, now) {
-                Ok(_) if !is_last => return None,
-                found => found,
-            },
+            _ if is_last => self.check_claim(tracker, now),
+            When::By(_) => return None,
+            // Before the deadline, only a success decides `Within`, and only a failure `Until`.
+            When::Within(_) => Ok(self.check_claim(tracker, now).ok()?),
+            When::Until(_) => Err(self.check_claim(tracker, now).err()?),
         };
         let met = found.is_ok();
         Some(ExpectationResult {
@@ -178,13 +173,11 @@ impl Simulation {
             }
             Claim::Belief(belief, _, by) => self.check_belief(tracker, *belief, *by),
             Claim::Never(belief, of) => {
-                let of_id = of.and_then(|who| self.id_of(tracker, who));
-                if of.is_some() && of_id.is_none() {
-                    return Err("no node has that Raft role".to_string());
-                }
+                let of = of.map(|who| self.id_of(tracker, who).ok_or(NO_SUCH_NODE));
+                let of = of.transpose()?;
                 let all = self.history.beliefs.iter();
                 let mut seen = all.filter(|(at, _, it, what)| {
-                    *at > since && what == belief && (of.is_none() || Some(*it) == of_id)
+                    *at > since && what == belief && of.is_none_or(|of| of == *it)
                 });
                 match seen.next() {
                     None => Ok("never".to_string()),
@@ -192,13 +185,11 @@ impl Simulation {
                 }
             }
             Claim::Converged => self.check_converged(),
-            Claim::Route(from, to, way) => self.check_route(*from, *to, *way),
+            Claim::Route(from, to, kind) => self.check_route(*from, *to, *kind),
             Claim::Answered => self.check_answers(since, None),
             Claim::Refused(why) => self.check_answers(since, Some(why)),
             Claim::Process(state, who) => {
-                let Some(host) = tracker.subject.or_else(|| self.resolve(*who)) else {
-                    return Err("no node has that Raft role".to_string());
-                };
+                let host = Host::index_of(self.id_of(tracker, *who).ok_or(NO_SUCH_NODE)?);
                 let runs = self.hosts[host].process.is_some();
                 let is = match self.hosts[host].condition {
                     _ if runs => Process::Running,
@@ -223,7 +214,7 @@ impl Simulation {
         if asked.count() > results.len() {
             return Err("not answered yet".to_string());
         }
-        let fits = |it: &&&CommandResult| match (&it.answer, wanted) {
+        let fits = |it: &&CommandResult| match (&it.answer, wanted) {
             (Ok(()), None) => true,
             (Err(why), Some(words)) => words
                 .as_ref()
@@ -234,7 +225,7 @@ impl Simulation {
             Ok(()) => "done".to_string(),
             Err(why) => format!("refused: {why}"),
         };
-        let holds = !results.is_empty() && results.iter().filter(fits).count() == results.len();
+        let holds = results.iter().all(fits);
         let words: Vec<String> = results.into_iter().map(describe).collect();
         match words.is_empty() {
             true => Err("nothing was asked".to_string()),
@@ -280,9 +271,7 @@ impl Simulation {
     }
 
     fn check_belief(&self, tracker: &Tracker, belief: State, by: Observers) -> Evaluation {
-        let Some(of) = tracker.subject else {
-            return Err("no node has that Raft role".to_string());
-        };
+        let of = tracker.subject.ok_or(NO_SUCH_NODE)?;
         let id = self.hosts[of].id;
         let present = self.hosts[of].view().map(|it| it.me());
         if belief == State::Alive && present.is_none() {
@@ -290,10 +279,7 @@ impl Simulation {
         }
         let only = match by {
             Observers::Everywhere | Observers::Somewhere => None,
-            Observers::On(who) => match self.resolve(who) {
-                None => return Err("no node has that Raft role".to_string()),
-                found => found,
-            },
+            Observers::On(who) => Some(self.resolve(who).ok_or(NO_SUCH_NODE)?),
         };
         let (mut agree, mut differ) = (Vec::new(), Vec::new());
         for (index, host) in self.hosts.iter().enumerate() {
@@ -346,9 +332,7 @@ impl Simulation {
     fn check_route(&self, from: Who, to: Who, wanted: RouteKind) -> Evaluation {
         let id = |who| self.resolve(who).map(|host| self.hosts[host].id);
         let view = self.resolve(from).and_then(|from| self.hosts[from].view());
-        let (Some(view), Some(to)) = (view, id(to)) else {
-            return Err("no node has that Raft role".to_string());
-        };
+        let (view, to) = view.zip(id(to)).ok_or(NO_SUCH_NODE)?;
         let mut links = view.health().links();
         let relay = links
             .find(|link| link.node == to)

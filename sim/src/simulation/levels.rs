@@ -13,7 +13,7 @@ use super::Simulation;
 use super::host::Host;
 use crate::checkers::levels_are_kept;
 use crate::marks::Mark;
-use crate::plan::{Fault, NodeCommand, ScheduledFault};
+use crate::plan::{Fault, ScheduledFault};
 use crate::span::Span;
 
 /// The time that an operator needs to upgrade a stopped node.
@@ -88,21 +88,6 @@ impl Simulation {
         let known: Vec<_> = known.map(|host| (host.id, host.config.levels)).collect();
         verify!(self: levels_are_kept::raises(self.hosts[index].id, to, &known));
         Some(())
-    }
-
-    /// Marks coverage for the result of a plan's command to raise the level.
-    pub(super) fn mark_raise(&mut self, fault: usize, is_done: bool) {
-        let scheduled = self
-            .plan
-            .faults
-            .get(fault)
-            .map(|scheduled| &scheduled.fault);
-        if let Some(Fault::Ask(_, NodeCommand::RaiseLevel(_))) = scheduled {
-            self.marks.hit(match is_done {
-                true => Mark::LevelRaised,
-                false => Mark::LevelRefused,
-            });
-        }
     }
 
     fn level_of(&self, index: usize) -> Option<Level> {

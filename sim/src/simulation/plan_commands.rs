@@ -15,7 +15,7 @@ use quorate_core::voters::VoterChange;
 use super::host::Condition;
 use super::{EXCLUSIVE, Simulation};
 use crate::marks::Mark;
-use crate::plan::NodeCommand;
+use crate::plan::{Fault, NodeCommand};
 
 /// The ticket of a plan's command is this prefix plus the index of its fault.
 const TICKETS: u64 = 0xffff << 48;
@@ -208,7 +208,9 @@ impl Simulation {
             Err(refusal) => Err(refusal.to_string()),
         };
         if let Ok(Answer::Left) = answer {
-            self.leave(index);
+            // The process ends after this step.
+            self.hosts[index].condition = Condition::Gone;
+            self.marks.hit(Mark::Departure);
         } else if let Err(Refusal::StillVotes { .. }) = answer {
             self.marks.hit(Mark::DepartureRefused);
         }
@@ -218,18 +220,17 @@ impl Simulation {
     }
 
     fn record_result(&mut self, fault: usize, answer: Result<(), String>) {
-        self.mark_raise(fault, answer.is_ok());
         let Some(scheduled) = self.plan.faults.get(fault) else {
             return;
         };
+        if let Fault::Ask(_, NodeCommand::RaiseLevel(_)) = scheduled.fault {
+            self.marks.hit(match answer {
+                Ok(()) => Mark::LevelRaised,
+                Err(_) => Mark::LevelRefused,
+            });
+        }
         let asked_at = scheduled.at.ns();
         self.answers.push(CommandResult { asked_at, answer });
-    }
-
-    /// Marks the host as gone, so that its process ends after this step.
-    fn leave(&mut self, index: usize) {
-        self.marks.hit(Mark::Departure);
-        self.hosts[index].condition = Condition::Gone;
     }
 
     /// Starts a node for the first time, or again after it left.
