@@ -276,6 +276,7 @@ impl Connection {
             }
         }
         let is_unidentified = link.peer().is_none() && !link.wants_transmit(session);
+        let has_waiting_replies = peer.traffic.has_waiting_replies();
         drop(peer);
         if *stage == Stage::Closing && (link.has_sent_goodbye() || is_unidentified) {
             self.link.leave(stage, Stage::GoodbyeSent);
@@ -291,11 +292,13 @@ impl Connection {
         }
         drop(guard);
         if out.is_empty() {
-            Next::Wait
-        } else {
-            self.peer.make_room();
-            Next::Write
+            return Next::Wait;
         }
+        if has_waiting_replies {
+            self.peer.resume_replies();
+        }
+        self.peer.wake_senders();
+        Next::Write
     }
 }
 

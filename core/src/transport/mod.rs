@@ -13,7 +13,7 @@
 //! | Who splits a message into frames? | `SendQueue::push_message`, called by [`Session::submit`] |
 //! | Where does a frame wait? | in a `SendQueue`, until it is sent and then acknowledged |
 //! | And while that is full? | its sender in `Peer::when_taken`, a reply in `WaitingReplies` |
-//! | Who wakes those? | `Peer::make_room`, after each write to the socket and at [`Output::Room`] |
+//! | Who wakes those? | the owner, after each write to the socket and at [`Output::Room`] |
 //! | Who picks the next frame? | [`Link::transmit`], by priority and `CongestionWindow` |
 //! | Who puts a message together again? | `frame::reassemble` |
 //! | Who picks the connection? | `Session::attach` when one resumes, [`Link::release`] at its end |
@@ -23,7 +23,7 @@
 //! | Who tells the sender? | `Traffic`, with an [`Outcome`]; then `runtime/src/link/requests.rs` |
 //! | Who slows a sender down? | `SendWindow` and `ReceiveWindow`, per class and per stream |
 //!
-//! `Peer` and `WaitingReplies` are in `runtime/src/link/peer.rs` and `peer/replies.rs`.
+//! `Peer` is in `runtime/src/link/peer.rs`.
 //!
 //! | who gives up | what | when |
 //! |---|---|---|
@@ -66,6 +66,7 @@ mod flow_control;
 mod frame;
 mod handshake;
 mod link;
+mod replies;
 mod send_queue;
 mod session;
 mod stats;
@@ -79,6 +80,7 @@ pub use error::{CloseReason, LinkFault, SubmitError};
 pub use frame::SEGMENT_BYTES;
 pub use handshake::{Hello, LogOrigin, VersionRange};
 pub use link::Link;
+pub use replies::{Reply, WAITING_REPLY_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 pub use session::{Lost, Session, Stall};
 pub use stats::{PathMeasurement, SessionStats, Stats};

@@ -93,6 +93,8 @@ pub struct Session {
     send_streams: BTreeMap<u16, Stream<SendWindow>>,
     /// Streams that the peer opened, by id.
     receive_streams: BTreeMap<u16, Stream<ReceiveWindow>>,
+    /// Its `Traffic` has replies that wait for room, so a goodbye has to wait too.
+    pub(super) has_waiting_replies: bool,
     last_goodbye: LastGoodbye,
     /// How often the retry timer has fired since the last acknowledgement.
     attempts: u32,
@@ -209,6 +211,7 @@ impl Session {
             unanswered: PerClass::default(),
             send_streams: BTreeMap::new(),
             receive_streams: BTreeMap::new(),
+            has_waiting_replies: false,
             last_goodbye: LastGoodbye::No,
             retry_timer: Timer::stopped(),
             attempts: 0,
@@ -391,6 +394,25 @@ impl Session {
         ours.min(self.peer_limits.message_bytes_max)
     }
 
+    /// Refuses what is too long for its kind.
+    #[inline]
+    pub(super) fn check_len(&self, outgoing: Outgoing<'_>) -> Result<(), SubmitError> {
+        let (len, max) = match outgoing {
+            Outgoing::Message { body, .. } | Outgoing::Request { body, .. } => {
+                (body.len(), self.plain_bytes_max())
+            }
+            Outgoing::Reply { body, .. } => {
+                let len = body.len().saturating_sub(REPLY_PREFIX_BYTES);
+                (len, self.message_bytes_max())
+            }
+            Outgoing::Service { body } => (body.len(), SERVICE_BYTES_MAX),
+        };
+        if len > max {
+            return Err(SubmitError::TooLarge { len, max });
+        }
+        Ok(())
+    }
+
     /// Queues a message. [`Output::Acked`] with the returned number or a higher one confirms that
     /// the peer's host has it.
     ///
@@ -408,20 +430,7 @@ impl Session {
             Outgoing::Reply { id, body } => (Kind::Reply, Some(id), None, body),
             Outgoing::Service { body } => (Kind::Service, None, None, body),
         };
-        let max = match outgoing {
-            Outgoing::Message { .. } | Outgoing::Request { .. } => self.plain_bytes_max(),
-            Outgoing::Reply { .. } => self.message_bytes_max(),
-            Outgoing::Service { .. } => SERVICE_BYTES_MAX,
-        };
-        let uncounted = if kind == Kind::Reply {
-            REPLY_PREFIX_BYTES
-        } else {
-            0
-        };
-        if body.len() > max + uncounted {
-            let len = body.len() - uncounted;
-            return Err(SubmitError::TooLarge { len, max });
-        }
+        self.check_len(outgoing)?;
         let (mut prefix, mut prefix_len) = ([0; 16], 0);
         for word in [id, deadline.map(Time::as_nanos)].into_iter().flatten() {
             prefix[prefix_len..prefix_len + 8].copy_from_slice(&word.to_le_bytes());
@@ -922,9 +931,9 @@ impl Session {
         queues.map(|queue| queue.in_flight_bytes as u64).sum()
     }
 
-    /// Whether frames wait for a link.
+    /// Whether frames wait for a link, or replies for room.
     pub(super) fn has_waiting(&self) -> bool {
-        self.send_queues.iter().any(|it| !it.waiting.is_empty())
+        self.has_waiting_replies || self.send_queues.iter().any(|it| !it.waiting.is_empty())
     }
 
     /// Whether the next segment is the only one that waits.

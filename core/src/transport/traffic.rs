@@ -15,6 +15,7 @@ use core::mem;
 use core::net::SocketAddr;
 use core::time::Duration;
 
+use super::replies::{Queued, Reply, WaitingReplies};
 use super::{
     Config, Link, Lost, Outgoing, Output, PerClass, Priority, Session, Stall, SubmitError,
 };
@@ -26,9 +27,8 @@ pub struct Traffic<W> {
     /// The owner submits directly to the session what has no waiter.
     pub session: Session,
     waiters: Waiters<W>,
-    backlogs: PerClass<Backlog>,
-    /// `Session::stream_frames` when the wait of each class began.
-    streamed: PerClass<u64>,
+    /// Set for a class that has refused the last message.
+    backlogs: PerClass<Option<Backlog>>,
     /// The boot of the peer that was admitted last. The session is with that one.
     boot: u64,
     connections: usize,
@@ -65,16 +65,13 @@ pub enum TrafficOutput<'a, W> {
     Ended(W, Outcome<'a>),
 }
 
-/// Whether a class takes messages.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Backlog {
-    /// It took the last one.
-    #[default]
-    None,
-    /// It is full. Senders wait until then.
-    Until(Time),
-    /// Senders have given up, and others do not begin to wait.
-    Stuck,
+/// A class is full.
+#[derive(Clone, Copy, Debug)]
+struct Backlog {
+    /// Senders wait until then. `None` once they have given up, and others do not begin to wait.
+    until: Option<Time>,
+    /// `Session::stream_frames` when the wait began.
+    streamed: u64,
 }
 
 /// There is no connection.
@@ -94,7 +91,6 @@ impl<W> Traffic<W> {
             session: Session::new(config),
             waiters: Waiters::new(),
             backlogs: PerClass::default(),
-            streamed: PerClass::default(),
             boot: 0,
             connections: 0,
             address: None,
@@ -125,16 +121,15 @@ impl<W> Traffic<W> {
         let submitted = self.session.submit(now, priority, outgoing);
         let class = priority.index();
         match submitted {
-            Ok(_) => self.backlogs[class] = Backlog::None,
+            Ok(_) => self.backlogs[class] = None,
             Err(SubmitError::Full) => {
-                // A stream keeps the queue full while the peer takes everything. Unlike replies,
-                // it leaves the next room to a message that waits.
+                // A stream keeps the queue full while the peer takes everything. It leaves the next
+                // room to a message that waits.
                 let streamed = self.session.stream_frames(priority);
-                let is_moving =
-                    streamed != self.streamed[class] && self.session.has_credit(priority);
-                if self.backlogs[class] == Backlog::None || is_moving {
-                    self.backlogs[class] = Backlog::Until(now + self.give_up_after());
-                    self.streamed[class] = streamed;
+                let has_credit = self.session.has_credit(priority);
+                if self.backlogs[class].is_none_or(|it| has_credit && it.streamed != streamed) {
+                    let until = Some(now + self.give_up_after());
+                    self.backlogs[class] = Some(Backlog { until, streamed });
                 }
             }
             Err(_) => {}
@@ -182,6 +177,43 @@ impl<W> Traffic<W> {
         self.waiters.take_request(id);
     }
 
+    /// Queues a reply to a request of this session, and returns its number. Without room it returns
+    /// `None`, and keeps the reply for [`resume_reply`](Self::resume_reply).
+    ///
+    /// # Errors
+    /// [`SubmitError::TooLarge`], or [`SubmitError::Full`] when too many replies wait.
+    pub fn reply(
+        &mut self,
+        now: Time,
+        priority: Priority,
+        reply: Reply<W>,
+    ) -> Result<Option<u64>, SubmitError> {
+        let replies = &mut self.waiters.replies;
+        let queued = replies.submit(now, &mut self.session, priority, reply)?;
+        Ok(queued.map(|queued| self.on_reply_queued(priority, queued)))
+    }
+
+    /// Queues the next waiting reply of a class, and returns its number. Call it until it returns
+    /// `None`, after [`Link::transmit`] and at [`Output::Room`].
+    pub fn resume_reply(&mut self, now: Time, priority: Priority) -> Option<u64> {
+        let replies = &mut self.waiters.replies;
+        let queued = replies.submit_next(now, &mut self.session, priority)?;
+        Some(self.on_reply_queued(priority, queued))
+    }
+
+    fn on_reply_queued(&mut self, priority: Priority, (number, waiter): Queued<W>) -> u64 {
+        if let Some(waiter) = waiter {
+            self.await_delivery(priority, number, waiter);
+        }
+        number
+    }
+
+    /// Whether a reply waits for room.
+    #[must_use]
+    pub fn has_waiting_replies(&self) -> bool {
+        self.session.has_waiting_replies
+    }
+
     /// Ends a stream. `waiter` learns whether the peer's host has read all of it.
     ///
     /// # Errors
@@ -196,7 +228,7 @@ impl<W> Traffic<W> {
     /// running stream. Its senders give up then. Ask after a refused [`submit`](Self::submit).
     #[must_use]
     pub fn is_stuck(&self, priority: Priority) -> bool {
-        self.backlogs[priority.index()] == Backlog::Stuck
+        self.backlogs[priority.index()].is_some_and(|it| it.until.is_none())
     }
 
     // Receiving.
@@ -301,9 +333,8 @@ impl<W> Traffic<W> {
                 sink(TrafficOutput::Ended(waiter, Outcome::Late));
             }
         }
-        for backlog in &mut self.backlogs {
-            if matches!(backlog, Backlog::Until(at) if *at <= now) {
-                *backlog = Backlog::Stuck;
+        for backlog in self.backlogs.iter_mut().flatten() {
+            if backlog.until.take_if(|at| *at <= now).is_some() {
                 // Wakes the waiting senders, which then see `is_stuck` and give up.
                 sink(TrafficOutput::Link(Output::Room));
             }
@@ -345,12 +376,13 @@ impl<W> Traffic<W> {
         if let Some(absence) = &self.absence {
             include(absence.dial.min(absence.end));
         }
-        for backlog in &self.backlogs {
-            if let Backlog::Until(at) = backlog {
-                include(*at);
-            }
-        }
+        self.backlog_deadlines().for_each(include);
         first
+    }
+
+    /// When the senders that wait for room give up.
+    fn backlog_deadlines(&self) -> impl Iterator<Item = Time> {
+        self.backlogs.iter().flatten().filter_map(|it| it.until)
     }
 
     /// Ends the session. What was under way is lost, in both directions.
@@ -362,10 +394,9 @@ impl<W> Traffic<W> {
 
     /// Whether anything is to come from the peer.
     fn is_awaited(&self) -> bool {
-        let is_full = |backlog: &Backlog| matches!(backlog, Backlog::Until(_));
         self.session.is_unfinished()
             || !self.waiters.requests.is_empty()
-            || self.backlogs.iter().any(is_full)
+            || self.backlog_deadlines().next().is_some()
     }
 }
 
@@ -385,6 +416,7 @@ struct Waiters<W> {
     deliveries: PerClass<VecDeque<(u64, W)>>,
     /// By the stream that is to be read.
     readers: BTreeMap<u16, W>,
+    replies: WaitingReplies<W>,
     next_request: u64,
     requests: BTreeMap<u64, Request<W>>,
     deadlines: BTreeSet<(Time, u64)>,
@@ -395,6 +427,7 @@ impl<W> Waiters<W> {
         Waiters {
             deliveries: PerClass::default(),
             readers: BTreeMap::new(),
+            replies: WaitingReplies::new(),
             next_request: 0,
             requests: BTreeMap::new(),
             deadlines: BTreeSet::new(),
@@ -453,6 +486,9 @@ impl<W> Waiters<W> {
         }
         for waiter in mem::take(&mut self.readers).into_values() {
             sink(TrafficOutput::Ended(waiter, Outcome::Unknown));
+        }
+        for waiter in mem::replace(&mut self.replies, WaitingReplies::new()).into_waiters() {
+            sink(TrafficOutput::Ended(waiter, Outcome::Undelivered));
         }
         self.deadlines.clear();
         for request in mem::take(&mut self.requests).into_values() {

@@ -5,7 +5,6 @@ mod links;
 mod replies;
 pub(crate) mod streams;
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
 use std::mem::take;
@@ -27,7 +26,7 @@ use super::external::{External, NO_NODE};
 use super::reassembly::{Reassembly, SessionGeneration};
 use super::requests::{Answered, Waiter};
 use super::secure_link::SecureLink;
-use crate::inbox::usage::{Charge, Usage};
+use crate::inbox::usage::Usage;
 use crate::runtime::Clock;
 use crate::services::Services;
 
@@ -40,7 +39,6 @@ pub(crate) struct Peer {
     services: Arc<Services>,
     usage: Arc<Usage>,
     state: Mutex<PeerState>,
-    replies: Mutex<WaitingReplies>,
     links: Mutex<Links>,
     /// Something is to be transmitted.
     writable: Event,
@@ -74,29 +72,6 @@ impl Taken {
     }
 }
 
-/// Replies that wait for room.
-#[derive(Default)]
-struct WaitingReplies {
-    by_class: [VecDeque<Reply>; Priority::ALL.len()],
-    /// The memory that they use, in bytes.
-    bytes: usize,
-}
-
-/// The answer to a request of the other host.
-struct Reply {
-    /// The session in which it was asked for.
-    generation: SessionGeneration,
-    id: u64,
-    body: Vec<u8>,
-    charge: Option<Charge>,
-}
-
-impl Reply {
-    fn bytes(&self) -> usize {
-        size_of::<Reply>() + self.body.len()
-    }
-}
-
 /// What is under the peer's lock.
 pub(crate) struct PeerState {
     pub(super) traffic: Traffic<Waiter>,
@@ -111,14 +86,18 @@ pub(crate) struct PeerState {
 /// Whom to wake once the lock is released.
 pub(super) struct Woken<'a> {
     peer: &'a Peer,
+    replies: bool,
     room: bool,
     watched: bool,
 }
 
 impl Woken<'_> {
     pub(super) fn wake(self) {
+        if self.replies {
+            self.peer.resume_replies();
+        }
         if self.room {
-            self.peer.make_room();
+            self.peer.wake_senders();
         }
         if self.watched {
             self.peer.watched.notify(usize::MAX);
@@ -170,7 +149,6 @@ impl Peer {
             services,
             usage,
             state: Mutex::new(state),
-            replies: Mutex::default(),
             links: Mutex::default(),
             writable: Event::new(),
             room: Event::new(),
@@ -309,8 +287,7 @@ impl Peer {
     }
 
     /// Wakes the senders that found no room.
-    pub(super) fn make_room(&self) {
-        self.send_waiting_replies();
+    pub(super) fn wake_senders(&self) {
         self.room.notify(usize::MAX);
     }
 
@@ -365,7 +342,7 @@ impl Peer {
         let has_room = take(&mut state.has_room);
         drop(state);
         if has_room {
-            self.make_room();
+            self.wake_senders();
             self.flush();
         }
         self.ticked.notify(usize::MAX);
@@ -385,7 +362,7 @@ impl Peer {
         let mut state = self.lock();
         state.give_up();
         drop(state);
-        self.make_room();
+        self.wake_senders();
     }
 
     /// Hands a message over as soon as there is room for it in the queue of its priority.
@@ -456,7 +433,7 @@ impl Peer {
         state.is_over = true;
         state.give_up();
         drop(state);
-        self.make_room();
+        self.wake_senders();
     }
 
     pub(crate) fn session_stats(&self) -> (SessionStats, usize) {
@@ -471,6 +448,7 @@ impl PeerState {
     pub(super) fn woken<'a>(&mut self, peer: &'a Peer) -> Woken<'a> {
         Woken {
             peer,
+            replies: self.has_room && self.traffic.has_waiting_replies(),
             room: take(&mut self.has_room),
             watched: self.is_due_earlier(),
         }

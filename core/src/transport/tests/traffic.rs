@@ -1,8 +1,12 @@
 //! How those learn of its end who wait for a send, and when a host connects again.
 
+use alloc::vec;
 use alloc::vec::Vec;
 
-use super::super::{Link, Outcome, Outgoing, Priority, Stall, Traffic, TrafficOutput};
+use super::super::{
+    Link, Outcome, Outgoing, Priority, Reply, Stall, SubmitError, Traffic, TrafficOutput,
+    WAITING_REPLY_BYTES_MAX,
+};
 use super::harness::{End, Event, NOW, config, exchange, hello, pair};
 use crate::time::Time;
 
@@ -92,6 +96,39 @@ impl Host {
         let priority = Priority::High;
         let sent = self.traffic.request(NOW, priority, deadline, b"r", waiter);
         sent.unwrap();
+    }
+
+    /// Answers the request `id`, which is also the waiter. Returns whether the reply has to wait.
+    fn reply(&mut self, id: u32, len: usize) -> Result<bool, SubmitError> {
+        let reply = Reply {
+            id: id.into(),
+            body: vec![0; len],
+            waiter: Some(id),
+        };
+        Ok(self.traffic.reply(NOW, Priority::Low, reply)?.is_none())
+    }
+
+    /// Receives requests with the ids from 0 on.
+    fn receive_requests(&mut self, count: u64) {
+        for id in 0..count {
+            let (body, deadline) = (&[][..], None);
+            let request = Outgoing::Request { id, body, deadline };
+            self.other
+                .session
+                .submit(NOW, Priority::Low, request)
+                .unwrap();
+        }
+        self.exchange();
+    }
+
+    /// Lets one record and its acknowledgement arrive, and gives the room to waiting replies.
+    fn exchange_record(&mut self) {
+        let (traffic, link, other) = (&mut self.traffic, &mut self.link, &mut self.other);
+        link.transmit(NOW, &mut traffic.session, &mut Vec::new(), |record| {
+            other.receive(record);
+        });
+        traffic.receive(NOW, link, &other.transmit_all(), &mut note(&mut self.ended));
+        while traffic.resume_reply(NOW, Priority::Low).is_some() {}
     }
 
     fn tick(&mut self, at: u64) -> Option<Stall> {
@@ -324,4 +361,85 @@ fn class_without_credit_is_stuck_although_its_stream_goes_on() {
     a.tick(6000);
     assert!(a.traffic.submit(NOW, Priority::Low, message).is_err());
     assert!(a.traffic.is_stuck(Priority::Low));
+}
+
+#[test]
+fn waiting_replies_leave_in_order_and_take_turns_with_longer_messages() {
+    let mut a = Host::new();
+    a.receive_requests(1000);
+    for id in 0..1000 {
+        a.reply(id, 2000).unwrap();
+    }
+    let (body, deadline) = (&[0; 20_000][..], None);
+    let message = Outgoing::Message { body, deadline };
+    let mut message_bytes = 0;
+    for _ in 0..1000 {
+        a.exchange_record();
+        while a.traffic.has_waiting_replies()
+            && a.traffic.submit(NOW, Priority::Low, message).is_ok()
+        {
+            message_bytes += body.len();
+        }
+    }
+    assert!(
+        a.ended
+            .into_iter()
+            .eq((0..1000).map(|id| (id, "delivered")))
+    );
+    // Beside 2 MB of replies.
+    assert!(
+        (500_000..4_000_000).contains(&message_bytes),
+        "{message_bytes}"
+    );
+}
+
+#[test]
+fn short_reply_passes_a_long_one_that_waits() {
+    let mut a = Host::new();
+    a.receive_requests(4);
+    assert_eq!(
+        [0, 1, 2].map(|id| a.reply(id, 35_000)),
+        [Ok(false), Ok(false), Ok(true)]
+    );
+    a.exchange_record();
+    assert!(a.traffic.has_waiting_replies());
+    assert_eq!(a.reply(3, 100), Ok(false));
+}
+
+#[test]
+fn waiting_replies_are_bounded_and_end_with_their_session() {
+    let mut a = Host::new();
+    let long = (0..1000)
+        .take_while(|id| a.reply(*id, 100_000).is_ok())
+        .count();
+    // One is in the send queue, and one crosses the bound.
+    assert_eq!(long, WAITING_REPLY_BYTES_MAX / 100_000 + 2);
+    assert_eq!(a.reply(0, 2), Err(SubmitError::Full));
+    assert!(matches!(
+        a.reply(0, 200_000),
+        Err(SubmitError::TooLarge { .. })
+    ));
+    let refusals = (0..2000).take_while(|id| a.reply(*id, 1).is_ok()).count();
+    assert_eq!(long + refusals, 1 + 1024);
+    a.traffic.give_up(&mut note(&mut a.ended));
+    assert_eq!(a.ended.len(), long + refusals);
+    assert!(a.ended.iter().all(|(_, outcome)| *outcome == "undelivered"));
+    assert!(!a.traffic.has_waiting_replies());
+}
+
+#[test]
+fn goodbye_waits_for_waiting_replies() {
+    let mut a = Host::new();
+    a.receive_requests(200);
+    for id in 0..200 {
+        a.reply(id, 2000).unwrap();
+    }
+    a.link.close();
+    let mut events = Vec::new();
+    for _ in 0..20 {
+        events.extend(a.exchange());
+        while a.traffic.resume_reply(NOW, Priority::Low).is_some() {}
+    }
+    events.retain(|it| matches!(it, Event::Reply(..)));
+    assert_eq!((events.len(), a.link.has_sent_goodbye()), (200, true));
 }

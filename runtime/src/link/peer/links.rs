@@ -27,7 +27,7 @@ impl Peer {
         state.traffic.on_connected(self.now(), address);
         self.submitted(state);
         drop(links);
-        self.make_room();
+        self.wake_senders();
     }
 
     /// Removes an ended connection. `is_lost` means that this node did not close it.

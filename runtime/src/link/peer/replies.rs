@@ -1,19 +1,11 @@
-//! Replies of the host, and those that wait for room. A host hands a reply over in one call, so it
-//! cannot wait by itself as it does with a request.
+//! Replies of the host, and the quota that they count against.
 
-use std::sync::{MutexGuard, PoisonError};
+use quorate_core::transport::{Priority, Reply, SubmitError, WAITING_REPLY_BYTES_MAX};
 
-use quorate_core::transport::{Outgoing, Priority, SubmitError};
-
-use super::{Peer, Reply, WaitingReplies};
+use super::Peer;
 use crate::inbox::usage::{Charge, FRAME_BYTES, Quota};
 use crate::link::reassembly::SessionGeneration;
 use crate::link::requests::{Answered, Waiter};
-
-/// No further reply waits behind this many bytes.
-const WAITING_BYTES_MAX: usize = 16 << 20;
-/// Beyond that, a one-byte refusal may still wait, behind fewer replies than this.
-const WAITING_REFUSALS_MAX: usize = 1024;
 
 impl Peer {
     /// Whether replies count against the requester's quota. The session's queues and its congestion
@@ -42,18 +34,21 @@ impl Peer {
         body: Vec<u8>,
     ) -> Result<(), SubmitError> {
         let has_quota = self.has_quota(priority);
-        let reply = |body: Vec<u8>| Reply {
-            generation,
-            id,
-            charge: has_quota
-                .then(|| Charge::new(&self.usage, Quota::Replies, body.len() + FRAME_BYTES)),
-            body,
+        let send = |body: Vec<u8>| {
+            let charge = || Charge::new(&self.usage, Quota::Replies, body.len() + FRAME_BYTES);
+            let waiter = has_quota.then(charge).map(Waiter::Acknowledgement);
+            let (now, reply) = (self.now(), Reply { id, body, waiter });
+            let mut state = self.lock_of(generation)?;
+            state.traffic.reply(now, priority, reply)?;
+            self.submitted(state);
+            Ok(())
         };
         // Requests that were accepted within the quota get their replies up to twice the quota.
-        let is_beyond = |times| has_quota && self.usage.replies_beyond(times) > WAITING_BYTES_MAX;
+        let is_beyond =
+            |times| has_quota && self.usage.replies_beyond(times) > WAITING_REPLY_BYTES_MAX;
         if !is_beyond(2) {
-            return self.queue_reply(priority, reply(body)).inspect_err(|_| {
-                let _times_out = self.queue_reply(priority, reply(Answered::Unanswered.to_body()));
+            return send(body).inspect_err(|_| {
+                let _times_out = send(Answered::Unanswered.to_body());
             });
         }
         // Up to three times the quota, a one-byte reply saves the requester its timeout.
@@ -62,54 +57,17 @@ impl Peer {
                 true => body,
                 false => Answered::Unanswered.to_body(),
             };
-            self.queue_reply(priority, reply(short))?;
+            send(short)?;
         }
         Err(SubmitError::Full)
     }
 
-    fn queue_reply(&self, priority: Priority, mut reply: Reply) -> Result<(), SubmitError> {
-        // Locked before the session is asked: room that is made after its refusal finds the reply.
-        let mut replies = self.replies();
-        match self.submit_reply(priority, &mut reply) {
-            Err(SubmitError::Full) => {}
-            sent => return sent,
-        }
-        let waiting = replies.by_class[priority.index()].len();
-        let may_exceed = reply.body.len() == 1 && waiting < WAITING_REFUSALS_MAX;
-        if replies.bytes > WAITING_BYTES_MAX && !may_exceed {
-            return Err(SubmitError::Full);
-        }
-        replies.bytes += reply.bytes();
-        replies.by_class[priority.index()].push_back(reply);
-        Ok(())
-    }
-
-    pub(super) fn send_waiting_replies(&self) {
-        let mut replies = self.replies();
-        let WaitingReplies { by_class, bytes } = &mut *replies;
-        for (priority, waiting) in Priority::ALL.into_iter().zip(by_class) {
-            while let Some(reply) = waiting.front_mut()
-                && self.submit_reply(priority, reply) != Err(SubmitError::Full)
-            {
-                *bytes -= reply.bytes();
-                waiting.pop_front();
-            }
-        }
-    }
-
-    fn submit_reply(&self, priority: Priority, reply: &mut Reply) -> Result<(), SubmitError> {
-        let mut state = self.lock_of(reply.generation)?;
-        let (id, body, traffic) = (reply.id, &reply.body, &mut state.traffic);
-        let outgoing = Outgoing::Reply { id, body };
-        let number = traffic.session.submit(self.now(), priority, outgoing)?;
-        if let Some(charge) = reply.charge.take() {
-            traffic.await_delivery(priority, number, Waiter::Acknowledgement(charge));
+    /// Queues the waiting replies for which there is room now.
+    pub(crate) fn resume_replies(&self) {
+        let (now, mut state) = (self.now(), self.lock());
+        for priority in Priority::ALL {
+            while state.traffic.resume_reply(now, priority).is_some() {}
         }
         self.submitted(state);
-        Ok(())
-    }
-
-    fn replies(&self) -> MutexGuard<'_, WaitingReplies> {
-        self.replies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -59,7 +59,7 @@ pub(super) struct Endpoint {
     pub(super) inboxes: [Inbox; Priority::ALL.len()],
     /// Streams that arrive.
     pub(super) incoming: BTreeMap<u16, Incoming>,
-    /// Replies that wait for queue space: send id, request id, length.
+    /// Replies that the reader has made since the last `send_pending`: send id, request id, length.
     pub(super) replies: VecDeque<(u64, u64, usize)>,
     /// When it last dialled because it had no connection.
     pub(super) dialed: u64,

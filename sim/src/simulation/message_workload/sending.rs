@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use quorate_core::transport::{Outgoing as Frame, Priority, SubmitError};
+use quorate_core::transport::{Outgoing as Frame, Priority, Reply, SubmitError};
 
 use super::endpoint::{Outgoing, QueuedSend, Waiter};
 use super::{EndpointContext, class_of};
@@ -22,8 +22,8 @@ impl EndpointContext<'_> {
     /// Submits waiting sends, replies and stream data while there is queue space.
     pub(super) fn send_pending(&mut self) {
         self.endpoint.is_send_due = false;
-        self.send_waiting();
         self.send_replies();
+        self.send_waiting();
         self.write_streams();
     }
 
@@ -126,9 +126,8 @@ impl EndpointContext<'_> {
 
     fn submit_frame(&mut self, class: Priority, frame: Frame<'_>) -> Result<u64, SubmitError> {
         let before = self.traffic.session.waiting_bytes(class);
-        let is_reply = matches!(frame, Frame::Reply { .. });
         let number = self.traffic.submit(self.local, class, frame)?;
-        self.check_room(class, before, is_reply);
+        self.check_room(class, before, false);
         self.check_order(class, number);
         Ok(number)
     }
@@ -152,15 +151,27 @@ impl EndpointContext<'_> {
     }
 
     fn send_replies(&mut self) {
-        while let Some((reply, id, len)) = self.endpoint.replies.front().copied() {
-            let body = &sends::body(reply, len.min(self.traffic.session.plain_bytes_max()));
-            let class = class_of(reply);
-            match self.submit_frame(class, Frame::Reply { id, body }) {
-                Ok(number) => self.await_delivery(number, Waiter::Sender(reply)),
-                Err(SubmitError::Full) => return,
-                Err(error) => self.end(reply, outcome(error)),
+        for class in Priority::ALL {
+            while let before = self.traffic.session.waiting_bytes(class)
+                && let Some(number) = self.traffic.resume_reply(self.local, class)
+            {
+                self.check_room(class, before, true);
+                self.check_order(class, number);
             }
-            self.endpoint.replies.pop_front();
+        }
+        while let Some((send, id, len)) = self.endpoint.replies.pop_front() {
+            let body = sends::body(send, len.min(self.traffic.session.plain_bytes_max()));
+            let (class, waiter) = (class_of(send), Some(Waiter::Sender(send)));
+            let before = self.traffic.session.waiting_bytes(class);
+            let reply = Reply { id, body, waiter };
+            match self.traffic.reply(self.local, class, reply) {
+                Ok(Some(number)) => {
+                    self.check_room(class, before, true);
+                    self.check_order(class, number);
+                }
+                Ok(None) => {}
+                Err(error) => self.end(send, outcome(error)),
+            }
         }
     }
 
