@@ -18,8 +18,8 @@ pub(super) const VOTE_MAX: Duration = Duration::from_secs(8);
 /// coordinators may share the room in the log's state.
 const SETTLE_AFTER: u64 = 32;
 
-/// `Finish` is retransmitted with a growing pause, up to this one.
-const FINISH_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A message whose answer has no timeout is retransmitted with a growing pause, up to this one.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Unconfirmed decisions that a coordinator keeps. One silent participant causes at most half of
 /// them.
 const FINISHING_MAX: usize = 4 * COORDINATED_MAX;
@@ -243,9 +243,11 @@ impl Coordinator {
         let Some(running) = self.running.get_mut(&transaction) else {
             return;
         };
+        let backoff = (cx.now.since(running.since) / 8).clamp(AGAIN, BACKOFF_MAX);
         match running.phase {
             Phase::Preparing { is_alone } => {
-                self.again.set(transaction, cx.now + AGAIN);
+                let pause = if is_alone { backoff } else { AGAIN };
+                self.again.set(transaction, cx.now + pause);
                 for (to, part) in &running.participants {
                     let prepare = Message::Prepare {
                         transaction,
@@ -264,8 +266,7 @@ impl Coordinator {
             }
             // A silent participant is cut off or gone, and asks the log when it is back.
             Phase::Finishing { commits } => {
-                let pause = (cx.now.since(running.since) / 8).clamp(AGAIN, FINISH_PAUSE_MAX);
-                self.again.set(transaction, cx.now + pause);
+                self.again.set(transaction, cx.now + backoff);
                 for to in running.participants.keys() {
                     send_finish(cx, *to, transaction, commits);
                 }

@@ -1008,3 +1008,17 @@ fn transaction_is_unfinished_from_the_start_of_its_prepare() {
     assert_eq!(step(3, Input::Received { from, message }), Some(1));
     assert_eq!(step(4, Input::Finished { transaction }), None);
 }
+
+#[test]
+fn prepare_for_a_silent_lone_participant_is_retransmitted_with_backoff() {
+    let mut cluster = Cluster::new(2);
+    cluster.hosts[1].is_up = false;
+    cluster.begin(1, &[(2, YES)]);
+    cluster.run();
+    for millis in (0..=600_000).step_by(500) {
+        cluster.now = Time::from_millis(millis);
+        cluster.step(0, Input::Tick);
+    }
+    let count = cluster.messages.len();
+    assert!((20..60).contains(&count), "{count} in ten minutes");
+}
