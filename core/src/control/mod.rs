@@ -1043,6 +1043,15 @@ mod tests {
         };
         let mut recovering = control.clone();
         assert_eq!(step(&mut recovering, 2, in_doubt), [], "there is room");
+        let announce = Input::Propose {
+            ticket: Ticket(6),
+            request: None,
+            command: Command::Placement(PlacementCommand::SetLease {
+                peer: Peer { node: ME, boot: 1 },
+                lease: Duration::from_secs(3),
+            }),
+        };
+        assert_eq!(step(&mut recovering, 2, announce), [], "there is room");
         let out = step(&mut control, 1000, Input::Tick);
         let unknown = |ticket| reply(ticket, ProposalResult::Unknown);
         assert_eq!(out, [unknown(1), unknown(2), unknown(4)]);

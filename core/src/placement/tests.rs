@@ -765,6 +765,14 @@ mod voters {
 mod exclusive {
     use super::*;
 
+    /// Three voters, and an exclusive role without a holder.
+    fn exclusive_role() -> (RoleName, Fixture) {
+        let role = RoleName::new("device").unwrap();
+        let mut spec = RoleSpec::new(role.clone(), Placement::Voter);
+        spec.exclusive = true;
+        (role, Fixture::new(&[1, 2, 3], 0, [spec].into()))
+    }
+
     fn expire(role: &RoleName, expected: u64) -> Command {
         let (role, expected) = (role.clone(), Epoch(expected));
         Command::Placement(PlacementCommand::ExpireRole { role, expected })
@@ -793,10 +801,7 @@ mod exclusive {
 
     #[test]
     fn holder_declared_dead_in_an_outage_keeps_an_exclusive_role_for_its_lease() {
-        let role = RoleName::new("device").unwrap();
-        let mut spec = RoleSpec::new(role.clone(), Placement::Voter);
-        spec.exclusive = true;
-        let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
+        let (role, mut fixture) = exclusive_role();
         step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
         step(&mut fixture, 10_000, gone(peer(2, 1)));
         assert_eq!(step(&mut fixture, 60_000, leading), []);
@@ -809,10 +814,7 @@ mod exclusive {
 
     #[test]
     fn new_leader_waits_for_the_lease_that_the_last_holder_has_announced() {
-        let role = RoleName::new("device").unwrap();
-        let mut spec = RoleSpec::new(role.clone(), Placement::Voter);
-        spec.exclusive = true;
-        let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
+        let (role, mut fixture) = exclusive_role();
         fixture.apply(4, set_lease(peer(2, 1), 20));
         step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
         // Later boots fill the table, before and after the role is taken.
@@ -837,10 +839,7 @@ mod exclusive {
 
     #[test]
     fn lost_holder_of_an_exclusive_role_is_replaced_when_its_lease_is_over() {
-        let role = RoleName::new("device").unwrap();
-        let mut spec = RoleSpec::new(role.clone(), Placement::Voter);
-        spec.exclusive = true;
-        let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
+        let (role, mut fixture) = exclusive_role();
         step(&mut fixture, 0, alive(peer(2, 1)));
         step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
         assert_eq!(step(&mut fixture, 1, leading), []);

@@ -530,3 +530,27 @@ fn address_given_again_is_dialled_until_somebody_answers() {
     step(&mut machine, Time(0), Input::Seek { address });
     assert!(machine.rejoin.deadline().is_some());
 }
+
+#[test]
+fn request_for_parts_of_the_table_does_not_end_a_join() {
+    let mut machine = machine(1, 1);
+    let seeds = [address(2)].to_vec();
+    step(&mut machine, Time(0), Input::Started);
+    step(&mut machine, Time(0), Input::Join { seeds });
+    let mut ends_join = |asks| {
+        let reply = SyncReply {
+            parts: 1,
+            asks,
+            more: false,
+            updates: Vec::new(),
+        };
+        let out = step(
+            &mut machine,
+            Time(1),
+            received(3, Message::SyncReply(reply)),
+        );
+        out.contains(&Output::Joined(JoinOutcome::Accepted))
+    };
+    assert!(!ends_join(true));
+    assert!(ends_join(false));
+}
