@@ -236,19 +236,6 @@ impl Command {
         }
     }
 
-    /// The length of its register value or state machine command; 0 for other commands.
-    pub(super) fn payload_len(&self) -> usize {
-        if let Command::Write { value: payload, .. }
-        | Command::Machine(MachineCommand {
-            operation: MachineOperation::Apply(payload),
-            ..
-        }) = self
-        {
-            return payload.len();
-        }
-        0
-    }
-
     /// A hash of all but the epoch, which a retry may replace.
     pub(super) fn content(&self) -> u64 {
         if let Command::Write {

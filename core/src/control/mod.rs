@@ -62,6 +62,7 @@ use crate::level::Level;
 use crate::seed::Random;
 use crate::settings::{ms, secs, settings};
 use crate::time::{Deadline, Time, Timer, Wake};
+use crate::wire::codec;
 use client_ids::ClientIdPool;
 use command::Key;
 use pending::{Pending, Proposal};
@@ -77,8 +78,8 @@ const RECOVERY_RESERVE: usize = 64;
 /// A follower repeats proposals of this total size in each `forward_interval`, and the others with
 /// exponential backoff. On a slow path, the copies would otherwise queue up faster than they leave.
 const REPEATED_BYTES_MAX: usize = 4096;
-/// About the size of a `Forward` without its payload.
-const FORWARD_OVERHEAD_BYTES: usize = 64;
+/// A shorter proposal counts as this long, for its frame and its answer.
+const FORWARD_BYTES_MIN: usize = 64;
 
 settings! {
     /// Settings of proposals.
@@ -467,7 +468,7 @@ impl Control {
         let mut room = REPEATED_BYTES_MAX;
         for key in pending.keys(|_| true) {
             if let Some(proposal) = pending.get_mut(key) {
-                let bytes = FORWARD_OVERHEAD_BYTES + proposal.envelope.command.payload_len();
+                let bytes = codec::encoded_len(&*proposal.envelope).max(FORWARD_BYTES_MIN);
                 let left = room.checked_sub(bytes);
                 room = left.unwrap_or(room);
                 if self.leader == Some(self.me) || left.is_some() || proposal.has_backed_off() {
@@ -807,24 +808,32 @@ mod tests {
 
     #[test]
     fn large_proposal_is_forwarded_with_backoff_and_at_once_to_a_new_leader() {
-        let mut control = control();
-        step(&mut control, 0, Input::Leader(Some(OTHER)));
-        let large = Input::Propose {
-            ticket: Ticket(1),
-            request: None,
-            command: Command::Write {
-                role: RoleName::new("primary").unwrap(),
-                epoch: Epoch(1),
-                key: "k".into(),
-                value: alloc::vec![0; 4097].into(),
-            },
+        let write = Command::Write {
+            role: RoleName::new("primary").unwrap(),
+            epoch: Epoch(1),
+            key: "k".into(),
+            value: alloc::vec![0; 4097].into(),
         };
-        assert_eq!(step(&mut control, 0, large).len(), 1);
-        let ticks = (100..1000).step_by(100);
-        let repeated = ticks.filter(|at| !step(&mut control, *at, Input::Tick).is_empty());
-        assert_eq!(repeated.collect::<Vec<_>>(), [200, 400, 800]);
-        let out = step(&mut control, 950, Input::Leader(Some(NodeId(3))));
-        assert!(matches!(out[..], [Output::Send { to: NodeId(3), .. }]));
+        let resolve = Command::Transactions(TransactionCommand::Resolve {
+            epoch: Epoch(1),
+            numbers: (0..1000).collect(),
+            closes: false,
+        });
+        for command in [write, resolve] {
+            let mut control = control();
+            step(&mut control, 0, Input::Leader(Some(OTHER)));
+            let large = Input::Propose {
+                ticket: Ticket(1),
+                request: None,
+                command,
+            };
+            assert_eq!(step(&mut control, 0, large).len(), 1);
+            let ticks = (100..1000).step_by(100);
+            let repeated = ticks.filter(|at| !step(&mut control, *at, Input::Tick).is_empty());
+            assert_eq!(repeated.collect::<Vec<_>>(), [200, 400, 800]);
+            let out = step(&mut control, 950, Input::Leader(Some(NodeId(3))));
+            assert!(matches!(out[..], [Output::Send { to: NodeId(3), .. }]));
+        }
     }
 
     #[test]

@@ -87,6 +87,12 @@ pub(crate) fn digest<T: Serialize>(value: &T) -> u64 {
     digest.finish()
 }
 
+/// How many bytes [`encode`] would append.
+pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
+    let mut size = bincode::enc::write::SizeWriter::default();
+    bincode::serde::encode_into_writer(value, &mut size, CONFIG).map_or(0, |()| size.bytes_written)
+}
+
 /// Reads exactly one value.
 ///
 /// # Errors
