@@ -570,8 +570,7 @@ impl<S: Runtime> Driver<S> {
         }
         drop(waiting);
         context.machines.close();
-        parts.mailbox.close();
-        while parts.mailbox.try_recv().is_ok() {}
+        parts.close_mailbox();
         let _late = context
             .runtime
             .within(STOP_TIMEOUT, parts.tasks.recv())
@@ -593,10 +592,19 @@ impl<S: Runtime> Driver<S> {
     }
 }
 
+impl<S: Runtime> DriverParts<S> {
+    /// Fails the queued calls and all later ones. From here on, the node holds no role.
+    fn close_mailbox(&self) {
+        self.mailbox.close();
+        while self.mailbox.try_recv().is_ok() {}
+        self.context.roles_changed.notify(usize::MAX);
+    }
+}
+
 /// When the driver ends, even by a panic, its tasks end, too, and pending calls fail.
 impl<S: Runtime> Drop for DriverParts<S> {
     fn drop(&mut self) {
-        self.mailbox.close();
+        self.close_mailbox();
         self.context.stop();
         self.context.close_subscribers();
     }

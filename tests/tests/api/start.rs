@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_lite::future::poll_once;
+use futures_lite::future::{block_on, poll_once};
 use quorate_tests::cluster::{CLUSTER, TestCluster, event, leader, with_timeout};
 use quorate_tests::pki::Authority;
 use quorate_tokio::control::Command;
@@ -681,4 +681,45 @@ async fn node_with_a_custom_disk_remembers_members_in_its_data_directory() {
         }
     };
     with_timeout(&runtime, "the file", written).await;
+}
+
+#[test]
+fn queued_call_fails_when_the_runtime_ends() {
+    let directory = tempfile::tempdir().expect("a directory");
+    // One thread, so that the driver runs only inside `block_on`.
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build().expect("a runtime");
+    let cluster = TestCluster::new(directory.path());
+    let node = runtime.block_on(cluster.started::<TokioRuntime>(1, 1));
+    let mut call = Box::pin(node.propose(Command::Barrier));
+    assert!(block_on(poll_once(&mut call)).is_none());
+    drop(runtime);
+    assert_eq!(block_on(poll_once(call)), Some(Err(Error::Stopped)));
+}
+
+#[tokio::test]
+async fn role_is_lost_as_soon_as_the_node_begins_to_stop() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let disk = FaultyDisk::default();
+    let builder = TestCluster::new(directory.path())
+        .node::<TokioRuntime>(1, 1)
+        .role(primary(), Placement::Leader)
+        .configure(|it| it.control.role_lease = Duration::from_secs(600))
+        .disk(Box::new(disk.clone()));
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let held = node.role(primary()).acquired().await.expect("it leads");
+    let lost = tokio::spawn(async move { held.lost().await });
+    let mut events = node.subscribe_to_events();
+    disk.is_stuck.store(true, Ordering::SeqCst);
+    assert!(poll_once(node.propose(Command::Barrier)).await.is_none());
+    event::<TokioRuntime, _>(&mut events, "the stall", |it| {
+        matches!(it, ClusterEvent::DiskStalled).then_some(())
+    })
+    .await;
+    assert!(!lost.is_finished());
+    let mut shutdown = Box::pin(node.shutdown());
+    assert!(poll_once(&mut shutdown).await.is_none());
+    lost.await.expect("it ran");
+    assert!(poll_once(shutdown).await.is_none(), "the disk still hangs");
 }
