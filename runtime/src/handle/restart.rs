@@ -49,15 +49,18 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// # Errors
     /// [`Error::NotDrained`] reports what was left when `timeout` expired; the node keeps draining.
-    /// [`Error::NoDecision`] without a quorum. [`Error::Stopped`] or [`Error::Halted`] when the
-    /// node ends before it has handed everything over.
+    /// It is also the result of a drain that was ended meanwhile. [`Error::NoDecision`] without a
+    /// quorum. [`Error::Stopped`] or [`Error::Halted`] when the node ends first.
     pub async fn drain(&self, timeout: Duration) -> Result<(), Error> {
         let end = self.now() + timeout;
         let mut events = self.subscribe_to_events();
-        let peer = self.me();
-        let drain = PlacementCommand::Drain { peer };
         let (runtime, serving) = (&self.inner.runtime, self.inner.inbox.serving());
-        let decided = self.decide(control::Command::Placement(drain));
+        let decided = async {
+            // During `start`, this waits until the boot is known.
+            let peer = self.view().await?.status.me;
+            let drain = PlacementCommand::Drain { peer };
+            self.decide(control::Command::Placement(drain)).await
+        };
         let Some(decided) = runtime.within(timeout, decided).await else {
             let problems = self.health_check().await.problems;
             return Err(Error::NoDecision { problems });
@@ -67,7 +70,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         // A node that has drained already sends no second `Drained`, even if it got work since.
         let has_nothing = |view: &PublishedView| {
             let leads = view.status.role == Role::Leader;
-            view.is_draining && !leads && view.roles_of(peer).next().is_none()
+            view.is_draining && !leads && view.roles_of(view.status.me).next().is_none()
         };
         let handed_over = async {
             while !context.view().is_some_and(|view| has_nothing(&view)) {
@@ -88,7 +91,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         if context.mailbox.is_closed() {
             return Err(self.stop_reason());
         }
-        let answered = runtime.within(left(end), serving.all_answered()).await;
+        let answered = runtime.within(left(end), serving.all_answered());
+        let Some(answered) = context.until_stopped(answered).await else {
+            return Err(self.stop_reason());
+        };
+        // After `end_drain` the node may lead and hold roles again.
+        let has_handed_over = has_handed_over && self.is_draining();
         if has_handed_over && answered.is_some() {
             return Ok(());
         }
@@ -112,7 +120,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error::NoDecision`] without a quorum.
     pub async fn end_drain(&self) -> Result<(), Error> {
-        let peer = self.me();
+        let peer = self.view().await?.status.me;
         let end = PlacementCommand::EndDrain { peer };
         self.decide(control::Command::Placement(end)).await?;
         Ok(())

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_lite::future::yield_now;
+use futures_lite::future::{poll_once, yield_now};
 use quorate_runtime::control::RestartEnd;
 use quorate_runtime::id::{LogIndex, RoleName};
 use quorate_runtime::runtime::Runtime;
@@ -317,4 +317,35 @@ fn process_restarts_although_its_host_returns_when_the_node_stops() {
         };
         with_timeout(&TokioRuntime::default(), "the stop", stopped).await;
     });
+}
+
+#[tokio::test]
+async fn drain_fails_when_it_is_ended_or_its_node_stops() {
+    for stops in [false, true] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (turns, _turn) = async_channel::unbounded();
+        let all = three::<TokioRuntime>(&TestCluster::new(directory.path()), &turns).await;
+        let leads = leader(&all[0]).await;
+        let node = all.iter().find(|it| it.me().node != leads).expect("two");
+        let request = node.request(node.me().node, b"x", MessagePriority::Normal, TIMEOUT);
+        assert!(poll_once(request).await.is_none());
+        let (mut events, draining) = (node.subscribe_to_events(), node.clone());
+        let drained = tokio::spawn(async move { draining.drain(Duration::MAX).await });
+        event::<TokioRuntime, _>(&mut events, "the handover", |it| {
+            matches!(it, ClusterEvent::Drained { .. }).then_some(())
+        })
+        .await;
+        // After one more round trip, the drain waits only for the request.
+        let barrier = quorate_runtime::control::Command::Barrier;
+        let _applied = node.propose(barrier).await.expect("a quorum");
+        if stops {
+            node.shutdown().await;
+        } else {
+            node.end_drain().await.expect("a quorum");
+            drop(node.messages().try_next());
+        }
+        let drained = with_timeout(&TokioRuntime::default(), "the drain", drained).await;
+        let error = drained.expect("it ran").expect_err("it is interrupted");
+        assert_eq!(error == Error::Stopped, stops, "{error}");
+    }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_lite::future::{block_on, poll_once};
-use quorate_tests::cluster::{CLUSTER, TestCluster, event, leader, with_timeout};
+use quorate_tests::cluster::{CLUSTER, TestCluster, event, leader, wait_for_status, with_timeout};
 use quorate_tests::pki::Authority;
 use quorate_tokio::control::Command;
 use quorate_tokio::id::{ClusterId, Lsn, RoleName};
@@ -722,4 +722,19 @@ async fn role_is_lost_as_soon_as_the_node_begins_to_stop() {
     assert!(poll_once(&mut shutdown).await.is_none());
     lost.await.expect("it ran");
     assert!(poll_once(shutdown).await.is_none(), "the disk still hangs");
+}
+
+#[tokio::test]
+async fn drain_during_the_start_drains_this_boot() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
+    let builder = builder.disk(Box::new(FaultyDisk::default()));
+    let node = builder.build().await.expect("a node");
+    assert!(poll_once(node.start()).await.is_none());
+    let drains = wait_for_status(&node, |_| node.is_draining().then_some(()));
+    tokio::select! {
+        biased;
+        ended = node.drain(Duration::MAX) => panic!("{ended:?}"),
+        () = drains => {}
+    }
 }
