@@ -477,6 +477,8 @@ async fn register_connections<S: Runtime>(
     context: Arc<NodeContext<S>>,
     driver_events: Receiver<DriverEvent>,
 ) {
+    // The runtime may end before the client. No timeout would then end a request.
+    let _with_the_runtime = StopOnDrop(&context);
     while let Some(Ok(driver_event)) = context.until_stopped(driver_events.recv()).await {
         if let DriverEvent::LinkUp {
             connection,
@@ -499,7 +501,16 @@ async fn register_connections<S: Runtime>(
 
 impl<S: Runtime> Drop for Inner<S> {
     fn drop(&mut self) {
-        self.context.stop();
-        self.context.close_subscribers();
+        drop(StopOnDrop(&self.context));
+    }
+}
+
+/// Ends the tasks of a client, and fails its requests.
+struct StopOnDrop<'a, S: Runtime>(&'a NodeContext<S>);
+
+impl<S: Runtime> Drop for StopOnDrop<'_, S> {
+    fn drop(&mut self) {
+        self.0.stop();
+        self.0.close_subscribers();
     }
 }

@@ -78,6 +78,15 @@ struct Inner<S: Runtime> {
     analyser: Analyser,
 }
 
+/// Ends the messages of a node that has never run. Otherwise its driver does.
+impl<S: Runtime> Drop for Inner<S> {
+    fn drop(&mut self) {
+        if self.running.get().is_none() {
+            self.inbox.close();
+        }
+    }
+}
+
 /// Everything that `start` needs. A successful start consumes it.
 pub(crate) struct Setup {
     pub(crate) config: Config,

@@ -55,7 +55,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// other node waits until it calls `join_cluster` or another node contacts it.
     ///
     /// If this future is dropped, the node either has not started, and `start` may be called again,
-    /// or it continues to start, and `start` returns `AlreadyStarted`.
+    /// or it continues to start, and `start` returns `AlreadyStarted`. In the first case its log
+    /// may stay locked until the last handle is dropped.
     ///
     /// # Errors
     /// [`StartError`]. `start` may be called again, except after `AlreadyStarted`, `Stopped` and

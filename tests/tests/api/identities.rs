@@ -334,3 +334,16 @@ on_both_runtimes!(
     allow_only_and_operators_may_take_effect_without_a_restart,
     configuration_and_host_restrict_client_rights,
 );
+
+#[test]
+fn client_fails_when_its_runtime_has_ended() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let runtime = || tokio::runtime::Runtime::new().expect("a runtime");
+    let lasting = runtime();
+    let node = lasting.block_on(cluster.started::<TokioRuntime>(1, 1));
+    let client = runtime().block_on(connect(&cluster, "client-billing", &node));
+    let asked = client.request("?", Duration::from_millis(1));
+    let asked = lasting.block_on(with_timeout(&TokioRuntime::default(), "an error", asked));
+    assert!(asked.is_err());
+}

@@ -738,3 +738,11 @@ async fn drain_during_the_start_drains_this_boot() {
         () = drains => {}
     }
 }
+
+#[tokio::test]
+async fn messages_end_with_a_node_that_never_started() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
+    let messages = builder.build().await.expect("a node").messages();
+    assert!(matches!(poll_once(messages.next()).await, Some(None)));
+}
