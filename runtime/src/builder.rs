@@ -271,6 +271,8 @@ impl<S: Runtime> Builder<S> {
     /// })
     /// # }
     /// ```
+    ///
+    /// If the function panics, the operation is forbidden.
     #[must_use]
     pub fn authorize(
         mut self,

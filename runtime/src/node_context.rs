@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockWriteGuard};
@@ -257,11 +258,12 @@ impl<S: Runtime> NodeContext<S> {
         operation: Operation<'_>,
     ) -> Result<(), PeerRefusal> {
         let (kind, right) = (holder.kind(), operation.right());
+        let ask_host = AssertUnwindSafe(|| (self.authorizer)(holder, operation));
         let withheld_by = if !right.is_of(kind) {
             None
         } else if let Some(key) = self.settings().withheld_by(kind, right) {
             Some(key)
-        } else if (self.authorizer)(holder, operation) {
+        } else if catch_unwind(ask_host).unwrap_or(false) {
             return Ok(());
         } else {
             Some("the host")

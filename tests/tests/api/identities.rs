@@ -347,3 +347,19 @@ fn client_fails_when_its_runtime_has_ended() {
     let asked = lasting.block_on(with_timeout(&TokioRuntime::default(), "an error", asked));
     assert!(asked.is_err());
 }
+
+#[tokio::test]
+async fn panic_in_authorize_forbids_the_operation() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let builder = cluster
+        .node::<TokioRuntime>(1, 1)
+        .authorize(|_, operation| {
+            assert!(!matches!(operation, Operation::Command(Command::Members)));
+            true
+        });
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let client = connect(&cluster, "client-billing", &node).await;
+    forbidden(client.members().await);
+}
