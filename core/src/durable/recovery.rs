@@ -1,7 +1,7 @@
 //! Disaster recovery: a cluster that has lost a majority of its voters for good starts a new
 //! generation from the log of one node, or from a backup.
 //!
-//! The log of the stopped node gets one more entry, which makes it the only voter. So when it
+//! The log of the stopped node gets an entry that makes it the only voter. So when it
 //! starts, it leads at once and commits everything that its log holds. All other nodes join it with
 //! empty disks.
 //!
@@ -48,7 +48,15 @@ pub fn recover(loaded: &Loaded, node: NodeId, generation: Generation) -> Vec<Wri
     let log = &loaded.durable.raft;
     let (last_term, last_index) = log.last();
     let term = log.term.max(last_term).next();
-    let entries = [first_entry(term, last_index, node, generation)].into();
+    let first = first_entry(term, last_index, node, generation);
+    // If the log has removed this node, the first node that joins would replace and reject it.
+    let admission = Entry {
+        term,
+        index: first.index.next(),
+        data: encode(generation, RequestId(2), Command::AdmitNode { node }),
+        voters: None,
+    };
+    let entries = [first, admission].into();
     let (mut writer, lsn) = (Writer::after(loaded), loaded.last.next());
     let hard_state = raft::Record::HardState { term, vote: None };
     writer.push(lsn, &Record::Raft(hard_state));
@@ -80,18 +88,22 @@ pub fn restore(snapshot: &Snapshot, boot: u64, node: NodeId, generation: Generat
 
 /// The entry that begins a generation, after the last one of the log.
 fn first_entry(term: Term, last: LogIndex, node: NodeId, generation: Generation) -> Entry {
-    let envelope = Envelope {
-        // A fresh client id, so that the dedup table does not refuse the entry.
-        client: ClientId(generation.0),
-        request: RequestId(1),
-        command: Command::Recover { generation },
-    };
-    let mut data = Vec::new();
-    codec::encode(&envelope, &mut data);
     Entry {
         term,
         index: last.next(),
-        data: Payload::from(data),
+        data: encode(generation, RequestId(1), Command::Recover { generation }),
         voters: Some(Box::new(Voters::of([node].into()))),
     }
+}
+
+fn encode(generation: Generation, request: RequestId, command: Command) -> Payload {
+    let envelope = Envelope {
+        // A fresh client id, so that the dedup table does not refuse the entry.
+        client: ClientId(generation.0),
+        request,
+        command,
+    };
+    let mut data = Vec::new();
+    codec::encode(&envelope, &mut data);
+    Payload::from(data)
 }

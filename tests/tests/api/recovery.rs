@@ -19,6 +19,8 @@ type Node<S> = ClusterNetworkManager<S>;
 on_both_runtimes!(
     cluster_recovers_from_the_most_advanced_survivor,
     cluster_is_restored_from_a_backup,
+    removed_survivor_stays_a_voter,
+    empty_node_follows_a_survivor_that_is_no_initial_voter,
     log_of_an_earlier_bootstrap_is_refused_and_kept,
 );
 
@@ -237,4 +239,39 @@ async fn cluster_is_restored_from_a_backup<S: Runtime>() {
     let added = with_timeout(&S::default(), "a command", added).await;
     assert_eq!(added, Ok(7));
     seven.shutdown().await;
+}
+
+async fn removed_survivor_stays_a_voter<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let one = started::<S>(&cluster, 1, 1, None).await;
+    write(&one, b"value").await;
+    one.remove_node(NodeId(1)).await.expect("decided");
+    one.shutdown().await;
+    let stopped = cluster.node::<S>(1, 1);
+    stopped.recover().await.expect("it has a log");
+    let one = started::<S>(&cluster, 1, 1, None).await;
+    let two = started(&cluster, 2, 1, Some(&one)).await;
+    let _three = started(&cluster, 3, 1, Some(&two)).await;
+    wait_for_status(&two, |it| (it.voters.now().len() == 3).then_some(())).await;
+}
+
+async fn empty_node_follows_a_survivor_that_is_no_initial_voter<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let one = started::<S>(&cluster, 1, 1, None).await;
+    let seven = started(&cluster, 7, 1, Some(&one)).await;
+    write(&one, b"value").await;
+    read(&seven).await;
+    for node in [seven, one] {
+        node.shutdown().await;
+    }
+    let stopped = cluster.node::<S>(7, 1);
+    stopped.recover().await.expect("it has a log");
+    let seven = started::<S>(&cluster, 7, 1, None).await;
+    // Without `voters`, as the runbook says.
+    let two = started::<S>(&cluster, 2, 0, None).await;
+    let address = two.local_addr().expect("it listens");
+    seven.add_node(NodeId(2), address).await.expect("a member");
+    assert_eq!(read(&two).await, b"value");
 }
