@@ -171,11 +171,11 @@ fn warn_of_forgotten(node: NodeId, command: &TransactionCommand, outcome: Option
     if let TransactionCommand::Resolve { epoch, numbers, .. } = command
         && let Some(Ok(Effect::Transactions(effect))) = outcome
         && let TransactionEffect::Decided { decisions, .. } = effect
-        && decisions.contains(&Decision::Forgotten)
+        && (decisions.contains(&Decision::Forgotten) || decisions.contains(&Decision::Unopened))
     {
-        // The log forgets an epoch as a whole.
-        tracing::warn!(%node, %epoch, ?numbers, "the log has forgotten how these transactions \
-            ended, so they stay in doubt: compare them with their other participants");
+        // The log forgets an epoch as a whole, or loses it in a disaster recovery.
+        tracing::warn!(%node, %epoch, ?numbers, "the log does not know how these transactions \
+            ended: compare those that stay in doubt with their other participants");
     }
 }
 
