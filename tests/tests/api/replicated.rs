@@ -1291,3 +1291,37 @@ async fn stopped_node_opens_no_state() {
     let opened = node.replicated::<Counter>("c").await;
     assert_eq!(opened.err(), Some(Error::Stopped));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn successor_of_a_lone_witness_gets_its_large_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let (begun, _has_fetched) = async_channel::unbounded();
+    let empty = || KeptApart {
+        count: 0,
+        begun: begun.clone(),
+        gate: async_channel::bounded(1).1,
+    };
+    let builder = cluster.node::<TokioRuntime>(1, 1).witness();
+    let builder = builder.configure(|config| config.raft.snapshot_bytes = 1024);
+    let witness = builder.build().await.expect("a node");
+    witness.start().await.expect("it starts");
+    let state = witness
+        .replicated_on_disk("large", empty())
+        .await
+        .expect("it runs");
+    let mut count = 0;
+    while witness.get_all_metrics().node.raft.snapshots_taken < 3 {
+        count = state.apply(()).await.expect("decided");
+    }
+    let two = cluster.started::<TokioRuntime>(2, 1).await;
+    let seed = witness.local_addr().expect("it listens");
+    two.join_cluster(vec![seed]).await.expect("it joins");
+    quorate_tests::cluster::wait_for_status(&two, |it| it.leader.filter(|it| it.0 == 2)).await;
+    let copy = two
+        .replicated_on_disk("large", empty())
+        .await
+        .expect("it runs");
+    let applied = with_timeout(&runtime, "a command", copy.apply(())).await;
+    assert_eq!(applied, Ok(count + 1));
+}
