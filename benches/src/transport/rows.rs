@@ -315,7 +315,11 @@ fn with_api(
 
 /// Returns p50, p99 and p99.9.
 fn percentiles(mut all: Vec<u64>) -> Vec<f64> {
-    assert!(all.len() > 100, "only {} measured", all.len());
+    assert!(
+        all.len() > 100,
+        "only {} samples: raise --seconds",
+        all.len()
+    );
     all.sort_unstable();
     let at = |permille: usize| all[(all.len() * permille / 1000).min(all.len() - 1)] as f64;
     vec![at(500), at(990), at(999)]
