@@ -240,8 +240,9 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
             let replica = replica.read().unwrap_or_else(PoisonError::into_inner);
             let mut answers = Vec::new();
             for question in parts(questions) {
-                let Shallow(question) =
-                    codec::decode(question).map_err(|_| Unanswered::OtherType)?;
+                let decoded = catch_unwind(|| codec::decode(question));
+                let decoded = decoded.map_err(|_| Unanswered::Panicked)?;
+                let Shallow(question) = decoded.map_err(|_| Unanswered::OtherType)?;
                 let answer = catch_unwind(AssertUnwindSafe(|| answer(replica.state(), question)));
                 let answer = answer.map_err(|_| Unanswered::Panicked)?;
                 push_part(&mut answers, |all| codec::try_encode(&answer, all))

@@ -1,6 +1,7 @@
 //! How a node restarts when a rolling restart says that it is its turn.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -80,7 +81,10 @@ pub(crate) async fn run<S: Runtime>(
         return serving.set_over(false);
     }
     if let RestartMethod::Hook(hook) = method {
-        return hook();
+        if catch_unwind(AssertUnwindSafe(|| hook())).is_err() {
+            serving.set_over(false);
+        }
+        return;
     }
     let mut events = context.event_bus.subscribe();
     if context.mailbox.send(DriverEvent::Shutdown).await.is_err() {

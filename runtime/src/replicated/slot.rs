@@ -8,6 +8,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
+use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
@@ -223,7 +224,9 @@ impl Slot {
 
     /// Whether the host can read commands that come from elsewhere.
     pub(super) fn can_apply(&self, commands: &[u8]) -> bool {
-        self.are_commands.get().is_some_and(|it| it(commands))
+        // This runs the host's `Deserialize` in the driver.
+        let check = self.are_commands.get();
+        check.is_some_and(|check| catch_unwind(|| check(commands)).unwrap_or(false))
     }
 
     /// Adds a command; true if the driver must be told.

@@ -1325,3 +1325,25 @@ async fn successor_of_a_lone_witness_gets_its_large_state() {
     let applied = with_timeout(&runtime, "a command", copy.apply(())).await;
     assert_eq!(applied, Ok(count + 1));
 }
+
+#[tokio::test]
+async fn panic_while_decoding_refuses_the_request() {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(from = "u8")]
+    struct Small(u8);
+    impl From<u8> for Small {
+        fn from(it: u8) -> Small {
+            assert!(it < 7);
+            Small(it)
+        }
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let state = node.replicated::<Tally<Small>>("c").await.expect("it runs");
+    state.answer(|_, _: Small| ());
+    let remote = remote::<_, Tally<u8>>(&cluster, &node).await;
+    let (applied, asked) = (remote.apply(7).await, remote.ask::<u8, ()>(7).await);
+    assert!(matches!(applied, Err(Error::OtherType { .. })));
+    assert!(matches!(asked, Err(Error::Panicked { .. })));
+}

@@ -349,3 +349,36 @@ async fn drain_fails_when_it_is_ended_or_its_node_stops() {
         assert_eq!(error == Error::Stopped, stops, "{error}");
     }
 }
+
+#[tokio::test]
+async fn node_serves_again_after_its_hook_panics() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let (turns, turn) = async_channel::unbounded();
+    let all = three::<TokioRuntime>(&cluster, &turns).await;
+    let hook = RestartMethod::Hook(Arc::new(move || {
+        turns.try_send(4).expect("it is unbounded");
+        panic!("a defect of the host");
+    }));
+    let builder = cluster.node::<TokioRuntime>(4, 3).restart_by(hook);
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let seeds = Vec::from_iter(all[0].local_addr());
+    node.join_cluster(seeds).await.expect("it joins");
+    for it in &all {
+        members(it, 4).await;
+    }
+    let (id, messages) = (node.me().node, node.messages());
+    let restart = Restart {
+        nodes: Some(vec![id]),
+        ..Restart::default()
+    };
+    all[0].rolling_restart(restart).await.expect("a quorum");
+    let hooked = with_timeout(&TokioRuntime::default(), "the hook", turn.recv()).await;
+    assert_eq!(hooked, Ok(4));
+    let request = all[0].request(id, b"x", MessagePriority::Normal, TIMEOUT);
+    tokio::select! {
+        refused = request => panic!("{refused:?}"),
+        message = messages.next() => assert!(message.is_some()),
+    }
+}
