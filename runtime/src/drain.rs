@@ -131,8 +131,16 @@ pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
 
 /// Hands sessions over while this node drains. Returns false if the drain ends first.
 pub(crate) async fn hand_over_to_stop<S: Runtime>(context: &NodeContext<S>) -> bool {
+    while_draining(context, hand_over(context, |_| {})).await
+}
+
+/// Runs `work` while this node drains. Returns false if the drain ends first.
+pub(crate) async fn while_draining<S: Runtime>(
+    context: &NodeContext<S>,
+    work: impl Future<Output = ()>,
+) -> bool {
     let done = async {
-        hand_over(context, |_| {}).await;
+        work.await;
         true
     };
     let ended = async {

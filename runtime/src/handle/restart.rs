@@ -72,32 +72,27 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             let leads = view.status.role == Role::Leader;
             view.is_draining && !leads && view.roles_of(view.status.me).next().is_none()
         };
-        let handed_over = async {
-            while !context.view().is_some_and(|view| has_nothing(&view)) {
-                let Some(event) = events.next().await else {
-                    return false;
-                };
+        let mut has_handed_over = false;
+        let work = async {
+            while !context.view().is_some_and(|view| has_nothing(&view))
+                && let Some(event) = events.next().await
+            {
                 if event.is_ok_and(|it| matches!(it.event, ClusterEvent::Drained { .. })) {
                     break;
                 }
             }
-            true
+            drain::hand_over(context, |_| {}).await;
+            has_handed_over = true;
+            serving.all_answered().await;
         };
-        let left = |end: quorate_core::time::Time| end.since(self.now());
-        let has_handed_over = runtime.within(left(end), handed_over).await == Some(true);
-        let sessions = drain::hand_over(context, |_| {});
-        let has_handed_over =
-            runtime.within(left(end), sessions).await.is_some() && has_handed_over;
-        if context.mailbox.is_closed() {
+        let work = context.until_stopped(drain::while_draining(context, work));
+        let ended = runtime.within(end.since(self.now()), work).await;
+        if ended == Some(None) || context.mailbox.is_closed() {
             return Err(self.stop_reason());
         }
-        let answered = runtime.within(left(end), serving.all_answered());
-        let Some(answered) = context.until_stopped(answered).await else {
-            return Err(self.stop_reason());
-        };
         // After `end_drain` the node may lead and hold roles again.
-        let has_handed_over = has_handed_over && self.is_draining();
-        if has_handed_over && answered.is_some() {
+        has_handed_over &= self.is_draining();
+        if has_handed_over && ended.flatten() == Some(true) {
             return Ok(());
         }
         Err(Error::NotDrained {

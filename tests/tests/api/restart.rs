@@ -382,3 +382,16 @@ async fn node_serves_again_after_its_hook_panics() {
         message = messages.next() => assert!(message.is_some()),
     }
 }
+
+#[tokio::test]
+async fn drain_fails_when_it_is_ended_before_the_handover() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let draining = node.clone();
+    let drained = tokio::spawn(async move { draining.drain(Duration::MAX).await });
+    wait_for_status(&node, |_| node.is_draining().then_some(())).await;
+    node.end_drain().await.expect("a quorum");
+    let drained = with_timeout(&TokioRuntime::default(), "the drain", drained).await;
+    assert!(matches!(drained, Ok(Err(Error::NotDrained { .. }))));
+}
