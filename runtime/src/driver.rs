@@ -560,9 +560,10 @@ impl<S: Runtime> Driver<S> {
             }
             StopReason::Halted { reason } => {
                 parts.recorder.end(End::Halted);
+                // First, because the callers that `halt` wakes ask for the reason.
+                let _only_once = context.halted.set(reason.clone());
                 context.halt();
                 tracing::error!(node = %context.name.node, %reason, "halted");
-                let _only_once = context.halted.set(reason.clone());
                 context
                     .event_bus
                     .publish(context.runtime.now(), ClusterEvent::Halted { reason });

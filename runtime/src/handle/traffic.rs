@@ -256,7 +256,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 false => Ok(Answered::Busy),
             };
         }
-        answered.recv().await.map_err(|_| self.stop_reason())
+        // The inbox keeps an unread request when the node stops.
+        let answered = match self.context() {
+            Ok(context) => context.until_stopped(answered.recv()).await,
+            Err(_) => Some(answered.recv().await),
+        };
+        let answered = answered.and_then(Result::ok);
+        answered.ok_or_else(|| self.stop_reason())
     }
 
     /// Waits for a connection and for room, and queues a request.

@@ -65,6 +65,16 @@ pub(super) fn storage_failed(error: io::Error) -> ReplicaError {
     ReplicaError::Storage(error.to_string())
 }
 
+/// Drops the queued work, so that the callers who wait for it learn that the node has stopped.
+struct EmptyOnDrop<'a>(&'a Queue);
+
+impl Drop for EmptyOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.close();
+        while self.0.try_recv().is_ok() {}
+    }
+}
+
 /// Adds waiting work to a batch, so that it shares a commit. With a commit for each batch, a slow
 /// disk would fall behind for good. [`Results`] has room for one saved state.
 fn add_backlog(batch: &mut Vec<Work>, backlog: &Queue) {
@@ -113,6 +123,7 @@ impl<M: StateMachine> Task<M> {
 
     /// Runs until the node is over.
     pub(super) async fn run<S: Runtime>(mut self, work: Queue, context: Arc<NodeContext<S>>) {
+        let _fails_the_callers = EmptyOnDrop(&work);
         let mut waiting = Vec::new();
         loop {
             let batch = match waiting.is_empty() {

@@ -1347,3 +1347,35 @@ async fn panic_while_decoding_refuses_the_request() {
     assert!(matches!(applied, Err(Error::OtherType { .. })));
     assert!(matches!(asked, Err(Error::Panicked { .. })));
 }
+
+#[test]
+fn command_in_the_backlog_fails_when_the_runtime_ends() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let [ending, lasting] = [(); 2].map(|()| tokio::runtime::Runtime::new().expect("a runtime"));
+    let node = ending.block_on(cluster.started::<TokioRuntime>(1, 1));
+    let (begun, has_begun) = async_channel::unbounded();
+    let (_open, gate) = async_channel::bounded(1);
+    let (commits, _committed) = async_channel::unbounded();
+    let gated = Gated {
+        begun,
+        gate,
+        count: 0,
+        commits,
+    };
+    let state = ending.block_on(node.replicated_on_disk("gated", gated));
+    let state = state.expect("it runs").within(Duration::MAX);
+    lasting.block_on(async {
+        leader(&node).await;
+        let (mut first, mut second) = (pin!(state.apply(())), pin!(state.apply(())));
+        assert_eq!(poll_once(&mut first).await, None);
+        has_begun.recv().await.expect("the state lives");
+        assert_eq!(poll_once(&mut second).await, None);
+        for _ in 0..2 {
+            let _applied = node.propose(Command::Barrier).await.expect("it leads");
+        }
+        ending.shutdown_background();
+        let second = with_timeout(&TokioRuntime::default(), "an error", second).await;
+        assert_eq!(second, Err(Error::Stopped));
+    });
+}

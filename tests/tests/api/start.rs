@@ -746,3 +746,15 @@ async fn messages_end_with_a_node_that_never_started() {
     let messages = builder.build().await.expect("a node").messages();
     assert!(matches!(poll_once(messages.next()).await, Some(None)));
 }
+
+#[tokio::test]
+async fn request_to_itself_fails_when_the_node_stops() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let hour = Duration::from_secs(3600);
+    let mut asked = Box::pin(node.request(NodeId(1), b"x", MessagePriority::Normal, hour));
+    assert!(poll_once(&mut asked).await.is_none());
+    node.shutdown().await;
+    assert_eq!(poll_once(asked).await, Some(Err(Error::Stopped)));
+}
