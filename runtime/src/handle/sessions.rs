@@ -188,7 +188,7 @@ impl<S: Runtime> Sessions<S> {
 
     async fn hold(&self, id: SessionId, request: Request) -> Result<Session<S>, Error> {
         let holder = Holder {
-            peer: self.manager.me(),
+            peer: self.manager.view().await?.status.me,
             number: self.manager.running()?.context.services.next_number(),
         };
         let Answer::Held(record) = self.manager.ask_session(id, holder, request).await? else {

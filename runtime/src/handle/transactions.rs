@@ -60,6 +60,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         &self,
         operations: impl IntoIterator<Item = (NodeId, impl AsRef<[u8]>)> + Send,
     ) -> Result<TransactionOutcome, Error> {
+        // During `start`, this waits until the routes list this node.
+        self.view().await?;
         let context = &self.running()?.context;
         let (answer, ended) = async_channel::bounded(1);
         let mut by_peer: BTreeMap<Peer, Vec<Payload>> = BTreeMap::new();

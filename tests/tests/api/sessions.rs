@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use futures_lite::future::{or, zip};
+use futures_lite::future::{or, poll_once, yield_now, zip};
 use quorate_runtime::core::node::{Answer, Command};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Error, Session, SessionId, Turn};
 use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status, with_timeout};
+use quorate_tokio::TokioRuntime;
 
 use crate::identities::connect;
 
@@ -285,5 +286,25 @@ async fn drain_fails_when_the_node_stops_with_sessions<S: Runtime>() {
     assert_eq!(drained, Err(Error::Stopped));
     for manager in &all {
         manager.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn each_boot_resumes_as_another_holder_during_its_start() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let all = three::<TokioRuntime>(&cluster).await;
+    let id = open(&all[0]).await.id();
+    for _ in 0..2 {
+        let builder = cluster.node::<TokioRuntime>(4, 3);
+        let node = builder.build().await.expect("a node");
+        let mut start = Box::pin(node.start());
+        while poll_once(&mut start).await.is_none() && node.local_addr().is_none() {
+            yield_now().await;
+        }
+        let join = node.join_cluster(Vec::from_iter(all[0].local_addr()));
+        zip(resume(&node, id), join).await.0.expect("it is resumed");
+        resume(&all[0], id).await.expect("it moves back");
+        node.shutdown().await;
     }
 }

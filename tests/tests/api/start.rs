@@ -15,9 +15,9 @@ use quorate_tokio::control::Command;
 use quorate_tokio::id::{ClusterId, Lsn, RoleName};
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
-    ClusterEvent, ClusterNetworkManager, ConfigFileError, Disk, DiskError, Error, Identity,
+    Abort, ClusterEvent, ClusterNetworkManager, ConfigFileError, Disk, DiskError, Error, Identity,
     IdentityError, LOCK_FILE, MessagePriority, NodeId, Payload, Pending, Placement, Segment,
-    StartError, Write,
+    StartError, TransactionOutcome, Write,
 };
 
 fn primary() -> RoleName {
@@ -757,4 +757,18 @@ async fn request_to_itself_fails_when_the_node_stops() {
     assert!(poll_once(&mut asked).await.is_none());
     node.shutdown().await;
     assert_eq!(poll_once(asked).await, Some(Err(Error::Stopped)));
+}
+
+#[tokio::test]
+async fn transaction_during_the_start_finds_its_own_node() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
+    let builder = builder.disk(Box::new(FaultyDisk::default()));
+    let node = builder.build().await.expect("a node");
+    assert!(poll_once(node.start()).await.is_none());
+    let outcome = node.transact([(NodeId(1), "x")]).await;
+    let Ok(TransactionOutcome::Aborted { why }) = outcome else {
+        panic!("it has no participant: {outcome:?}");
+    };
+    assert!(matches!(why, Abort::Refused { .. }), "{why}");
 }
