@@ -22,16 +22,6 @@ impl Permille {
         Permille(if value > 1000 { 1000 } else { value })
     }
 
-    /// `part` of `whole`, rounded down and clamped; the whole when `whole` is 0.
-    #[must_use]
-    pub fn ratio(part: u64, whole: u64) -> Permille {
-        if whole == 0 {
-            return Permille::ONE;
-        }
-        let share = u128::from(part) * 1000 / u128::from(whole);
-        Permille(u16::try_from(share.min(1000)).unwrap_or(1000))
-    }
-
     /// The number, 0..=1000.
     #[must_use]
     pub const fn get(self) -> u16 {
@@ -77,22 +67,13 @@ pub const fn log10_permille(n: u64) -> u32 {
     (millionths / 1000) as u32
 }
 
-/// The bits needed to write `n`: `ceil(log2(n + 1))`.
-#[must_use]
-pub const fn bits(n: u64) -> u32 {
-    u64::BITS - n.leading_zeros()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn shares_clamp_and_round_down() {
-        assert_eq!(Permille::ratio(1, 3).get(), 333);
-        assert_eq!(Permille::ratio(7, 3), Permille::ONE);
-        assert_eq!(Permille::ratio(u64::MAX, u64::MAX), Permille::ONE);
-        assert_eq!(Permille::ratio(0, 0), Permille::ONE);
+        assert_eq!(Permille::new(1001), Permille::ONE);
         assert_eq!(Permille::new(250).of(u64::MAX), u64::MAX / 4);
         assert_eq!(alloc::format!("{}", Permille::new(125)), "12.5%");
     }
@@ -100,7 +81,6 @@ mod tests {
     #[test]
     fn logarithms_are_exact_at_their_steps() {
         assert_eq!([0, 1, 9, 10, 99, 100].map(digits), [1, 1, 1, 2, 2, 3]);
-        assert_eq!([0, 1, 2, 3, 4, 7, 8].map(bits), [0, 1, 2, 2, 3, 3, 4]);
         let sizes = [0, 1, 2, 10, 100, 128, 1000, 10_000, u64::MAX];
         let logs = [0, 0, 301, 978, 1975, 2107, 2996, 3979, 19265];
         assert_eq!(sizes.map(log10_permille), logs);
