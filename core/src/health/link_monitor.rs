@@ -176,7 +176,8 @@ struct Link {
     best: [u64; 2],
     /// What the measurements show. While the peer is unreachable the link is reported as bad.
     state: LinkState,
-    /// Checks in a row that speak for another state.
+    /// The state that the last checks speak for, and how many in a row do.
+    next: LinkState,
     checks: u32,
     is_unreachable: bool,
     relay: Option<NodeId>,
@@ -470,14 +471,19 @@ impl Link {
         if self.best[0] == 0 || lossless < self.best[0] {
             self.best[0] = lossless;
         }
-        let next = next_state(self.state, self.quality(&delays));
+        self.on_quality(self.quality(&delays))
+    }
+
+    /// Counts a check. Returns whether enough in a row have changed the state.
+    fn on_quality(&mut self, quality: u32) -> bool {
+        let next = next_state(self.state, quality);
+        if next != self.next {
+            (self.next, self.checks) = (next, 0);
+        }
         let needed = match next.cmp(&self.state) {
             Ordering::Greater => CHECKS_DOWN,
             Ordering::Less => CHECKS_UP,
-            Ordering::Equal => {
-                self.checks = 0;
-                return false;
-            }
+            Ordering::Equal => return false,
         };
         self.checks += 1;
         let is_due = self.checks >= needed;
@@ -714,5 +720,16 @@ mod tests {
             parts[worse] += random.within(0..=100_000);
             assert!(of(parts) <= before, "{parts:?}");
         }
+    }
+
+    #[test]
+    fn good_checks_do_not_count_towards_a_bad_state() {
+        let mut link = Link {
+            state: LinkState::Degraded,
+            ..Link::default()
+        };
+        let changes = [900, 900, 300, 300, 300].map(|quality| link.on_quality(quality));
+        assert_eq!(changes, [false, false, false, false, true]);
+        assert_eq!(link.state, LinkState::Bad);
     }
 }
