@@ -239,9 +239,6 @@ pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
         let rest = &segment.bytes[scan.valid_len..];
         let last_written = rest.iter().rposition(|byte| *byte != 0);
         loaded.torn = last_written.map_or(0, |at| at + 1);
-        if loaded.torn > 0 && !is_last {
-            return Err(corrupt(scan.valid_len, loaded.last.next()));
-        }
         loaded.open = Some(scan.valid_len);
         if let Some((_, Record::Raft(raft::Record::Rebuild { .. }))) = scan.records.first() {
             is_rebuilt |= nth == 0;
@@ -249,6 +246,9 @@ pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
         for (lsn, record) in scan.records {
             loaded.durable.apply(record);
             loaded.last = lsn;
+        }
+        if loaded.torn > 0 && !is_last {
+            return Err(corrupt(scan.valid_len, loaded.last.next()));
         }
     }
     // The records before the first segment are missing, unless a snapshot or rebuild replaces them.
@@ -581,4 +581,11 @@ mod tests {
         "00000000",
         "0700000000000000",
     );
+
+    #[test]
+    fn torn_end_of_an_earlier_segment_names_its_record() {
+        let mut all = whole();
+        all[0].bytes.pop();
+        assert_eq!(load(&all).unwrap_err().expected.next(), all[1].first);
+    }
 }
