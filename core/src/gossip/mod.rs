@@ -619,7 +619,7 @@ impl Gossip {
             copy.apply(update);
             if !copy.is_within_bounds() {
                 self.report(from, PeerFault::OutsideBounds, out);
-            } else if copy.version > version || is_whole && Some(&copy) != held {
+            } else if copy.version > version || is_whole && held.is_some_and(|it| *it != copy) {
                 is_new = true;
                 self.stats.updates_applied += 1;
                 self.replace(copy, out);

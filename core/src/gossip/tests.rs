@@ -686,3 +686,11 @@ fn repeated_updates_and_updates_of_non_members_change_nothing() {
         assert_eq!(cluster.queue.len(), 0, "nothing new, so no next digest");
     }
 }
+
+#[test]
+fn an_empty_state_of_version_zero_is_not_stored() {
+    let mut cluster = Cluster::of(3);
+    let (since, state) = (0, NodeState::new(peer(1, 1)));
+    cluster.receive(3, 1, updates(vec![Update { since, state }]));
+    assert!(cluster.gossip(3).states.get(&NodeId(1)).is_none());
+}
