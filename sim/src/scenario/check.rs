@@ -71,6 +71,18 @@ impl Draft {
                 heal.plus(bound).plus(AFTER_PROGRESS)
             });
             self.plan.end = healed.max(self.latest.plus(AFTER_LAST_EVENT));
+            // A delayed restart moves the end only if it would not happen otherwise.
+            for scheduled in &self.plan.faults {
+                if let Fault::Crash(_, crash) = scheduled.fault
+                    && let Some(restart) = crash.restart.map(|delay| scheduled.at.plus(delay))
+                    && restart >= self.plan.end
+                {
+                    self.plan.end = restart
+                        .plus(AFTER_LAST_EVENT)
+                        .min(END_MAX)
+                        .max(self.plan.end);
+                }
+            }
             // Transactions stop early. The time after a heal is long enough for that.
             if self.plan.workload.transactions.is_some() && self.plan.heal.is_none() {
                 let later = self.plan.end.plus(TRANSACTIONS_MARGIN).min(END_MAX);

@@ -88,8 +88,9 @@ fn read_lines(mut draft: Draft, lines: &[Vec<Token<'_>>]) -> Draft {
     for line in header {
         let parsed = draft.header(line);
         draft.problems.extend(parsed.err());
+        // Later header lines may name the voters.
+        draft.default_voters();
     }
-    draft.default_voters();
     for line in lines {
         let parsed = draft.event(line);
         draft.problems.extend(parsed.err());
@@ -149,7 +150,9 @@ impl Draft {
         if matches!(word, "seed" | "seeds") {
             return Ok(());
         }
-        if word != "config" && !(word == "network" && is_link_profile(line)) {
+        if word == "attack" && clause.word() == Some("every") {
+            self.declare_once("attack every", place)?;
+        } else if word != "config" && !(word == "network" && is_link_profile(line)) {
             self.declare_once(word, place)?;
         }
         match word {

@@ -633,3 +633,20 @@ fn seeds_that_draw_again_get_schedules_of_their_own() {
     assert!(times.len() > 30, "{times:?}");
     refused("messages every 100ms..2s", "1:", "multiples of");
 }
+
+#[test]
+fn default_end_comes_after_a_delayed_restart() {
+    let plan = Plan::from_text("t", "at 20s crash n1, restart after 15s").unwrap();
+    assert_eq!(plan.end, Span::from_ms(45_000));
+}
+
+#[test]
+fn header_lines_that_depend_on_each_other_round_trip() {
+    for text in [
+        "nodes 3\nnetwork voters latency 5ms",
+        "attack votes\nattack every 20ms",
+    ] {
+        let plan = Plan::from_text("t", text).unwrap();
+        assert_eq!(Plan::from_text("t", &plan.to_text()).unwrap(), plan);
+    }
+}
