@@ -218,8 +218,10 @@ fn run_all(plans: &[Plan], threads: usize) -> Vec<Report> {
     };
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..threads.max(1)).map(|_| scope.spawn(work)).collect();
-        let reports = workers.into_iter().filter_map(|it| it.join().ok());
-        reports.flatten().collect()
+        let joined = workers.into_iter().map(|it| it.join());
+        joined
+            .flat_map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
     })
 }
 

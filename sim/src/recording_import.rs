@@ -147,7 +147,8 @@ pub fn is_recording_path(path: &Path) -> bool {
             .and_then(|mut file| io::Read::read_exact(&mut file, &mut head));
         read.is_ok() && head == MAGIC
     };
-    path.is_dir() || is_named_like_one(path) || begins_like_one()
+    // Reading from a pipe would take the bytes away from the parser of scenarios.
+    path.is_dir() || is_named_like_one(path) || path.is_file() && begins_like_one()
 }
 
 fn is_named_like_one(path: &Path) -> bool {

@@ -263,6 +263,8 @@ impl Search {
         let (next, limit) = (AtomicUsize::new(0), AtomicUsize::new(attempts));
         let found: Mutex<Option<(usize, Plan, Violation)>> = Mutex::new(None);
         let checker = self.violation.checker;
+        // The result is saved as text, in which a restart without its crash is an error.
+        let parses = |plan: &Plan| Plan::from_text("", &plan.to_text()).is_ok();
         let work = || {
             loop {
                 let attempt = next.fetch_add(1, Ordering::Relaxed);
@@ -275,6 +277,9 @@ impl Search {
                 let Some(violation) = violation.filter(|v| v.checker == checker) else {
                     continue;
                 };
+                if !parses(&plan) && parses(&self.best) {
+                    continue;
+                }
                 limit.fetch_min(attempt, Ordering::Relaxed);
                 let Ok(mut found) = found.lock() else { return };
                 if found.as_ref().is_none_or(|(first, ..)| attempt < *first) {
@@ -408,5 +413,14 @@ mod tests {
             (1, Some(end), end)
         );
         assert_eq!(small.faults[0], plan.faults[0]);
+    }
+
+    #[test]
+    fn restart_is_not_kept_without_its_crash() {
+        let (_, text) = shrunk("at 1s crash n1\nat 4s restart n1\nexpect new leader within 1ms");
+        assert!(
+            text.contains("crash") || !text.contains("restart"),
+            "{text}"
+        );
     }
 }

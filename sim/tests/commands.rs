@@ -563,3 +563,18 @@ fn shrink_replay_and_why_prefer_a_file_to_a_built_in_scenario() {
         assert!(errors.contains("upgrade:1:1"), "{line}: {errors}");
     }
 }
+
+#[cfg(unix)]
+#[test]
+fn why_reads_a_pipe_and_does_not_blame_a_pause_that_has_ended() {
+    let mut why = Command::new(env!("CARGO_BIN_EXE_sim"));
+    why.args(["why", "/dev/stdin", "n1", "dead"]);
+    why.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = why.spawn().expect("the program starts");
+    let scenario = b"at 9s crash n1\nat 1s pause n1\nat 1100ms resume n1\nend at 20s\n";
+    let stdin = child.stdin.as_mut().expect("a pipe");
+    stdin.write_all(scenario).expect("it reads");
+    let output = child.wait_with_output().expect("it ends");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("crash") && !text.contains("pause"), "{text}");
+}

@@ -325,6 +325,7 @@ pub(super) fn check(check: &Check, json: bool) -> VerbResult {
         let mut command = Command::new(program);
         command.args(["soak", "--json", "--hashes"]).arg(&file);
         command.args(["--seeds", &check.seeds.to_string()]);
+        command.args(["--failures", &check.seeds.to_string()]);
         command.args(["--start", &check.start.to_string()]);
         command.args(["-j", &check.jobs.unwrap_or_else(cores).to_string()]);
         let ended = command.output();

@@ -331,8 +331,10 @@ impl Simulation {
 
     fn check_route(&self, from: Who, to: Who, wanted: RouteKind) -> Evaluation {
         let id = |who| self.resolve(who).map(|host| self.hosts[host].id);
-        let view = self.resolve(from).and_then(|from| self.hosts[from].view());
-        let (view, to) = view.zip(id(to)).ok_or(NO_SUCH_NODE)?;
+        let (from, to) = self.resolve(from).zip(id(to)).ok_or(NO_SUCH_NODE)?;
+        let Some(view) = self.hosts[from].view() else {
+            return Err(format!("{} does not run", self.hosts[from].id));
+        };
         let mut links = view.health().links();
         let relay = links
             .find(|link| link.node == to)

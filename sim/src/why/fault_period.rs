@@ -2,7 +2,7 @@
 
 use quorate_core::id::NodeId;
 
-use crate::plan::{Fault, Lasting};
+use crate::plan::{Fault, Lasting, NetworkLinks};
 use crate::record::{TraceEvent, What};
 
 /// The period in which a fault of the plan was in force.
@@ -12,19 +12,34 @@ pub(super) struct FaultPeriod<'a> {
     pub(super) hits: &'a [NodeId],
     pub(super) from_ns: u64,
     pub(super) until_ns: u64,
-    is_cut: bool,
+    fault: &'a Fault,
+}
+
+impl FaultPeriod<'_> {
+    /// Whether a later event certainly ends the fault. A repair of single links may not.
+    fn is_ended_by(&self, later: &Fault, hits: &[NodeId]) -> bool {
+        let all = NetworkLinks::default();
+        match (self.fault, later) {
+            (Fault::Cut(_) | Fault::Partition(_), Fault::Partition(_)) => true,
+            (Fault::Cut(_) | Fault::Partition(_), Fault::Heal(links))
+            | (Fault::Network(..), Fault::Calm(links)) => *links == all,
+            (Fault::Pause(_), Fault::Resume(_)) => self.hits == hits,
+            (_, _) => false,
+        }
+    }
 }
 
 /// The periods of all lasting faults that were injected in these events.
 pub(super) fn periods(all: &[TraceEvent]) -> Vec<FaultPeriod<'_>> {
     let mut periods: Vec<FaultPeriod<'_>> = Vec::new();
-    let end = |periods: &mut Vec<FaultPeriod<'_>>, at: u64, is: fn(&FaultPeriod<'_>) -> bool| {
-        let ended = periods.iter_mut().filter(|period| is(period));
-        ended.for_each(|period| period.until_ns = period.until_ns.min(at));
-    };
+    let end =
+        |periods: &mut Vec<FaultPeriod<'_>>, at: u64, is: &dyn Fn(&FaultPeriod<'_>) -> bool| {
+            let ended = periods.iter_mut().filter(|period| is(period));
+            ended.for_each(|period| period.until_ns = period.until_ns.min(at));
+        };
     for (number, this) in all.iter().enumerate() {
         if let What::Healed = this.what {
-            end(&mut periods, this.at_ns, |_| true);
+            end(&mut periods, this.at_ns, &|_| true);
         }
         let What::FaultInjected {
             scheduled, hits, ..
@@ -34,10 +49,8 @@ pub(super) fn periods(all: &[TraceEvent]) -> Vec<FaultPeriod<'_>> {
         };
         let fault = &scheduled.fault;
         let is_partition = matches!(fault, Fault::Partition(_));
-        if is_partition || *fault == Fault::heal_all() {
-            end(&mut periods, this.at_ns, |period| period.is_cut);
-        }
-        // Instant faults have no period. Healing single links is not certain to end a period.
+        end(&mut periods, this.at_ns, &|it| it.is_ended_by(fault, hits));
+        // Instant faults have no period.
         if fault.lasting() == Lasting::Never {
             continue;
         }
@@ -48,7 +61,7 @@ pub(super) fn periods(all: &[TraceEvent]) -> Vec<FaultPeriod<'_>> {
             hits: if is_partition { &[] } else { hits },
             from_ns: this.at_ns,
             until_ns: this.at_ns.saturating_add(lasts),
-            is_cut: is_partition || matches!(fault, Fault::Cut(_)),
+            fault,
         });
     }
     periods
