@@ -26,8 +26,8 @@ pub struct Disk {
     has_hole: bool,
     /// The last segment whose start was synced. Until then a segment has no file name.
     named: Lsn,
-    /// The segment with a flipped bit.
-    flipped: Option<Lsn>,
+    /// The segments with a flipped bit.
+    flipped: Vec<Lsn>,
     /// Its node must be rebuilt.
     is_lost: bool,
     /// It was lost or wiped at some time.
@@ -80,7 +80,7 @@ impl Disk {
             DiskOutcome::Wiped => {
                 self.durable.clear();
                 self.unsynced.clear();
-                self.flipped = None;
+                self.flipped.clear();
                 0
             }
         };
@@ -165,7 +165,7 @@ impl Disk {
         for segment in &mut self.durable {
             if let Some(byte) = segment.bytes.get_mut(at) {
                 *byte ^= 1 << random.below(8);
-                self.flipped = Some(segment.first);
+                self.flipped.push(segment.first);
                 return true;
             }
             at -= segment.bytes.len();
@@ -176,7 +176,7 @@ impl Disk {
     /// Whether a segment with a flipped bit is still there.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
-        let flipped = |segment: &Segment| Some(segment.first) == self.flipped;
+        let flipped = |segment: &Segment| self.flipped.contains(&segment.first);
         self.durable.iter().any(flipped)
     }
 

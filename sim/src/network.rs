@@ -128,9 +128,13 @@ impl NetworkLinks {
 
     /// Ends a fault: opens the links that it was the last to cut, and undoes its other effects.
     pub fn end(&mut self, fault: usize) {
-        let held = self.holders.iter().filter(|(_, by)| **by == fault);
-        let held: Vec<(usize, usize)> = held.map(|(pair, _)| *pair).collect();
-        held.into_iter().for_each(|(from, to)| self.open(from, to));
+        self.holders.retain(|link, by| {
+            if *by == fault {
+                self.changes += 1;
+                self.cut.set(*link, false);
+            }
+            *by != fault
+        });
         self.layers.retain(|layer| layer.fault != Some(fault));
         self.stalled.retain(|_, by| *by != fault);
     }
@@ -460,5 +464,14 @@ mod tests {
         };
         links.change(Some(2), None, change);
         assert_eq!(links.arrival(0, (1, 0), 500, &mut random), 1_500_000_000);
+    }
+
+    #[test]
+    fn stall_outlasts_a_shorter_cut() {
+        let (mut links, _) = links();
+        links.stall(0, 1, 7);
+        links.close(0, 1, Some(8));
+        links.end(8);
+        assert!(links.is_stalled(0, 1) && !links.is_cut(0, 1));
     }
 }

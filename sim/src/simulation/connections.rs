@@ -110,8 +110,12 @@ impl Simulation {
             ends,
             pipes,
         })));
-        for end in 0..2 {
-            self.flush(conn, end);
+        for (end, host) in [from, to].into_iter().enumerate() {
+            // The kernel accepts a connection for a paused process, which sends its hello later.
+            match self.hosts[host].paused {
+                true => self.queue.push(self.now, Due::Writable { conn, end }),
+                false => self.flush(conn, end),
+            }
             self.arm_link(conn, end);
         }
         Some(())

@@ -149,8 +149,6 @@ pub(super) struct Host {
     pub(super) is_sync_held: bool,
     /// The next sync fails.
     pub(super) is_disk_failing: bool,
-    /// A bit of its log has been flipped.
-    pub(super) is_flipped: bool,
     pub(super) slow_sync_ns: u64,
     /// The index of the fault that slowed its disk.
     pub(super) slowed_by: usize,
@@ -226,7 +224,6 @@ pub(super) fn host(plan: &Plan, seed: &Seed, node: u64) -> Host {
         syncs: 0,
         is_sync_held: false,
         is_disk_failing: false,
-        is_flipped: false,
         slow_sync_ns: 0,
         slowed_by: 0,
     }

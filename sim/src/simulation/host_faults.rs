@@ -83,6 +83,7 @@ impl Simulation {
     /// Reschedules the timers of a process after its clock has changed.
     fn rearm(&mut self, index: usize) {
         self.arm(index);
+        self.arm_services(index);
         let process = self.hosts[index].process.as_ref();
         let links = process.map_or(BTreeSet::new(), |process| process.open_links.clone());
         for (conn, end) in links {
@@ -142,15 +143,12 @@ impl Simulation {
     }
 
     pub(super) fn flip_bit(&mut self, index: usize) {
-        let host = &mut self.hosts[index];
-        if host.disk.flip_bit(&mut self.disks) {
-            host.is_flipped = true;
-        }
+        self.hosts[index].disk.flip_bit(&mut self.disks);
     }
 
     /// Handles an unreadable log. That is a violation unless a fault has flipped a bit in it.
     pub(super) fn on_corrupt(&mut self, index: usize, what: String) {
-        if self.hosts[index].is_flipped {
+        if self.hosts[index].disk.is_damaged() {
             self.marks.hit(Mark::BitFlipCaught);
             self.hosts[index].condition = Condition::Corrupt;
             return;

@@ -296,7 +296,7 @@ impl Simulation {
         self.flush(conn, end);
     }
 
-    fn arm_services(&mut self, index: usize) -> Option<()> {
+    pub(super) fn arm_services(&mut self, index: usize) -> Option<()> {
         let process = self.hosts[index].process.as_mut()?;
         let services = process.services.as_deref_mut()?;
         let (transactions, sessions) = (&services.transactions, &services.sessions);
