@@ -25,6 +25,7 @@ pub(crate) struct PublishedView {
     /// [`VIEW_INTERVAL_MAX`](crate::driver::VIEW_INTERVAL_MAX).
     pub(crate) at: Time,
     pub(crate) status: Status,
+    pub(crate) former_voters: BTreeSet<NodeId>,
     pub(crate) origin: LogOrigin,
     pub(crate) quorum: Quorum,
     pub(crate) partition: PartitionStatus,
@@ -80,6 +81,7 @@ impl PublishedView {
         let same_specs = before.filter(|before| before.role_specs.iter().eq(specs()));
         PublishedView {
             at: now,
+            former_voters: node.raft().former_voters(),
             origin: node.log_origin(),
             quorum,
             partition: health.status().clone(),
@@ -213,6 +215,7 @@ pub(crate) mod tests {
         PublishedView {
             at: Time::ZERO,
             status,
+            former_voters: BTreeSet::new(),
             origin: Default::default(),
             quorum: Quorum::new(has_leader, missing.to_vec()),
             partition: PartitionStatus::Whole,

@@ -18,8 +18,7 @@
 //!   for that place; the number of voters is odd then, and most of them are live members that are
 //!   no witnesses. Nor are voters let go where that would leave less than such a majority.
 //! * I4. A witness that is left as the only voter gives its vote to a learner with data, unless the
-//!   voters can grow: no role is served while only witnesses vote. With replicated states both vote,
-//!   despite I2: only voters give out a large state, and the witness may have the only copy.
+//!   voters can grow: no role is served while only witnesses vote.
 //!
 //! Whether a learner holds enough of the log is judged by Raft, which refuses it until then.
 //!
@@ -236,10 +235,7 @@ impl VoterManagement {
         if !cluster.voters.is_only(me) || !cluster.live_member(me)?.is_witness {
             return None;
         }
-        let mut swap = swap(&self.spares(cluster), cluster.voters.now(), 1, cluster);
-        if cluster.state.machines().next().is_some() {
-            swap.remove.clear();
-        }
+        let swap = swap(&self.spares(cluster), cluster.voters.now(), 1, cluster);
         (!swap.add.is_empty()).then_some(swap)
     }
 

@@ -43,6 +43,11 @@ impl Log {
         Log::new(snapshot.index, snapshot.term, voters, entries)
     }
 
+    /// The voters as of the base, and after each later change.
+    pub(super) fn configurations(&self) -> impl Iterator<Item = &Voters> {
+        self.voters.iter().map(|(_, voters)| voters)
+    }
+
     /// The voters that the whole log establishes, and by which entry.
     pub(super) fn voters_at_end(&self) -> (LogIndex, &Voters) {
         let (at, voters) = &self.voters[self.voters.len() - 1];

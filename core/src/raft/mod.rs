@@ -641,6 +641,13 @@ impl Raft {
         &self.voters
     }
 
+    /// The nodes that have lost their votes in the part of the log that is not compacted.
+    #[must_use]
+    pub fn former_voters(&self) -> BTreeSet<NodeId> {
+        let all = self.log.configurations().flat_map(Voters::iter);
+        all.filter(|it| !self.voters.contains(*it)).collect()
+    }
+
     /// Who is to leave the cluster, as far as this node or its followers said so.
     #[must_use]
     pub const fn leaving(&self) -> &BTreeSet<NodeId> {

@@ -10,7 +10,8 @@
 //! * I1. The log is compacted only when the disks of a majority of the voters hold its effect. So
 //!   what was acknowledged survives the loss of any minority, although a node counts as a voter
 //!   while it fetches.
-//! * I2. A state is taken as a whole or not at all, and from voters only, whom Raft trusts anyway.
+//! * I2. A state is taken as a whole or not at all, and from a voter, which Raft trusts anyway.
+//!   Only if all voters lack it does a node ask those that voted since the last compaction.
 //! * I3. Another node has one request at a time here, and pulls each part. So what it can take up
 //!   is bounded.
 
@@ -234,6 +235,29 @@ fn voters<S: Runtime>(context: &NodeContext<S>) -> Vec<Process> {
     others.iter().map(Member::peer).collect()
 }
 
+/// The nodes that may give this one a state (I2). Votes can move on while the new voters fetch.
+async fn sources<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot) -> Vec<Process> {
+    let voters = voters(context);
+    let Some(view) = context.view() else {
+        return voters;
+    };
+    let mut former = others(context);
+    former.retain(|it| view.former_voters.contains(&it.node));
+    let is_live = |node| node == context.name.node || voters.iter().any(|it| it.node == node);
+    if former.is_empty() || !view.status.voters.iter().all(is_live) {
+        return voters;
+    }
+    for voter in &voters {
+        if !holds(context, *voter, slot)
+            .await
+            .is_err_and(|it| is_fetching(&it))
+        {
+            return voters;
+        }
+    }
+    former.iter().map(Member::peer).collect()
+}
+
 /// The other live members that are no witnesses.
 fn ordinary<S: Runtime>(context: &NodeContext<S>) -> impl Iterator<Item = Process> + use<S> {
     let others = others(context).into_iter();
@@ -351,7 +375,7 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 };
                 let now = context.runtime.now();
                 let (_, since) = refused.filter(|(it, _)| *it == next).unwrap_or((next, now));
-                let is_fetching = error.kind() == io::ErrorKind::WouldBlock;
+                let is_fetching = is_fetching(&error);
                 refused = Some((next, if is_fetching { now } else { since }));
                 if !is_fetching && now.since(since) >= APPLY_TIMEOUT {
                     let (name, node) = (slot.name.clone(), next.node);
@@ -387,6 +411,11 @@ async fn holds<S: Runtime>(
     }
 }
 
+/// Whether [`holds`] has failed because the node fetches the state itself.
+fn is_fetching(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::WouldBlock
+}
+
 fn refused() -> io::Error {
     io::Error::other("it does not have the state, or gives it to others")
 }
@@ -403,7 +432,7 @@ pub(super) async fn fetch<S: Runtime>(
         let mut warn_at = context.runtime.now() + REACH_TIMEOUT;
         loop {
             let mut failures = Vec::new();
-            for voter in voters(context) {
+            for voter in sources(context, slot).await {
                 let from = voter.node;
                 match fetch_from(context, voter, slot, index).await {
                     Ok(fetched) => {

@@ -15,6 +15,7 @@ use futures_lite::StreamExt;
 use futures_lite::future::{poll_once, yield_now};
 use quorate_runtime::control::{Command, MachineCommand, MachineOperation, Refused};
 use quorate_runtime::core::replicated::push_part;
+use quorate_runtime::core::voters::VoterChange;
 use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, NodeId, RequestId, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
@@ -23,7 +24,9 @@ use quorate_runtime::{
 };
 use quorate_smol::SmolRuntime;
 use quorate_tests::broken_link::{BrokenLink, skip};
-use quorate_tests::cluster::{CLUSTER, TestCluster, leader, with_timeout};
+use quorate_tests::cluster::{
+    CLUSTER, TIMEOUT, TestCluster, leader, wait_for_status, with_timeout,
+};
 use quorate_tokio::runtime::TokioRuntime;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -1292,40 +1295,6 @@ async fn stopped_node_opens_no_state() {
     assert_eq!(opened.err(), Some(Error::Stopped));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn successor_of_a_lone_witness_gets_its_large_state() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
-    let (begun, _has_fetched) = async_channel::unbounded();
-    let empty = || KeptApart {
-        count: 0,
-        begun: begun.clone(),
-        gate: async_channel::bounded(1).1,
-    };
-    let builder = cluster.node::<TokioRuntime>(1, 1).witness();
-    let builder = builder.configure(|config| config.raft.snapshot_bytes = 1024);
-    let witness = builder.build().await.expect("a node");
-    witness.start().await.expect("it starts");
-    let state = witness
-        .replicated_on_disk("large", empty())
-        .await
-        .expect("it runs");
-    let mut count = 0;
-    while witness.get_all_metrics().node.raft.snapshots_taken < 3 {
-        count = state.apply(()).await.expect("decided");
-    }
-    let two = cluster.started::<TokioRuntime>(2, 1).await;
-    let seed = witness.local_addr().expect("it listens");
-    two.join_cluster(vec![seed]).await.expect("it joins");
-    quorate_tests::cluster::wait_for_status(&two, |it| it.leader.filter(|it| it.0 == 2)).await;
-    let copy = two
-        .replicated_on_disk("large", empty())
-        .await
-        .expect("it runs");
-    let applied = with_timeout(&runtime, "a command", copy.apply(())).await;
-    assert_eq!(applied, Ok(count + 1));
-}
-
 #[tokio::test]
 async fn panic_while_decoding_refuses_the_request() {
     #[derive(Default, Serialize, Deserialize)]
@@ -1378,4 +1347,66 @@ fn command_in_the_backlog_fails_when_the_runtime_ends() {
         let second = with_timeout(&TokioRuntime::default(), "an error", second).await;
         assert_eq!(second, Err(Error::Stopped));
     });
+}
+
+type TokioNode = ClusterNetworkManager<TokioRuntime>;
+
+async fn open_large(node: &TokioNode) -> Replicated<TokioRuntime, KeptApart> {
+    let (begun, has_begun) = async_channel::unbounded();
+    tokio::spawn(async move { while has_begun.recv().await.is_ok() {} });
+    let (count, gate) = (0, async_channel::bounded(1).1);
+    let state = node.replicated_on_disk("large", KeptApart { count, begun, gate });
+    state.await.expect("it runs").within(TIMEOUT)
+}
+
+/// Three voters, of which only n1 has opened the large state, and the count in that state.
+async fn voters_with_one_copy(cluster: &TestCluster) -> ([TokioNode; 3], u64) {
+    let start = async |node| {
+        let builder = cluster.node::<TokioRuntime>(node, 1).configure(|config| {
+            config.raft.snapshot_bytes = 1024;
+            config.voter_management.target = 0;
+        });
+        let node = builder.build().await.expect("a node");
+        node.start().await.expect("it starts");
+        node
+    };
+    let all = [start(1).await, start(2).await, start(3).await];
+    let (state, mut count) = (open_large(&all[0]).await, 0);
+    while all[0].get_all_metrics().node.raft.snapshots_taken < 3 {
+        count = state.apply(()).await.expect("decided");
+    }
+    for node in &all[1..] {
+        let seeds = Vec::from_iter(all[0].local_addr());
+        node.join_cluster(seeds).await.expect("it joins");
+    }
+    change_voters(&all, &[2, 3], &[]).await;
+    (all, count)
+}
+
+/// Repeats the change until the leader finds the new voters ready, and waits until all know it.
+async fn change_voters(all: &[TokioNode], add: &[u64], remove: &[u64]) {
+    let [add, remove] = [add, remove].map(|it| it.iter().copied().map(NodeId).collect());
+    let command = Command::ChangeVoters(VoterChange { add, remove });
+    let changed = async {
+        loop {
+            let applied = all[0].propose(command.clone()).await.expect("a quorum");
+            if applied.outcome.is_ok() {
+                return applied.index;
+            }
+        }
+    };
+    let index = with_timeout(&TokioRuntime::default(), "the change", changed).await;
+    for node in all {
+        wait_for_status(node, |it| (it.applied >= index).then_some(())).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_fetch_a_large_state_from_a_former_voter_that_has_the_only_copy() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (all, count) = voters_with_one_copy(&TestCluster::new(directory.path())).await;
+    change_voters(&all, &[], &[1]).await;
+    for state in [open_large(&all[1]).await, open_large(&all[2]).await] {
+        assert_eq!(state.read(|it| it.count).await, Ok(count));
+    }
 }
