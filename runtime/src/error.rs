@@ -371,8 +371,8 @@ pub enum Error {
         bytes: u64,
     },
     /// This node cannot leave, because another member lacks one of its replicated states on disk
-    /// and is not fetching it.
-    #[error("{node} does not have the replicated state `{name}` that this node would take away")]
+    /// and is not fetching it, or because no other voter is alive to confirm that it has it.
+    #[error("{node} may lack the replicated state `{name}` that this node would take away")]
     StateMissing {
         /// The name of the replicated state.
         name: MachineName,

@@ -9,6 +9,7 @@ use quorate_core::control::{self, MachineCommand, MachineOperation};
 use quorate_core::id::{ClientId, MachineName, RequestId};
 use quorate_core::node::{Answer, Command, MachineWork, Refusal};
 use quorate_core::replicated::Checksum;
+use quorate_core::replicated::kept_apart;
 
 use super::commands::CommandWaiter;
 use super::slot::{ReadWaiter, Slot, Slots, Work};
@@ -90,7 +91,12 @@ impl Machines {
             }
             MachineWork::Restore { index: _, states } => {
                 for (name, state) in states {
-                    self.named(slots, &name).work.push(Work::Restore { state });
+                    let driven = self.named(slots, &name);
+                    if kept_apart(&state).is_some() {
+                        // `leave` must know this before the host opens the state.
+                        driven.slot.is_on_disk.store(true, Ordering::Relaxed);
+                    }
+                    driven.work.push(Work::Restore { state });
                 }
             }
         }

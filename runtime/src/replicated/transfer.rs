@@ -258,12 +258,6 @@ async fn sources<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot) -> Vec<
     former.iter().map(Member::peer).collect()
 }
 
-/// The other live members that are no witnesses.
-fn ordinary<S: Runtime>(context: &NodeContext<S>) -> impl Iterator<Item = Process> + use<S> {
-    let others = others(context).into_iter();
-    others.filter(|it| !it.is_witness).map(|it| it.peer())
-}
-
 /// The other live members.
 fn others<S: Runtime>(context: &NodeContext<S>) -> Vec<Member> {
     let members = context.view().map(|it| it.members.clone());
@@ -355,10 +349,10 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 
 /// Waits until all other live members but witnesses hold the states that the host of this node
 /// keeps on disk. It is to leave: a node that has just got its vote may still fetch them, perhaps
-/// from here.
+/// from here. Without such a member, it waits for a witness that votes.
 ///
 /// # Errors
-/// [`Error::StateMissing`] when one neither holds a state nor fetches it.
+/// [`Error::StateMissing`] when one neither holds a state nor fetches it, or none is alive.
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
 ) -> Result<(), Error> {
@@ -368,7 +362,7 @@ pub(crate) async fn until_others_hold<S: Runtime>(
     let held = async {
         for slot in slots {
             let (mut holders, mut refused) = (BTreeSet::new(), None);
-            while let Some(next) = ordinary(context).find(|it| !holders.contains(it)) {
+            while let Some(next) = next_to_hold(context, &holders) {
                 let Err(error) = holds(context, next, &slot).await else {
                     holders.insert(next);
                     continue;
@@ -383,10 +377,38 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 }
                 context.runtime.sleep(LOOK_AGAIN).await;
             }
+            // All other voters are down. They could return in time to let this node go.
+            if let Some(node) = fellow_voter(context).filter(|_| holders.is_empty()) {
+                let name = slot.name.clone();
+                return Err(Error::StateMissing { name, node });
+            }
         }
         Ok(())
     };
     context.until_stopped(held).await.unwrap_or(Ok(()))
+}
+
+/// The next node that has to hold a state before this one leaves.
+fn next_to_hold<S: Runtime>(
+    context: &NodeContext<S>,
+    holders: &BTreeSet<Process>,
+) -> Option<Process> {
+    let ordinary = others(context).into_iter().filter(|it| !it.is_witness);
+    let next = ordinary
+        .map(|it| it.peer())
+        .find(|it| !holders.contains(it));
+    match next {
+        // Any live voter is a witness then.
+        None if holders.is_empty() => voters(context).pop(),
+        next => next,
+    }
+}
+
+/// Another voter, if this node votes.
+fn fellow_voter<S: Runtime>(context: &NodeContext<S>) -> Option<NodeId> {
+    let mut voters = context.view()?.status.voters.now().clone();
+    voters.take(&context.name.node)?;
+    voters.pop_first()
 }
 
 fn is_majority<S: Runtime>(context: &NodeContext<S>, holders: &BTreeSet<NodeId>) -> bool {

@@ -1410,3 +1410,15 @@ async fn voters_fetch_a_large_state_from_a_former_voter_that_has_the_only_copy()
         assert_eq!(state.read(|it| it.count).await, Ok(count));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_voter_does_not_leave_with_the_only_copy_of_a_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    for node in voters_with_one_copy(&cluster).await.0 {
+        node.shutdown().await;
+    }
+    // Its host has not opened the state yet, and the other voters are still down.
+    let left = cluster.started::<TokioRuntime>(1, 1).await.leave().await;
+    assert!(matches!(left, Err(Error::StateMissing { .. })), "{left:?}");
+}
