@@ -123,7 +123,8 @@ fn storage<M: StateOnDisk>() -> Storage<M> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::RwLock;
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+    use std::sync::{Arc, RwLock};
 
     use quorate_core::control::MachineOperation;
     use quorate_core::id::{ClientId, MachineName};
@@ -138,6 +139,7 @@ mod tests {
     #[derive(Clone, Default)]
     struct Counted {
         applied: LogIndex,
+        synced: Arc<AtomicU64>,
         restored: u32,
         size: u64,
     }
@@ -160,6 +162,7 @@ mod tests {
         }
 
         fn sync(&self) -> io::Result<()> {
+            self.synced.store(self.applied.0, Relaxed);
             Ok(())
         }
 
@@ -237,5 +240,6 @@ mod tests {
         assert!(results.missing.is_none() && results.saved.is_some());
         let state = late.replica.read().unwrap().state().clone();
         assert_eq!((state.applied, state.restored), (LogIndex(9), 1));
+        assert_eq!(state.synced.load(Relaxed), 9);
     }
 }

@@ -391,11 +391,13 @@ impl<M: StateMachine> Task<M> {
                 head,
                 state: mut file,
             }) => {
-                if let Some(OnDisk { restore, .. }) = self.storage.on_disk {
+                if let Some(OnDisk { restore, sync, .. }) = self.storage.on_disk {
                     replica.restore(&head, |state, _, _| {
                         restore(state, &mut file).map_err(storage_failed)
                     })?;
                     self.commit(replica, replica.applied())?;
+                    // The log cannot replay what was fetched.
+                    sync(replica.state()).map_err(storage_failed)?;
                 }
             }
             Work::Save { .. }
