@@ -313,3 +313,13 @@ fn leader_with_a_stalled_disk_hands_over_although_it_is_cut_from_a_voter() {
          at 5001ms ask n1 barrier\nexpect new leader within 1s\nend at 10s",
     );
 }
+
+#[test]
+fn leader_keeps_its_vote_while_the_disk_of_a_remaining_voter_stalls() {
+    let all = notices(
+        "nodes 3\nat 2s transfer leadership to n1\nat 5s disk n3 stall\nat 15s leave n1\n\
+         expect gap <= 4s\nend at 40s",
+    );
+    let is_late_change = |(at, it): &(u64, Notice)| *at >= 15 && matches!(it, Notice::Voters(_));
+    assert!(!all.iter().any(is_late_change));
+}

@@ -404,7 +404,7 @@ pub(super) fn rejected(envelope: Arc<Envelope>, why: raft::Rejection) -> control
     match why {
         raft::Rejection::NotLeading
         | raft::Rejection::LearnerNotReady
-        | raft::Rejection::VoterDisconnected => control::Input::NotAppended(envelope),
+        | raft::Rejection::VoterNotReady => control::Input::NotAppended(envelope),
         raft::Rejection::Backlog => {
             let refused = Refused::Backlog;
             control::Input::Refused { envelope, refused }

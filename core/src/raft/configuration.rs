@@ -68,16 +68,18 @@ impl Raft {
         }
         let timeout = self.config.election_timeout_max;
         let is_reachable = |it: &Progress| it.is_reachable(now, timeout);
-        let is_connected = |it: &Progress| is_reachable(it) && !it.is_disconnected;
+        // A conflict does not wait for the disk, so only a match shows that a voter can commit.
+        let is_ready =
+            |it: &Progress| is_reachable(it) && !it.is_disconnected && !it.is_catching_up();
         match self.check_change(now, change) {
             Ok(joint) if !is_forced && !self.has_new_majority(&joint, is_reachable) => {
                 let why = ChangeRefused::NoMajority;
                 self.out.push(Output::ChangeRefused { data, why });
             }
-            // The majority needs a voter whose connection has just broken. When the change is
-            // proposed again, that voter has answered or counts as unreachable.
-            Ok(joint) if !is_forced && !self.has_new_majority(&joint, is_connected) => {
-                let why = Rejection::VoterDisconnected;
+            // The majority needs a voter that catches up, or whose connection has just broken.
+            // The change is proposed again until that voter is ready or counts as unreachable.
+            Ok(joint) if !is_forced && !self.has_new_majority(&joint, is_ready) => {
+                let why = Rejection::VoterNotReady;
                 self.out.push(Output::Rejected { data, why });
             }
             Ok(joint) => {

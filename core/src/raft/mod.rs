@@ -376,8 +376,9 @@ pub enum Rejection {
     /// The leader first probes learners that are to become voters, since an idle learner answers
     /// rarely. Propose the change again.
     LearnerNotReady,
-    /// The new voters need one whose connection has just broken. Propose the change again.
-    VoterDisconnected,
+    /// The new voters need one that catches up, or whose connection has just broken. Propose the
+    /// change again.
+    VoterNotReady,
 }
 
 /// The volatile state that others need to know: term, role and leader.
