@@ -173,8 +173,8 @@ pub enum TransferRefused {
         /// The target of that transfer.
         to: NodeId,
     },
-    /// The node did not take over in time; this one leads on.
-    #[error("that node did not take over in time; this one leads on")]
+    /// The node did not take over in time. This one still leads, but that node may campaign late.
+    #[error("that node did not take over in time; it may still begin an election")]
     TimedOut,
     /// Another node became leader meanwhile.
     #[error("another node was elected meanwhile")]
