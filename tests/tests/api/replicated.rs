@@ -1338,7 +1338,8 @@ fn command_in_the_backlog_fails_when_the_runtime_ends() {
         leader(&node).await;
         let (mut first, mut second) = (pin!(state.apply(())), pin!(state.apply(())));
         assert_eq!(poll_once(&mut first).await, None);
-        has_begun.recv().await.expect("the state lives");
+        let begun = with_timeout(&TokioRuntime::default(), "the commit", has_begun.recv()).await;
+        begun.expect("the state lives");
         assert_eq!(poll_once(&mut second).await, None);
         for _ in 0..2 {
             let _applied = node.propose(Command::Barrier).await.expect("it leads");

@@ -720,7 +720,8 @@ async fn role_is_lost_as_soon_as_the_node_begins_to_stop() {
     assert!(!lost.is_finished());
     let mut shutdown = Box::pin(node.shutdown());
     assert!(poll_once(&mut shutdown).await.is_none());
-    lost.await.expect("it ran");
+    let lost = with_timeout(&TokioRuntime::default(), "the loss", lost).await;
+    lost.expect("it ran");
     assert!(poll_once(shutdown).await.is_none(), "the disk still hangs");
 }
 
