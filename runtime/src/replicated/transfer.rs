@@ -360,7 +360,15 @@ pub(crate) async fn until_others_hold<S: Runtime>(
     let is_here = |it: &Slot| !it.is_missing.load(Ordering::Relaxed);
     slots.retain(|it| it.is_on_disk.load(Ordering::Relaxed) && is_here(it));
     let held = async {
+        let end = context.runtime.now() + context.leave_timeout;
         for slot in slots {
+            // A node that has just started knows no live member yet.
+            while dependent_voter(context).is_some()
+                && voters(context).is_empty()
+                && context.runtime.now() < end
+            {
+                context.runtime.sleep(ASK_AGAIN).await;
+            }
             let (mut holders, mut refused) = (BTreeSet::new(), None);
             while let Some(next) = next_to_hold(context, &holders) {
                 let Err(error) = holds(context, next, &slot).await else {
@@ -377,8 +385,8 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 }
                 context.runtime.sleep(LOOK_AGAIN).await;
             }
-            // All other voters are down. They could return in time to let this node go.
-            if let Some(node) = fellow_voter(context).filter(|_| holders.is_empty()) {
+            // All other voters are down, and may lack the state when they return.
+            if let Some(node) = dependent_voter(context).filter(|_| holders.is_empty()) {
                 let name = slot.name.clone();
                 return Err(Error::StateMissing { name, node });
             }
@@ -404,11 +412,12 @@ fn next_to_hold<S: Runtime>(
     }
 }
 
-/// Another voter, if this node votes.
-fn fellow_voter<S: Runtime>(context: &NodeContext<S>) -> Option<NodeId> {
-    let mut voters = context.view()?.status.voters.now().clone();
-    voters.take(&context.name.node)?;
-    voters.pop_first()
+/// Another voter, if this node may give it a state (I2).
+fn dependent_voter<S: Runtime>(context: &NodeContext<S>) -> Option<NodeId> {
+    let (view, me) = (context.view()?, context.name.node);
+    let has_voted = view.status.voters.contains(me) || view.former_voters.contains(&me);
+    let mut voters = view.status.voters.now().iter().copied();
+    voters.find(|it| has_voted && *it != me)
 }
 
 fn is_majority<S: Runtime>(context: &NodeContext<S>, holders: &BTreeSet<NodeId>) -> bool {

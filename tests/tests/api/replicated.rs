@@ -1413,13 +1413,24 @@ async fn voters_fetch_a_large_state_from_a_former_voter_that_has_the_only_copy()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restarted_voter_does_not_leave_with_the_only_copy_of_a_state() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let cluster = TestCluster::new(directory.path());
-    for node in voters_with_one_copy(&cluster).await.0 {
-        node.shutdown().await;
+async fn restarted_node_does_not_leave_with_the_only_copy_of_a_state() {
+    for is_demoted in [false, true] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let cluster = TestCluster::new(directory.path());
+        let (all, _) = voters_with_one_copy(&cluster).await;
+        if is_demoted {
+            change_voters(&all, &[], &[1]).await;
+        }
+        for node in all {
+            node.shutdown().await;
+        }
+        // Its host has not opened the state yet, and the other voters are still down.
+        let builder = cluster.node::<TokioRuntime>(1, 1).configure(|config| {
+            config.membership.leave_timeout = Duration::from_millis(100);
+        });
+        let node = builder.build().await.expect("a node");
+        node.start().await.expect("it starts");
+        let left = node.leave().await;
+        assert!(matches!(left, Err(Error::StateMissing { .. })), "{left:?}");
     }
-    // Its host has not opened the state yet, and the other voters are still down.
-    let left = cluster.started::<TokioRuntime>(1, 1).await.leave().await;
-    assert!(matches!(left, Err(Error::StateMissing { .. })), "{left:?}");
 }
