@@ -1346,7 +1346,8 @@ fn command_in_the_backlog_fails_when_the_runtime_ends() {
         }
         ending.shutdown_background();
         let second = with_timeout(&TokioRuntime::default(), "an error", second).await;
-        assert_eq!(second, Err(Error::Stopped));
+        // The node halts if the runtime drops the WAL writer before the driver.
+        assert!(matches!(second, Err(Error::Stopped | Error::Halted { .. })));
     });
 }
 
