@@ -228,6 +228,9 @@ mod tests {
             state.wrote(node, Lsn(number), term, &record);
         }
         assert_eq!(state.synced(node, Lsn(1)), [(Term(1), NodeId(2))]);
+        assert_eq!(state.synced(node, Lsn(2)), [(Term(2), NodeId(2))]);
+        state.wrote(node, Lsn(3), Term(2), &Record::Boot { boot: 1 });
+        assert_eq!(state.synced(node, Lsn(3)), []);
     }
 
     #[test]
