@@ -323,3 +323,11 @@ fn leader_keeps_its_vote_while_the_disk_of_a_remaining_voter_stalls() {
     let is_late_change = |(at, it): &(u64, Notice)| *at >= 15 && matches!(it, Notice::Voters(_));
     assert!(!all.iter().any(is_late_change));
 }
+
+/// n2 leaves as the leader, restarts without knowing that its removal is committed, and is elected
+/// again. A learner that knows the removal does not follow it into the new term.
+#[test]
+fn ignoring_a_removed_leader_in_a_later_term_is_no_violation() {
+    let report = des::run(&quorate_sim::swarm::expand(12_860), Options::default());
+    assert_eq!(report.violation, None);
+}

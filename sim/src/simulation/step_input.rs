@@ -116,7 +116,10 @@ impl Simulation {
         let input = read_message(from, message);
         let is_obeyed = |view: View<'_>| {
             let raft = view.raft();
-            raft.soft_state().leader == Some(from) || raft.names_voter(from)
+            let own = raft.soft_state();
+            // A leader whose removal is committed is obeyed only until the end of its term.
+            let is_later = matches!(input, StepInput::Append { term, .. } if term > own.term);
+            own.leader == Some(from) && !is_later || raft.names_voter(from)
         };
         let is_replication = matches!(input, StepInput::Append { .. } | StepInput::AppendReply(_));
         match is_replication && !self.hosts[index].view().is_some_and(is_obeyed) {
