@@ -78,7 +78,7 @@ struct Inner<S: Runtime> {
     analyser: Analyser,
 }
 
-/// Ends the messages of a node that has never run. Otherwise its driver does.
+/// Closes the inbox of a node that has never started. After a start, the driver closes it.
 impl<S: Runtime> Drop for Inner<S> {
     fn drop(&mut self) {
         if self.running.get().is_none() {

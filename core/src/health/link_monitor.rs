@@ -176,7 +176,7 @@ struct Link {
     best: [u64; 2],
     /// What the measurements show. While the peer is unreachable the link is reported as bad.
     state: LinkState,
-    /// The state that the last checks speak for, and how many in a row do.
+    /// The state that the last check indicates, and how many checks in a row have indicated it.
     next: LinkState,
     checks: u32,
     is_unreachable: bool,

@@ -68,7 +68,7 @@ impl Raft {
         }
         let timeout = self.config.election_timeout_max;
         let is_reachable = |it: &Progress| it.is_reachable(now, timeout);
-        // A conflict does not wait for the disk, so only a match shows that a voter can commit.
+        // A follower rejects an append without a sync, so only a match shows that its disk works.
         let is_ready =
             |it: &Progress| is_reachable(it) && !it.is_disconnected && !it.is_catching_up();
         match self.check_change(now, change) {

@@ -235,7 +235,7 @@ fn voters<S: Runtime>(context: &NodeContext<S>) -> Vec<Process> {
     others.iter().map(Member::peer).collect()
 }
 
-/// The nodes that may give this one a state (I2). Votes can move on while the new voters fetch.
+/// The nodes that may give this one a state (I2). Its only holder may have been demoted.
 async fn sources<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot) -> Vec<Process> {
     let voters = voters(context);
     let Some(view) = context.view() else {

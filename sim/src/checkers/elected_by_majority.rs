@@ -34,7 +34,7 @@ impl Checker {
     }
 }
 
-/// Whether the voters that pass a test are a majority of each voter set.
+/// Whether the voters that match a predicate are a majority of each voter set.
 pub fn is_quorum(voters: &Voters, test: impl Fn(NodeId) -> bool) -> bool {
     voter_sets(voters).all(|side| 2 * side.iter().filter(|it| test(**it)).count() > side.len())
 }

@@ -24,7 +24,7 @@ impl Simulation {
         }
     }
 
-    /// The connection ends that pass a test.
+    /// The ends of connections that match a predicate.
     fn ends_where(&self, test: impl Fn(&Conn, usize) -> bool) -> Vec<(usize, usize)> {
         let mut found = Vec::new();
         for (conn, state) in self.conns.iter().enumerate() {
