@@ -52,8 +52,10 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
     let answer = context.command(Command::Leave).await?;
     if answer.is_ok() {
         known_members::forget(context);
-    } else if matches!(answer, Err(Refusal::StillVotes { .. }))
-        && let Some(view) = before_drain.filter(|view| !view.is_draining)
+    } else if matches!(
+        answer,
+        Err(Refusal::StillVotes { .. } | Refusal::OnlyBridge)
+    ) && let Some(view) = before_drain.filter(|view| !view.is_draining)
     {
         let peer = view.status.me;
         let ended = decide(context, PlacementCommand::EndDrain { peer });

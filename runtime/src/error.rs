@@ -417,6 +417,7 @@ impl Error {
                 Refusal::Unknown
                 | Refusal::Stopping
                 | Refusal::StillVotes { .. }
+                | Refusal::OnlyBridge
                 | Refusal::Transfer(TransferRefused::TimedOut | TransferRefused::Deposed)
                 | Refusal::NobodyAnswered { .. }
                 | Refusal::JoinRejected { .. }

@@ -324,6 +324,24 @@ fn leader_keeps_its_vote_while_the_disk_of_a_remaining_voter_stalls() {
     assert!(!all.iter().any(is_late_change));
 }
 
+#[test]
+fn node_leaves_unless_it_is_the_only_bridge_between_the_other_voters() {
+    let two_relays = "nodes 5\nvoters 3\nconfig voter_management.target 0\n\
+                      at 5s cut n2 <-> n3 ; cut n2 <-> n5 ; cut n3 <-> n4";
+    for (setup, leaver, leaves) in [
+        ("nodes 3\nat 5s cut n2 <-> n3", "n1", false),
+        ("nodes 3\nat 5s cut n2 -> n3", "n1", false),
+        ("nodes 3\nat 5s cut n2 <-> n3", "n2", true),
+        ("nodes 3\nat 5s cut n2 <-> n3 for 15s", "n1", true),
+        ("nodes 5\nat 5s cut n2 <-> n3", "n1", true),
+        (two_relays, "n1", false),
+    ] {
+        let text = format!("{setup}\nat 35s leave {leaver}\nexpect gap <= 4s\nend at 50s");
+        let is_change = |(at, it): &(u64, Notice)| *at >= 35 && matches!(it, Notice::Voters(_));
+        assert_eq!(notices(&text).iter().any(is_change), leaves, "{text}");
+    }
+}
+
 /// n2 leaves as the leader, restarts without knowing that its removal is committed, and is elected
 /// again. A learner that knows the removal does not follow it into the new term.
 #[test]

@@ -55,6 +55,7 @@ use crate::id::{NodeId, Peer};
 use crate::id_map::{IdMap, IdSet};
 use crate::membership::{MemberEvent, Membership};
 use crate::payload::Payload;
+use crate::quorum::majority;
 use crate::settings::{ms, secs, settings};
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
 
@@ -375,6 +376,29 @@ impl Health {
     #[must_use]
     pub fn status(&self) -> &PartitionStatus {
         &self.announced
+    }
+
+    /// Whether one of `nodes` reaches a majority of them, but none does without this node.
+    pub(crate) fn is_only_bridge(&self, nodes: &[NodeId], members: &Membership) -> bool {
+        let fails = |observer, subject| match observer == self.me {
+            true => self.unreachable.contains(&subject),
+            false => (self.lists.get(&observer)).is_some_and(|list| list.contains(&subject)),
+        };
+        let is_direct = |a, b| !fails(a, b) && !fails(b, a);
+        let has_majority = |bridge: Option<NodeId>| {
+            let relays = || members.live_addresses().map(|(node, _)| node).chain(bridge);
+            // A route has at most one relay. Each node is its own, which is the direct route.
+            let reaches = |a, b| relays().any(|relay| is_direct(a, relay) && is_direct(relay, b));
+            let live = || {
+                nodes
+                    .iter()
+                    .filter(|it| members.live_address(**it).is_some())
+            };
+            live().any(|a| live().filter(|b| reaches(*a, **b)).count() >= majority(nodes.len()))
+        };
+        // Until the status has settled, a crash that only some have noticed looks the same.
+        let is_settled = self.announced != PartitionStatus::Whole;
+        is_settled && has_majority(Some(self.me)) && !has_majority(None)
     }
 
     /// The live members that this node cannot reach.

@@ -315,6 +315,12 @@ pub enum Refusal {
         /// Who is there.
         found: NodeId,
     },
+    /// The node stays a member: without it, no majority of the other voters reach each other.
+    #[error(
+        "this node stays: the other voters reach each other only through it. Repair the links \
+         that the partition status names, or add a node that reaches them all"
+    )]
+    OnlyBridge,
 }
 
 fn fmt_not_confirmed(

@@ -9,6 +9,7 @@
 //!   The exception is the last voter, when no other member stays.
 //! * I2. Until then it is a member like any other and votes. After `membership.leave_timeout` it
 //!   stays one, and its host is told what was missing.
+//! * I3. A node does not begin to leave while the other voters have a majority only through it.
 
 use alloc::vec::Vec;
 
@@ -34,6 +35,11 @@ pub(super) struct Leave {
 impl Node {
     /// The host wants to leave.
     pub(super) fn on_leave(&mut self, now: Time, ticket: Ticket, actions: &mut Vec<Action>) {
+        let others: Vec<NodeId> = self.raft.voters().except(self.me.node).collect();
+        if self.health.is_only_bridge(&others, &self.membership) {
+            let answer = Err(Refusal::OnlyBridge);
+            return actions.push(Action::Reply { ticket, answer });
+        }
         self.leaving = Some(Leave {
             ticket,
             since: now,
@@ -105,8 +111,7 @@ impl Node {
 
     /// Why the vote may not have been handed over.
     fn still_votes(&self) -> Refusal {
-        let voters = self.raft.voters().iter();
-        let others: Vec<NodeId> = voters.filter(|node| *node != self.me.node).collect();
+        let others: Vec<NodeId> = self.raft.voters().except(self.me.node).collect();
         let is_live = |node: &&NodeId| {
             let member = self.membership.member(**node);
             member.is_some_and(|member| member.state == State::Alive)

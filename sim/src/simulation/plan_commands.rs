@@ -211,7 +211,7 @@ impl Simulation {
             // The process ends after this step.
             self.hosts[index].condition = Condition::Gone;
             self.marks.hit(Mark::Departure);
-        } else if let Err(Refusal::StillVotes { .. }) = answer {
+        } else if let Err(Refusal::StillVotes { .. } | Refusal::OnlyBridge) = answer {
             self.marks.hit(Mark::DepartureRefused);
         }
         let fault = usize::try_from(ticket.0 & !TICKETS).unwrap_or(usize::MAX);
