@@ -13,7 +13,8 @@
 //! | Who splits a message into frames? | `SendQueue::push_message`, called by [`Session::submit`] |
 //! | Where does a frame wait? | in a `SendQueue`, until it is sent and then acknowledged |
 //! | And while that is full? | its sender in `Peer::when_taken`, a reply in `WaitingReplies` |
-//! | Who wakes those? | the owner, after each write to the socket and at [`Output::Room`] |
+//! | Who gets the next room? | the first in line: [`Traffic::join_line`] |
+//! | Who wakes those that wait? | the owner, after each write and at [`Output::Room`] |
 //! | Who picks the next frame? | [`Link::transmit`], by priority and `CongestionWindow` |
 //! | Who puts a message together again? | `frame::reassemble` |
 //! | Who picks the connection? | `Session::attach` when one resumes, [`Link::release`] at its end |
@@ -84,7 +85,7 @@ pub use replies::{Reply, WAITING_REPLY_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 pub use session::{Lost, Session, Stall};
 pub use stats::{PathMeasurement, SessionStats, Stats};
-pub use traffic::{Outcome, Traffic, TrafficOutput};
+pub use traffic::{Outcome, Place, Traffic, TrafficOutput};
 
 use self::handshake::Limits;
 use crate::settings::{ms, secs, settings};

@@ -38,6 +38,8 @@ use crate::time::{Deadline, Time, Timer, Wake};
 
 /// In the code of a message or request: a deadline precedes the host's bytes.
 const WITH_DEADLINE: u8 = 1;
+/// An id and a deadline.
+const PREFIX_BYTES_MAX: usize = 16;
 /// The longest message to the machines beside a node: the operations of a transaction, or a session
 /// with its replies.
 const SERVICE_BYTES_MAX: usize = 512 * 1024;
@@ -424,6 +426,18 @@ impl Session {
         priority: Priority,
         outgoing: Outgoing<'_>,
     ) -> Result<u64, SubmitError> {
+        self.submit_behind(now, priority, outgoing, 0)
+    }
+
+    /// As [`submit`](Self::submit), but a message that is shorter than one of `waiting_len` bytes
+    /// leaves room for that one, in the queue and in the peer's window.
+    pub(super) fn submit_behind(
+        &mut self,
+        now: Time,
+        priority: Priority,
+        outgoing: Outgoing<'_>,
+        waiting_len: usize,
+    ) -> Result<u64, SubmitError> {
         let (kind, id, deadline, body) = match outgoing {
             Outgoing::Message { body, deadline } => (Kind::Message, None, deadline, body),
             Outgoing::Request { id, body, deadline } => (Kind::Request, Some(id), deadline, body),
@@ -431,23 +445,28 @@ impl Session {
             Outgoing::Service { body } => (Kind::Service, None, None, body),
         };
         self.check_len(outgoing)?;
-        let (mut prefix, mut prefix_len) = ([0; 16], 0);
+        let (mut prefix, mut prefix_len) = ([0; PREFIX_BYTES_MAX], 0);
         for word in [id, deadline.map(Time::as_nanos)].into_iter().flatten() {
             prefix[prefix_len..prefix_len + 8].copy_from_slice(&word.to_le_bytes());
             prefix_len += 8;
         }
-        let len = prefix_len + body.len();
-        let cost = len + len.div_ceil(BODY_BYTES_MAX).max(1) * HEADER_LEN;
+        let cost = cost_of(prefix_len + body.len());
+        let needed = match body.len() < waiting_len {
+            true => cost + cost_of(PREFIX_BYTES_MAX + waiting_len),
+            false => cost,
+        };
+        // The peer may never grant room for two long messages at once.
+        let has_credit = self.has_credit(priority);
         let queue = &mut self.send_queues[priority.index()];
         let window = &mut self.send_windows[priority.index()];
         let bytes_max = self.config.queue_bytes_max;
-        let is_within = queue.has_room(cost, bytes_max);
+        let is_within = queue.has_room(needed, bytes_max);
         // No sender waits with a reply until there is room for all of it. But others have a turn
         // before the next one that exceeds the bound.
         let may_exceed = kind == Kind::Reply && !queue.is_exceeded && queue.room(bytes_max) > 0;
         let has_room = is_within || may_exceed;
         let is_limited = has_window(kind);
-        if is_limited && cost > window.available() {
+        if is_limited && window.available() < if has_credit { cost } else { needed } {
             return Err(SubmitError::Full);
         }
         if !has_room {
@@ -529,7 +548,9 @@ impl Session {
         let bytes_max = if kind == Kind::Service {
             SERVICE_BYTES_MAX
         } else {
-            self.config.message_bytes_max.saturating_add(16)
+            self.config
+                .message_bytes_max
+                .saturating_add(PREFIX_BYTES_MAX)
         };
         let Some((bytes, cost)) = reassemble(&mut received.partial, frame, bytes_max)? else {
             return Ok(());
@@ -1119,6 +1140,11 @@ impl Session {
     fn counters(&mut self) -> &mut SessionStats {
         self.stats.get_or_insert_default()
     }
+}
+
+/// The bytes of a message with the headers of its frames.
+fn cost_of(len: usize) -> usize {
+    len + len.div_ceil(BODY_BYTES_MAX).max(1) * HEADER_LEN
 }
 
 /// Whether the receiver's host limits messages of this kind. The requester has room for a reply,

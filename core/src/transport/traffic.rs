@@ -9,7 +9,7 @@
 //! each time. At 15.0 s the request ends as [`Outcome::Late`]. If nothing but a stream is open, the
 //! session ends at 16.1 s, after 3 × 2 s without a connection.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use alloc::sync::Arc;
 use core::mem;
 use core::net::SocketAddr;
@@ -29,6 +29,10 @@ pub struct Traffic<W> {
     waiters: Waiters<W>,
     /// Set for a class that has refused the last message.
     backlogs: PerClass<Option<Backlog>>,
+    /// The senders that wait for room, with the lengths of their messages.
+    line: BTreeMap<Place, usize>,
+    /// How many senders have joined the line so far.
+    joined: u64,
     /// The boot of the peer that was admitted last. The session is with that one.
     boot: u64,
     connections: usize,
@@ -65,6 +69,10 @@ pub enum TrafficOutput<'a, W> {
     Ended(W, Outcome<'a>),
 }
 
+/// The place of a sender among those that wait for room in a class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place(Priority, u64);
+
 /// A class is full.
 #[derive(Clone, Copy, Debug)]
 struct Backlog {
@@ -91,6 +99,8 @@ impl<W> Traffic<W> {
             session: Session::new(config),
             waiters: Waiters::new(),
             backlogs: PerClass::default(),
+            line: BTreeMap::new(),
+            joined: 0,
             boot: 0,
             connections: 0,
             address: None,
@@ -118,7 +128,10 @@ impl<W> Traffic<W> {
         priority: Priority,
         outgoing: Outgoing<'_>,
     ) -> Result<u64, SubmitError> {
-        let submitted = self.session.submit(now, priority, outgoing);
+        let first = self.in_line(priority).next();
+        let first = first.filter(|_| !self.is_stuck(priority));
+        let waiting_len = first.map_or(0, |(_, len)| *len);
+        let submitted = (self.session).submit_behind(now, priority, outgoing, waiting_len);
         let class = priority.index();
         match submitted {
             Ok(_) => self.backlogs[class] = None,
@@ -135,6 +148,35 @@ impl<W> Traffic<W> {
             Err(_) => {}
         }
         submitted
+    }
+
+    /// A sender begins to wait for room for `len` bytes. While it is the first in line, shorter
+    /// messages leave that room free; otherwise they would take it bit by bit. They may take any
+    /// further room, so a sender that does not ask again blocks nobody.
+    pub fn join_line(&mut self, priority: Priority, len: usize) -> Place {
+        self.joined += 1;
+        let place = Place(priority, self.joined);
+        self.line.insert(place, len);
+        place
+    }
+
+    /// A sender has queued its message, or has given up. Returns whether that frees room for the
+    /// others in line, which the owner then wakes.
+    pub fn leave_line(&mut self, place: Place) -> bool {
+        let len = self.line.remove(&place);
+        let first = self.in_line(place.0).next();
+        first.is_some_and(|(first, its_len)| place < *first && Some(*its_len) != len)
+    }
+
+    /// Whether a sender in line is to give up, if it finds no room now.
+    #[must_use]
+    pub fn has_waited_in_vain(&self, place: Place) -> bool {
+        self.is_stuck(place.0) || !self.line.contains_key(&place)
+    }
+
+    fn in_line(&self, priority: Priority) -> btree_map::Range<'_, Place, usize> {
+        let class = Place(priority, 0)..=Place(priority, u64::MAX);
+        self.line.range(class)
     }
 
     /// `waiter` learns whether everything of a class up to `number` has arrived.
@@ -333,8 +375,14 @@ impl<W> Traffic<W> {
                 sink(TrafficOutput::Ended(waiter, Outcome::Late));
             }
         }
-        for backlog in self.backlogs.iter_mut().flatten() {
-            if backlog.until.take_if(|at| *at <= now).is_some() {
+        for priority in Priority::ALL {
+            if let Some(backlog) = &mut self.backlogs[priority.index()]
+                && backlog.until.take_if(|at| *at <= now).is_some()
+            {
+                // The reader may be too slow for the first in line, and not for shorter messages.
+                if let Some((&first, _)) = self.in_line(priority).next() {
+                    self.line.remove(&first);
+                }
                 // Wakes the waiting senders, which then see `is_stuck` and give up.
                 sink(TrafficOutput::Link(Output::Room));
             }

@@ -279,7 +279,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let address = None;
         let peer = connected.ok_or(Error::Unreachable { target, address })??;
         let send = || peer.send_request(runtime.now(), priority, deadline, payload);
-        let sent = runtime.within(left(), peer.when_taken(priority, send));
+        let sent = runtime.within(left(), peer.when_taken(priority, payload.len(), send));
         let sent = sent.await.ok_or(Error::Backlog { target })?;
         sent.map_err(|error| Error::of_submit(error, target))
     }
@@ -453,7 +453,8 @@ pub(crate) async fn send_all<S: Runtime>(
             continue;
         }
         let send = || peer.send_messages(priority, None, &rest[..plain]);
-        let sent = peer.when_taken(priority, send).await;
+        let len = rest[0].as_ref().len();
+        let sent = peer.when_taken(priority, len, send).await;
         let (count, receiver) = sent.map_err(|error| in_doubt(Error::of_submit(error, target)))?;
         rest = &rest[count..];
         // If the session ended in between, those before are lost, though these may arrive.

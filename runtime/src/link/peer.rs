@@ -18,7 +18,7 @@ use futures_channel::oneshot::{Receiver, channel};
 use quorate_core::id::NodeId;
 use quorate_core::time::Time;
 use quorate_core::transport::{
-    Config, Outgoing, Output, Priority, SessionStats, Stall, Stats, SubmitError, Traffic,
+    Config, Outgoing, Output, Place, Priority, SessionStats, Stall, Stats, SubmitError, Traffic,
     TrafficOutput,
 };
 
@@ -365,7 +365,7 @@ impl Peer {
         self.wake_senders();
     }
 
-    /// Hands a message over as soon as there is room for it in the queue of its priority.
+    /// Hands a message of `len` bytes over as soon as the queue of its priority has room for it.
     ///
     /// # Errors
     /// [`SubmitError::Full`] when that queue has taken nothing for `transport.attempts` times
@@ -373,18 +373,22 @@ impl Peer {
     pub(crate) async fn when_taken<T>(
         self: &Arc<Self>,
         priority: Priority,
+        len: usize,
         mut submit: impl FnMut() -> Result<T, SubmitError>,
     ) -> Result<T, SubmitError> {
+        match submit() {
+            Err(SubmitError::Full) => {}
+            done => return done,
+        }
+        let place = self.lock().traffic.join_line(priority, len);
+        let _in_line = InLine { peer: self, place };
+        let gives_up = || self.lock().traffic.has_waited_in_vain(place);
         let submit_or_give_up = || match submit() {
-            Err(SubmitError::Full) if self.is_stuck(priority) => Ok(Err(SubmitError::Full)),
+            Err(SubmitError::Full) if gives_up() => Ok(Err(SubmitError::Full)),
             Err(SubmitError::Full) => Err(SubmitError::Full),
             done => Ok(done),
         };
         self.when_room(submit_or_give_up).await?
-    }
-
-    fn is_stuck(&self, priority: Priority) -> bool {
-        self.lock().traffic.is_stuck(priority)
     }
 
     /// Hands something over, as soon as there is room for it.
@@ -497,6 +501,21 @@ fn settle<'a>(
 impl fmt::Debug for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Peer").field("node", &self.node).finish()
+    }
+}
+
+/// A sender that waits for room. Dropping it leaves the line.
+struct InLine<'a> {
+    peer: &'a Peer,
+    place: Place,
+}
+
+impl Drop for InLine<'_> {
+    fn drop(&mut self) {
+        let frees_room = self.peer.lock().traffic.leave_line(self.place);
+        if frees_room {
+            self.peer.wake_senders();
+        }
     }
 }
 

@@ -218,6 +218,23 @@ async fn send_fails_when_the_receiving_host_does_not_read<S: Runtime, T: Runtime
     pair.end().await;
 }
 
+async fn short_messages_leave_room_for_a_long_one_until_it_is_cancelled<S: Runtime, T: Runtime>() {
+    let small_window = |config: &mut Config| config.transport.credit_bytes = 1 << 20;
+    let pair = Pair::<S, T>::adjusted(small_window).await;
+    let class = MessagePriority::Normal;
+    // The other host reads nothing, so about 150 KB of credit remain.
+    for _ in 0..9 {
+        assert_eq!(pair.send(class, text(100_000)).await, Ok(()));
+    }
+    let mut long = Box::pin(pair.send(class, text(200_000)));
+    assert_eq!(poll_once(&mut long).await, None);
+    let short = || pair.a.try_send_message(B, "short", class);
+    assert_eq!(short(), Err(Error::Backlog { target: B }));
+    drop(long);
+    assert_eq!(short(), Ok(()));
+    pair.end().await;
+}
+
 async fn request_that_a_stopped_host_had_taken_may_have_happened<S: Runtime, T: Runtime>() {
     let pair = Pair::<S, T>::new().await;
     let class = MessagePriority::Normal;
@@ -240,6 +257,7 @@ quorate_tests::on_all_runtime_pairs! {
     request_that_a_stopped_host_had_taken_may_have_happened,
     messages_arrive_in_order_whatever_their_length,
     replies_wait_for_room,
+    short_messages_leave_room_for_a_long_one_until_it_is_cancelled,
     streams_flow_at_their_readers_pace,
     either_side_ends_a_stream_early,
     broken_connection_loses_no_message,

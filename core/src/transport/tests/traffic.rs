@@ -92,6 +92,29 @@ impl Host {
             .await_delivery(Priority::Normal, number, waiter);
     }
 
+    /// Whether the class `Low` takes a message of `len` bytes.
+    fn offer(&mut self, len: usize) -> bool {
+        let (body, deadline) = (&vec![0; len][..], None);
+        let message = Outgoing::Message { body, deadline };
+        self.traffic.submit(NOW, Priority::Low, message).is_ok()
+    }
+
+    /// Fills the window of a peer that reads nothing with short messages.
+    fn with_full_window() -> Host {
+        let mut host = Host::new();
+        host.other.consumes = false;
+        while host.offer(1000) {
+            host.exchange();
+        }
+        host
+    }
+
+    /// The peer reads two short messages, and grants credit for them.
+    fn read_two(&mut self) {
+        self.other.consume(Priority::Low, 0, 2 * 1016);
+        self.exchange();
+    }
+
     fn request(&mut self, waiter: u32, deadline: Time) {
         let priority = Priority::High;
         let sent = self.traffic.request(NOW, priority, deadline, b"r", waiter);
@@ -361,6 +384,66 @@ fn class_without_credit_is_stuck_although_its_stream_goes_on() {
     a.tick(6000);
     assert!(a.traffic.submit(NOW, Priority::Low, message).is_err());
     assert!(a.traffic.is_stuck(Priority::Low));
+}
+
+#[test]
+fn short_messages_leave_room_for_a_long_one_that_is_first_in_line() {
+    let slow_path = (Host::new as fn() -> _, Host::exchange_record as fn(&mut _));
+    for (host, make_room) in [slow_path, (Host::with_full_window, Host::read_two)] {
+        for is_in_line in [false, true] {
+            let mut a = host();
+            while a.offer(1000) {}
+            if is_in_line {
+                a.traffic.join_line(Priority::Low, 18_000);
+            }
+            let is_queued = (0..12).any(|_| {
+                make_room(&mut a);
+                while a.offer(1000) {}
+                a.offer(18_000)
+            });
+            assert_eq!(is_queued, is_in_line);
+        }
+    }
+}
+
+#[test]
+fn sender_in_line_that_never_asks_again_blocks_nobody() {
+    let mut a = Host::new();
+    a.traffic.join_line(Priority::Low, 20_000);
+    for len in [19_999, 100, 7000].repeat(50) {
+        assert!(a.offer(len));
+        a.exchange();
+    }
+}
+
+#[test]
+fn short_message_passes_a_long_one_that_has_left_the_line_or_is_stuck() {
+    for is_stuck in [false, true] {
+        let mut a = Host::with_full_window();
+        let [long, short] = [18_000, 1000].map(|len| a.traffic.join_line(Priority::Low, len));
+        a.read_two();
+        assert!(!a.offer(1000) && !a.traffic.has_waited_in_vain(long));
+        match is_stuck {
+            true => assert_eq!(a.tick(6000), None),
+            false => assert!(a.traffic.leave_line(long), "the short one is woken"),
+        }
+        assert!(a.offer(1000) && a.offer(1000));
+        assert_eq!(
+            [long, short].map(|it| a.traffic.has_waited_in_vain(it)),
+            [true, false]
+        );
+    }
+}
+
+#[test]
+fn stuck_class_keeps_no_room_for_the_second_in_line() {
+    let mut a = Host::with_full_window();
+    for len in [18_000, 18_000, 1000] {
+        a.traffic.join_line(Priority::Low, len);
+    }
+    a.read_two();
+    a.tick(6000);
+    assert!(a.offer(1000));
 }
 
 #[test]
