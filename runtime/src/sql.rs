@@ -98,7 +98,10 @@ impl Analyser {
     #[must_use]
     pub fn new(dialect: SqlDialect, volatile: impl IntoIterator<Item = String>) -> Analyser {
         let known = tables::VOLATILE.iter().map(|name| (*name).to_owned());
-        let volatile = volatile.into_iter().map(|name| name.to_lowercase());
+        // A statement may name the schema in any way, or not at all.
+        let volatile = volatile
+            .into_iter()
+            .map(|name| name.rsplit('.').next().unwrap_or_default().to_lowercase());
         Analyser {
             dialect,
             volatile: known.chain(volatile).collect(),

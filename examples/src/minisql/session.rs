@@ -132,7 +132,24 @@ fn chain(tokens: &[TokenWithSpan]) -> usize {
     most + unions
 }
 
-fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Vec<Parsed>, SqlError> {
+/// Turns the keywords in `a.ceil(…)` and `table(…)` into names. The parser would read their
+/// arguments twice, at each level of nesting.
+fn demote_keywords(tokens: &mut [TokenWithSpan]) {
+    let tokens = tokens.iter_mut().map(|it| &mut it.token);
+    let mut tokens: Vec<_> = tokens
+        .filter(|it| !matches!(it, Token::Whitespace(_)))
+        .collect();
+    for at in 2..tokens.len() {
+        if let [before, Token::Word(word), Token::LParen] = &mut tokens[at - 2..=at]
+            && (**before == Token::Period || word.keyword == Keyword::TABLE)
+        {
+            word.keyword = Keyword::NoKeyword;
+        }
+    }
+}
+
+fn parse_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<Parsed>, SqlError> {
+    demote_keywords(&mut tokens);
     let parser = Parser::new(&PostgreSqlDialect {}).with_recursion_limit(DEPTH_MAX);
     let mut parser = parser.with_tokens_with_locations(tokens);
     let mut parsed = parser.parse_statements().map_err(syntax)?;
@@ -620,6 +637,12 @@ mod tests {
             }
         }
         assert!(parse(&format!("SELECT 1{}", "+1".repeat(400))).is_ok());
+    }
+
+    /// A parser that doubles its work at each level would not finish for hours.
+    #[test]
+    fn nested_calls_named_like_keywords_are_parsed_once() {
+        assert!(parse(&format!("SELECT {}1", "a . not (1)+".repeat(40))).is_ok());
     }
 
     #[test]

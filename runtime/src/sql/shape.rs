@@ -7,8 +7,8 @@
 //! INSERT INTO t(a,b)VALUES(0)
 //! ```
 //!
-//! One pass, linear, without recursion. Where the end of a literal depends on a setting of the
-//! database, there is no shape: text that is data to one would be a statement to another.
+//! One pass, linear, without recursion. Where the end of a literal depends on a database that
+//! the dialect does not name, there is no shape: data to one would be a statement to another.
 
 use super::analysis::{SqlDialect, Unknown};
 
@@ -83,6 +83,15 @@ impl Scanner<'_> {
         let (first, second) = (rest[0], rest.get(1).copied().unwrap_or(b' '));
         match (first, second) {
             (it, _) if it.is_ascii_whitespace() => self.skip(1),
+            // To MySQL, `5--1` is a subtraction.
+            (b'-', b'-')
+                if self.dialect == SqlDialect::Generic
+                    && rest.get(2).is_some_and(|it| *it > b' ') =>
+            {
+                return Err(Unknown::Ambiguous(
+                    "a comment without a space after its dashes",
+                ));
+            }
             (b'-', b'-') if self.is_dash_comment() => self.skip_line()?,
             (b'-', it) if it.is_ascii_digit() && self.begins_item() => self.skip(1),
             (b'#', _) if self.dialect == SqlDialect::MySql => self.skip_line()?,
@@ -177,11 +186,14 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// `E'..'`, which has escapes in every dialect that has it.
+    /// `E'..'`, which has escapes in PostgreSQL. Elsewhere the letter is a name.
     fn is_escape_text(&self) -> bool {
         let before = self.shape.as_bytes();
-        let is_alone = before.len() < 2 || !is_word(before[before.len() - 2]);
-        !self.has_gap && is_alone && matches!(before.last(), Some(b'e' | b'E'))
+        let is_alone = !matches!(before, [.., it, _] if is_word(*it) && !matches!(it, b'@' | b':'));
+        self.dialect == SqlDialect::PostgreSql
+            && !self.has_gap
+            && is_alone
+            && matches!(before.last(), Some(b'e' | b'E'))
     }
 
     /// A quoted name stays as it is.
@@ -190,6 +202,11 @@ impl Scanner<'_> {
         loop {
             match rest.get(at) {
                 None => return Err(Unknown::Syntax("a quoted name does not end".into())),
+                Some(b'\\')
+                    if self.dialect == SqlDialect::Generic && rest.get(at + 1) == Some(&end) =>
+                {
+                    return Err(Unknown::Ambiguous("a backslash before a quote"));
+                }
                 Some(it) if *it != end => at += 1,
                 Some(_) if rest.get(at + 1) == Some(&end) => at += 2,
                 Some(_) => break,

@@ -20,8 +20,9 @@ use sqlparser::ast::{
     ObjectNamePart, ObjectType, Query, Select, SetExpr, Statement, TableFactor, TableObject,
     TableWithJoins, Update, Visit, Visitor,
 };
+use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::Token;
+use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
 use super::analysis::{Analysis, SqlDialect, Tables, Unknown};
 
@@ -30,16 +31,21 @@ pub(super) const VOLATILE: &[&str] = &[
     "currval",
     "dblink",
     "dblink_exec",
+    "found_rows",
     "get_lock",
     "last_insert_id",
     "last_insert_rowid",
     "lastval",
+    "lo_creat",
     "lo_create",
+    "lo_export",
     "lo_from_bytea",
     "lo_import",
     "lo_put",
+    "lo_truncate",
     "lo_unlink",
     "load_extension",
+    "lowrite",
     "nextval",
     "pg_advisory_lock",
     "pg_advisory_lock_shared",
@@ -49,6 +55,7 @@ pub(super) const VOLATILE: &[&str] = &[
     "pg_advisory_xact_lock",
     "pg_advisory_xact_lock_shared",
     "pg_cancel_backend",
+    "pg_current_xact_id",
     "pg_notify",
     "pg_terminate_backend",
     "pg_try_advisory_lock",
@@ -57,8 +64,10 @@ pub(super) const VOLATILE: &[&str] = &[
     "pg_try_advisory_xact_lock_shared",
     "release_all_locks",
     "release_lock",
+    "row_count",
     "set_config",
     "setval",
+    "txid_current",
 ];
 
 /// Enough for the parser to nest as deep as a shape has words: it takes up to 40 KB each time in a
@@ -71,8 +80,25 @@ pub(super) fn of(shape: &str, dialect: SqlDialect, volatile: &BTreeSet<String>) 
     stacker::grow(STACK_BYTES, || parse(shape, dialect, volatile))
 }
 
+/// Turns keywords as in `a.ceil(…)` and `table(…)` into names. The parser would read their
+/// arguments twice, at each level of nesting.
+fn demote_keywords(tokens: &mut [TokenWithSpan]) {
+    const CALLED: [Keyword; 3] = [Keyword::NESTED, Keyword::OPTIONS, Keyword::TABLE];
+    let mut tokens: Vec<_> = tokens.iter_mut().map(|it| &mut it.token).collect();
+    tokens.retain(|it| !matches!(it, Token::Whitespace(_)));
+    for at in 2..tokens.len() {
+        if let [before, Token::Word(word), Token::LParen] = &mut tokens[at - 2..=at]
+            && (**before == Token::Period || CALLED.contains(&word.keyword))
+        {
+            word.keyword = Keyword::NoKeyword;
+        }
+    }
+}
+
 fn statements(shape: &str, dialect: SqlDialect) -> Result<Vec<Statement>, ParserError> {
-    let mut parser = Parser::new(dialect.parser()).try_with_sql(shape)?;
+    let mut tokens = Tokenizer::new(dialect.parser(), shape).tokenize_with_location()?;
+    demote_keywords(&mut tokens);
+    let mut parser = Parser::new(dialect.parser()).with_tokens_with_locations(tokens);
     let statements = parser.parse_statements()?;
     // The parser stops at the word `END`, even where that names a column.
     parser.expect_token(&Token::EOF)?;
@@ -140,6 +166,11 @@ fn place<T>(of: &T) -> usize {
 fn is_word(part: &ObjectNamePart, word: &str) -> bool {
     part.as_ident()
         .is_some_and(|it| it.value.eq_ignore_ascii_case(word))
+}
+
+fn is_clause_keyword(name: &Ident) -> bool {
+    let is = |word| name.value.eq_ignore_ascii_case(word);
+    name.quote_style.is_none() && (is("from") || is("into"))
 }
 
 /// Whether two names agree in the parts that both have: `t` and `live.t`, but not `archive.t` and
@@ -326,9 +357,8 @@ impl Finder<'_> {
         let Some(last) = last.map(|ident| ident.value.to_lowercase()) else {
             return ControlFlow::Break(Unknown::Other("the name of a function is computed"));
         };
-        let full = name.to_string().to_lowercase();
-        if self.volatile.contains(&last) || self.volatile.contains(&full) {
-            return ControlFlow::Break(Unknown::Function(full));
+        if self.volatile.contains(&last) {
+            return ControlFlow::Break(Unknown::Function(name.to_string().to_lowercase()));
         }
         ControlFlow::Continue(())
     }
@@ -456,6 +486,10 @@ impl Visitor for Finder<'_> {
         self.expressions += 1;
         match expr {
             Expr::Function(function) => self.call(&function.name),
+            // In `SELECT interval FROM t`, the parser takes `FROM` for the value of an interval.
+            Expr::Identifier(it) if is_clause_keyword(it) => {
+                ControlFlow::Break(Unknown::Ambiguous("a column named like a keyword"))
+            }
             _ => ControlFlow::Continue(()),
         }
     }
@@ -504,7 +538,9 @@ impl Visitor for Finder<'_> {
             {
                 ControlFlow::Continue(())
             }
-            Statement::Commit { .. } if self.is_transaction => ControlFlow::Continue(()),
+            Statement::Commit { chain: false, .. } if self.is_transaction => {
+                ControlFlow::Continue(())
+            }
             Statement::StartTransaction { .. }
             | Statement::Commit { .. }
             | Statement::Rollback { .. }

@@ -581,3 +581,53 @@ fn bulk_insert_may_hold_keywords_and_negative_numbers() {
         check(&EVERY, &[(&sql, "", "a")]);
     }
 }
+
+/// A parser that doubles its work at each level would never finish.
+#[test]
+fn nested_calls_named_like_keywords_are_parsed_once() {
+    for (open, close) in [
+        ("a.ceil(", ")"),
+        ("a.not(1)+", ""),
+        ("table(a and check(", "))"),
+    ] {
+        let sql = format!("select {}1{} from t", open.repeat(40), close.repeat(40));
+        for dialect in EVERY {
+            let _any = analyse(dialect, &sql);
+        }
+    }
+    check(&EVERY, &[("select a.ceil(a.ceil(1)) from t", "t", "")]);
+}
+
+#[test]
+fn only_postgresql_has_escape_strings() {
+    check(
+        &[Sqlite],
+        &[(r"select e'\' from a; delete from b; --'", "a", "b")],
+    );
+    let sql = r"select * from a where v@@E'\''; delete from b; --'";
+    check(&[PostgreSql], &[(sql, "a", "b")]);
+}
+
+#[test]
+fn statements_that_only_look_like_reads_are_unknown() {
+    for (dialect, sql) in [
+        (PostgreSql, "select id, interval from a for update"),
+        (PostgreSql, "select interval into b from a"),
+        (PostgreSql, "select lo_creat(-1)"),
+        (PostgreSql, "select txid_current()"),
+        (PostgreSql, "begin; select * from a; commit and chain"),
+        (MySql, "select found_rows()"),
+        (Generic, r#"select "\""; delete from b; -- ""#),
+        (Generic, "select 5--1; delete from b"),
+    ] {
+        assert!(analyse(dialect, sql).is_err(), "{sql}");
+    }
+}
+
+#[test]
+fn volatile_function_matches_in_any_schema() {
+    let analyser = Analyser::new(PostgreSql, ["shop.charge".to_owned()]);
+    for name in [r#""shop"."charge""#, "db.shop.charge", "charge"] {
+        assert!(analyser.analyse(&format!("select {name}(1)")).is_err());
+    }
+}
