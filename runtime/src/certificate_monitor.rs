@@ -48,10 +48,15 @@ pub(crate) fn disconnect_if_untrusted<S: Runtime>(
     let mut refused = checked.err().map(|error| PeerRefusal::of_tls(&error));
     // Its right to send to the host was checked only when it connected.
     if let Some(external) = connection.peer().external()
-        && external.forbidden.is_none()
+        && refused.is_none()
     {
-        let allowed = || context.authorize(&external.holder, Operation::Send).err();
-        refused = refused.or_else(allowed);
+        let right = context.authorize(&external.holder, Operation::Send);
+        match (right, &external.forbidden) {
+            (Err(reason), None) => refused = Some(reason),
+            // Its next connection has the right.
+            (Ok(()), Some(_)) => connection.cut(),
+            (Ok(()), None) | (Err(_), Some(_)) => {}
+        }
     }
     if let Some(reason) = refused {
         context.refuse(connection.address(), reason);

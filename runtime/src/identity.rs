@@ -223,7 +223,8 @@ impl Identity {
     /// does not reload the identity when its files change, because that would undo the restriction.
     #[must_use]
     pub fn allow_only<T: Into<Holder>>(mut self, holders: impl IntoIterator<Item = T>) -> Identity {
-        self.admission.allowed = Some(holders.into_iter().map(T::into).collect());
+        let listed = holders.into_iter().map(T::into).collect();
+        self.admission.allowed = in_both(self.admission.allowed, Some(listed));
         self.source = None;
         self
     }

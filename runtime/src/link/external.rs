@@ -38,7 +38,8 @@ pub(crate) const RECORDINGS: &str = "/recordings";
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Operation<'a> {
-    /// Send messages and requests to the host. This is checked once for each connection.
+    /// Send messages and requests to the host. This is checked when a connection begins, at a
+    /// reload and once a minute, not for each message. A changed answer ends the connection.
     Send,
     /// Give the node a command.
     Command(&'a Command),

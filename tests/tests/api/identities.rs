@@ -325,7 +325,54 @@ async fn concurrent_client_calls_share_one_dial_and_its_error() {
     );
 }
 
+async fn restored_right_to_send_reaches_a_connected_client<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    fs::create_dir_all(cluster.home(1)).expect("room");
+    let file = cluster.home(1).join(CONFIG_FILE);
+    fs::write(&file, "[identity]\nclients_may = ['read']").expect("room");
+    let node = cluster.started::<S>(1, 1).await;
+    let client = connect(&cluster, "client-billing", &node).await;
+    forbidden(client.request("?", TIMEOUT).await);
+    fs::write(&file, "[identity]").expect("room");
+    node.reload_identity(&identity(&cluster, "n1"))
+        .expect("in order");
+    let messages = node.messages();
+    let arrived = async { drop(messages.next().await.expect("it runs")) };
+    let asking = async {
+        loop {
+            let _old_connection = client.request("?", TIMEOUT).await;
+        }
+    };
+    with_timeout(&S::default(), "request", or(arrived, asking)).await;
+    node.shutdown().await;
+}
+
+async fn allow_only_in_code_does_not_widen_the_file<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<S>(1, 1).await;
+    let home = directory.path().join("client");
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    cluster
+        .authority
+        .certificates_for(&names)
+        .write(&home)
+        .expect("room");
+    for (in_file, connects) in [("n1", true), ("n2", false)] {
+        let text = format!("[identity]\nallow_only = ['{in_file}']");
+        fs::write(home.join(CONFIG_FILE), text).expect("room");
+        let identity = Identity::load(&home).expect("valid");
+        let identity = identity.allow_only([NodeId(1), NodeId(2)]);
+        let client = Client::<S>::connect(&identity, node.local_addr()).await;
+        assert_eq!(client.is_ok(), connects);
+    }
+    node.shutdown().await;
+}
+
 on_both_runtimes!(
+    restored_right_to_send_reaches_a_connected_client,
+    allow_only_in_code_does_not_widen_the_file,
     client_validates_and_uses_its_transport_config,
     client_reaches_hosts_and_writes_under_a_role,
     client_cannot_join_vote_or_change_the_cluster,
