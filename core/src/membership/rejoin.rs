@@ -141,7 +141,6 @@ impl Rejoin {
         let new: Vec<SocketAddr> = addresses.difference(&held).copied().take(room).collect();
         let seeds = new.iter().map(|address| Seed::new(*address, Some(source)));
         self.seeds.extend(seeds);
-        self.next_seed = 0;
         self.looked_at = None;
         new
     }

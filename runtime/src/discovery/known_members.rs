@@ -37,6 +37,9 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
     if !kept.is_empty() && !report_addresses(&context, SOURCE, kept.clone()).await {
         return;
     }
+    // A learner may start late, and know no address that is still right. So this boot goes on
+    // dialling the addresses at which it has not met a member, although the file drops them.
+    let mut unmet = kept.clone();
     let mut is_over = false;
     while !is_over {
         let changed = async {
@@ -59,6 +62,8 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             let measured: BTreeSet<NodeId> = measured.map(|it| it.node).collect();
             there.sort_by_key(|it| (!measured.contains(&it.node), !it.state.is_live()));
         }
+        let unmet_before = unmet.len();
+        unmet.retain(|at| view.members.iter().all(|it| it.address != *at));
         let me = context.name.node;
         let others = there.iter().filter(|it| it.node != me);
         let mut known: Vec<SocketAddr> = others.map(|it| it.address).collect();
@@ -66,6 +71,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         if left.iter().any(|it| it.node == me) {
             // A node that has left rejoins only on request.
             known.clear();
+            unmet.clear();
         } else if !view.status.voters.iter().all(is_known) {
             // After a full stop, parts may have started that do not reach each other.
             known.extend(
@@ -75,7 +81,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             );
         }
         known.truncate(ADDRESSES_MAX);
-        if known == kept {
+        if known == kept && unmet.len() == unmet_before {
             continue;
         }
         let text: String = known.iter().map(|address| format!("{address}\n")).collect();
@@ -87,7 +93,8 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         {
             tracing::warn!(%error, "the addresses of the members could not be kept");
         }
-        is_over = is_over || !report_addresses(&context, SOURCE, known.clone()).await;
+        let seeds = [known.as_slice(), &unmet].concat();
+        is_over = is_over || !report_addresses(&context, SOURCE, seeds).await;
         kept = known;
     }
 }

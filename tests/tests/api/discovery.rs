@@ -273,7 +273,44 @@ async fn forged_announcement_costs_one_refused_dial<S: Runtime>() {
     }
 }
 
+async fn late_learner_is_found_after_the_others_have_moved<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let start = async |node, at| {
+        let builder = cluster.node_at::<S>(at, node, 1);
+        let builder = builder.configure(|it| it.voter_management.target = 0);
+        let manager = builder.build().await.expect("a node");
+        manager.start().await.expect("it starts");
+        manager
+    };
+    let any = SocketAddr::from(([127, 0, 0, 1], 0));
+    let (voter, learner) = (start(1, any).await, start(2, any).await);
+    let address = learner.local_addr().expect("it listens");
+    learner
+        .join_cluster(Vec::from_iter(voter.local_addr()))
+        .await
+        .expect("joined");
+    members(&voter, 2).await;
+    voter.shutdown().await;
+    learner.shutdown().await;
+
+    let (voter, other) = (start(1, any).await, start(3, any).await);
+    let mut events = voter.subscribe_to_events();
+    other
+        .join_cluster(Vec::from_iter(voter.local_addr()))
+        .await
+        .expect("joined");
+    let view = |it| matches!(it, ClusterEvent::ViewChanged(_)).then_some(());
+    event::<S, _>(&mut events, "a view", view).await;
+    let learner = start(2, address).await;
+    members(&voter, 3).await;
+    for node in [learner, other, voter] {
+        node.shutdown().await;
+    }
+}
+
 on_both_runtimes!(
+    late_learner_is_found_after_the_others_have_moved,
     seed_name_is_resolved_until_a_member_answers,
     localhost_is_resolved_like_any_name,
     stopped_cluster_finds_itself_without_its_seed,

@@ -554,3 +554,20 @@ fn request_for_parts_of_the_table_does_not_end_a_join() {
     assert!(!ends_join(true));
     assert!(ends_join(false));
 }
+
+#[test]
+fn changing_source_starves_no_seed() {
+    let found = |source, nodes: core::ops::Range<u64>| Input::Discovered {
+        source,
+        addresses: nodes.map(address).collect(),
+    };
+    let mut net = Net::joined(2);
+    net.step(NodeId(1), found(1, 100..130));
+    net.run(SECOND * 60);
+    net.dials.clear();
+    for round in 200..210 {
+        net.step(NodeId(1), found(2, round..round + 1));
+        net.run(SECOND * 30);
+    }
+    assert!(net.dials.iter().any(|(_, _, at)| *at == address(129)));
+}
