@@ -95,13 +95,16 @@ number!(
 
 /// The incarnation of a member (SWIM §4.2).
 ///
-/// The high 40 bits count process starts (`boot`, made durable before the node sends anything), the
+/// The high 40 bits hold the number of the boot (made durable before the node sends anything), the
 /// low 24 bits count refutations within that boot. So one durable write per start is enough: the
 /// incarnation of the next boot is above all refutations of this one.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Incarnation(pub u64);
+
+/// The highest boot that comes from a clock: the year 2144, in units of 10 ms since 1970.
+pub const CLOCK_BOOT_MAX: u64 = 1 << 39;
 
 /// The tickets of the node's own requests. Drivers count theirs from 1.
 impl Ticket {

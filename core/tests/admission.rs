@@ -569,3 +569,26 @@ fn late_retry_of_a_superseded_change_leaves_the_voters_alone() {
         assert!(!voters.contains(NodeId(6)), "lost: {is_leader_lost}");
     }
 }
+
+/// The harness takes only the boot of an empty disk from its clock, so n3 returns with a low one.
+#[test]
+fn restart_passes_the_later_boot_that_a_copy_of_the_node_has_left_behind() {
+    let mut cluster = formed_cluster(1, 2);
+    let known = |c: &Cluster| Some(c.node(1).view().membership().member(NodeId(3))?.peer());
+    cluster.kill(3);
+    cluster.run_for(5_000);
+    cluster.start_as(9, 3);
+    let _answer = join(&mut cluster, 9, 1);
+    cluster.run_for(5_000);
+    cluster.kill(9);
+    for is_current in [false, true] {
+        cluster.start(3);
+        let _answer = join(&mut cluster, 3, 1);
+        cluster.run_for(20_000);
+        assert_eq!(
+            known(&cluster) == Some(cluster.node(3).view().me()),
+            is_current
+        );
+        cluster.kill(3);
+    }
+}

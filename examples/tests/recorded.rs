@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use quorate_core::id::{NodeId, Peer};
+use quorate_core::id::NodeId;
 use quorate_core::notice::Notice;
 use quorate_core::raft::{self, Role};
 use quorate_core::recording::{End, Tail};
@@ -71,13 +71,13 @@ fn recording_of_a_killed_leader_is_replayed_and_explained() {
         .iter()
         .find(|recorded_boot| recorded_boot.tail != stopped);
     let killed = killed.expect("one was killed").boot;
-    let (old, boot) = (killed.node, killed.boot + 1);
-    let back = Peer { node: old, boot };
-    assert!(
-        recording_import
-            .recorded_boots
-            .iter()
-            .any(|recorded_boot| recorded_boot.boot == back)
+    let old = killed.node;
+    let boots = recording_import.recorded_boots.iter().map(|it| it.boot);
+    let later = boots.filter(|it| it.node == old && it.boot > killed.boot);
+    assert_eq!(
+        later.count(),
+        2,
+        "after the kill, and by the rolling restart"
     );
     for recorded_boot in &recording_import.recorded_boots {
         let is_killed = recorded_boot.boot == killed;

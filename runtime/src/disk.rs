@@ -25,7 +25,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_core::durable::segments::{self, Loaded, Segment, Write};
 use quorate_core::durable::snapshot_encoding::SnapshotError;
 use quorate_core::durable::wal::Corrupt;
-use quorate_core::id::{Lsn, NodeId};
+use quorate_core::id::{CLOCK_BOOT_MAX, Lsn, NodeId};
 
 use crate::holder::Name;
 use crate::private;
@@ -174,7 +174,9 @@ pub enum DiskError {
 pub(crate) fn boot_by_clock() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let since = since.map_or(0, |since| since.as_millis() / 10);
-    u64::try_from(since).unwrap_or(0)
+    // Peers would refuse a boot from a clock that is centuries ahead.
+    let boot = u64::try_from(since).ok();
+    boot.filter(|boot| *boot < CLOCK_BOOT_MAX).unwrap_or(0)
 }
 
 /// Loads, validates and replays the log of the node `ours` without changing it.

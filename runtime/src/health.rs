@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_core::health::{LinkHealth, LinkState, PartitionStatus, Unreachable};
-use quorate_core::id::{NodeId, RoleName};
+use quorate_core::id::{NodeId, Peer, RoleName};
 use quorate_core::membership::{Member, State};
 use quorate_core::node::{Quorum, Status};
 use quorate_core::quorum::Shortfall;
@@ -97,6 +97,7 @@ impl HealthCheckResult {
     ) -> HealthCheckResult {
         let (status, quorum, members) = (&view.status, &view.quorum, &view.members);
         let mut problems = Vec::from_iter(view.rejection());
+        problems.extend(problem_of_boot(status.me, members));
         problems.extend(problems_of_voters(status, quorum, members));
         problems.extend_from_slice(state_problems);
         problems.extend(problems_of_members(members));
@@ -148,6 +149,16 @@ impl Checks {
         self.failed
             .fetch_add(u64::from(!is_well), Ordering::Relaxed);
     }
+}
+
+fn problem_of_boot(me: Peer, members: &[Member]) -> Option<String> {
+    let known = members.iter().find(|it| it.node == me.node)?.peer();
+    (known.boot > me.boot).then(|| {
+        format!(
+            "this process is {me}, but the cluster remembers the later boot {known}, so it serves \
+             no roles, sessions or transactions: check its clock, and restart it"
+        )
+    })
 }
 
 fn problems_of_voters(status: &Status, quorum: &Quorum, members: &[Member]) -> Vec<String> {
@@ -315,6 +326,14 @@ mod tests {
         let (view, problems) = (view(&[1, 2], &[State::Alive; 2], &[]), ["halted".into()]);
         let health = HealthCheckResult::of(&view, None, &problems);
         assert_eq!(health.to_string(), "degraded, n2 leads\n  halted");
+    }
+
+    #[test]
+    fn node_with_a_later_boot_in_the_member_list_asks_for_a_restart() {
+        let mut view = view(&[1, 2], &[State::Alive; 2], &[]);
+        view.status.me.boot -= 1;
+        let text = HealthCheckResult::of(&view, None, &[]).to_string();
+        assert!(text.contains("later boot"), "{text}");
     }
 
     #[test]

@@ -36,7 +36,7 @@ use super::health::WRONGLY_ACCUSED;
 use super::message::{Evidence, State, Update};
 use super::table::Known;
 use super::{Member, MemberEvent, Membership, Notice, Output, PeerFault};
-use crate::id::{Incarnation, NodeId};
+use crate::id::{CLOCK_BOOT_MAX, Incarnation, NodeId};
 use crate::time::Time;
 
 /// Members that must confirm a failure independently before a third one believes it.
@@ -49,11 +49,9 @@ const LATER_BOOT_PERIODS: u32 = 60;
 
 /// This many process starts, or refutations, may have passed unseen at any time.
 const LEAP_USUAL: u64 = 16;
-/// This many starts at most, once in a probe period. A node that starts every second needs 12 days.
+/// This many starts at most beyond [`CLOCK_BOOT_MAX`], once in a probe period. Up to that boot, any
+/// restart leaps as far as the clock has advanced.
 const STARTS_LEAP_MAX: u64 = 1 << 20;
-/// But a node that starts with an empty disk counts on from the time since 1970 in units of 10 ms,
-/// so it may come to any boot up to this one at once.
-const CLOCK_BOOT_MAX: u64 = 1 << 39;
 /// The same as for starts, for refutations.
 const REFUTATIONS_LEAP_MAX: u64 = 1 << 16;
 /// Boots from this one on are refused, even if a node reports one of itself.
@@ -69,10 +67,12 @@ fn supersedes(new: (Incarnation, State), old: (Incarnation, State)) -> bool {
     new > old
 }
 
-/// Counts the process starts between two incarnations, and the refutations since the last start.
+/// Counts the process starts between two incarnations that the clock cannot explain, and the
+/// refutations since the last start.
 fn leap(from: Incarnation, to: Incarnation) -> (u64, u64) {
     match to.boot().saturating_sub(from.boot()) {
         0 => (0, to.refutations().saturating_sub(from.refutations())),
+        _ if to.boot() <= CLOCK_BOOT_MAX => (0, to.refutations()),
         starts => (starts, to.refutations()),
     }
 }
@@ -80,8 +80,7 @@ fn leap(from: Incarnation, to: Incarnation) -> (u64, u64) {
 /// Whether a node can come from one incarnation to another without anybody seeing those between.
 fn is_possible_leap(from: Incarnation, to: Incarnation) -> bool {
     let (starts, refutations) = leap(from, to);
-    let can_start = starts <= STARTS_LEAP_MAX || to.boot() <= CLOCK_BOOT_MAX;
-    can_start && refutations <= REFUTATIONS_LEAP_MAX
+    starts <= STARTS_LEAP_MAX && refutations <= REFUTATIONS_LEAP_MAX
 }
 
 impl Membership {

@@ -158,7 +158,9 @@ impl Node {
         match work {
             Work::Membership(input) => {
                 let mut out = Vec::new();
+                let boot = self.membership.incarnation().boot();
                 self.membership.step(now, input, &mut out);
+                self.record_boot_after(boot, actions);
                 for output in out {
                     self.on_membership(output, next, actions);
                 }

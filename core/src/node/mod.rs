@@ -44,7 +44,9 @@ use crate::durable::gate::Gate;
 use crate::durable::{self, Record};
 use crate::gossip::{self, Gossip};
 use crate::health::{self, Health, Relay};
-use crate::id::{BootstrapId, Generation, LinkId, LogIndex, Lsn, NodeId, Peer, Ticket};
+use crate::id::{
+    BootstrapId, CLOCK_BOOT_MAX, Generation, LinkId, LogIndex, Lsn, NodeId, Peer, Ticket,
+};
 use crate::level::Incompatible;
 use crate::membership::{self, Membership};
 use crate::notice::Notice;
@@ -315,6 +317,17 @@ impl Node {
         self.gate.hold(Held::Start);
         if let Some(Ok(begun)) = self.raft.snapshot().map(durable::read) {
             Node::restore_machines(begun.state.applied(), begun.machines, actions);
+        }
+    }
+
+    /// Membership adopts a later boot of this node if the others remember one, as after a start
+    /// with a wrong clock. Roles and sessions then go to a boot that does not run. The record lets
+    /// the next start pass it. A lie must not take that start to where others doubt its boot.
+    fn record_boot_after(&mut self, before: u64, actions: &mut Vec<Action>) {
+        let boot = self.membership.incarnation().boot();
+        if before < boot && boot <= CLOCK_BOOT_MAX - u64::from(u32::MAX) {
+            let (lsn, record) = (self.gate.write(), Record::Boot { boot });
+            actions.push(Action::Persist { lsn, record });
         }
     }
 

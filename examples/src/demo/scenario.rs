@@ -346,9 +346,9 @@ impl<'a> Scenario<'a> {
     async fn bring_back(&mut self, node: u64) -> io::Result<Duration> {
         let start = Instant::now();
         self.cluster.restart(node)?;
-        let boot = self.failover.as_ref().map_or(1, |failover| failover.boot) + 1;
+        let boot = self.failover.as_ref().map_or(1, |failover| failover.boot);
         let back = move |scenario: &Scenario<'_>| {
-            let returned = scenario.known.boots.get(&node) == Some(&boot);
+            let returned = scenario.known.boots.get(&node) > Some(&boot);
             (returned && scenario.everyone_alive()).then_some(())
         };
         self.until("the old leader is back", back).await?;

@@ -200,9 +200,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             data: known.as_deref().and_then(Path::parent).map(Path::to_owned),
         });
         let (address, log, seed) = (config.address, Writer::after(&loaded), setup.seed.clone());
+        // Since this log was written, the node may have run on another disk, in a later boot.
+        let mut durable = loaded.durable;
+        durable.boot = durable.boot.max(disk::boot_by_clock());
         let start = Start {
             config,
-            durable: loaded.durable,
+            durable,
             last: loaded.last,
             seed: setup.seed,
             now: runtime.now(),

@@ -167,8 +167,15 @@ async fn voter_and_learner_with_deleted_data_are_rebuilt_automatically() {
     let boot = two.me().boot;
     two.shutdown().await;
     drop(two);
-    let two = started(&test_cluster, 2, Some(&one)).await;
-    assert_eq!(two.me().boot, boot + 1);
+    let two = started(&test_cluster, 2, None).await;
+    let status = two.status().await.expect("it runs");
+    assert!(
+        status.me.boot > boot && status.waiting.is_none(),
+        "{status:?}"
+    );
+    two.join_cluster(Vec::from_iter(one.local_addr()))
+        .await
+        .expect("joined");
     write(&two, 1).await;
     for node in [one, two, three, learner] {
         node.shutdown().await;
@@ -218,4 +225,33 @@ fn segments(data: &std::path::Path) -> Vec<std::path::PathBuf> {
         .collect();
     all.sort();
     all
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_whose_disk_is_mounted_again_passes_the_boot_that_ran_without_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let one = started(&test_cluster, 1, None).await;
+    let _two = started(&test_cluster, 2, Some(&one)).await;
+    let three = started(&test_cluster, 3, Some(&one)).await;
+    write(&three, 5).await;
+    three.shutdown().await;
+
+    let [data, away] = ["data", "away"].map(|it| test_cluster.home(3).join(it));
+    fs::rename(&data, &away).expect("unmounted");
+    let empty = builder(&test_cluster, 3).configure(|it| it.rebuild = false);
+    let empty = empty.build().await.expect("a node");
+    empty.start().await.expect("it starts");
+    empty
+        .join_cluster(Vec::from_iter(one.local_addr()))
+        .await
+        .expect("joined");
+    write(&one, 100).await;
+    empty.shutdown().await;
+
+    fs::remove_dir_all(&data).expect("it was there");
+    fs::rename(&away, &data).expect("mounted");
+    let three = started(&test_cluster, 3, Some(&one)).await;
+    assert!(three.me().boot > empty.me().boot);
+    write(&three, 1).await;
 }

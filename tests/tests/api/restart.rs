@@ -129,7 +129,7 @@ async fn rolling_restart_restarts_each_node_once_and_the_leader_last<S: Runtime>
     assert_eq!(finished(), Some(1));
     assert!(turn.is_empty(), "nobody restarts twice");
     for (manager, boot) in all.iter().zip(boots) {
-        assert_eq!(manager.me().boot, boot + 1);
+        assert!(manager.me().boot > boot);
     }
 
     // Another one is cancelled at its first turn.

@@ -78,7 +78,7 @@ async fn restarted_node_recovers_its_log() {
         let node = single_node(&test_cluster).await.expect("it starts");
         let boot = node.me().boot;
         if let Some(last) = last {
-            assert_eq!(boot, last + 1);
+            assert!(boot > last);
             assert_eq!(read(&node).await, (start - 1).to_string().as_bytes());
         }
         last = Some(boot);

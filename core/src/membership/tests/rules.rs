@@ -340,19 +340,20 @@ fn no_incarnation_is_believed_that_its_node_cannot_have_reached() {
     for incarnation in [last, last - 1, 3 << 62] {
         assert_eq!(tell(1, 2, 2, incarnation, State::Alive), refused);
     }
-    // Many starts may have passed, but not again and again.
-    let (starts, second) = (|boot: u64| boot << 24, SECOND.as_nanos() as u64);
-    // A node whose disk was empty counts its starts from the time, and others introduce it.
-    let since_1970 = starts(179_000_000_000);
-    assert_eq!(tell(1, 3, 9, since_1970, State::Alive), (None, true));
+    // Boots come from the clock, and many nodes may restart at once.
+    for (node, boot) in [(9, 179_000_000_000), (9, 179_000_900_000), (2, 1 << 39)] {
+        assert_eq!(tell(1, 3, node, boot << 24, State::Alive), (None, true));
+    }
+    // Beyond any clock, many starts may have passed, but not again and again.
+    let starts = |count: u64| ((1 << 39) + count) << 24;
     assert_eq!(tell(1, 3, 2, starts(1_000), State::Alive), (None, true));
     assert_eq!(tell(2, 3, 2, starts(2_000), State::Alive), refused);
     assert_eq!(tell(2, 3, 2, starts(1_016), State::Alive), (None, true));
-    let later = second + 1;
+    let later = SECOND.as_nanos() as u64 + 1;
     assert_eq!(tell(later, 3, 2, starts(2_000), State::Alive), (None, true));
     // A node itself may have had to rise above lies.
     assert_eq!(
-        tell(later, 2, 2, starts(1 << 39), State::Alive),
+        tell(later, 2, 2, starts(1 << 37), State::Alive),
         (None, true)
     );
 }
