@@ -39,7 +39,7 @@ use crate::node_context::NodeContext;
 use crate::peer_refusal::PeerRefusal;
 use crate::published_view::PublishedView;
 use crate::recorder::Recorder;
-use crate::replicated::driving::{Asked, Machines};
+use crate::replicated::driving::{MachineWaiter, Machines};
 use crate::restart::{self, RestartMethod};
 use crate::runtime::Runtime;
 use crate::services::service_task;
@@ -59,7 +59,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Who waits for the answer to a command.
 enum Waiting {
     Caller(Sender<Result<Answer, Refusal>>),
-    Machine(Asked),
+    Machine(MachineWaiter),
 }
 
 /// Why the driver ends.

@@ -262,11 +262,11 @@ impl Connection {
         }
         let budget = link.write_bytes();
         while out.len() < budget {
-            let mut sealed = Ok(());
+            let mut encrypted = Ok(());
             let sent = link.transmit(now, session, record, |plain| {
-                sealed = tls.seal(plain, out);
+                encrypted = tls.seal(plain, out);
             });
-            if sealed.is_err() {
+            if encrypted.is_err() {
                 // The TLS session can no longer encrypt; the reader learns why.
                 self.link.leave(stage, Stage::Cut);
                 return Next::Finish;

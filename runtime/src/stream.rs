@@ -207,7 +207,7 @@ impl IncomingStream {
     }
 
     /// The next piece, which counts as read only once [`read_all`](Self::read_all) says so.
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Payload, StreamAborted>>> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Payload, StreamAborted>>> {
         if matches!(self.progress, Progress::Complete | Progress::Aborted) {
             return Poll::Ready(None);
         }
@@ -259,7 +259,7 @@ impl Stream for IncomingStream {
         let mut unread = take(&mut self.unread);
         let rest = unread.fill_buf().unwrap_or_default();
         let piece = match rest.is_empty() {
-            true => ready!(self.poll_piece(cx)),
+            true => ready!(self.poll_chunk(cx)),
             false => Some(Ok(Payload::copy_from(rest))),
         };
         self.read_all();
@@ -274,7 +274,7 @@ impl AsyncRead for IncomingStream {
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         while self.unread.fill_buf()?.is_empty() {
-            match ready!(self.poll_piece(cx)?) {
+            match ready!(self.poll_chunk(cx)?) {
                 Some(piece) => self.unread = Cursor::new(piece),
                 // A reader that tries again must not take a part for the whole.
                 None if self.progress == Progress::Aborted => {

@@ -83,7 +83,7 @@ enum Side {
 }
 
 /// What to do once records may be written.
-enum Wish<'a> {
+enum WriteOp<'a> {
     Nothing,
     Seal(&'a [u8]),
     Close,
@@ -253,7 +253,7 @@ impl Session {
         out: &mut WriteBuffer,
     ) -> Result<(usize, Phase), Error> {
         let mut early = std::mem::take(&mut self.early);
-        let taken = self.process(received, &Wish::Nothing, out, &mut |plain| {
+        let taken = self.process(received, &WriteOp::Nothing, out, &mut |plain| {
             early.extend_from_slice(plain);
         });
         self.early = early;
@@ -274,7 +274,7 @@ impl Session {
         if !self.early.is_empty() {
             deliver(&std::mem::take(&mut self.early));
         }
-        self.process(received, &Wish::Nothing, out, &mut deliver)
+        self.process(received, &WriteOp::Nothing, out, &mut deliver)
     }
 
     /// Encrypts `plain` and appends the records to `out`. The handshake must be complete.
@@ -282,7 +282,7 @@ impl Session {
     /// # Errors
     /// When the handshake is not complete, or the session has failed or is closed.
     pub fn seal(&mut self, plain: &[u8], out: &mut WriteBuffer) -> Result<(), Error> {
-        self.write(&Wish::Seal(plain), out)
+        self.write(&WriteOp::Seal(plain), out)
     }
 
     /// Appends the closing alert.
@@ -290,7 +290,7 @@ impl Session {
     /// # Errors
     /// When the handshake is not complete, or the session has failed or is closed.
     pub fn close(&mut self, out: &mut WriteBuffer) -> Result<(), Error> {
-        self.write(&Wish::Close, out)
+        self.write(&WriteOp::Close, out)
     }
 
     /// The other end's certificates, its own first, once the handshake is over.
@@ -303,18 +303,18 @@ impl Session {
         chain.unwrap_or_default()
     }
 
-    fn write(&mut self, wish: &Wish<'_>, out: &mut WriteBuffer) -> Result<(), Error> {
-        match self.process(&mut [], wish, out, &mut |_nothing| {})? {
+    fn write(&mut self, operation: &WriteOp<'_>, out: &mut WriteBuffer) -> Result<(), Error> {
+        match self.process(&mut [], operation, out, &mut |_nothing| {})? {
             (_, Phase::Handshaking) => Err(Error::HandshakeNotComplete),
             (_, Phase::Open | Phase::PeerClosed) => Ok(()),
         }
     }
 
-    /// Runs rustls until it needs bytes or has performed `wish`.
+    /// Runs rustls until it needs bytes or has performed `operation`.
     fn process(
         &mut self,
         received: &mut [u8],
-        wish: &Wish<'_>,
+        operation: &WriteOp<'_>,
         out: &mut WriteBuffer,
         deliver: &mut dyn FnMut(&[u8]),
     ) -> Result<(usize, Phase), Error> {
@@ -326,13 +326,13 @@ impl Session {
         let mut taken = 0;
         let phase = loop {
             let unread = &mut received[taken..];
-            let (discard, turn) = self.side.turn(unread, wish, out, deliver);
+            let (discard, step) = self.side.step(unread, operation, out, deliver);
             taken += discard;
-            match turn {
-                Turn::Again => {}
-                Turn::PeerClosed => self.is_peer_closed = true,
-                Turn::Stop(phase) => break phase,
-                Turn::Failed(error) => {
+            match step {
+                StepResult::Again => {}
+                StepResult::PeerClosed => self.is_peer_closed = true,
+                StepResult::Stop(phase) => break phase,
+                StepResult::Failed(error) => {
                     self.fail(&error, &mut received[taken..], out);
                     return Err(error);
                 }
@@ -347,7 +347,7 @@ impl Session {
             self.end = Some(error.clone());
             return Err(error);
         }
-        if matches!(wish, Wish::Close) {
+        if matches!(operation, WriteOp::Close) {
             self.end = Some(Error::General("the session is closed".into()));
         }
         let is_over = self.is_peer_closed;
@@ -361,9 +361,11 @@ impl Session {
         let mut taken = 0;
         while self.side.has_output() {
             let rest = &mut unread[taken..];
-            let (discard, turn) = self.side.turn(rest, &Wish::Nothing, out, &mut |_late| {});
+            let (discard, step) = self
+                .side
+                .step(rest, &WriteOp::Nothing, out, &mut |_late| {});
             taken += discard;
-            if !matches!(turn, Turn::Again) {
+            if !matches!(step, StepResult::Again) {
                 break;
             }
         }
@@ -382,16 +384,16 @@ fn whole_records_len(bytes: &[u8]) -> usize {
 }
 
 impl Side {
-    fn turn(
+    fn step(
         &mut self,
         unread: &mut [u8],
-        wish: &Wish<'_>,
+        operation: &WriteOp<'_>,
         out: &mut WriteBuffer,
         deliver: &mut dyn FnMut(&[u8]),
-    ) -> (usize, Turn) {
+    ) -> (usize, StepResult) {
         match self {
-            Side::Client(c) => advance(c.process_tls_records(unread), wish, out, deliver),
-            Side::Server(s) => advance(s.process_tls_records(unread), wish, out, deliver),
+            Side::Client(c) => advance(c.process_tls_records(unread), operation, out, deliver),
+            Side::Server(s) => advance(s.process_tls_records(unread), operation, out, deliver),
         }
     }
 
@@ -403,7 +405,7 @@ impl Side {
     }
 }
 
-enum Turn {
+enum StepResult {
     Again,
     PeerClosed,
     Stop(Phase),
@@ -412,68 +414,68 @@ enum Turn {
 
 fn advance<Data>(
     status: UnbufferedStatus<'_, '_, Data>,
-    wish: &Wish<'_>,
+    operation: &WriteOp<'_>,
     out: &mut WriteBuffer,
     deliver: &mut dyn FnMut(&[u8]),
-) -> (usize, Turn) {
+) -> (usize, StepResult) {
     let mut discard = status.discard;
     let state = match status.state {
         Ok(state) => state,
-        Err(error) => return (discard, Turn::Failed(error)),
+        Err(error) => return (discard, StepResult::Failed(error)),
     };
-    let turn = match state {
+    let step = match state {
         ConnectionState::ReadTraffic(mut traffic) => loop {
             match traffic.next_record() {
                 Some(Ok(record)) => {
                     discard += record.discard;
                     deliver(record.payload);
                 }
-                Some(Err(error)) => break Turn::Failed(error),
-                None => break Turn::Again,
+                Some(Err(error)) => break StepResult::Failed(error),
+                None => break StepResult::Again,
             }
         },
         ConnectionState::EncodeTlsData(mut data) => {
             match append(out, RECORD_PLAIN, |room| {
                 data.encode(room).map_err(encode_needs)
             }) {
-                Ok(()) => Turn::Again,
-                Err(error) => Turn::Failed(error),
+                Ok(()) => StepResult::Again,
+                Err(error) => StepResult::Failed(error),
             }
         }
         ConnectionState::TransmitTlsData(data) => {
             // The bytes are in `out`, which the caller sends before anything newer.
             data.done();
-            Turn::Again
+            StepResult::Again
         }
-        ConnectionState::PeerClosed => Turn::PeerClosed,
-        ConnectionState::Closed => Turn::Stop(Phase::PeerClosed),
-        ConnectionState::BlockedHandshake => Turn::Stop(Phase::Handshaking),
-        ConnectionState::WriteTraffic(traffic) => match grant(traffic, wish, out) {
-            Ok(()) => Turn::Stop(Phase::Open),
-            Err(error) => Turn::Failed(error),
+        ConnectionState::PeerClosed => StepResult::PeerClosed,
+        ConnectionState::Closed => StepResult::Stop(Phase::PeerClosed),
+        ConnectionState::BlockedHandshake => StepResult::Stop(Phase::Handshaking),
+        ConnectionState::WriteTraffic(traffic) => match perform(traffic, operation, out) {
+            Ok(()) => StepResult::Stop(Phase::Open),
+            Err(error) => StepResult::Failed(error),
         },
         // Early data is off, and a state of a later version cannot be acted on.
         ConnectionState::ReadEarlyData(_) | _ => {
-            Turn::Failed(Error::General("a TLS state that was not asked for".into()))
+            StepResult::Failed(Error::General("a TLS state that was not asked for".into()))
         }
     };
-    (discard, turn)
+    (discard, step)
 }
 
-fn grant<Data>(
+fn perform<Data>(
     mut traffic: WriteTraffic<'_, Data>,
-    wish: &Wish<'_>,
+    operation: &WriteOp<'_>,
     out: &mut WriteBuffer,
 ) -> Result<(), Error> {
-    match wish {
-        Wish::Nothing => Ok(()),
-        Wish::Seal(plain) => {
+    match operation {
+        WriteOp::Nothing => Ok(()),
+        WriteOp::Seal(plain) => {
             let records = plain.len() / RECORD_PLAIN + 1;
             append(out, plain.len() + records * RECORD_OVERHEAD, |room| {
                 traffic.encrypt(plain, room).map_err(encrypt_needs)
             })
         }
-        Wish::Close => append(out, RECORD_OVERHEAD, |room| {
+        WriteOp::Close => append(out, RECORD_OVERHEAD, |room| {
             traffic.queue_close_notify(room).map_err(encrypt_needs)
         }),
     }

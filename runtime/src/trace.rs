@@ -18,19 +18,19 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Writes notices to the log, and limits the kinds that a peer can cause at will.
 #[derive(Default)]
 pub(crate) struct NoticeLog {
-    members: Budget,
-    membership: Budget,
-    faults: Budget,
+    members: RateLimiter,
+    membership: RateLimiter,
+    faults: RateLimiter,
 }
 
 #[derive(Default)]
-struct Budget {
+struct RateLimiter {
     /// When the lines so far would be finished at a rate of one per [`INTERVAL`].
     spent_until: Time,
     omitted: u64,
 }
 
-impl Budget {
+impl RateLimiter {
     /// If a line may be written: how many were omitted before it.
     fn take(&mut self, now: Time) -> Option<u64> {
         if self.spent_until.since(now) >= INTERVAL * BURST {
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn flood_is_logged_once_a_second_after_a_burst() {
-        let (mut budget, start) = (Budget::default(), Time::from_millis(5));
+        let (mut budget, start) = (RateLimiter::default(), Time::from_millis(5));
         let mut flood = |now| -> Vec<u64> { (0..3000).filter_map(|_| budget.take(now)).collect() };
         assert_eq!(flood(start).len(), 2000);
         assert_eq!(flood(start + INTERVAL), [1000]);

@@ -28,14 +28,14 @@ const NONDETERMINISTIC: u8 = 3;
 #[command(name = "sim", version)]
 struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    verb: CliCommand,
     /// Print one JSON object instead of text.
     #[arg(long, global = true)]
     json: bool,
 }
 
 #[derive(Subcommand, Debug)]
-enum Verb {
+enum CliCommand {
     /// Show the scenarios and the mutants.
     List,
     /// Run one scenario, or a plan file, and print what happens.
@@ -45,7 +45,7 @@ enum Verb {
     /// Run seeds in two processes and compare their traces.
     Check(soak::Check),
     #[command(flatten)]
-    Debugging(debugging::Verb),
+    Debugging(debugging::CliCommand),
     /// Measure how fast the simulator is.
     Bench(bench::Args),
     /// Draw a run: one HTML file with a diagram of all nodes over time.
@@ -91,13 +91,13 @@ impl<T: ToString> From<T> for Failure {
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
     let result = match cli.verb {
-        Verb::List => run::list(cli.json),
-        Verb::Run(args) => args.run(cli.json),
-        Verb::Soak(args) => soak::run(&args, cli.json),
-        Verb::Check(args) => soak::check(&args, cli.json),
-        Verb::Debugging(verb) => verb.run(cli.json),
-        Verb::Bench(args) => bench::run(&args, cli.json),
-        Verb::View(args) => view::run(&args, cli.json),
+        CliCommand::List => run::list(cli.json),
+        CliCommand::Run(args) => args.run(cli.json),
+        CliCommand::Soak(args) => soak::run(&args, cli.json),
+        CliCommand::Check(args) => soak::check(&args, cli.json),
+        CliCommand::Debugging(verb) => verb.run(cli.json),
+        CliCommand::Bench(args) => bench::run(&args, cli.json),
+        CliCommand::View(args) => view::run(&args, cli.json),
     };
     ExitCode::from(result.unwrap_or_else(|failure| {
         complain(&failure.what);

@@ -30,7 +30,7 @@ use crate::record::{Record, TraceEvent, What};
 /// What is asked about a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fact {
-    /// Somebody holds it dead.
+    /// A member marks it dead.
     Dead,
     /// Somebody suspects it.
     Suspect,

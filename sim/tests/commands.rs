@@ -535,7 +535,7 @@ fn why_says_that_a_node_without_a_leader_is_down() {
 }
 
 #[test]
-fn story_names_the_groups_of_a_partition() {
+fn timeline_names_the_groups_of_a_partition() {
     let out = printed("nodes 3\nat 2s isolate n3\nend at 15s", &[]);
     assert!(out.contains("(split into n3 | n1 n2)"), "{out}");
 }

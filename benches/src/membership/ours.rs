@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use quorate_core::id::{ClusterId, Incarnation, NodeId, Peer};
 use quorate_core::level::LevelRange;
 use quorate_core::membership::{
-    self, Gossip, Input, JoinReply, Lifeguard, Me, MemberEvent, Membership, Message, Output, Ping,
-    State, UPDATES_MAX, Update,
+    self, Gossip, Input, JoinReply, Lifeguard, LocalMember, MemberEvent, Membership, Message,
+    Output, Ping, State, UPDATES_MAX, Update,
 };
 use quorate_core::node::Config;
 use quorate_core::seed::{Seed, Stream};
@@ -132,7 +132,7 @@ impl Machine for Ours {
     const NAME: &'static str = "quorate";
 
     fn new(node: Node, setup: &Setup) -> Ours {
-        let me = Me {
+        let me = LocalMember {
             node: node_id(node),
             address: address(node),
             zone: None,

@@ -129,7 +129,7 @@ pub struct Pick<'a, H> {
     pub epoch: Option<Epoch>,
     routes: &'a Routes<H>,
     drawn: Drawn,
-    asked: Asked,
+    asked: PickContext,
 }
 
 /// Places of the nodes that were compared, the chosen one first; twice the same if it is alone.
@@ -174,7 +174,7 @@ impl<'a, H> Pick<'a, H> {
 
 /// What a choice depends on beside the table.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PickContext {
     now: Time,
     word: u64,
     priority: Priority,
@@ -591,7 +591,7 @@ impl<H> Routes<H> {
         tried: Option<NodeId>,
         is_hot: bool,
     ) -> Result<Pick<'_, H>, NoTarget> {
-        let asked = |tried| Asked {
+        let asked = |tried| PickContext {
             now,
             word,
             priority: request.priority,
@@ -631,7 +631,7 @@ impl<H> Routes<H> {
     fn pick_with_care(
         &self,
         request: &Request,
-        asked: Asked,
+        asked: PickContext,
         is_hot: bool,
     ) -> Result<Pick<'_, H>, NoTarget> {
         if request.role.is_none() && !self.tables.is_empty() {
@@ -713,7 +713,7 @@ impl<H> Routes<H> {
         &self,
         (place, epoch): Holder,
         reads: &[String],
-        asked: Asked,
+        asked: PickContext,
     ) -> Result<Pick<'_, H>, NoTarget> {
         let offer = &self.snapshot.targets()[place].offer;
         let is_elsewhere =
@@ -733,7 +733,7 @@ impl<H> Routes<H> {
         &self,
         group: &Group,
         others: &[String],
-        asked: &Asked,
+        asked: &PickContext,
     ) -> Result<Option<Drawn>, NoTarget> {
         let mut fallback = None;
         for turns in group {
@@ -775,7 +775,7 @@ impl<H> Routes<H> {
         &self,
         group: &Group,
         others: &[String],
-        asked: &Asked,
+        asked: &PickContext,
     ) -> Result<Option<Drawn>, NoTarget> {
         let places = group.iter().flat_map(|it| it.rotation(asked.word));
         let mut is_any_busy = false;
@@ -797,7 +797,7 @@ impl<H> Routes<H> {
 
     /// The node whose turn it is and a random rival; the rival first if it is cheaper by more than
     /// the margin.
-    fn draw(&self, turns: &Turns, word: u64, asked: &Asked) -> Drawn {
+    fn draw(&self, turns: &Turns, word: u64, asked: &PickContext) -> Drawn {
         // A verdict outweighs every cost.
         let rank = |place| ((self.judge(place, asked) as i64) << 32) + i64::from(self.cost(place));
         let [first, rival] = turns.draw(word);
@@ -819,7 +819,7 @@ impl<H> Routes<H> {
     }
 
     #[inline]
-    fn picked(&self, drawn: Drawn, epoch: Option<Epoch>, asked: Asked) -> Pick<'_, H> {
+    fn picked(&self, drawn: Drawn, epoch: Option<Epoch>, asked: PickContext) -> Pick<'_, H> {
         Pick {
             epoch,
             routes: self,
@@ -828,7 +828,7 @@ impl<H> Routes<H> {
         }
     }
 
-    fn candidate(&self, place: usize, asked: &Asked) -> Candidate {
+    fn candidate(&self, place: usize, asked: &PickContext) -> Candidate {
         let node = &self.nodes[place];
         let own = u32::try_from(node.entry.in_flight()).unwrap_or(u32::MAX);
         let load = node.entry.load();
@@ -844,7 +844,7 @@ impl<H> Routes<H> {
     }
 
     /// What speaks against a node.
-    fn judge(&self, place: usize, asked: &Asked) -> Verdict {
+    fn judge(&self, place: usize, asked: &PickContext) -> Verdict {
         let node = &self.nodes[place];
         let is_tried = |tried| self.snapshot.targets()[place].peer.node == tried;
         let load = node.entry.load();
@@ -866,7 +866,7 @@ impl<H> Routes<H> {
 
 /// In its slow start a node takes as many of its turns as time has passed, and at least a tenth.
 #[cold]
-fn is_warm_enough(warm_at: Time, asked: &Asked) -> bool {
+fn is_warm_enough(warm_at: Time, asked: &PickContext) -> bool {
     let left = warm_at.since(asked.now).as_millis();
     // The caller may have read its clock before the node joined.
     let passed = 1000_u128.saturating_sub(left * 1000 / SLOW_START.as_millis());

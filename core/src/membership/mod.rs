@@ -87,7 +87,7 @@ pub const MEMBERS_MAX: usize = 16_384;
 
 /// What this node announces about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Me {
+pub struct LocalMember {
     /// The id in its certificate.
     pub node: NodeId,
     /// Where the others reach it.
@@ -100,7 +100,7 @@ pub struct Me {
     pub levels: LevelRange,
 }
 
-impl Me {
+impl LocalMember {
     fn member(&self, incarnation: Incarnation, state: State) -> Member {
         Member {
             node: self.node,
@@ -312,7 +312,7 @@ pub struct Stats {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Membership {
     config: Config,
-    me: Me,
+    me: LocalMember,
     incarnation: Incarnation,
     random: Random,
     stats: Stats,
@@ -364,7 +364,12 @@ pub struct Membership {
 impl Membership {
     /// A machine that knows only itself and waits for [`Input::Started`].
     #[must_use]
-    pub fn new(config: Config, me: Me, incarnation: Incarnation, random: Random) -> Membership {
+    pub fn new(
+        config: Config,
+        me: LocalMember,
+        incarnation: Incarnation,
+        random: Random,
+    ) -> Membership {
         let table = Table::new(me.member(incarnation, State::Alive), config.tombstones_max);
         let health = LocalHealth::new(config.lifeguard.health_max);
         Membership {

@@ -163,9 +163,9 @@ impl Membership {
         // The answer holds only what was known before: the rest came from the sender.
         let answer = (reply.asks && !reply.more).then(|| self.pages_of(reply.parts));
         // A peer's `ask_for_parts` is not an answer to this node's join.
-        let is_question = reply.asks && reply.parts != 0 && reply.updates.is_empty();
+        let is_request = reply.asks && reply.parts != 0 && reply.updates.is_empty();
         let about_me = self.merge_page(now, from, reply.updates);
-        if !is_question {
+        if !is_request {
             self.end_join(JoinOutcome::Accepted);
         }
         self.send_pages(from, reply.parts, false, answer.unwrap_or_default());

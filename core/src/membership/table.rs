@@ -62,7 +62,7 @@ fn number_of(address: SocketAddr) -> u64 {
 
 /// What few members have.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Rare {
+struct ColdFields {
     /// The evidence against it, while it is suspect or dead.
     evidence: Option<Evidence>,
     /// The age of a tombstone: the change that wrote it. 0 for a live member.
@@ -77,7 +77,7 @@ struct Entry {
     zone: Option<Box<Zone>>,
     is_witness: bool,
     levels: LevelRange,
-    rare: Option<Box<Rare>>,
+    rare: Option<Box<ColdFields>>,
     /// Its place in the probe order.
     slot: Option<u16>,
     state: State,
@@ -342,7 +342,7 @@ impl Table {
             zone: member.zone.map(Box::new),
             is_witness: member.is_witness,
             levels: member.levels,
-            rare: (!is_plain).then(|| Box::new(Rare { evidence, written })),
+            rare: (!is_plain).then(|| Box::new(ColdFields { evidence, written })),
             slot,
             state,
             is_hearsay,

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddr};
 
-use super::{Config, Evidence, Input, Me, Member, MemberEvent, Membership, State};
+use super::{Config, Evidence, Input, LocalMember, Member, MemberEvent, Membership, State};
 use crate::id::{Incarnation, NodeId, Peer};
 use crate::level::LevelRange;
 use crate::seed::{Seed, Stream};
@@ -51,7 +51,7 @@ fn evidence() -> Evidence {
 
 /// The member list of a node that knows no other.
 pub(crate) fn alone(peer: Peer) -> Membership {
-    let me = Me {
+    let me = LocalMember {
         node: peer.node,
         address: address(peer.node.0),
         zone: None,

@@ -119,7 +119,7 @@ fn begin_log(config: &Config, past: &mut raft::Recovered, seed: &Seed) -> Option
 }
 
 fn begin_membership(me: Peer, config: &Config, seed: &Seed) -> Membership {
-    let myself = membership::Me {
+    let myself = membership::LocalMember {
         node: me.node,
         address: config.address,
         zone: config.zone.clone(),

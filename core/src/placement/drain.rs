@@ -44,14 +44,14 @@ impl DrainCleanup {
     pub(super) fn review(&mut self, review: &mut Review) {
         let Review { now, cluster, .. } = *review;
         let draining = cluster.state.placement().draining.iter();
-        let is_crowded =
+        let is_half_full =
             draining.len() > DRAINING_MAX / 2 && now >= review.leading + NEW_LEADER_GRACE;
         let mut draining = draining.map(|(&node, &boot)| Peer { node, boot });
         let has_left = |peer: &Peer| {
             let member = cluster.membership.member(peer.node);
             member.is_some_and(|it| it.peer() == *peer && it.state == State::Left)
         };
-        let is_over = |peer: &Peer| has_left(peer) || is_crowded && !cluster.is_live(*peer);
+        let is_over = |peer: &Peer| has_left(peer) || is_half_full && !cluster.is_live(*peer);
         let Some(peer) = draining.find(is_over) else {
             return;
         };

@@ -29,7 +29,7 @@ struct Fixture {
 impl Fixture {
     fn new(voters: &[u64], target: usize, roles: Vec<RoleSpec>) -> Fixture {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let me = membership::Me {
+        let me = membership::LocalMember {
             node: NodeId(1),
             address,
             zone: None,

@@ -162,7 +162,7 @@ impl Raft {
             return;
         }
         self.voters = voters.clone();
-        self.forget_inquiries();
+        self.forget_queries();
         self.out.push(Output::Voters(self.voters.clone()));
         self.update_role(now);
     }

@@ -46,14 +46,14 @@ const REELECTION_LEAP_MAX: u64 = 100;
 /// How often it does so at most.
 const REELECTION_INTERVAL: Duration = Duration::from_secs(60);
 /// Nodes that are asked about at a time; the one asked about longest ago is forgotten first.
-const INQUIRIES_MAX: usize = 16;
+const QUERIES_MAX: usize = 16;
 /// Nodes that are asked about one: voters that the log names, then a random sample.
 const ASKED_MAX: usize = 15;
 
 /// What others say of nodes that act as voters and that the own log does not name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Eligibility {
-    inquiries: BTreeMap<NodeId, Inquiry>,
+    queries: BTreeMap<NodeId, PendingQuery>,
     /// The node through which the host joined the cluster.
     introducer: Option<NodeId>,
     /// A voter has rejected this node, and no voter has admitted it since (I7).
@@ -64,7 +64,7 @@ pub(super) struct Eligibility {
 
 /// Whether one node votes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Inquiry {
+struct PendingQuery {
     asked_at: Time,
     /// Who was asked and can tell, and whether it said yes.
     answers: BTreeMap<NodeId, bool>,
@@ -79,7 +79,7 @@ impl Raft {
         if is_accepted || self.is_trusted(node) || self.is_confirmed(node) {
             return true;
         }
-        let last = self.eligibility.inquiries.get(&node);
+        let last = self.eligibility.queries.get(&node);
         let pause = self.config.election_timeout_max;
         if last.is_none_or(|it| now.since(it.asked_at) >= pause) {
             self.ask_about(now, node);
@@ -101,7 +101,7 @@ impl Raft {
 
     /// Whether others say that a node votes (I2, I4, I7).
     fn is_confirmed(&self, node: NodeId) -> bool {
-        let Some(Inquiry { answers, .. }) = self.eligibility.inquiries.get(&node) else {
+        let Some(PendingQuery { answers, .. }) = self.eligibility.queries.get(&node) else {
             return false;
         };
         if answers.is_empty() {
@@ -121,16 +121,16 @@ impl Raft {
             others.sort_by_key(|it| !self.names_voter(*it));
             others.truncate(ASKED_MAX);
         }
-        let inquiry = Inquiry {
+        let pending = PendingQuery {
             asked_at: now,
             answers: others.iter().map(|it| (*it, false)).collect(),
         };
-        let inquiries = &mut self.eligibility.inquiries;
-        inquiries.insert(node, inquiry);
-        if inquiries.len() > INQUIRIES_MAX
-            && let Some((&oldest, _)) = inquiries.iter().min_by_key(|(_, it)| it.asked_at)
+        let queries = &mut self.eligibility.queries;
+        queries.insert(node, pending);
+        if queries.len() > QUERIES_MAX
+            && let Some((&oldest, _)) = queries.iter().min_by_key(|(_, it)| it.asked_at)
         {
-            inquiries.remove(&oldest);
+            queries.remove(&oldest);
         }
         for to in others {
             self.send(to, Message::VoterQuery(VoterQuery { node }));
@@ -150,14 +150,14 @@ impl Raft {
         self.end_rejection_if_voter(from);
         let last_change = self.log.settled_voters_at(self.commit);
         let can_tell = info.last_index >= last_change.max(LogIndex(1));
-        let Some(inquiry) = self.eligibility.inquiries.get_mut(&info.node) else {
+        let Some(pending) = self.eligibility.queries.get_mut(&info.node) else {
             return;
         };
-        let Some(agrees) = inquiry.answers.get_mut(&from) else {
+        let Some(agrees) = pending.answers.get_mut(&from) else {
             return;
         };
         if !can_tell {
-            inquiry.answers.remove(&from);
+            pending.answers.remove(&from);
         } else if info.has_vote {
             *agrees = true;
         } else {
@@ -188,8 +188,8 @@ impl Raft {
     }
 
     /// The own log names other voters than before: the answers are old.
-    pub(super) fn forget_inquiries(&mut self) {
-        self.eligibility.inquiries.clear();
+    pub(super) fn forget_queries(&mut self) {
+        self.eligibility.queries.clear();
     }
 
     /// Whether no number of elections explains the term of a message (I5).

@@ -70,7 +70,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ) -> Result<Answer, Error> {
         let context = &self.running()?.context;
         let number = context.services.next_number();
-        let mut asked = Asked {
+        let mut asked = CancelOnDrop {
             services: &context.services,
             number: Some(number),
         };
@@ -97,12 +97,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
 /// Withdraws a request when its caller stops waiting. Otherwise the request would be repeated until
 /// it succeeds, and would take the session from its current holder.
-struct Asked<'a> {
+struct CancelOnDrop<'a> {
     services: &'a Services,
     number: Option<u64>,
 }
 
-impl Drop for Asked<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(number) = self.number {
             self.services.tell(ServiceEvent::Abandoned { number });

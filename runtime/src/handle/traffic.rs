@@ -97,7 +97,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         priority: Priority,
     ) -> Result<(), Error> {
         if target == self.inner.name.node {
-            return self.keep_messages(priority, messages).await;
+            return self.send_to_self(priority, messages).await;
         }
         let peer = self.connect(target, address.into()).await?;
         send_all(&self.running()?.context, &peer, priority, messages).await
@@ -285,7 +285,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// What this node sends to itself. Waits for room as long as for that of another host.
-    async fn keep_messages(
+    async fn send_to_self(
         &self,
         priority: Priority,
         messages: &[impl AsRef<[u8]> + Sync],

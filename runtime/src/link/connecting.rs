@@ -101,7 +101,7 @@ async fn serve_accepted<S: Runtime>(
         None => return context.refuse(address, PeerRefusal::NoHandshake(limit)),
     };
     let origin = Origin::Accepted { relay };
-    live(context, socket, address, origin, Some(permit)).await;
+    run_connection(context, socket, address, origin, Some(permit)).await;
 }
 
 /// Reaches a node through another one, which forwards the bytes.
@@ -129,7 +129,7 @@ pub(crate) async fn dial_through<S: Runtime>(
             is_solicited: false,
             relay: Some(relay),
         };
-        live(context, socket, address, origin, None).await;
+        run_connection(context, socket, address, origin, None).await;
     }
 }
 
@@ -157,7 +157,7 @@ pub(crate) async fn dial<S: Runtime>(
                 relay: None,
             };
             let socket = Socket::new(&context, stream);
-            live(context, socket, address, origin, None).await
+            run_connection(context, socket, address, origin, None).await
         }
         Err(error) => {
             tracing::debug!(node = %context.name.node, %address, %error, "dial failed");
@@ -189,7 +189,7 @@ fn connect<S: Runtime>(
 }
 
 /// Serves a connection until it ends. Says whether the certificate of the other end was in order.
-async fn live<S: Runtime>(
+async fn run_connection<S: Runtime>(
     context: Arc<NodeContext<S>>,
     mut socket: Socket<S>,
     address: SocketAddr,

@@ -325,7 +325,7 @@ impl<S: Runtime> ConnectionTask<S> {
                     relay: self.origin.relay(),
                 }
             }
-            ConnectionEvent::Asked(request) => {
+            ConnectionEvent::ExternalRequest(request) => {
                 serving::serve(&self.context, &self.connection, request);
                 return None;
             }

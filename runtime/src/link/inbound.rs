@@ -28,7 +28,7 @@ pub(crate) enum ConnectionEvent {
     /// With its length in bytes.
     Node(Result<Message, DecodeError>, usize),
     /// A request of an operator or a client that does not go to the host.
-    Asked(Incoming),
+    ExternalRequest(Incoming),
     /// What the host does not take, because the node stops or the sender is over its quota. It is
     /// refused outside the locks.
     Untaken(Incoming),
@@ -260,7 +260,10 @@ impl InboundContext<'_> {
                 self.received.events.push(ConnectionEvent::Untaken(request));
             }
             Some(_) => self.deliver(request),
-            None => self.received.events.push(ConnectionEvent::Asked(request)),
+            None => self
+                .received
+                .events
+                .push(ConnectionEvent::ExternalRequest(request)),
         }
     }
 

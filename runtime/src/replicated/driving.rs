@@ -34,7 +34,7 @@ pub(crate) enum Call {
 }
 
 /// Who waits for an answer of the node.
-pub(crate) enum Asked {
+pub(crate) enum MachineWaiter {
     /// The callers of an entry that gathered.
     Gathered(Arc<Slot>, Vec<CommandWaiter>),
     Alone(Arc<Slot>, CommandWaiter),
@@ -43,7 +43,7 @@ pub(crate) enum Asked {
 }
 
 /// A machine, as far as the driver is concerned.
-struct Driven {
+struct MachineState {
     slot: Arc<Slot>,
     /// For its task, from this round.
     work: Vec<Work>,
@@ -55,7 +55,7 @@ struct Driven {
 /// The driver's part.
 #[derive(Default)]
 pub(crate) struct Machines {
-    all: BTreeMap<MachineName, Driven>,
+    all: BTreeMap<MachineName, MachineState>,
     /// Those whose callers may have to be served now.
     served: Vec<Arc<Slot>>,
 }
@@ -103,7 +103,7 @@ impl Machines {
     }
 
     /// Converts a call to a command of the node; `None` if its callers have to wait.
-    pub(crate) fn call(&mut self, call: Call, is_leader: bool) -> Option<(Command, Asked)> {
+    pub(crate) fn call(&mut self, call: Call, is_leader: bool) -> Option<(Command, MachineWaiter)> {
         match call {
             Call::Waiting(slot) => {
                 self.served.push(slot);
@@ -115,7 +115,10 @@ impl Machines {
                 command,
                 waiter,
             } => match slot.accepts_commands() {
-                Ok(()) => Some((propose(request, command), Asked::Alone(slot, waiter))),
+                Ok(()) => Some((
+                    propose(request, command),
+                    MachineWaiter::Alone(slot, waiter),
+                )),
                 Err(error) => {
                     let _caller_gone = waiter.send(Err(error));
                     None
@@ -123,7 +126,7 @@ impl Machines {
             },
             Call::Check(slot, Checksum { from, sum }) => {
                 let command = command(&slot, MachineOperation::Check { from, sum });
-                is_leader.then(|| (propose(None, command), Asked::Nobody))
+                is_leader.then(|| (propose(None, command), MachineWaiter::Nobody))
             }
         }
     }
@@ -134,7 +137,7 @@ impl Machines {
     }
 
     /// The next command for callers that wait.
-    pub(crate) fn next(&mut self) -> Option<(Command, Asked)> {
+    pub(crate) fn next(&mut self) -> Option<(Command, MachineWaiter)> {
         while let Some(slot) = self.served.last().cloned() {
             let driven = self.of(&slot);
             if driven.entries_in_flight < ENTRIES_IN_FLIGHT
@@ -142,14 +145,14 @@ impl Machines {
             {
                 driven.entries_in_flight += 1;
                 let command = command(&slot, MachineOperation::Apply(commands.data.into()));
-                let asked = Asked::Gathered(slot, commands.waiters);
+                let asked = MachineWaiter::Gathered(slot, commands.waiters);
                 return Some((propose(None, command), asked));
             }
             if !driven.is_confirming {
                 let reads = slot.take_reads();
                 if !reads.is_empty() {
                     driven.is_confirming = true;
-                    return Some((Command::ConfirmRead, Asked::Reads(slot, reads)));
+                    return Some((Command::ConfirmRead, MachineWaiter::Reads(slot, reads)));
                 }
             }
             // A caller may have come since: then it has told nobody.
@@ -163,23 +166,23 @@ impl Machines {
     }
 
     /// The node has answered. Its task passes the answer on, behind the work of the log so far.
-    pub(crate) fn answered(&mut self, asked: Asked, answer: Result<Answer, Refusal>) {
+    pub(crate) fn answered(&mut self, asked: MachineWaiter, answer: Result<Answer, Refusal>) {
         let (slot, work) = match asked {
-            Asked::Gathered(slot, waiters) => {
+            MachineWaiter::Gathered(slot, waiters) => {
                 self.of(&slot).entries_in_flight -= 1;
                 self.served.push(slot.clone());
                 (slot, Work::Decided { answer, waiters })
             }
-            Asked::Alone(slot, waiter) => {
+            MachineWaiter::Alone(slot, waiter) => {
                 let waiters = vec![waiter];
                 (slot, Work::Decided { answer, waiters })
             }
-            Asked::Reads(slot, waiters) => {
+            MachineWaiter::Reads(slot, waiters) => {
                 self.of(&slot).is_confirming = false;
                 self.served.push(slot.clone());
                 (slot, Work::Confirmed { answer, waiters })
             }
-            Asked::Nobody => return,
+            MachineWaiter::Nobody => return,
         };
         self.of(&slot).work.push(work);
     }
@@ -191,20 +194,20 @@ impl Machines {
         }
     }
 
-    fn named(&mut self, slots: &Slots, name: &MachineName) -> &mut Driven {
+    fn named(&mut self, slots: &Slots, name: &MachineName) -> &mut MachineState {
         let driven = self.all.entry(name.clone());
-        driven.or_insert_with(|| Driven::new(slots.get(name)))
+        driven.or_insert_with(|| MachineState::new(slots.get(name)))
     }
 
-    fn of(&mut self, slot: &Arc<Slot>) -> &mut Driven {
+    fn of(&mut self, slot: &Arc<Slot>) -> &mut MachineState {
         let driven = self.all.entry(slot.name.clone());
-        driven.or_insert_with(|| Driven::new(slot.clone()))
+        driven.or_insert_with(|| MachineState::new(slot.clone()))
     }
 }
 
-impl Driven {
-    fn new(slot: Arc<Slot>) -> Driven {
-        Driven {
+impl MachineState {
+    fn new(slot: Arc<Slot>) -> MachineState {
+        MachineState {
             slot,
             work: Vec::new(),
             entries_in_flight: 0,

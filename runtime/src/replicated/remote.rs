@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 
 use super::commands::{self, COMMANDS_MAX, CommandWaiter, Commands, Reply, parts};
 use super::encoded;
-use super::serving::{Outcome, Request, What};
+use super::serving::{Outcome, Request, RequestKind};
 use crate::client::Client;
 use crate::error::Error;
 use crate::runtime::Runtime;
@@ -258,8 +258,8 @@ impl<S: Runtime> Requests<S> {
         let request = Request {
             machine: self.machine.clone(),
             what: match self.is_write {
-                true => What::Apply { nonce, request },
-                false => What::Ask,
+                true => RequestKind::Apply { nonce, request },
+                false => RequestKind::Ask,
             },
             parts,
         };

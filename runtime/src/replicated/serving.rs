@@ -30,13 +30,13 @@ const ANSWERING_MAX: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(super) machine: MachineName,
-    pub(super) what: What,
+    pub(super) what: RequestKind,
     /// Commands or questions, one part each.
     pub(super) parts: Payload,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) enum What {
+pub(super) enum RequestKind {
     /// Apply commands, once for this number of the client.
     Apply { nonce: u64, request: RequestId },
     /// Answer questions, from a state with everything acknowledged before.
@@ -82,8 +82,8 @@ impl Request {
     /// The equivalent command, against which the sender's rights are checked.
     pub(crate) fn as_command(&self) -> Command {
         match self.what {
-            What::Ask => Command::ConfirmRead,
-            What::Apply { .. } => Command::Propose {
+            RequestKind::Ask => Command::ConfirmRead,
+            RequestKind::Apply { .. } => Command::Propose {
                 request: None,
                 command: control::Command::Machine(self.machine_command()),
             },
@@ -110,9 +110,11 @@ impl Request {
             None => Outcome::NotServed,
             Some(slot) => {
                 let done = match self.what {
-                    What::Ask => self.answer(&context, slot).await,
-                    What::Apply { .. } if !slot.can_apply(&self.parts) => Ok(Outcome::OtherType),
-                    What::Apply { nonce, request } => {
+                    RequestKind::Ask => self.answer(&context, slot).await,
+                    RequestKind::Apply { .. } if !slot.can_apply(&self.parts) => {
+                        Ok(Outcome::OtherType)
+                    }
+                    RequestKind::Apply { nonce, request } => {
                         let client = outside_client(&holder.to_string(), nonce);
                         let command = self.machine_command();
                         let (waiter, reply) = oneshot::channel();

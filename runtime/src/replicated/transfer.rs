@@ -503,7 +503,7 @@ async fn fetch_from<S: Runtime>(
     }
     let directory = context.data.clone().unwrap_or_else(std::env::temp_dir);
     let file = directory.join(format!("{}.part", slot.name));
-    let begin = move || Arriving::new(&file, size);
+    let begin = move || Download::new(&file, size);
     let mut arriving = context.runtime.blocking(begin).await??;
     let mut parts = VecDeque::new();
     loop {
@@ -530,14 +530,14 @@ async fn fetch_from<S: Runtime>(
 }
 
 /// A state that is on its way, in a file that no crash leaves behind.
-struct Arriving {
+struct Download {
     file: File,
     size: Size,
     len: u64,
 }
 
-impl Arriving {
-    fn new(path: &Path, size: Size) -> io::Result<Arriving> {
+impl Download {
+    fn new(path: &Path, size: Size) -> io::Result<Download> {
         if size.part == 0 || size.part as usize > PART_BYTES || size.head > SNAPSHOT_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
@@ -546,7 +546,7 @@ impl Arriving {
         let mut options = private::options();
         let file = options.read(true).write(true).create_new(true).open(path)?;
         std::fs::remove_file(path)?;
-        Ok(Arriving { file, size, len: 0 })
+        Ok(Download { file, size, len: 0 })
     }
 
     /// Adds a part; whether it was the last one.
@@ -599,7 +599,7 @@ mod tests {
     /// What comes of these parts, if the checksum is that of `sent`.
     fn arrive(size: Size, parts: &[&[u8]], sent: &[&[u8]]) -> io::Result<(Vec<u8>, Vec<u8>)> {
         let directory = tempfile::tempdir().unwrap();
-        let mut arriving = Arriving::new(&directory.path().join("state.part"), size)?;
+        let mut arriving = Download::new(&directory.path().join("state.part"), size)?;
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
         let mut is_whole = false;
         for part in parts {

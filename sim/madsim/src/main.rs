@@ -46,11 +46,11 @@ const USAGE: u8 = 2;
 )]
 struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum CliCommand {
     /// Name the scenarios.
     List,
     /// Run a scenario or a plan file.
@@ -68,13 +68,13 @@ enum Verb {
 
 fn main() -> ExitCode {
     match Arguments::parse().verb {
-        Verb::List => {
+        CliCommand::List => {
             for scenario in scenarios::ALL.iter().filter_map(|it| it.read().ok()) {
                 println!("{:<16} {}", scenario.name, scenario.about);
             }
             ExitCode::SUCCESS
         }
-        Verb::Run { what, seed, json } => {
+        CliCommand::Run { what, seed, json } => {
             let input = ResolvedInput::find(&what);
             match input.and_then(|input| input.plan_within(seed, &limits::LIMITS)) {
                 Ok(plan) => run(plan, json),

@@ -58,10 +58,10 @@ impl Checker {
             _ if self.ended.contains(&peer) => Ok(()),
             Some(since) if now - since >= least || self.jumped >= Some(*since) => Ok(()),
             Some(since) => Err(format!(
-                "{by} holds {peer} dead {} ms after the first suspicion",
+                "{by} marks {peer} dead {} ms after the first suspicion",
                 (now - since) / 1_000_000
             )),
-            None => Err(format!("{by} holds {peer} dead, whom nobody suspected")),
+            None => Err(format!("{by} marks {peer} dead, whom nobody suspected")),
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::span::Span;
 use crate::why::{self, Fact};
 
 #[derive(Subcommand, Debug)]
-pub(super) enum Verb {
+pub(super) enum CliCommand {
     /// Find a small plan that fails the same checker or expectation as this one.
     Shrink {
         /// A scenario's name, a scenario or plan file, or `swarm`.
@@ -110,10 +110,10 @@ pub(super) struct Replay {
     pub(super) expect: Option<String>,
 }
 
-impl Verb {
+impl CliCommand {
     pub(super) fn run(self, json: bool) -> VerbResult {
         match self {
-            Verb::Shrink {
+            CliCommand::Shrink {
                 plan,
                 seed,
                 retime,
@@ -129,8 +129,8 @@ impl Verb {
                 let output = output.unwrap_or_else(|| default_output(&plan));
                 shrink_plan(&find_file_first(&plan, seed)?, config, &output, json)
             }
-            Verb::Replay(verb) => verb.run(json),
-            Verb::Diff {
+            CliCommand::Replay(verb) => verb.run(json),
+            CliCommand::Diff {
                 a,
                 b,
                 against_trace,
@@ -147,7 +147,7 @@ impl Verb {
                 };
                 Ok(compare(&one, &two, json))
             }
-            Verb::Why {
+            CliCommand::Why {
                 what,
                 seed,
                 node,

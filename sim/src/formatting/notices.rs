@@ -45,7 +45,7 @@ fn plain(what: impl Into<String>) -> Change {
 #[must_use]
 pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
     match notice {
-        Notice::Started { incarnation } => plain(format!("may speak, incarnation {incarnation}")),
+        Notice::Started { incarnation } => plain(format!("is ready, incarnation {incarnation}")),
         Notice::Member(event) => of_member_event(event, from),
         Notice::Membership(membership::Notice::Refuting {
             accuser,
@@ -297,7 +297,7 @@ fn of_member_event(event: &MemberEvent, from: Option<NodeId>) -> Change {
         ),
         MemberEvent::Refuted { peer } => change(format!("trusts {peer} again"), "refuted"),
         MemberEvent::Died { peer, evidence } => change(
-            format!("holds {peer} dead"),
+            format!("marks {peer} dead"),
             format!("accused by {}, not refuted", evidence.accuser),
         ),
         MemberEvent::Left { peer } => plain(format!("saw {peer} leave")),

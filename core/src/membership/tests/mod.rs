@@ -46,7 +46,7 @@ fn address(node: u64) -> SocketAddr {
 }
 
 fn machine(node: u64, boot: u64) -> Membership {
-    let me = Me {
+    let me = LocalMember {
         node: NodeId(node),
         address: address(node),
         zone: None,

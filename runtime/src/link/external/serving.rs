@@ -39,9 +39,11 @@ pub(in crate::link) fn serve<S: Runtime>(
         return;
     };
     let asked = match request.payload.split_first() {
-        Some((&TO_NODE, body)) => codec::decode(body).ok().map(Asked::Command),
-        Some((&TO_STATE, body)) => codec::decode(body).ok().map(Asked::State),
-        Some((&TO_PAGE, path)) => String::from_utf8(path.to_vec()).ok().map(Asked::Page),
+        Some((&TO_NODE, body)) => codec::decode(body).ok().map(ExternalRequest::Command),
+        Some((&TO_STATE, body)) => codec::decode(body).ok().map(ExternalRequest::State),
+        Some((&TO_PAGE, path)) => String::from_utf8(path.to_vec())
+            .ok()
+            .map(ExternalRequest::Page),
         Some(_) | None => None,
     };
     let allowed = match (&asked, &external.forbidden) {
@@ -78,13 +80,13 @@ pub(in crate::link) fn serve<S: Runtime>(
 }
 
 /// What an operator or a client asks of the node or of its host's replicated state.
-enum Asked {
+enum ExternalRequest {
     Command(Command),
     State(serving::Request),
     Page(String),
 }
 
-impl Asked {
+impl ExternalRequest {
     fn authorize<S: Runtime>(
         &self,
         context: &NodeContext<S>,
@@ -92,7 +94,7 @@ impl Asked {
     ) -> Result<(), PeerRefusal> {
         match self {
             // The host validates commands for its states; a plain proposal would bypass that check.
-            Asked::Command(Command::Propose {
+            ExternalRequest::Command(Command::Propose {
                 command: control::Command::Machine(_),
                 ..
             }) => Err(PeerRefusal::Forbidden {
@@ -100,9 +102,11 @@ impl Asked {
                 right: Right::Join,
                 withheld_by: None,
             }),
-            Asked::Command(command) => context.authorize(holder, Operation::Command(command)),
-            Asked::Page(path) => context.authorize(holder, Operation::Page(path)),
-            Asked::State(request) => {
+            ExternalRequest::Command(command) => {
+                context.authorize(holder, Operation::Command(command))
+            }
+            ExternalRequest::Page(path) => context.authorize(holder, Operation::Page(path)),
+            ExternalRequest::State(request) => {
                 context.authorize(holder, Operation::Command(&request.as_command()))
             }
         }
@@ -115,10 +119,10 @@ impl Asked {
         holder: Holder,
     ) -> Option<Vec<u8>> {
         let result = match self {
-            Asked::Command(Command::Leave) => drain::leave(&context).await?,
-            Asked::Command(command) => context.command(command).await?,
-            Asked::State(request) => return Some(request.serve(context, holder).await),
-            Asked::Page(path) => {
+            ExternalRequest::Command(Command::Leave) => drain::leave(&context).await?,
+            ExternalRequest::Command(command) => context.command(command).await?,
+            ExternalRequest::State(request) => return Some(request.serve(context, holder).await),
+            ExternalRequest::Page(path) => {
                 let page = http::page(&context, &path).await;
                 let mut body = Vec::new();
                 codec::encode(&page.map(Payload::from), &mut body);
