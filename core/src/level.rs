@@ -50,9 +50,9 @@ impl fmt::Display for Level {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LevelRange {
-    /// The oldest.
+    /// The lowest level at which the build can work.
     pub min: Level,
-    /// The newest.
+    /// The highest level to which its cluster may be raised.
     pub max: Level,
 }
 

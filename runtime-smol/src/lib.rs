@@ -18,9 +18,17 @@
 //! }
 //! ```
 //!
-//! The API is the same as that of `quorate-tokio`, whose front page gives an overview. Start with
-//! [`ClusterNetworkManager`]. Types that are not on this page come from [`quorate_runtime`], and
-//! can be imported from here, too.
+//! The API is the same as that of `quorate-tokio`:
+//!
+//! * run a node: [`ClusterNetworkManager`], [`Builder`];
+//! * monitor the cluster: [`HealthCheckResult`], [`ClusterEvent`];
+//! * let one node act, and another one when it dies: [`RoleHandle`], [`HeldRole`];
+//! * have the same data on all nodes: [`Replicated`], [`StateMachine`];
+//! * talk to other nodes: [`Messages`], [`OutgoingStream`], and [`Request`] to choose one;
+//! * survive the death of a node in a transaction or a session: [`Participant`], [`Session`];
+//! * operate a cluster from outside: [`Client`].
+//!
+//! All other types come from [`quorate_runtime`], and can be imported from here, too.
 //!
 //! Tasks run on smol's global executor, which has one thread unless the environment variable
 //! `SMOL_THREADS` asks for more: with two, a busy connection is read and written at once.

@@ -55,6 +55,9 @@ const AHEAD_BYTES: u64 = 1 << 20;
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
 /// Storage for the segments of the write-ahead log. `docs/wal.md` describes their contents.
+///
+/// The node makes one call at a time. It drops an unfinished future if its start is cancelled or
+/// its runtime ends. That may leave the log as a crash would, and no worse.
 pub trait Disk: Send + 'static {
     /// Returns the name to use in error messages, such as the path of a directory.
     fn name(&self) -> PathBuf;

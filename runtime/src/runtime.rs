@@ -88,7 +88,7 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
     /// Runs a task in the background.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static);
 
-    /// Completes after `span`.
+    /// Completes after `span`. Dropping the future cancels the timer.
     fn sleep(&self, span: Duration) -> impl Future<Output = ()> + Send;
 
     /// The monotonic time since this runtime was made.
@@ -118,12 +118,13 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
         bytes
     }
 
-    /// Completes at `at`, at once if that is past.
+    /// Completes at `at`, at once if that is past. Dropping the future cancels the timer.
     fn sleep_until(&self, at: Time) -> impl Future<Output = ()> + Send {
         self.sleep(at.since(self.now()))
     }
 
-    /// Returns the result of `work`, or drops it and returns `None` after `span`.
+    /// Returns the result of `work`, or drops it and returns `None` after `span`. Dropping the
+    /// future drops `work`, too.
     fn within<T: Send>(
         &self,
         span: Duration,

@@ -119,9 +119,9 @@ pub enum Input {
     InternalProposal(Command),
     /// A message of another node.
     Received {
-        /// The sender.
+        /// Known from the certificate of the connection.
         from: NodeId,
-        /// The message.
+        /// Not retransmitted by the transport, so any of them may be lost.
         message: Message,
     },
     /// Who leads, as far as is known.
@@ -151,14 +151,14 @@ pub enum Output {
     },
     /// Send to a node; may be lost.
     Send {
-        /// The receiver.
+        /// The node picks the connection to it, or dials.
         to: NodeId,
-        /// The message.
+        /// Not retransmitted by the transport, so any of them may be lost.
         message: Message,
     },
     /// Answer a proposal of this node.
     Reply {
-        /// Its ticket.
+        /// The ticket of the `Propose` that this answers.
         ticket: Ticket,
         /// How it ended.
         result: ProposalResult,

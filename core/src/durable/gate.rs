@@ -1,4 +1,8 @@
 //! The gate: a message that promises something waits until the records it depends on are durable.
+//!
+//! Example: records up to 7 are durable. The node votes, which writes record 8, and the gate holds
+//! the vote. It appends an entry as record 9, and the gate holds the acknowledgement. The disk
+//! reports 8, and only the vote leaves. A crash now loses an entry that no leader has counted.
 
 use alloc::collections::VecDeque;
 

@@ -119,7 +119,7 @@ pub enum Input {
     Received {
         /// The authenticated sender.
         from: NodeId,
-        /// The message.
+        /// Not retransmitted by the transport, so any of them may be lost.
         message: Message,
     },
 }
@@ -129,9 +129,9 @@ pub enum Input {
 pub enum Output {
     /// Send to a node; may be lost.
     Send {
-        /// The receiver.
+        /// The node picks the connection to it, or dials.
         to: NodeId,
-        /// The message.
+        /// Not retransmitted by the transport, so any of them may be lost.
         message: Message,
     },
     /// What can be read changed.
@@ -182,9 +182,9 @@ pub enum PeerFault {
 pub struct StateEntry {
     /// The boot that wrote it.
     pub owner: Peer,
-    /// The key.
+    /// Unique among the keys of its owner.
     pub key: String,
-    /// The value.
+    /// The host's bytes, which gossip does not interpret.
     pub value: Payload,
     /// The owner's version of the write.
     pub version: u64,

@@ -156,7 +156,7 @@ pub enum Input {
     Received {
         /// The authenticated sender.
         from: NodeId,
-        /// The message.
+        /// Not retransmitted by the transport, so any of them may be lost.
         message: Message,
     },
     /// A connection is up. The side that dialled opens a full exchange, and so does a joining node
@@ -224,9 +224,9 @@ pub enum Input {
 pub enum Output {
     /// Send to a node; may be lost.
     Send {
-        /// The receiver.
+        /// The node picks the connection to it, or dials.
         to: NodeId,
-        /// The message.
+        /// Not retransmitted by the transport, so any of them may be lost.
         message: Message,
     },
     /// Connect to an address where no member is known yet.

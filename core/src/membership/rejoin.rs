@@ -4,6 +4,10 @@
 //! that any partition re-merges. SWIM alone never does that once both sides have declared each
 //! other dead.
 //!
+//! Example: n1 and n2 are cut off from n3, and each side declares the other dead. n1 dials n3 after
+//! about 1 s, and then with pauses that grow to 8 s. The first dial after the cut has healed starts
+//! a full sync. Each node learns from it that it counts as dead, and refutes that.
+//!
 //! Invariants: I1 the timer is armed exactly while a seed is not live or a member is dead. I2 each
 //! firing dials at most [`REACHED_PER_FIRING`] of them, and all get their turn whatever
 //! the size of the cluster. I3 the pause never exceeds `rejoin_interval_max`. I4 a member that left

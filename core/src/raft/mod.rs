@@ -285,9 +285,9 @@ pub enum Input {
 pub enum Output {
     /// Send now; may be lost.
     Send {
-        /// The receiver.
+        /// The node picks the connection to it, or dials.
         to: NodeId,
-        /// The message.
+        /// Not retransmitted by the transport, so any of them may be lost.
         message: Message,
     },
     /// Send once everything persisted so far is durable. Also to itself: its own vote, its own

@@ -75,7 +75,7 @@ pub enum CloseReason {
         if ours < theirs { "this node" } else { "the peer" }
     )]
     WrongGeneration {
-        /// Ours.
+        /// What this node's log belongs to.
         ours: Generation,
         /// The peer's.
         theirs: Generation,
@@ -90,7 +90,7 @@ pub enum CloseReason {
          directories moved away and without `voters`"
     )]
     WrongBootstrap {
-        /// Ours.
+        /// What this node's log belongs to.
         ours: BootstrapId,
         /// The peer's.
         theirs: BootstrapId,

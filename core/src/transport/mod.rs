@@ -218,7 +218,7 @@ pub enum Outgoing<'a> {
     },
     /// A message to the machines beside the other node. The host does not see it.
     Service {
-        /// Its bytes.
+        /// Borrowed for this call only, without headers.
         body: &'a [u8],
     },
 }
@@ -243,26 +243,26 @@ pub enum Output<'a> {
     },
     /// A message for the host. The next transmission acknowledges it.
     Message {
-        /// Its class.
+        /// The class that the sender chose; each has its own order and numbers.
         priority: Priority,
         /// Its sequence number in the class.
         number: u64,
         /// When the message becomes useless.
         deadline: Option<Time>,
-        /// The bytes.
+        /// Borrowed for this call only, without headers.
         body: &'a [u8],
         /// What to pass to [`Session::consume`] when the host has taken it.
         cost: usize,
     },
     /// A request for the host.
     Request {
-        /// Its class.
+        /// The class that the sender chose; each has its own order and numbers.
         priority: Priority,
         /// The id to repeat in the reply.
         id: u64,
         /// When the requester stops waiting.
         deadline: Option<Time>,
-        /// The bytes.
+        /// Borrowed for this call only, without headers.
         body: &'a [u8],
         /// What to pass to [`Session::consume`] when the host has taken it.
         cost: usize,
@@ -271,17 +271,17 @@ pub enum Output<'a> {
     Reply {
         /// The id of the request.
         id: u64,
-        /// The bytes.
+        /// Borrowed for this call only, without headers.
         body: &'a [u8],
     },
     /// A message to the machines beside this node.
     Service {
-        /// The bytes.
+        /// Borrowed for this call only, without headers.
         body: &'a [u8],
     },
     /// The peer's host has everything of a class up to `number`.
     Acked {
-        /// The class.
+        /// The class that the sender chose; each has its own order and numbers.
         priority: Priority,
         /// The highest number.
         number: u64,
@@ -298,16 +298,16 @@ pub enum Output<'a> {
     /// The next bytes of a stream. A complete stream without bytes has one with an empty body, so
     /// that the host can take or refuse it.
     StreamData {
-        /// The stream.
+        /// The id from [`Output::StreamOpened`].
         stream: u16,
-        /// The bytes.
+        /// Borrowed for this call only, without headers.
         body: &'a [u8],
         /// What to pass to [`Session::consume_stream`] when the host has taken them.
         cost: usize,
     },
     /// The peer ended a stream.
     StreamEnded {
-        /// The stream.
+        /// The id from [`Output::StreamOpened`].
         stream: u16,
         /// False if the peer aborted it.
         is_complete: bool,
