@@ -87,7 +87,7 @@ pub(crate) fn launch<S: Runtime>(
     listeners: HttpListeners<S::Listener>,
 ) {
     let following = context.clone();
-    context.spawn(async move { or(follow_events(&following), following.stopped()).await });
+    context.spawn(async move { following.until_stopped(follow_events(&following)).await });
     if let Some(listener) = listeners.endpoints {
         context.spawn(serve(context.clone(), listener));
     }

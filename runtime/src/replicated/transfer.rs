@@ -28,7 +28,6 @@ use std::time::Duration;
 use async_channel::Receiver;
 use futures_channel::oneshot;
 use futures_lite::FutureExt;
-use futures_lite::future::or;
 use quorate_core::id::{LogIndex, MachineName, NodeId, Peer as Process};
 use quorate_core::membership::Member;
 use quorate_core::quorum::Verdict;
@@ -121,7 +120,7 @@ pub(crate) fn receive<S: Runtime>(
             };
             let _repeated = send(&context, &peer, Message::Answer { ticket, answer }).await;
         };
-        or(served, context.stopped()).await;
+        context.until_stopped(served).await;
     });
     true
 }

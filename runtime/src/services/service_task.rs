@@ -157,7 +157,9 @@ async fn finish_at_host<S: Runtime>(
         let node = context.name.node;
         tracing::warn!(%node, %transaction, commits, %error, "the host did not finish a \
             transaction and is asked again");
-        or(context.stopped(), context.runtime.sleep(ASK_AGAIN)).await;
+        context
+            .until_stopped(context.runtime.sleep(ASK_AGAIN))
+            .await;
         if context.mailbox.is_closed() {
             // The next process finds it in doubt.
             return false;
