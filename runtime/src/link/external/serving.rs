@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use quorate_core::control;
-use quorate_core::node::Command;
 use quorate_core::node::access::Right;
+use quorate_core::node::{Answer, Command};
 use quorate_core::payload::Payload;
 use quorate_core::wire::codec;
 
@@ -26,6 +27,8 @@ use crate::runtime::Runtime;
 const COMMANDS_MAX: usize = 64;
 /// About what the task of a command takes, beside the command.
 const TASK_BYTES: usize = 4096;
+/// An older view means that the driver hangs, which the caller should notice.
+const VIEW_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Answers a request that is not for the host, or must not reach it.
 pub(in crate::link) fn serve<S: Runtime>(
@@ -120,7 +123,10 @@ impl ExternalRequest {
     ) -> Option<Vec<u8>> {
         let result = match self {
             ExternalRequest::Command(Command::Leave) => drain::leave(&context).await?,
-            ExternalRequest::Command(command) => context.command(command).await?,
+            ExternalRequest::Command(command) => match answer_from_view(&context, &command) {
+                Some(answer) => Ok(answer),
+                None => context.command(command).await?,
+            },
             ExternalRequest::State(request) => return Some(request.serve(context, holder).await),
             ExternalRequest::Page(path) => {
                 let page = http::page(&context, &path).await;
@@ -132,5 +138,21 @@ impl ExternalRequest {
         let mut body = Vec::new();
         codec::encode(&result, &mut body);
         Some(body)
+    }
+}
+
+/// Answers a question without waking the driver, if the published view has the answer.
+fn answer_from_view<S: Runtime>(context: &NodeContext<S>, command: &Command) -> Option<Answer> {
+    let view = context.view()?;
+    if context.mailbox.is_closed() || context.runtime.now().since(view.at) > VIEW_AGE_MAX {
+        None
+    } else if let Command::Status = command {
+        Some(Answer::Status(view.status.clone()))
+    } else if let Command::Members = command {
+        Some(Answer::Members(view.members.to_vec()))
+    } else if let Command::Role { role } = command {
+        Some(Answer::Role(view.roles.get(role).copied()))
+    } else {
+        None
     }
 }
