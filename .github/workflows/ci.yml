@@ -20,3 +20,12 @@ jobs:
         run: sudo apt-get update -qq && sudo apt-get install -qq -y protobuf-compiler
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/run
+
+  # Too slow for the loop of a change, because each builds all dependencies again.
+  packages:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo package -p quorate-core -p quorate-runtime -p quorate-tokio -p quorate-smol -p quorate-sim
+      - run: cargo check --locked --manifest-path fuzz/Cargo.toml

@@ -49,3 +49,17 @@ fn configuration_page_lists_every_key() {
         assert_eq!(page, current, "old: run this test with QUORATE_BLESS=1");
     }
 }
+
+/// A recording encodes `Config` by position.
+#[test]
+fn recording_format_rises_when_the_keys_change() {
+    let names = Config::keys().into_iter().flat_map(|key| key.name.bytes());
+    let hash = names.fold(0_u32, |hash, byte| hash.wrapping_mul(31) ^ u32::from(byte));
+    let advice =
+        "raise `recording::FORMAT`, also in docs/recording.md, and update both numbers here";
+    assert_eq!(
+        (quorate_core::recording::FORMAT, hash),
+        (10, 3_643_127_582),
+        "{advice}"
+    );
+}
