@@ -82,6 +82,7 @@ fn forged_raft(random: &mut Random, term: u64, last: u64) -> raft::Message {
             outcome: raft::AppendOutcome::Matched { index: last_index },
             is_leaving: random.chance(500),
             is_rebuilding: false,
+            withholds_votes_ms: 0,
         }),
     }
 }

@@ -1,7 +1,8 @@
 //! The bytes of version 1, frozen: one file of hex digits per message type and per kind of frame.
 //!
 //! A mismatch means that nodes of two builds would not understand each other. If that is intended,
-//! it needs a new protocol version. `QUORATE_BLESS=1` writes the files that are missing.
+//! it needs a new protocol version once this one is released. `QUORATE_BLESS=1` writes the files
+//! that are missing.
 
 #![allow(clippy::unwrap_used, reason = "all of it is test code")]
 

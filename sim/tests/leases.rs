@@ -62,3 +62,21 @@ fn without_leases_no_clock_makes_a_read_stale() {
         assert!(!leased && reads > 0);
     }
 }
+
+/// As in a rolling restart that changes these keys, the leader counts on more than others promise.
+#[test]
+fn voters_with_other_settings_make_no_read_stale() {
+    for leases_on in ["", " on n1"] {
+        let text = format!(
+            "seed 1\nnodes 3\nclients 4 every 20ms\nreaders 4 every 10ms\n\
+             config raft.lease_drift_ppm 1000{leases_on}\n\
+             config raft.election_timeout_min 1s on n1\nconfig raft.election_timeout_max 2s on n1\n\
+             at 4s transfer leadership to n1\nat 8s isolate n1 for 3s\n\
+             expect new leader within 2s\nend at 16s"
+        );
+        let plan = Plan::from_text("leases", &text).expect("a plan");
+        let report = des::run(&plan, Options::default());
+        assert_eq!(report.violation, None, "{text}");
+        assert!(report.totals.reads > 100 && report.unmet().next().is_none());
+    }
+}

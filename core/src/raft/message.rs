@@ -176,6 +176,8 @@ pub struct AppendReply {
     pub is_leaving: bool,
     /// The follower still joins or is being rebuilt: it would ignore an election.
     pub is_rebuilding: bool,
+    /// For how long after the append the follower elects nobody; 0 if it has leases off.
+    pub withholds_votes_ms: u32,
 }
 
 /// What became of an [`Append`].

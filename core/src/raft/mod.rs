@@ -107,11 +107,12 @@ settings! {
         /// This node waits this much longer than the others before it campaigns, so that they are
         /// preferred as leaders. A node with a newer log or without rivals still wins.
         election_priority_delay: Duration = ms(0); ms(0) => secs(600);
-        /// How many millionths of its pace any node's clock may run fast or slow; equal on all
-        /// nodes. 0: no clock is trusted, and a confirmed read costs a round trip to a majority.
+        /// How many millionths of its pace any node's clock may run fast or slow.
+        /// 0: no clock is trusted, and a confirmed read costs a round trip to a majority.
         /// More: the leader answers by a lease. Then a clock beyond the bound, or one that jumps,
         /// can make a read stale, and a failed leader has no successor before
-        /// `election_timeout_min` is over.
+        /// `election_timeout_min` is over. When you turn leases off or lower that timeout, keep
+        /// each node stopped for the old timeout.
         lease_drift_ppm: u32 = 0; 0 => 200_000;
         /// Entries in one message.
         entries_per_append_max: usize = 512; 1 => 65_536;

@@ -52,6 +52,8 @@ pub(super) struct Progress {
     pub(super) is_disconnected: bool,
     /// The highest round it answered.
     pub(super) answered: u64,
+    /// The highest round after which it elects nobody for as long as this leader's lease needs.
+    pub(super) lease_round: u64,
     /// The last commit index sent to it.
     commit_sent: LogIndex,
     /// It has acknowledged that it does not rebuild, so not even a restart keeps it from voting.

@@ -207,8 +207,11 @@ const MILLION: u64 = 1_000_000;
 ///   has no lease, since the message may arrive at any time.
 /// * L3. The lease of a leader begins with what was sent before its voters were asked, by the
 ///   voters in force, so both sets of a joint state.
+/// * L4. Each answer says for how long its voter elects nobody. One with leases off, or with a
+///   shorter timeout than the leader's, does not count, so configurations may differ.
 ///
-/// What breaks it: a clock beyond the bound, a clock that jumps, a voter that has leases off.
+/// What breaks it: a clock beyond the bound, a clock that jumps, or a voter that restarts within
+/// one lease into a configuration that promises less.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Lease {
     /// The last message before a heartbeat, and when the heartbeat went out.
@@ -238,13 +241,21 @@ impl Lease {
     }
 }
 
+/// For how long after a message of a leader a node elects nobody (L1).
+pub(super) fn withholds_votes_ms(config: &Config) -> u32 {
+    match config.lease_drift_ppm {
+        0 => 0,
+        _ => u32::try_from(config.election_timeout_min.as_millis()).unwrap_or(u32::MAX),
+    }
+}
+
 /// How long a lease lasts on the leader's clock; none without leases.
 fn span(config: &Config) -> Option<Duration> {
     let drift = u64::from(config.lease_drift_ppm);
     if drift == 0 {
         return None;
     }
-    let withheld = config.election_timeout_min.as_nanos();
+    let withheld = u128::from(withholds_votes_ms(config)) * 1_000_000;
     let (slow, fast) = (MILLION.saturating_sub(drift), MILLION.saturating_add(drift));
     let nanos = withheld * u128::from(slow) / u128::from(fast);
     Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(0)))
@@ -260,7 +271,7 @@ impl Raft {
             true => span * 4,
             false => span,
         };
-        let answered = state.answered_by_quorum(self.me, &self.voters);
+        let answered = state.reached(&self.voters, (self.me, u64::MAX), |it| it.lease_round);
         let begun = state.lease.begun(answered);
         begun.is_some_and(|begun| now < begun + span)
     }

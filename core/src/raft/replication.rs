@@ -33,7 +33,7 @@ use core::time::Duration;
 use super::election::Votes;
 use super::log::{self, Log};
 use super::progress::Progress;
-use super::reads::{Lease, Read};
+use super::reads::{Lease, Read, withholds_votes_ms};
 use super::transfer::Transfer;
 use super::{
     Append, AppendOutcome, AppendReply, Cause, Config, Entry, InstallSnapshot, Message, Output,
@@ -315,6 +315,12 @@ impl Raft {
         };
         if !is_possible || reply.round > state.round {
             return self.fault(from, PeerFault::ImpossibleMatch);
+        }
+        if reply.withholds_votes_ms >= withholds_votes_ms(&self.config) {
+            progress.lease_round = progress.lease_round.max(reply.round);
+        } else {
+            // It may have restarted with another configuration, and forgotten its promise.
+            progress.lease_round = 0;
         }
         let mut needs_probe = false;
         match reply.outcome {
@@ -797,6 +803,7 @@ impl Raft {
             outcome,
             is_leaving: self.leaving.contains(&self.me),
             is_rebuilding: self.is_rebuilding(),
+            withholds_votes_ms: withholds_votes_ms(&self.config),
         })
     }
 }

@@ -251,6 +251,7 @@ fn replication_messages() -> Vec<(&'static str, u8, raft::Message)> {
         raft::Message::AppendReply(AppendReply {
             is_leaving: false,
             is_rebuilding: false,
+            withholds_votes_ms: 150,
             term,
             round,
             outcome,

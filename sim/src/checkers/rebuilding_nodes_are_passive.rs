@@ -103,6 +103,7 @@ mod tests {
             outcome: AppendOutcome::Matched { index: LogIndex(4) },
             is_leaving: false,
             is_rebuilding: false,
+            withholds_votes_ms: 0,
         });
         let vote = |granted| {
             let term = Term(2);

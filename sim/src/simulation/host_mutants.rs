@@ -598,6 +598,7 @@ fn append_reply(append: &raft::Append, outcome: AppendOutcome) -> Message {
         outcome,
         is_leaving: false,
         is_rebuilding: false,
+        withholds_votes_ms: 0,
     }))
 }
 

@@ -130,6 +130,7 @@ pub(super) fn append_reply(term: u64, round: u64, outcome: AppendOutcome) -> Mes
     Message::AppendReply(AppendReply {
         is_leaving: false,
         is_rebuilding: false,
+        withholds_votes_ms: 0,
         term: Term(term),
         round,
         outcome,

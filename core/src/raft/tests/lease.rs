@@ -42,8 +42,8 @@ fn leading_with_leases() -> Raft {
     receive(&mut raft, 1000, 2, pre_vote_reply(1, true));
     receive(&mut raft, 1000, 1, vote_reply(1, true));
     receive(&mut raft, 1000, 2, vote_reply(1, true));
-    receive(&mut raft, 1001, 1, append_reply(1, 0, matched(1)));
-    receive(&mut raft, 1001, 2, append_reply(1, 1, matched(1)));
+    receive(&mut raft, 1001, 1, lease_reply(1, 0, matched(1)));
+    receive(&mut raft, 1001, 2, lease_reply(1, 1, matched(1)));
     assert_eq!(raft.commit(), LogIndex(1));
     raft
 }
@@ -76,7 +76,7 @@ fn lease_starts_when_the_heartbeat_that_a_majority_answered_was_sent() {
         (*to == n(3)).then_some(append.round)
     });
     let round = rounds.max().unwrap();
-    receive(&mut raft, 1110, 3, append_reply(1, round, matched(1)));
+    receive(&mut raft, 1110, 3, lease_reply(1, round, matched(1)));
     assert!(is_answered(&mut raft, 1172), "sent at 1050");
     assert!(!is_answered(&mut raft, 1173));
     assert_eq!(raft.stats().leased_reads, 1);
@@ -88,7 +88,7 @@ fn delays_do_not_extend_a_lease() {
     let mut raft = leading_with_leases();
     do_step(&mut raft, 1300, Input::Tick);
     assert!(!is_answered(&mut raft, 1301), "250 ms late");
-    receive(&mut raft, 1302, 2, append_reply(1, 4, matched(1)));
+    receive(&mut raft, 1302, 2, lease_reply(1, 4, matched(1)));
     assert!(is_answered(&mut raft, 1422));
     assert!(!is_answered(&mut raft, 1423));
 }
@@ -109,7 +109,7 @@ fn no_lease_before_the_first_commit_nor_after_timeout_now() {
     assert!(!is_answered(&mut raft, 1011));
     // The call may still be on its way when the leader has given up.
     do_step(&mut raft, 1320, Input::Tick);
-    receive(&mut raft, 1321, 2, append_reply(1, 3, matched(1)));
+    receive(&mut raft, 1321, 2, lease_reply(1, 3, matched(1)));
     assert!(!is_answered(&mut raft, 1322));
 }
 
@@ -175,4 +175,13 @@ fn lease_starts_with_the_last_heartbeat_before_the_answered_round() {
     assert_eq!(lease.heartbeats.len(), HEARTBEATS_MAX);
     lease.end();
     assert_eq!(lease.begun(u64::MAX), None);
+}
+
+/// The answer of a voter that has the leader's configuration.
+fn lease_reply(term: u64, round: u64, outcome: AppendOutcome) -> Message {
+    let mut message = append_reply(term, round, outcome);
+    if let Message::AppendReply(reply) = &mut message {
+        reply.withholds_votes_ms = 150;
+    }
+    message
 }

@@ -85,6 +85,7 @@ fn rebuilding_node_waits_until_a_current_leader_commits_its_demotion() {
         outcome: conflict(0, 0),
         is_leaving: false,
         is_rebuilding: true,
+        withholds_votes_ms: 0,
     });
     let to = n(1);
     assert_eq!(

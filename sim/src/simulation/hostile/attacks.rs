@@ -231,6 +231,7 @@ fn acknowledgements(random: &mut Random, it: &Knowledge) -> Message {
         },
         is_leaving: random.chance(500),
         is_rebuilding: false,
+        withholds_votes_ms: 0,
     }))
 }
 
