@@ -137,7 +137,8 @@ impl Roles {
         };
         // When the holder of an exclusive role has stopped, if it does not ask again (I4).
         let lease_end = || self.lease_start(&role, state.holder, review) + lease + lease / 10;
-        let stopped = spec.exclusive.then(lease_end);
+        // An earlier leader may have had another spec.
+        let stopped = (spec.exclusive || placement.expired.contains_key(&role)).then(lease_end);
         if self.under_way.contains_key(&role) && !mutant!(TwoGrantsUnderWay) {
             return;
         }

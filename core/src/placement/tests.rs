@@ -800,6 +800,18 @@ mod exclusive {
     }
 
     #[test]
+    fn expired_role_waits_for_its_lease_under_a_leader_with_another_spec() {
+        let role = exclusive_role().0;
+        let spec = RoleSpec::new(role.clone(), Placement::Voter);
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
+        step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
+        fixture.apply(6, expire(&role, 5));
+        assert_eq!(step(&mut fixture, 0, leading), []);
+        let out = step(&mut fixture, 3_300, tick);
+        assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
+    }
+
+    #[test]
     fn holder_declared_dead_in_an_outage_keeps_an_exclusive_role_for_its_lease() {
         let (role, mut fixture) = exclusive_role();
         step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
