@@ -262,12 +262,19 @@ impl<S: Runtime> Task<S> {
         gone.map(|peer| peer.node)
     }
 
+    fn on_transaction_message(&mut self, from: NodeId, message: transaction::Message) {
+        // A boot without a participant votes no, so a commit is of what an earlier boot prepared.
+        // A confirmation would let the log forget it before a later boot has carried it out.
+        let is_commit = matches!(message, transaction::Message::Finish { commits: true, .. });
+        if !is_commit || self.context.services.participant.is_some() {
+            self.step_transactions(transaction::Input::Received { from, message });
+        }
+    }
+
     fn receive(&mut self, from: NodeId, body: &[u8]) {
         let is_decoded = match body.split_first() {
             Some((&TRANSACTIONS, body)) => codec::decode(body)
-                .map(|message| {
-                    self.step_transactions(transaction::Input::Received { from, message });
-                })
+                .map(|message| self.on_transaction_message(from, message))
                 .is_ok(),
             Some((&SESSIONS, body)) => codec::decode(body)
                 .map(|message| self.step_sessions(sessions::Input::Received { from, message }))

@@ -11,9 +11,10 @@ use quorate_runtime::{
     Vote,
 };
 use quorate_tests::bank::Bank;
-use quorate_tests::cluster::{TestCluster, leader, members, with_timeout};
+use quorate_tests::cluster::{TestCluster, leader, members, wait_for_status, with_timeout};
 
 on_both_runtimes!(
+    start_without_the_participant_confirms_no_commit,
     transfer_is_atomic,
     transaction_of_a_coordinator_that_stops_is_resolved_by_the_others,
     restarted_participant_learns_from_the_log_how_its_transaction_ended,
@@ -336,4 +337,35 @@ async fn participant_finishes_what_it_has_prepared_before_it_leaves<S: Runtime>(
     for manager in &all {
         manager.shutdown().await;
     }
+}
+
+async fn start_without_the_participant_confirms_no_commit<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (banks, open) = gated_banks(&test_cluster);
+    let (runtime, all) = (S::default(), three::<S>(&test_cluster, &banks).await);
+    let stopped = async {
+        with_timeout(&runtime, "the first yes", banks[1].prepared(1)).await;
+        // That yes arrives before this one.
+        let ended = transact(&all[0], &[(1, "alice 1"), (2, "dave 1")]).await;
+        assert_eq!(ended, TransactionOutcome::Committed);
+        all[1].shutdown().await;
+        open.send(()).await.expect("it waits");
+    };
+    let paid = transact(&all[0], &[(2, "bob -7"), (3, "carol 7")]);
+    let (ended, ()) = futures_lite::future::zip(paid, stopped).await;
+    assert_eq!(ended, TransactionOutcome::Committed);
+
+    let without = test_cluster.started::<S>(2, 3).await;
+    let is_told = |_: &_| (without.get_all_metrics().messages_received > 0).then_some(());
+    wait_for_status(&without, is_told).await;
+    // Enough for the coordinator to settle what is confirmed.
+    for _ in 0..40 {
+        let ended = transact(&all[0], &[(1, "alice 1")]).await;
+        assert_eq!(ended, TransactionOutcome::Committed);
+    }
+    without.shutdown().await;
+    let _again = started(&test_cluster, 2, &banks[1], &all[0]).await;
+    with_timeout(&runtime, "the commit", banks[1].prepared(0)).await;
+    assert_eq!(banks[1].balance("bob"), 3);
 }
