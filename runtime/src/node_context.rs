@@ -72,6 +72,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     view: RwLock<Option<Arc<PublishedView>>>,
     /// Notified when the view says something new about roles, and when the node stops.
     pub(crate) roles_changed: Event,
+    /// Notified when a call of `join_cluster` ends.
+    pub(crate) join_ended: Event,
     /// For each role, the last epoch that the host has given up. The view shows this node as the
     /// holder until it applies the entry, but by then another node may act on the role.
     given_up: RwLock<BTreeMap<RoleName, Epoch>>,
@@ -153,6 +155,7 @@ impl<S: Runtime> NodeContext<S> {
             transfers: Transfers::default(),
             view: RwLock::default(),
             roles_changed: Event::new(),
+            join_ended: Event::new(),
             given_up: RwLock::default(),
             applied_changed: Event::new(),
             checks: Checks::default(),

@@ -470,6 +470,14 @@ impl Health {
         if left {
             // A new boot may be connected through a relay already.
             let relay = cx.members.live_address(node).and(self.monitor.relay(node));
+            // The same process may join again, and would still be behind its detour.
+            if relay.is_none()
+                && self.connected.contains(&node)
+                && self.monitor.relay(node).is_some()
+            {
+                cx.out.push(Output::LeaveRelay(node));
+                self.set_relay(cx, node, None);
+            }
             self.forget(node);
             self.monitor.set_relay(node, relay);
         } else if cx.members.live_address(node).is_none() {

@@ -487,3 +487,12 @@ fn published_links_survive_their_bytes_whatever_their_ids() {
     let twice = PublishedLink::encode(&[7, 7].map(link)).unwrap();
     assert_eq!(PublishedLink::decode(&twice), None);
 }
+
+#[test]
+fn detour_does_not_outlive_a_leave() {
+    let mut scenario = with_slow_link(80);
+    let (node, relay) = (NodeId(2), Some(NodeId(3)));
+    scenario.input(Input::Detour { node, relay });
+    scenario.lose(2, true);
+    assert_eq!(scenario.left, [node]);
+}

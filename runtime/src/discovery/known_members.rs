@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures_lite::future::or;
 use quorate_core::id::NodeId;
 use quorate_core::membership::State;
 
@@ -40,7 +41,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
     // A learner may start late, and know no address that is still right. So this boot goes on
     // dialling the addresses at which it has not met a member, although the file drops them.
     let mut unmet = kept.clone();
-    let mut is_over = false;
+    let (mut is_over, mut join_ended) = (false, context.join_ended.listen());
     while !is_over {
         let changed = async {
             loop {
@@ -50,7 +51,17 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
                 }
             }
         };
-        is_over = context.until_stopped(changed).await.unwrap_or(true);
+        // A leave deletes the file, and a join after it may change no address.
+        let mut has_joined = false;
+        let joined = async {
+            (&mut join_ended).await;
+            (has_joined, join_ended) = (true, context.join_ended.listen());
+            false
+        };
+        is_over = context
+            .until_stopped(or(changed, joined))
+            .await
+            .unwrap_or(true);
         let Some(view) = context.view() else {
             continue;
         };
@@ -81,7 +92,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             );
         }
         known.truncate(ADDRESSES_MAX);
-        if known == kept && unmet.len() == unmet_before {
+        if known == kept && unmet.len() == unmet_before && !has_joined {
             continue;
         }
         let text: String = known.iter().map(|address| format!("{address}\n")).collect();

@@ -37,6 +37,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let listens_on = self.running()?.listens_on;
         seeds.retain(|seed| !is_own(listens_on, *seed));
         let answer = self.reach(Command::Join { seeds }).await;
+        self.running()?.context.join_ended.notify(1);
         if let Err(Error::Refused(Refusal::NobodyAnswered { .. })) = answer
             && let Some(Waiting::InitialVoters(_)) = self.status().await?.waiting
         {

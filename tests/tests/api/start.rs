@@ -675,12 +675,20 @@ async fn node_with_a_custom_disk_remembers_members_in_its_data_directory() {
     two.start().await.expect("it starts");
     let seeds = vec![one.local_addr().expect("it listens")];
     two.join_cluster(seeds).await.expect("a member answered");
-    let written = async {
-        while !data.join("members").exists() {
+    let written = async || {
+        while std::fs::read(data.join("members"))
+            .unwrap_or_default()
+            .is_empty()
+        {
             futures_lite::future::yield_now().await;
         }
     };
-    with_timeout(&runtime, "the file", written).await;
+    with_timeout(&runtime, "the file", written()).await;
+    two.leave().await.expect("it leaves");
+    two.join_cluster(Vec::from_iter(one.local_addr()))
+        .await
+        .expect("it joins");
+    with_timeout(&runtime, "the file after a leave", written()).await;
 }
 
 #[test]
