@@ -13,9 +13,10 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use quorate_core::control::{Command, PlacementCommand};
-use quorate_core::id::{BootstrapId, ClusterId, Generation, NodeId, Peer};
+use quorate_core::id::{BootstrapId, ClusterId, Epoch, Generation, NodeId, Peer, Ticket};
 use quorate_core::node;
 use quorate_core::payload::Payload;
+use quorate_core::sessions::{self, Ask, Holder, Request, SessionId};
 use quorate_core::time::Time;
 use quorate_core::transport::{Hello, Link, LogOrigin, Outgoing, Priority, Session, VersionRange};
 use quorate_core::wire::{DecodeError, MESSAGES, Message, codec};
@@ -65,6 +66,25 @@ fn messages_round_trip_and_wrong_lengths_are_rejected() {
         let trailing = DecodeError::Trailing { len: 1 };
         assert_eq!(Message::decode(code, &body), Err(trailing), "{name}");
     }
+}
+
+#[test]
+fn session_request_keeps_its_bytes() {
+    let (number, since, node) = (Ticket(1), Epoch(2), NodeId(4));
+    let peer = Peer { node, boot: 5 };
+    let ask = Ask {
+        session: SessionId(3),
+        holder: Holder { peer, number: 6 },
+        request: Request::Save {
+            sequence: 7,
+            state: Payload::copy_from(b"state"),
+            reply: Payload::copy_from(b"reply"),
+            may_lag: true,
+        },
+    };
+    let mut body = Vec::new();
+    codec::encode(&sessions::Message::Ask { number, since, ask }, &mut body);
+    check_golden("sessions-ask", &body);
 }
 
 #[test]
@@ -347,6 +367,7 @@ fn every_golden_file_is_checked() {
     ];
     let mut checked: Vec<String> = messages().into_iter().map(|sample| sample.0).collect();
     checked.extend(frames.iter().map(|frame| format!("frame-{frame}")));
+    checked.push("sessions-ask".to_owned());
     checked.sort();
     let entries = std::fs::read_dir(dir).unwrap();
     let name = |path: PathBuf| path.file_stem().unwrap().to_string_lossy().into_owned();

@@ -34,6 +34,7 @@ use quorate_core::quorum::Verdict;
 use quorate_core::raft::SNAPSHOT_BYTES_MAX;
 use quorate_core::replicated::checksum_with;
 use quorate_core::transport::Priority;
+use quorate_core::voters::Voters;
 use quorate_core::wire::codec;
 
 use self::messages::{Answer, Message, PARTS_IN_FLIGHT, Request, Size, body_of};
@@ -242,19 +243,31 @@ async fn sources<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot) -> Vec<
     };
     let mut former = others(context);
     former.retain(|it| view.former_voters.contains(&it.node));
-    let is_live = |node| node == context.name.node || voters.iter().any(|it| it.node == node);
-    if former.is_empty() || !view.status.voters.iter().all(is_live) {
+    let me = context.name.node;
+    let ask = move |voter: Process| holds(context, voter, slot);
+    if former.is_empty() || !all_lack_state(me, &view.status.voters, &voters, ask).await {
         return voters;
     }
-    for voter in &voters {
-        if !holds(context, *voter, slot)
-            .await
-            .is_err_and(|it| is_fetching(&it))
-        {
-            return voters;
+    former.iter().map(Member::peer).collect()
+}
+
+/// Whether every other voter is live and answers that it fetches the state, too.
+async fn all_lack_state<F: Future<Output = io::Result<()>>>(
+    me: NodeId,
+    voters: &Voters,
+    live: &[Process],
+    ask: impl Fn(Process) -> F,
+) -> bool {
+    let is_live = |node| node == me || live.iter().any(|it| it.node == node);
+    if !voters.iter().all(is_live) {
+        return false;
+    }
+    for voter in live {
+        if !ask(*voter).await.is_err_and(|it| is_fetching(&it)) {
+            return false;
         }
     }
-    former.iter().map(Member::peer).collect()
+    true
 }
 
 /// The other live members.
@@ -611,6 +624,24 @@ mod tests {
         let mut rest = Vec::new();
         state.read_to_end(&mut rest)?;
         Ok((head, rest))
+    }
+
+    #[test]
+    fn former_voter_is_asked_only_if_all_voters_lack_the_state() {
+        let voters = Voters::of(BTreeSet::from([1, 2, 3].map(NodeId)));
+        let [n2, n3] = [2, 3].map(NodeId).map(|node| Process { node, boot: 1 });
+        let fetching = Err(io::ErrorKind::WouldBlock);
+        let all_lack = |live: &[Process], n3_answer: Result<(), io::ErrorKind>| {
+            let ask = |voter: Process| {
+                let answer = if voter == n3 { n3_answer } else { fetching };
+                std::future::ready(answer.map_err(io::Error::from))
+            };
+            futures_lite::future::block_on(all_lack_state(NodeId(1), &voters, live, ask))
+        };
+        assert!(all_lack(&[n2, n3], fetching));
+        assert!(!all_lack(&[n2, n3], Ok(())), "n3 has it");
+        assert!(!all_lack(&[n2, n3], Err(io::ErrorKind::TimedOut)));
+        assert!(!all_lack(&[n2], fetching), "n3 is down");
     }
 
     #[test]
