@@ -115,7 +115,11 @@ impl Services {
             own,
             inbox: Mutex::new(Some(inbox)),
             participant,
-            stats: Mutex::default(),
+            stats: Mutex::new(ServiceStats {
+                // Until the host has reported what an earlier boot prepared.
+                unfinished_since: Some(Time::ZERO),
+                ..ServiceStats::default()
+            }),
             numbers: AtomicU64::new(1),
         }
     }

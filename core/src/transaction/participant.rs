@@ -129,6 +129,10 @@ impl Participant {
     }
 
     pub(super) fn unfinished_since(&self) -> Option<Time> {
+        if !self.is_recovered {
+            // The host may still report what an earlier boot has prepared.
+            return Some(Time::ZERO);
+        }
         let is_open = |it: &&Known| !matches!(it.phase, Phase::Ended { .. });
         self.known.values().filter(is_open).map(|it| it.began).min()
     }
@@ -139,7 +143,7 @@ impl Participant {
         self.is_recovered = true;
         let (since, ask_at) = (cx.now, Some(cx.now));
         for id in transactions {
-            let known = Known::new(cx.now, None, false, Phase::InDoubt { since, ask_at });
+            let known = Known::new(Time::ZERO, None, false, Phase::InDoubt { since, ask_at });
             self.known.insert(id, known);
         }
         self.ask(cx);

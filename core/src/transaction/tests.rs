@@ -1022,3 +1022,21 @@ fn prepare_for_a_silent_lone_participant_is_retransmitted_with_backoff() {
     let count = cluster.messages.len();
     assert!((20..60).contains(&count), "{count} in ten minutes");
 }
+
+#[test]
+fn what_an_earlier_boot_prepared_is_unfinished_from_the_start() {
+    let id = TransactionId {
+        epoch: Epoch(1),
+        number: 0,
+    };
+    for (in_doubt, since) in [(vec![id], Some(Time::ZERO)), (vec![], None)] {
+        let mut machine = Transactions::new(peer(2, 2));
+        assert_eq!(machine.unfinished_since(), Some(Time::ZERO));
+        machine.step(
+            Time::from_millis(9),
+            Input::Recovered(in_doubt),
+            &mut Vec::new(),
+        );
+        assert_eq!(machine.unfinished_since(), since);
+    }
+}
