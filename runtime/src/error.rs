@@ -394,7 +394,8 @@ pub enum Error {
         /// The reason that the node gave.
         reason: String,
     },
-    /// The command took effect earlier, and its reply is no longer kept.
+    /// The command took effect earlier, and its reply is no longer kept. That can also happen to a
+    /// new command, if this node catches up by a snapshot before it has applied it.
     #[error("the command took effect with log entry {index}, and its reply is forgotten")]
     ReplyForgotten {
         /// The log index at which the command took effect.

@@ -11,7 +11,7 @@ use quorate_core::membership::{Member, Reason, State};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::raft::Waiting;
 
-use super::ClusterNetworkManager;
+use super::{Applied, ClusterNetworkManager};
 use crate::drain;
 use crate::error::Error;
 use crate::event::ClusterEvent;
@@ -201,6 +201,21 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
         let refusals = refused.into_iter().collect();
         Err(Error::PeersRefused { refusals })
+    }
+
+    /// Waits until this node has applied all that was committed before the call.
+    pub(super) async fn catch_up(&self) -> Result<(), Error> {
+        if self.ask(Command::ConfirmRead).await.is_ok() {
+            return Ok(());
+        }
+        // Unlike a read, a proposal waits for a leader, and needs no feature level.
+        let Applied { index, outcome } = self.propose(control::Command::Barrier).await?;
+        outcome.map_err(Error::NotDecided)?;
+        self.context()?.until_applied(index).await;
+        match self.view().await?.status.applied >= index {
+            true => Ok(()),
+            false => Err(Refusal::Unknown.into()),
+        }
     }
 
     /// Proposes an idempotent command and returns its effect. A command that the log refuses is an

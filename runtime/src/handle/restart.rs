@@ -138,6 +138,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// node in `restart.nodes` is not a live member. [`Error::Refused`] without a quorum: the
     /// restart may still begin.
     pub async fn rolling_restart(&self, restart: Restart) -> Result<LogIndex, Error> {
+        // A node that has just started knows only itself. It has joined once it follows a leader.
+        self.catch_up().await?;
         let mut members = self.get_cluster_members().await?;
         members.retain(|member| member.state.is_live());
         let chosen = |member: &&Member| {

@@ -213,7 +213,8 @@ impl<S: Runtime> RoleHandle<S> {
     /// moved in the meantime; [`Error::Refused`] when the leadership transfer fails, or the role
     /// does not follow the leader within `control.proposal_timeout`. [`Error::Exclusive`] when the
     /// role is exclusive and any node holds it, this one included: the holder may still be working.
-    /// See [`HeldRole::hand_over`] and [`confirm_stopped`](Self::confirm_stopped).
+    /// See [`HeldRole::hand_over`] and [`confirm_stopped`](Self::confirm_stopped). Without a
+    /// quorum, [`Error::Refused`] or [`Error::NoDecision`].
     pub async fn switch_over(&self, to: NodeId) -> Result<Epoch, Error> {
         self.move_to(to, None).await
     }
@@ -221,6 +222,10 @@ impl<S: Runtime> RoleHandle<S> {
     /// Moves the role. `ended` is the epoch under which this node held it, if its work has ended.
     async fn move_to(&self, to: NodeId, ended: Option<Epoch>) -> Result<Epoch, Error> {
         let role = self.name()?.clone();
+        if ended.is_none() {
+            // The epoch does not guard the spec, which may have become exclusive.
+            self.manager.catch_up().await?;
+        }
         let state = self.state().unwrap_or_default();
         let view = self.manager.view().await?;
         let spec = view.role_spec(&role);
@@ -242,8 +247,9 @@ impl<S: Runtime> RoleHandle<S> {
             let granted = context.runtime.within(context.proposal_timeout, granted);
             return granted.await.unwrap_or(Err(Refusal::Unknown.into()))?;
         }
-        let may_work = state.holder.is_some() || view.expired_roles.contains(&role);
-        if spec.is_some_and(|spec| spec.exclusive) && may_work && ended != Some(state.epoch) {
+        let may_work = view.expired_roles.contains(&role)
+            || state.holder.is_some() && spec.is_some_and(|it| it.exclusive);
+        if may_work && ended != Some(state.epoch) {
             let role = role.as_str().to_owned();
             return Err(Error::Exclusive { role });
         }

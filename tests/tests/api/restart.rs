@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_lite::future::{poll_once, yield_now};
+use futures_lite::future::{poll_once, yield_now, zip};
 use quorate_runtime::control::RestartEnd;
 use quorate_runtime::id::{LogIndex, RoleName};
 use quorate_runtime::runtime::Runtime;
@@ -394,4 +394,22 @@ async fn drain_fails_when_it_is_ended_before_the_handover() {
     node.end_drain().await.expect("a quorum");
     let drained = with_timeout(&TokioRuntime::default(), "the drain", drained).await;
     assert!(matches!(drained, Ok(Err(Error::NotDrained { .. }))));
+}
+
+#[tokio::test]
+async fn node_that_has_just_started_knows_the_members_when_it_plans_a_restart() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let (turns, _turn) = async_channel::unbounded();
+    let all = three::<TokioRuntime>(&cluster, &turns).await;
+    all[2].shutdown().await;
+    let _none = std::fs::remove_file(cluster.home(3).join("data/members"));
+    let late = start::<TokioRuntime>(&cluster, 3, Vec::new(), &turns).await;
+    let restart = Restart {
+        nodes: Some(vec![all[0].me().node, all[1].me().node]),
+        ..Restart::default()
+    };
+    let seeds = Vec::from_iter(all[0].local_addr());
+    let (plan, _) = zip(late.rolling_restart(restart), late.join_cluster(seeds)).await;
+    plan.expect("both are members");
 }

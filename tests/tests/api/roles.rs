@@ -3,20 +3,21 @@
 
 use std::time::Duration;
 
-use futures_lite::future::{or, poll_once};
+use futures_lite::future::{or, poll_once, zip};
 use quorate_runtime::control::{Command, Refused, RoleState};
 use quorate_runtime::id::RoleName;
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    Candidate, ClusterEvent, ClusterNetworkManager, Error, HeldRole, NodeId, Placement,
+    Candidate, Client, ClusterEvent, ClusterNetworkManager, Error, HeldRole, NodeId, Placement,
 };
 use quorate_tests::cluster::{
-    TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
+    CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
 
 const ROLE: &str = "orders/primary";
 
 on_both_runtimes!(
+    restarted_node_does_not_move_a_role_that_became_exclusive,
     role_is_held_by_one_node_and_moves_with_a_higher_epoch,
     exclusive_role_moves_at_once_when_its_holder_has_stopped,
     exclusive_role_is_moved_only_by_the_guard_of_its_holder,
@@ -304,4 +305,35 @@ async fn malformed_role_name_is_an_error<S: Runtime>() {
     let manager = TestCluster::new(directory.path()).started::<S>(1, 1).await;
     let acquired = manager.role("Not a name").acquired().await;
     assert!(matches!(acquired, Err(Error::Name(_))), "{acquired:?}");
+}
+
+async fn restarted_node_does_not_move_a_role_that_became_exclusive<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let all = three::<S>(&cluster).await;
+    all[0]
+        .role(ROLE)
+        .create(Placement::Voter)
+        .await
+        .expect("a quorum");
+    let old = holder(&all).await;
+    let _held = acquired(&all[old]).await;
+    let late = &all[(old + 1) % 3];
+    let name = format!("operator-anna.{CLUSTER}.quorate");
+    let operator = cluster.authority.certificates_for(&[name]).identity();
+    let client = Client::<S>::connect(&operator, late.local_addr())
+        .await
+        .expect("let in");
+    client.backup().await.expect("a snapshot with the grant");
+    let role = all[old].role(ROLE);
+    role.create_with(Placement::Voter, |it| it.exclusive = true)
+        .await
+        .expect("a quorum");
+    let node = late.me().node;
+    late.shutdown().await;
+    let _none = std::fs::remove_file(cluster.home(node.0).join("data/members"));
+    let late = started::<S>(&cluster, node.0).await;
+    let (role, seeds) = (late.role(ROLE), Vec::from_iter(all[old].local_addr()));
+    let (moved, _) = zip(role.switch_over(node), late.join_cluster(seeds)).await;
+    assert!(matches!(moved, Err(Error::Exclusive { .. })), "{moved:?}");
 }

@@ -378,6 +378,7 @@ pub(crate) async fn pause(options: &Pause) -> Result<Report> {
     let client = options.target.connect().await?;
     if let Some(pause) = options.end {
         // The log accepts the end of any pause, and ignores it unless that one is in force.
+        catch_up(&client).await?;
         let in_force = cluster(&client).await?["pause"].as_u64();
         if let Some(other) = in_force.filter(|it| *it != pause) {
             return Err(format!(
@@ -441,6 +442,18 @@ pub(crate) async fn decide(client: &Client, command: control::Command) -> Result
     let applied = client.propose(command).await?;
     applied.outcome.map_err(CallError::NotDecided)?;
     Ok(applied.index)
+}
+
+/// Waits until the node has applied all that is committed. It may have just started.
+pub(crate) async fn catch_up(client: &Client) -> Result<()> {
+    if client.ask(Command::ConfirmRead).await.is_err() {
+        // Unlike a read, a proposal waits for a leader, and needs no feature level.
+        let index = decide(client, control::Command::Barrier).await?;
+        if !until(client, Duration::from_secs(10), |it| it.applied >= index).await? {
+            return Err("this node lags behind the leader: ask another one".into());
+        }
+    }
+    Ok(())
 }
 
 /// Whether the status of the node is as wanted within `limit`.

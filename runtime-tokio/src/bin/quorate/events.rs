@@ -11,7 +11,7 @@ use quorate_tokio::{Client, Member, NodeId, State};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::cluster::{Target, cluster, decide, duration, node};
+use crate::cluster::{Target, catch_up, cluster, decide, duration, node};
 use crate::output::{Format, Report, Result};
 
 /// How often a node is polled for events.
@@ -103,6 +103,7 @@ pub(crate) async fn events(options: &Events, format: Format) -> Result<Report> {
 
 pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report> {
     let first = options.target.connect().await?;
+    catch_up(&first).await?;
     if options.cancel {
         let plan = cluster(&first).await?["restart"]["id"].as_u64();
         let (plan, end) = (
