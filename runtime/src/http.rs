@@ -43,6 +43,8 @@ use crate::runtime::{Runtime, Writer};
 
 /// Connections open at a time, of each service.
 const CONNECTIONS_MAX: usize = 64;
+/// Longest piece of a recording that is read at once.
+const RECORDING_PIECE_BYTES: usize = 1 << 20;
 /// How long a connection may take, from its first byte to its end.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long accepting pauses after it failed, as it does without file descriptors.
@@ -66,7 +68,8 @@ pub(crate) async fn page<S: Runtime>(
         let directory = context.recordings.clone();
         let directory = directory.ok_or("it records nothing: see [recorder] in quorate.toml")?;
         let (node, rest) = (context.name.node, rest.to_owned());
-        let read = move || recorder::read_piece(&directory, node, &rest);
+        let max = context.transport.part_bytes(RECORDING_PIECE_BYTES);
+        let read = move || recorder::read_piece(&directory, node, &rest, max);
         let read = context.runtime.blocking(read).await.flatten();
         return read.map_err(|error| error.to_string());
     }

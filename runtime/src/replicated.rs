@@ -235,6 +235,8 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         A: Serialize,
     {
         let replica = Arc::downgrade(&self.replica);
+        let context = self.manager.context();
+        let full = context.map_or(ANSWERS_FULL, |it| it.transport.part_bytes(ANSWERS_FULL));
         let answers = move |questions: &[u8], is_late: &dyn Fn() -> bool| {
             let replica = replica.upgrade().ok_or(Unanswered::NotServed)?;
             let replica = replica.read().unwrap_or_else(PoisonError::into_inner);
@@ -247,7 +249,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
                 let answer = answer.map_err(|_| Unanswered::Panicked)?;
                 push_part(&mut answers, |all| codec::try_encode(&answer, all))
                     .map_err(|_| Unanswered::NotServed)?;
-                if answers.len() >= ANSWERS_FULL || is_late() {
+                if answers.len() >= full || is_late() {
                     break;
                 }
             }
@@ -271,8 +273,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         let (waiter, reply) = oneshot::channel();
         if request.is_none() && self.guard.is_none() {
             let context = self.manager.context()?;
-            // Half of a message leaves room for the headers.
-            let batch_max = COMMANDS_MAX.min(context.transport.message_bytes_max / 2);
+            let batch_max = context.transport.part_bytes(COMMANDS_MAX);
             if self.slot.add_command(&data, waiter, batch_max)? {
                 self.slot.announce(context);
             }

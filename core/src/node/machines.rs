@@ -175,7 +175,8 @@ impl Node {
 
     /// The last snapshot from an offset on.
     pub(super) fn backup_part(&self, offset: u64) -> Option<Answer> {
-        let part = self.raft.snapshot()?.part(offset, BACKUP_PART_BYTES);
+        let bytes = self.config.transport.part_bytes(BACKUP_PART_BYTES);
+        let part = self.raft.snapshot()?.part(offset, bytes);
         Some(Answer::Backup(part))
     }
 

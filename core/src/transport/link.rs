@@ -54,6 +54,13 @@ const DEFERRED_BYTES_MAX: usize = 15 * SEGMENT_BYTES;
 const NODE_BYTES_MAX: usize = (1 << 20) + 64 * 1024;
 
 impl Config {
+    /// The size for the parts of a long transfer, or for a batch: `preferred`, unless that would
+    /// leave no room for headers in a message.
+    #[must_use]
+    pub fn part_bytes(&self, preferred: usize) -> usize {
+        preferred.min(self.message_bytes_max / 2)
+    }
+
     /// Bytes of a message of the state machine, at most: a leader appends no entry that needs more.
     #[must_use]
     pub fn node_bytes_max(&self) -> usize {

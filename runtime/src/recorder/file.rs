@@ -168,12 +168,14 @@ pub fn recordings(directory: &Path) -> io::Result<Vec<PathBuf>> {
         .collect())
 }
 
-/// Longest piece of a recording that is read at once.
-const PIECE_BYTES_MAX: u64 = 1 << 20;
-
 /// What `/recordings` shows an operator: a line with name and length for each recording of the
-/// node; with `/NAME/OFFSET`, the next piece of that one, which is empty at its end. Blocks.
-pub(crate) fn read_piece(directory: &Path, node: NodeId, rest: &str) -> io::Result<Vec<u8>> {
+/// node; with `/NAME/OFFSET`, up to `max` bytes of that one, and none at its end. Blocks.
+pub(crate) fn read_piece(
+    directory: &Path,
+    node: NodeId,
+    rest: &str,
+    max: usize,
+) -> io::Result<Vec<u8>> {
     let mut recorded_boots = recorded_boots(directory)?;
     recorded_boots.retain(|recorded| recorded.node == node.0);
     let name = |path: &Path| {
@@ -196,7 +198,7 @@ pub(crate) fn read_piece(directory: &Path, node: NodeId, rest: &str) -> io::Resu
     let offset = offset.parse().map_err(io::Error::other)?;
     let (mut file, mut piece) = (File::open(found)?, Vec::new());
     file.seek(SeekFrom::Start(offset))?;
-    file.take(PIECE_BYTES_MAX).read_to_end(&mut piece)?;
+    file.take(max as u64).read_to_end(&mut piece)?;
     Ok(piece)
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Reply {
 impl Reply {
     pub(crate) fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
         let part = self.all.get(self.part.clone()).unwrap_or_default();
-        codec::decode(part).map_err(|_| Error::WrongAnswer)
+        codec::decode_large(part).map_err(|_| Error::WrongAnswer)
     }
 
     /// The replies to all commands of the entry.
@@ -220,5 +220,19 @@ mod tests {
         waiting.add(b"c", three, COMMANDS_MAX).unwrap();
         drop(third);
         assert!(waiting.next().is_none() && waiting.bytes == 0);
+    }
+
+    #[test]
+    fn reply_above_the_usual_decoding_limit_is_decoded() {
+        let mut all = Vec::new();
+        codec::encode(&"x".repeat(codec::BYTES_MAX), &mut all);
+        let reply = Reply {
+            part: 0..all.len(),
+            all: all.into(),
+        };
+        assert_eq!(
+            reply.decode::<String>().map(|it| it.len()),
+            Ok(codec::BYTES_MAX)
+        );
     }
 }

@@ -1235,7 +1235,7 @@ async fn question_that_panics_fails_alone() {
 }
 
 #[tokio::test]
-async fn batches_of_commands_fit_small_transport_limits() {
+async fn batches_and_backups_fit_small_transport_limits() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let builder = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
@@ -1253,6 +1253,25 @@ async fn batches_of_commands_fit_small_transport_limits() {
     replies.extend(all_of((0..100).map(|_| remote.apply("x".repeat(1000)))).await);
     assert_eq!(replies.into_iter().find_map(Result::err), None);
     assert_eq!(state.read(|it| it.0).await, Ok(200));
+
+    state.answer(|_, (): ()| "x".repeat(10_000));
+    let answers = all_of((0..20).map(|_| remote.ask::<(), String>(()))).await;
+    assert_eq!(answers.into_iter().find_map(Result::err), None);
+
+    let catalog = node.replicated::<Catalog>("d").await.expect("it runs");
+    for nth in 1..=9 {
+        let table = create(nth.to_string().repeat(10_000));
+        assert_eq!(apply(&catalog, table).await, Ok(Ok(nth)));
+    }
+    let backup = operator(&test_cluster, &node).await.backup().await;
+    assert!(backup.expect("its parts fit").snapshot.meta().len > 90_000);
+}
+
+async fn operator(cluster: &TestCluster, node: &TokioNode) -> Client<TokioRuntime> {
+    let names = [format!("operator-anna.{CLUSTER}.quorate")];
+    let identity = cluster.authority.certificates_for(&names).identity();
+    let client = Client::connect(&identity, node.local_addr()).await;
+    client.expect("connected")
 }
 
 #[tokio::test]
