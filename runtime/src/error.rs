@@ -322,7 +322,8 @@ pub enum Error {
     /// The name of a replicated state, or another name, is malformed.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// This node already uses the name for a replicated state of another type.
+    /// This node already uses the name for a replicated state of another type. For a client: the
+    /// node cannot decode what was sent, or cannot encode its answer.
     #[error("the replicated state `{name}` has another type at this node")]
     OtherType {
         /// The name of the replicated state.

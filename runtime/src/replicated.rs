@@ -245,10 +245,12 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
                 let decoded = catch_unwind(|| codec::decode(question));
                 let decoded = decoded.map_err(|_| Unanswered::Panicked)?;
                 let Shallow(question) = decoded.map_err(|_| Unanswered::OtherType)?;
-                let answer = catch_unwind(AssertUnwindSafe(|| answer(replica.state(), question)));
-                let answer = answer.map_err(|_| Unanswered::Panicked)?;
-                push_part(&mut answers, |all| codec::try_encode(&answer, all))
-                    .map_err(|_| Unanswered::NotServed)?;
+                let written = catch_unwind(AssertUnwindSafe(|| {
+                    let answer = answer(replica.state(), question);
+                    push_part(&mut answers, |all| codec::try_encode(&answer, all))
+                }));
+                let written = written.map_err(|_| Unanswered::Panicked)?;
+                written.map_err(|_| Unanswered::OtherType)?;
                 if answers.len() >= full || is_late() {
                     break;
                 }

@@ -125,11 +125,11 @@ pub(super) type Answers =
 
 /// Why questions get no answers.
 pub(super) enum Unanswered {
-    /// The host cannot decode one of them.
+    /// The host cannot decode one of them, or cannot encode its answer.
     OtherType,
     /// The host has panicked at one of them.
     Panicked,
-    /// The host has dropped the state, or cannot encode an answer.
+    /// The host has dropped the state.
     NotServed,
 }
 

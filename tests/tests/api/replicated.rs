@@ -1454,3 +1454,19 @@ async fn restarted_node_does_not_leave_with_the_only_copy_of_a_state() {
         assert!(matches!(left, Err(Error::StateMissing { .. })), "{left:?}");
     }
 }
+
+#[tokio::test]
+async fn question_whose_answer_cannot_be_encoded_fails_alone() {
+    use std::time::{SystemTime, UNIX_EPOCH};
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let state = node.replicated::<Counter>("c").await.expect("it runs");
+    state.answer(|_, back: u64| UNIX_EPOCH - Duration::from_secs(back));
+    let remote = remote::<_, Counter>(&test_cluster, &node).await;
+    let answers = all_of((0..2).map(|it| remote.ask::<u64, SystemTime>(it))).await;
+    assert!(
+        matches!(answers[..], [Ok(_), Err(Error::OtherType { .. })]),
+        "{answers:?}"
+    );
+}
