@@ -271,7 +271,6 @@ impl<S: Runtime> Client<S> {
     /// than the backup is read. [`Error::TooLargeForBackup`] when a state has more than 16 MiB on
     /// disk, which a backup cannot hold.
     pub async fn backup(&self) -> Result<Backup, Error> {
-        self.ask(Command::ConfirmRead).await?;
         for _ in 0..BACKUP_ATTEMPTS {
             let mut part = self.backup_part(0).await?;
             let mut assembly = Assembly::of(&part.of).ok_or(Error::WrongAnswer)?;

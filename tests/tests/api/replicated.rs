@@ -1470,3 +1470,18 @@ async fn question_whose_answer_cannot_be_encoded_fails_alone() {
         "{answers:?}"
     );
 }
+
+#[tokio::test]
+async fn node_without_a_quorum_begins_no_backup() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let one = cluster.started::<TokioRuntime>(1, 2).await;
+    let two = cluster.started::<TokioRuntime>(2, 2).await;
+    let seeds = Vec::from_iter(one.local_addr());
+    two.join_cluster(seeds).await.expect("it joins");
+    wait_for_status(&one, |it| (it.applied > LogIndex(0)).then_some(())).await;
+    two.shutdown().await;
+    let begin = quorate_runtime::core::node::Command::Backup { offset: 0 };
+    let begun = operator(&cluster, &one).await.ask(begin).await;
+    assert!(matches!(begun, Err(Error::Refused(_))), "{begun:?}");
+}

@@ -123,6 +123,13 @@ impl ExternalRequest {
     ) -> Option<Vec<u8>> {
         let result = match self {
             ExternalRequest::Command(Command::Leave) => drain::leave(&context).await?,
+            // The client cannot confirm the read itself: its next request may reach another node.
+            ExternalRequest::Command(backup @ Command::Backup { offset: 0 }) => {
+                match context.command(Command::ConfirmRead).await? {
+                    Ok(_) => context.command(backup).await?,
+                    Err(refusal) => Err(refusal),
+                }
+            }
             ExternalRequest::Command(command) => match answer_from_view(&context, &command) {
                 Some(answer) => Ok(answer),
                 None => context.command(command).await?,
