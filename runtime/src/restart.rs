@@ -1,11 +1,11 @@
 //! How a node restarts when a rolling restart says that it is its turn.
 
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use futures_lite::FutureExt;
 use quorate_core::id::LogIndex;
 
 use crate::drain;
@@ -40,7 +40,7 @@ pub enum RestartMethod {
     /// system cannot do that, the process exits as with `Exit`.
     Exec,
     /// The node keeps running but refuses new requests, and calls this function. The host must then
-    /// stop the node and start it again.
+    /// stop the node and start it again. The function may block.
     Hook(Arc<dyn Fn() + Send + Sync>),
 }
 
@@ -81,7 +81,9 @@ pub(crate) async fn run<S: Runtime>(
         return serving.set_over(false);
     }
     if let RestartMethod::Hook(hook) = method {
-        if catch_unwind(AssertUnwindSafe(|| hook())).is_err() {
+        // Boxed, or Rust 1.90 cannot prove that the task is `Send`.
+        let called = context.runtime.blocking(move || hook()).boxed();
+        if called.await.is_err() {
             serving.set_over(false);
         }
         return;

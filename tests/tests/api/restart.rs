@@ -351,13 +351,15 @@ async fn drain_fails_when_it_is_ended_or_its_node_stops() {
 }
 
 #[tokio::test]
-async fn node_serves_again_after_its_hook_panics() {
+async fn hook_may_block_and_the_node_serves_again_if_it_panics() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
     let (turns, turn) = async_channel::unbounded();
     let all = three::<TokioRuntime>(&cluster, &turns).await;
     let hook = RestartMethod::Hook(Arc::new(move || {
-        turns.try_send(4).expect("it is unbounded");
+        // This panics on a thread that must not block.
+        let sent = tokio::runtime::Handle::current().block_on(turns.send(4));
+        sent.expect("it is unbounded");
         panic!("a defect of the host");
     }));
     let builder = cluster.node::<TokioRuntime>(4, 3).restart_by(hook);
@@ -376,11 +378,18 @@ async fn node_serves_again_after_its_hook_panics() {
     all[0].rolling_restart(restart).await.expect("a quorum");
     let hooked = with_timeout(&TokioRuntime::default(), "the hook", turn.recv()).await;
     assert_eq!(hooked, Ok(4));
-    let request = all[0].request(id, b"x", MessagePriority::Normal, TIMEOUT);
-    tokio::select! {
-        refused = request => panic!("{refused:?}"),
-        message = messages.next() => assert!(message.is_some()),
-    }
+    // The node refuses requests until the panic has ended the hook's thread.
+    let asking = async {
+        loop {
+            let refused = all[0]
+                .request(id, b"x", MessagePriority::Normal, TIMEOUT)
+                .await;
+            assert_eq!(refused, Err(Error::PeerBusy { target: id }));
+        }
+    };
+    let message = futures_lite::future::or(messages.next(), asking);
+    let message = with_timeout(&TokioRuntime::default(), "a request", message).await;
+    assert!(message.is_some());
 }
 
 #[tokio::test]
