@@ -118,7 +118,7 @@ settings! {
         entries_per_append_max: usize = 512; 1 => 65_536;
         /// Payload bytes in one message (one entry may exceed it alone).
         bytes_per_append_max: usize = 48 * 1024; 1024 => 1 << 20;
-        /// Unanswered messages with entries per follower.
+        /// Unanswered messages with entries per follower. A long entry counts as several.
         appends_in_flight_max: usize = 64; 1 => 4096;
         /// Entries that are proposed but not committed; beyond that proposals are refused. Internal
         /// proposals, such as the grant of a role, may use as many again.

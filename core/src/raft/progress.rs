@@ -117,13 +117,14 @@ impl Progress {
         self.is_idle() && self.commit_sent < commit.min(self.matched)
     }
 
-    /// A message went out that ends at `last`, brings `entries` entries and tells `commit`.
-    pub(super) fn on_sent(&mut self, last: LogIndex, entries: usize, commit: LogIndex) {
+    /// An append went out that ends at `last` and carries `commit`. It counts as `messages` in the
+    /// window, which is 0 without entries.
+    pub(super) fn on_sent(&mut self, last: LogIndex, messages: usize, commit: LogIndex) {
         self.commit_sent = self.commit_sent.max(commit);
         self.sent = self.sent.max(last);
-        if !self.is_catching_up() && entries > 0 {
+        if !self.is_catching_up() && messages > 0 {
             self.next = last.next();
-            self.in_flight.push_back(last);
+            self.in_flight.extend(core::iter::repeat_n(last, messages));
         }
     }
 

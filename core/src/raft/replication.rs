@@ -183,7 +183,11 @@ impl SendContext<'_> {
     ) {
         let prev_index = LogIndex(progress.next.0.saturating_sub(1));
         let last = entries.last().map_or(prev_index, |entry| entry.index);
-        progress.on_sent(last, entries.len(), self.commit);
+        // A long entry goes alone. It counts as the messages that it would fill, or a window of
+        // such entries would overflow the connection's queue.
+        let first_bytes = entries.first().map_or(0, log::size_of);
+        let messages = first_bytes.div_ceil(self.config.bytes_per_append_max.max(1));
+        progress.on_sent(last, messages, self.commit);
         let message = Message::Append(Append {
             term: self.term,
             round,

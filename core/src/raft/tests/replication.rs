@@ -453,3 +453,23 @@ pub(super) fn has_cause(notice: &Notice, expected: Cause) -> bool {
         | Notice::PeerFault { .. } => false,
     }
 }
+
+#[test]
+fn long_entry_fills_the_window_like_several_messages() {
+    use super::helpers::{append_reply, do_step, leading, matched, propose, receive};
+    let appends = |out: Vec<Output>| {
+        let is_sent = |it: &&Output| matches!(it, Output::Send { to, .. } if *to == n(2));
+        out.iter().filter(is_sent).count()
+    };
+    let mut raft = leading();
+    receive(&mut raft, 1000, 2, append_reply(1, 1, matched(1)));
+    let long = crate::payload::Payload::copy_from(&[7; 4000]);
+    assert_eq!(
+        appends(do_step(&mut raft, 1000, propose(alloc::vec![long; 4]))),
+        1
+    );
+    assert_eq!(
+        appends(receive(&mut raft, 1000, 2, append_reply(1, 1, matched(2)))),
+        1
+    );
+}
