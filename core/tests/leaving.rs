@@ -177,3 +177,23 @@ fn voter_with_an_empty_disk_does_not_leave_while_its_old_vote_counts() {
         "{answer:?}"
     );
 }
+
+#[test]
+fn leader_stops_dialling_a_node_that_connected_after_it_had_left() {
+    let (mut cluster, gone) = (formed_cluster(3, 4, 1), quorate_core::id::NodeId(4));
+    let ticket = cluster.command(4, Command::Leave);
+    cluster.run_until(10_000, "it has left", |c| c.answers.contains_key(&ticket));
+    cluster.run_for(1_000);
+    let leader = cluster.node(1).view().status().leader.expect("a leader").0;
+    let link = cluster.node(leader).view().link(gone).expect("still open");
+    cluster.hang_up(link);
+    cluster.run_for(10);
+    let seeds = vec![address(4)];
+    cluster.command(leader, Command::Join { seeds });
+    cluster.run_until(1_000, "it connects", |c| {
+        c.node(leader).view().link(gone).is_some()
+    });
+    cluster.kill(4);
+    cluster.run_for(20_000);
+    assert_eq!(cluster.node(leader).view().outboxes().count(), 0);
+}

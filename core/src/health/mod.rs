@@ -507,7 +507,10 @@ impl Health {
         self.set_relay(cx, node, None);
         self.relays_asked.retain(|(to, _)| *to != node);
         self.stop_missing(node);
-        self.on_reachable(cx, node);
+        // A node that has left answers no probes, and no event would end its measurement.
+        if self.boots.contains(&node) {
+            self.on_reachable(cx, node);
+        }
         if !self.monitor_timer.is_set() {
             let due = cx.now + self.config.latency_interval;
             self.monitor_timer.set(due);

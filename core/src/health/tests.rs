@@ -496,3 +496,14 @@ fn detour_does_not_outlive_a_leave() {
     scenario.lose(2, true);
     assert_eq!(scenario.left, [node]);
 }
+
+#[test]
+fn connection_with_a_node_that_has_left_is_not_measured() {
+    let mut scenario = Scenario::of(3);
+    scenario.lose(3, true);
+    scenario.input(Input::Down(NodeId(3)));
+    scenario.input(Input::Up(NodeId(3)));
+    scenario.run(Duration::from_secs(30));
+    scenario.input(Input::Down(NodeId(3)));
+    assert!(scenario.health.links().all(|it| it.node != NodeId(3)));
+}

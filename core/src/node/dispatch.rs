@@ -565,7 +565,12 @@ impl Node {
                 let node = peer.node;
                 next.push(Work::Health(health::Input::Down(node)));
                 next.push(Work::Membership(membership::Input::LinkDown { node }));
-                next.push(Work::Raft(raft::Input::PeerDown { node, dead: false }));
+                // No member event follows for a node that has connected after its death or leave.
+                let member = self.membership.member(node);
+                let dead = member.is_some_and(|it| !it.state.is_live())
+                    && self.links.active(node).is_none();
+                next.push(Work::Raft(raft::Input::PeerDown { node, dead }));
+                next.extend(dead.then_some(Work::Links(links::Input::Gone { node })));
             }
             links::Output::Relayed { node, relay } => {
                 let relay = Some(relay);

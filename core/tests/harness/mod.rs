@@ -380,7 +380,7 @@ impl Cluster {
         self.schedule(to, at_target);
     }
 
-    fn hang_up(&mut self, link: LinkId) {
+    pub(crate) fn hang_up(&mut self, link: LinkId) {
         let Some((theirs, to)) = self.links.remove(&link) else {
             return;
         };
