@@ -16,7 +16,7 @@
 //! * I3: no member stops the others by filling the state. The epochs of one node hold a share of
 //!   all decisions. To make room the epoch with the most aborted transactions ends, which implies
 //!   them; then ended epochs are forgotten, the oldest first. For a new epoch, the node with the
-//!   most ended ones loses its oldest.
+//!   most ended ones loses its oldest; if none has more than 16, the oldest of all goes.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -41,6 +41,8 @@ const ABORTED_MAX: usize = 4096;
 /// How many of a node's latest epochs keep their aborts. Without this limit one node could fill a
 /// quarter of the largest snapshot with them.
 const EPOCHS_WITH_ABORTED: usize = 16;
+/// A node with more ended epochs than this loses them before other nodes do.
+const USUAL_EPOCHS: usize = 16;
 /// Transactions that one command names.
 pub const NUMBERS_MAX: usize = 1024;
 
@@ -428,7 +430,11 @@ impl Transactions {
             let of_node = ended.entry(it.process.node);
             of_node.or_insert((0, Reverse(*epoch))).0 += 1;
         }
-        ended.into_values().max().map(|(_, Reverse(oldest))| oldest)
+        // A few epochs are usual. Among those only the age counts, or the single epochs of nodes
+        // that are long gone would outlast a recent one.
+        let rank = |(count, oldest): (usize, _)| (count.max(USUAL_EPOCHS), oldest);
+        let first = ended.into_values().map(rank).max();
+        first.map(|(_, Reverse(oldest))| oldest)
     }
 
     /// Drops a coordinator with its decisions.
@@ -666,6 +672,24 @@ mod tests {
         assert_eq!("e12-7".parse(), Ok(id(7)));
         for wrong in ["12-7", "e12", "e-7", "e12-x", ""] {
             assert_eq!(wrong.parse::<TransactionId>(), Err(NoTransactionId));
+        }
+    }
+
+    #[test]
+    fn epochs_of_former_nodes_make_room_before_a_recent_one() {
+        let mut state = Transactions::default();
+        for node in 2..2 + COORDINATORS_MAX as u64 {
+            assert!(state.apply(Epoch(node), &open(node, 1)).is_ok());
+            state.close(NodeId(node));
+        }
+        let transaction = TransactionId {
+            epoch: Epoch(2000),
+            number: 0,
+        };
+        let commit = TransactionCommand::Commit { transaction };
+        for boot in 0..3 {
+            assert!(state.apply(Epoch(2000 + boot), &open(1, boot)).is_ok());
+            assert_eq!(decisions(&mut state, &commit), [Decision::Committed]);
         }
     }
 }
