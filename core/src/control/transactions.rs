@@ -289,6 +289,10 @@ impl Transactions {
 
     /// The process that a command keeps from committing under its epoch.
     pub(super) fn ended_by(&self, command: &Command) -> Option<Peer> {
+        if let Command::RemoveNode { node } = command {
+            let open = self.coordinators.values().filter(|it| it.is_open);
+            return open.map(|it| it.process).find(|it| it.node == *node);
+        }
         let Command::Transactions(TransactionCommand::Resolve { epoch, closes, .. }) = command
         else {
             return None;

@@ -60,6 +60,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// As [`join_cluster`](Self::join_cluster), and [`Error::Refused`] when a different node
     /// answers at `address`. This node keeps dialling the address after an error.
     pub async fn add_node(&self, node: NodeId, address: SocketAddr) -> Result<Member, Error> {
+        // This node may not have applied a removal yet. Adding must also work without a quorum.
+        let _unconfirmed = self.ask(Command::ConfirmRead).await;
         let add = Command::AddNode { node, address };
         let mut answer = self.reach(add.clone()).await;
         if let Err(Error::Refused(Refusal::Removed { .. })) = answer {

@@ -16,6 +16,7 @@ use quorate_tests::cluster::{TestCluster, leader, members, wait_for_status, with
 on_both_runtimes!(
     start_without_the_participant_confirms_no_commit,
     transfer_is_atomic,
+    coordinator_commits_after_it_was_removed_and_added_again,
     transaction_of_a_coordinator_that_stops_is_resolved_by_the_others,
     restarted_participant_learns_from_the_log_how_its_transaction_ended,
     failed_abort_after_a_panic_in_prepare_is_repeated,
@@ -368,4 +369,28 @@ async fn start_without_the_participant_confirms_no_commit<S: Runtime>() {
     let _again = started(&test_cluster, 2, &banks[1], &all[0]).await;
     with_timeout(&runtime, "the commit", banks[1].prepared(0)).await;
     assert_eq!(banks[1].balance("bob"), 3);
+}
+
+async fn coordinator_commits_after_it_was_removed_and_added_again<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let banks = [1, 2, 3].map(|node| Bank::open(&test_cluster.home(node)));
+    let all = three::<S>(&test_cluster, &banks).await;
+    let (node, committed) = (&all[2], TransactionOutcome::Committed);
+    assert_eq!(
+        transact(node, &[(1, "alice 1"), (2, "bob 1")]).await,
+        committed
+    );
+    // During a pause it keeps its vote, and so its connections.
+    let paused = all[0].pause_placement(std::time::Duration::from_secs(600));
+    paused.await.expect("a quorum");
+    all[0].remove_node(NodeId(3)).await.expect("a quorum");
+    let address = node.local_addr().expect("it listens");
+    all[0].add_node(NodeId(3), address).await.expect("a quorum");
+    let added = all[0].status().await.expect("it runs").applied;
+    wait_for_status(node, |it| (it.applied >= added).then_some(())).await;
+    assert_eq!(
+        transact(node, &[(1, "carol 1"), (2, "dave 1")]).await,
+        committed
+    );
 }

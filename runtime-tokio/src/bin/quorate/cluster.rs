@@ -208,6 +208,8 @@ pub(crate) async fn status(target: &Target) -> Result<Report> {
 pub(crate) async fn members(options: &Members) -> Result<Report> {
     let mut client = options.target.connect().await?;
     if let Some((node, address)) = options.add {
+        // That node may not have applied a removal yet. Adding must also work without a quorum.
+        let _unconfirmed = client.ask(Command::ConfirmRead).await;
         let add = Command::AddNode { node, address };
         let mut added = client.ask(add.clone()).await;
         if let Err(CallError::Refused(Refusal::Removed { .. })) = added {
