@@ -243,9 +243,10 @@ impl Config {
             format!("{voters} voters; at most {VOTERS_MAX} keep elections fast")
         });
         let (levels, ours) = (self.levels, LevelRange::OURS);
-        let is_known = ours.contains(levels.min) && ours.contains(levels.max);
-        problems.unless(is_known && levels.min <= levels.max, "levels", || {
-            format!("{levels} are not within what this build knows, {ours}; leave them out")
+        // A node starts at the first level, and learns of later ones from the log.
+        let is_known = levels.min == ours.min && ours.contains(levels.max);
+        problems.unless(is_known, "levels", || {
+            format!("{levels}, but this build knows {ours}; only `levels.max` may be lowered")
         });
         let target = self.voter_management.target;
         let is_good = target == 0 || target % 2 == 1 && target <= VOTERS_MAX;
@@ -356,6 +357,7 @@ mod tests {
         let mut config = preset(Config::lan);
         let zero = Duration::ZERO;
         config.node = NodeId(0);
+        config.levels.min = config.levels.max;
         config.address = SocketAddr::from(([0, 0, 0, 0], 0));
         config.voters = alloc::vec![NodeId(0); 2];
         let role = RoleSpec::new(RoleName::new("r").unwrap(), Placement::Leader);
@@ -441,7 +443,7 @@ mod tests {
         // A switch cannot be outside its bounds.
         let numbers = all.iter().filter(|key| key.bounds[0] != "false");
         let mut expected: BTreeSet<&str> = numbers.map(|key| key.name).collect();
-        expected.extend(["node", "address", "voters", "roles"]);
+        expected.extend(["node", "address", "voters", "roles", "levels"]);
         assert_eq!(keys, expected);
         assert!(
             error.to_string().contains("raft.election_timeout_min: "),
