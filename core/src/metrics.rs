@@ -172,7 +172,7 @@ pub struct Metrics {
     pub term: u64,
     /// 1 while this node leads.
     pub is_leader: u64,
-    /// 1 while a leader has a majority behind it, as far as this node knows.
+    /// 1 while this node leads or follows a leader, with a majority as far as it knows.
     pub has_quorum: u64,
     /// The last committed entry known.
     pub commit_index: u64,
@@ -294,7 +294,7 @@ const TABLE: &[Definition<Metrics>] = &[
     gauge(Raft, "is_leader", |m| m.is_leader,
         "1 while this node leads."),
     gauge(Raft, "has_quorum", |m| m.has_quorum,
-        "1 while a leader has a majority behind it, as far as this node knows."),
+        "1 while this node leads or follows a leader, with a majority as far as it knows."),
     gauge(Raft, "commit_index", |m| m.commit_index,
         "The last committed entry known."),
     gauge(Raft, "applied_index", |m| m.applied_index,

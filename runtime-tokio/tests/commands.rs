@@ -105,6 +105,9 @@ async fn status_shows_a_pause_and_drains() {
         text.contains("paused ") && !text.contains("drains   n1"),
         "{text}"
     );
+    let hint = text.split('`').find_map(|it| it.strip_prefix("quorate "));
+    let ended = quorate(cluster.directory.path(), hint.expect("a hint")).await;
+    ended.expect("it can be pasted");
 }
 
 #[tokio::test]
@@ -225,4 +228,42 @@ async fn backup_is_not_restored_on_a_node_that_it_lists_as_removed() {
     let refused = run("restore b --home copy/n3").await.expect_err("removed");
     assert!(refused.contains("lists n3 as removed"), "{refused}");
     run("restore b --home copy/n1").await.expect("restored");
+}
+
+/// Starts n3 again with an empty disk.
+async fn wipe_third(cluster: &mut Cluster, rebuild: bool) {
+    wait_for_status(&cluster.nodes[2], |it| (it.applied.0 > 0).then_some(())).await;
+    cluster.nodes.remove(2).shutdown().await;
+    let home = cluster.directory.path().join("n3");
+    fs::remove_dir_all(home.join("data")).expect("it was there");
+    let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
+    let builder = builder.configure(move |it| it.rebuild = rebuild);
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let seeds = vec![address(&cluster.nodes[0])];
+    node.join_cluster(seeds).await.expect("it joins");
+    wait_for_status(&node, |it| it.has_quorum.then_some(())).await;
+    cluster.nodes.push(node);
+}
+
+#[tokio::test]
+async fn drain_does_not_count_on_a_voter_without_its_disk() {
+    let mut cluster = Cluster::new(3).await;
+    wipe_third(&mut cluster, false).await;
+    let text = cluster.ask("drain", "n2").await.expect_err("n3 is empty");
+    assert!(text.contains("do not stop it"), "{text}");
+    assert_eq!(cluster.nodes[2].get_all_metrics().node.has_quorum, 0);
+}
+
+#[tokio::test]
+async fn drain_fails_while_a_rebuilt_node_waits_for_its_vote() {
+    let mut cluster = Cluster::new(3).await;
+    cluster.ask("pause", "").await.expect("a quorum");
+    wipe_third(&mut cluster, true).await;
+    wait_for_status(&cluster.nodes[0], |it| {
+        (!it.voters.contains(NodeId(3))).then_some(())
+    })
+    .await;
+    let text = cluster.ask("drain", "n2").await.expect_err("two voters");
+    assert!(text.contains("do not stop it"), "{text}");
 }

@@ -72,7 +72,7 @@ impl<'a> View<'a> {
             voters: node.raft.voters().iter().count() as u64,
             term: node.raft.soft_state().term.0,
             is_leader: u64::from(node.raft.soft_state().role == Role::Leader),
-            has_quorum: u64::from(node.raft.has_quorum(node.now)),
+            has_quorum: u64::from(node.raft.has_quorum(node.now) && !node.raft.is_rebuilding()),
             commit_index: node.raft.known_commit().0,
             applied_index: node.control.state().applied().0,
             feature_level: u64::from(node.control.state().level().0),

@@ -180,7 +180,10 @@ impl<S: Runtime> Endpoints<S> {
         let left = self.context.settings().validity_left();
         let health = HealthCheckResult::of(view, left, &self.context.machines.problems());
         let status = &view.status;
-        let members: Vec<Value> = view.members.iter().map(|it| member(view, it)).collect();
+        // Thousands may have left, and the page draws a cell for each pair of members.
+        let is_shown = |it: &&Member| it.state != State::Left || it.node == status.me.node;
+        let members = view.members.iter().filter(is_shown);
+        let members: Vec<Value> = members.map(|it| member(view, it)).collect();
         let roles = view.roles.iter().map(|(role, state)| {
             let holder = state.holder.map(|holder| holder.node.0);
             json!({ "name": role.as_str(), "holder": holder, "epoch": state.epoch.0 })
@@ -457,6 +460,9 @@ fn follows(view: &PublishedView, host: &Host, max_lag: u64) -> Check {
     if status.role == Role::Leader {
         return Err(leader(view));
     }
+    if let Some(waiting) = &status.waiting {
+        return Err(format!("{} {waiting}", status.me.node));
+    }
     if !status.has_quorum {
         return Err("it reaches no leader, so its data may be stale".to_owned());
     }
@@ -662,5 +668,12 @@ mod tests {
                 ["/livez", "/readyz", "/health/quorum"]
             );
         }
+    }
+
+    #[test]
+    fn node_that_waits_for_its_disk_is_no_replica() {
+        let mut view = view(&[1, 2, 3], &ALIVE, &[]);
+        view.status.waiting = Some(crate::Waiting::Consent);
+        assert_eq!(well(Time::ZERO, &view), ["/livez", "/health/quorum"]);
     }
 }

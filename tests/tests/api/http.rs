@@ -99,6 +99,8 @@ async fn removed_node_is_not_ready_until_it_is_added_again<S: Runtime>() {
     assert!(line.starts_with("down #"), "{line}");
     let health = node.health_check().await;
     assert!(health.problems[0].contains("add_node"), "{health}");
+    let (_, page) = get::<S>(voter.http_addr().expect("it has one"), "/cluster").await;
+    assert!(!page.contains(r#""state":"left""#), "{page}");
 
     let address = node.local_addr().expect("it listens");
     voter.add_node(NodeId(2), address).await.expect("added");

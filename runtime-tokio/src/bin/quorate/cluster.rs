@@ -193,7 +193,7 @@ pub(crate) async fn status(target: &Target) -> Result<Report> {
         status.applied, status.commit
     )?;
     if let Some(pause) = value["pause"].as_u64() {
-        let end = format!("`quorate pause --end {pause}` ends that");
+        let end = format!("`quorate pause {} --end {pause}` ends that", target.node);
         writeln!(text, "paused   no role, vote or session moves; {end}")?;
     }
     for member in members_of(&value).filter(|it| it["drains"] == true) {
@@ -315,7 +315,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     {
         return Err(format!(
             "{drained} holds roles, and no other node gets them during a pause: end that with \
-             `quorate pause --end {pause}`, or add --force"
+             `quorate pause {} --end {pause}`, or add --force",
+            options.target.node
         )
         .into());
     }
@@ -357,16 +358,30 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         is_well && voter != drained && cluster["restart"]["current"] != voter.0
     };
     let voters = client.status().await?.voters;
-    let advice = if !voters.contains(drained) || voters.reached(stays) {
+    let mut voting = Vec::new();
+    for other in client.members().await? {
+        if voters.contains(other.node)
+            && stays(other.node)
+            && can_vote(&options.target, &other).await
+        {
+            voting.push(other.node);
+        }
+    }
+    let advice = if !voters.contains(drained) || voters.reached(|it| voting.contains(&it)) {
         "stop it"
-    } else if voters.iter().count() < 3 {
+    } else if voters.iter().count() < 3
+        && members_of(&cluster)
+            .filter(|it| it["state"] != "dead")
+            .count()
+            < 3
+    {
         // Such a cluster always needs all its voters, so an error would block every drain.
         "the cluster has no quorum while it is stopped"
     } else {
         return Err(format!(
             "{drained} is drained, but do not stop it: the cluster would lose its quorum, because \
-             other voters are dead, suspected or draining. See `quorate status`; `--end` ends the \
-             drain"
+             other voters are missing, silent, draining or without their disks. See `quorate \
+             status`; `--end` ends the drain"
         )
         .into());
     };
@@ -374,6 +389,16 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         "{drained} leads nothing, holds no role and no session, and has answered all requests: \
          {advice}\n"
     )))
+}
+
+/// Asks a voter itself: one that has lost its disk is alive, but does not vote.
+async fn can_vote(target: &Target, voter: &Member) -> bool {
+    let status = async {
+        let client = target.connect_to([voter.address]).await.ok()?;
+        client.status().await.ok()
+    };
+    let status = timeout(Duration::from_secs(3), status).await;
+    matches!(status, Ok(Some(Status { waiting: None, .. })))
 }
 
 pub(crate) async fn pause(options: &Pause) -> Result<Report> {
