@@ -75,7 +75,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Returns the replicated state called `name`, which the host stores on disk itself. Otherwise
     /// it works like [`replicated`](Self::replicated).
     ///
-    /// The state belongs to the node's log: delete both or neither.
+    /// The state belongs to the node's log: delete both or neither. A state cannot move between
+    /// memory and disk, because their snapshots differ. If `name` is open already, this returns
+    /// that state and drops `state`.
     ///
     /// Unlike with `replicated`, dropping the future before it completes leaves the node without
     /// the state. `state` is dropped unchanged, perhaps later on another thread, once
