@@ -157,6 +157,10 @@ impl<H> InFlight<H> {
     /// The node has served the request. Its reply may carry a report.
     pub fn done(self, now: Time, report: Option<Report>) {
         let load = &self.shared.load;
+        if load.staleness(now) > 0 {
+            // This sample replaces the old mean.
+            load.latency.store(0, Relaxed);
+        }
         if let Some(report) = report {
             // The node counts this router's requests too.
             let own = Arc::strong_count(&self.shared) - 1;
@@ -172,7 +176,7 @@ impl<H> InFlight<H> {
         let load = &self.shared.load;
         let took = log2(now.since(self.since).as_nanos());
         // A node that fails fast must not look fast: each failure makes it look twice as slow.
-        load.raise(now, took.max(load.latency() + 256));
+        load.raise(now, took.max(load.doubled_latency()));
         load.count_failure(now);
         self.forget();
     }
@@ -180,7 +184,7 @@ impl<H> InFlight<H> {
     /// The node had no room for the request: it is busy, not broken.
     pub fn refused(self, now: Time) {
         let load = &self.shared.load;
-        load.raise(now, load.latency() + 256);
+        load.raise(now, load.doubled_latency());
         self.forget();
     }
 
@@ -263,6 +267,19 @@ impl Load {
         now.since(Time(self.measured.load(Relaxed)))
     }
 
+    /// How often the age of the latency has halved its weight.
+    pub(super) fn staleness(&self, now: Time) -> u64 {
+        halvings(self.age(now))
+    }
+
+    /// Twice the latency, or twice the ordinary one while it is unknown; 0 if that is, too.
+    fn doubled_latency(&self) -> i32 {
+        match (self.latency(), self.ordinary.load(Relaxed)) {
+            (0, 0) => 0,
+            (0, latency) | (latency, _) => latency + 256,
+        }
+    }
+
     /// Requests of other routers in flight by now: their number halves every half second.
     pub(super) fn pending_at(&self, now: Time) -> u32 {
         let halves = self.age(now).as_millis() / 500;
@@ -321,7 +338,7 @@ impl Load {
             0 => 0,
             _ => latency - self.ordinary.load(Relaxed),
         };
-        let slower = slower >> halvings(self.age(now));
+        let slower = slower >> self.staleness(now);
         // Only a reply brings a new report. If the old one kept all requests away, none would come.
         let reported = Time(self.reported.load(Relaxed));
         let busy = self.busy.load(Relaxed) >> halvings(now.since(reported));

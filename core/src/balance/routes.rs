@@ -224,7 +224,7 @@ impl<H> Routes<H> {
     ) -> Routes<H> {
         let strategy = strategy.unwrap_or(snapshot.strategy());
         let weights = weights_of(strategy);
-        self.ordinary.store(self.mean_latency(), Relaxed);
+        self.ordinary.store(self.mean_latency(now), Relaxed);
         // A router that has just begun cannot tell which nodes are new: none gets a slow start.
         let can_tell = now.since(self.began) > SLOW_START;
         let warm_at = if can_tell {
@@ -277,10 +277,16 @@ impl<H> Routes<H> {
     }
 
     /// The mean over the nodes whose latency is known, as 256 times its logarithm; 0 if none is.
-    fn mean_latency(&self) -> i32 {
-        let latencies = self.nodes.iter().map(|it| it.entry.load().latency());
-        let known = latencies.filter(|latency| *latency > 0);
-        let (sum, count) = known.fold((0, 0), |(sum, count), it| (sum + i64::from(it), count + 1));
+    /// Old measurements count less. Otherwise one timeout would raise the mean for good, and its
+    /// node, which comes to cost the mean, would never be chosen and measured again.
+    fn mean_latency(&self, now: Time) -> i32 {
+        let (mut sum, mut count) = (0_i64, 0_i64);
+        let loads = self.nodes.iter().map(|it| it.entry.load());
+        for load in loads.filter(|it| it.latency() > 0) {
+            let weight = (1 << 15) >> load.staleness(now);
+            sum += i64::from(load.latency()) * weight;
+            count += weight;
+        }
         i32::try_from(sum / count.max(1)).unwrap_or(0)
     }
 

@@ -1081,3 +1081,28 @@ fn tables_that_the_next_holder_does_not_name_become_unknown_again() {
     table.learn([granted("p", 2, 6)]);
     assert_eq!(table.picked(&Request::read("pg_class"), 0), Ok(2));
 }
+
+#[test]
+fn node_gets_its_share_back_after_a_timeout() {
+    let (mut table, fast) = (Table::of(3), Duration::from_millis(1));
+    table
+        .begin_at(3)
+        .failed(table.now + Duration::from_secs(10));
+    for _ in 0..120 {
+        table.now = table.now + Duration::from_secs(1);
+        (1..=2).for_each(|node| table.done(node, fast, None));
+        table.learn([]);
+    }
+    assert!(table.shares(&ANY(), 300, 3)[2] > 0);
+    table.done(3, fast, Some(Report::default()));
+    table.learn([]);
+    assert_eq!(table.shares(&ANY(), 300, 3), [100; 3]);
+}
+
+#[test]
+fn node_that_refuses_its_first_request_does_not_look_fast() {
+    let table = Table::of(3);
+    (1..=2).for_each(|node| table.done(node, Duration::from_millis(10), None));
+    table.begin_at(3).refused(table.now);
+    assert_eq!(table.shares(&ANY(), 300, 3)[2], 0);
+}
