@@ -651,7 +651,7 @@ impl<H> Routes<H> {
             false => request.reads.as_slice(),
         };
         let (mut preferred, mut all) = (None, &self.any);
-        // Backwards, so that the groups of the first table remain.
+        // Backwards, so that the groups of the first table with an owner remain.
         for name in reads.iter().rev() {
             let Some(table) = self.table(name) else {
                 // The owner of all named tables also has the others, such as those of the system.
@@ -659,9 +659,11 @@ impl<H> Routes<H> {
                 let owner = owner.ok_or_else(|| NoTarget::UnknownTable { table: name.into() })?;
                 return self.pick_owner(owner, &[], asked);
             };
-            (preferred, all) = ((!is_hot).then_some(&table.replicas), &table.all);
+            if preferred.is_none() || table.owner != Owner::Nobody {
+                (preferred, all) = ((!is_hot).then_some(&table.replicas), &table.all);
+            }
         }
-        let others = reads.get(1..).unwrap_or_default();
+        let others = if reads.len() > 1 { reads } else { &[] };
         // The owner reads if the replicas lack a table or fail, but not because they are busy.
         let is_failing = |it: &Drawn| self.judge(it[0], &asked) > Verdict::Warming;
         let replica = preferred.map_or(Ok(None), |it| self.choose(it, others, &asked))?;
@@ -760,12 +762,10 @@ impl<H> Routes<H> {
                     fallback = Some((verdict, drawn));
                 }
             }
-            // A cheaper node that lacks a table may have won every draw.
+            // Every draw may have missed the fit nodes, or gone to one that lacks a table.
             let is_fit =
                 |it: &usize| self.has_all(*it, others) && self.judge(*it, asked) == Verdict::Fit;
-            if !others.is_empty()
-                && let Some(place) = turns.rotation(asked.word).find(is_fit)
-            {
+            if let Some(place) = turns.rotation(asked.word).find(is_fit) {
                 return Ok(Some([place; 2]));
             }
         }

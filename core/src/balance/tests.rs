@@ -1106,3 +1106,20 @@ fn node_that_refuses_its_first_request_does_not_look_fast() {
     table.begin_at(3).refused(table.now);
     assert_eq!(table.shares(&ANY(), 300, 3)[2], 0);
 }
+
+#[test]
+fn last_fit_node_keeps_requests_in_the_data_centre() {
+    let mut table = Table::of(11);
+    table.learn([offered_from(11, zone("ams"), [])]);
+    table.learn((1..=9).map(|node| suspicion(peer(node), true)));
+    assert_eq!(table.shares(&ANY(), 1000, 11)[9], 1000);
+}
+
+#[test]
+fn join_with_a_read_only_table_spares_the_owner() {
+    let mut table = Table::of(2);
+    let both = || [has(Some("p"), &["orders"]), has(None, &["countries"])];
+    table.learn([offered(1, both()), offered(2, both()), granted("p", 1, 5)]);
+    let reads = ["countries", "orders"].map(String::from).into();
+    assert_eq!(table.shares(&Request { reads, ..ANY() }, 10, 2), [0, 10]);
+}
