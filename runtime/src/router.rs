@@ -284,6 +284,8 @@ impl Router {
         let before = Time(self.refreshed.load(Ordering::Relaxed));
         if now.since(before) >= REFRESH {
             self.refreshed.store(now.as_nanos(), Ordering::Relaxed);
+            // Its window must move on even if nobody reads the metrics.
+            self.imbalance();
             let mut table = lock(&self.table);
             let snapshot = Arc::clone(table.routes.snapshot());
             self.replace(&mut table, snapshot);
@@ -556,5 +558,13 @@ mod tests {
             (choice.chosen.latency, choice.chosen.connections),
             (None, 0)
         );
+    }
+
+    #[test]
+    fn imbalance_forgets_old_requests_without_being_read() {
+        let router = router(3);
+        (0..600).for_each(|_| _ = pick(&router, &Request::write("orders")).forget());
+        (0..25_000).for_each(|_| router.refresh((router.clock)()));
+        assert_eq!(router.metrics().imbalance, 0);
     }
 }

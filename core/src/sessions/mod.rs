@@ -373,13 +373,15 @@ impl Sessions {
         let uncopied = self.copies.len();
         let per_copy = now.since(self.copying_since).checked_div(self.copied);
         let remaining = u32::try_from(uncopied).unwrap_or(u32::MAX);
+        let alone = || self.owned().filter(|(_, it)| it.backup.is_none());
+        let only_here = alone().filter_map(|(number, _)| self.held.get(number));
         Status {
             is_started: !self.buckets.is_empty(),
             buckets: self.owned().count(),
-            without_backup: self.owned().filter(|(_, it)| it.backup.is_none()).count(),
+            without_backup: alone().count(),
             backups: backups.filter(|it| it.peer == self.me).count(),
             sessions: stores.map(|store| store.records.len()).sum(),
-            uncopied,
+            uncopied: uncopied + only_here.map(|it| it.records.len()).sum::<usize>(),
             copied_in: per_copy
                 .filter(|_| uncopied > 0)
                 .map(|it| it.saturating_mul(remaining)),

@@ -701,3 +701,11 @@ fn second_new_backup_gets_its_copies_in_turns_too() {
     cluster.run();
     assert_eq!(cluster.nodes[&2].held[&0].records.len(), 1000);
 }
+
+#[test]
+fn session_without_a_backup_is_uncopied() {
+    let mut cluster = Cluster::new();
+    cluster.held(3, holder(3, 1), Request::Open);
+    cluster.place(1, None);
+    assert_eq!(cluster.nodes[&1].status(cluster.now).uncopied, 1);
+}
