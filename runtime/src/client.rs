@@ -350,7 +350,9 @@ impl<S: Runtime> Client<S> {
     pub(crate) async fn near_leader(&self) -> Self {
         let found = async {
             let (status, members) = (self.status().await?, self.members().await?);
-            let leader = status.leader.filter(|leader| *leader != status.me.node);
+            // A learner that is cut off or removed goes on naming its last leader.
+            let is_other = |leader: &NodeId| status.has_quorum && *leader != status.me.node;
+            let leader = status.leader.filter(is_other);
             let leader = members.iter().find(|it| Some(it.node) == leader);
             Ok::<_, Error>(leader.map(|leader| leader.address))
         };

@@ -1485,3 +1485,28 @@ async fn node_without_a_quorum_begins_no_backup() {
     let begun = operator(&cluster, &one).await.ask(begin).await;
     assert!(matches!(begun, Err(Error::Refused(_))), "{begun:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_passes_a_removed_node_that_names_a_former_leader() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (one, first) = node::<TokioRuntime>(&test_cluster, 1, &[]).await;
+    let seed = [one.local_addr().expect("it listens")];
+    let (two, second) = node::<TokioRuntime>(&test_cluster, 2, &seed).await;
+    let (three, third) = node::<TokioRuntime>(&test_cluster, 3, &seed).await;
+    let (four, fourth) = node::<TokioRuntime>(&test_cluster, 4, &seed).await;
+    for catalog in [&first, &second, &third, &fourth] {
+        latest(catalog).await;
+    }
+    let addresses = [&four, &one, &two, &three].map(|it| it.local_addr().expect("it listens"));
+    one.remove_node(NodeId(4)).await.expect("decided");
+    let former = wait_for_status(&four, |it| it.leader.filter(|_| !it.has_quorum)).await;
+    let place = usize::try_from(former.0 - 1).expect("a voter");
+    [&one, &two, &three][place].shutdown().await;
+
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    let identity = test_cluster.authority.certificates_for(&names).identity();
+    let client = Client::<TokioRuntime>::connect(&identity, addresses).await;
+    let remote = client.expect("connected").replicated::<Catalog>("catalog");
+    assert_eq!(remote.expect("a name").apply(create("a")).await, Ok(Ok(1)));
+}
