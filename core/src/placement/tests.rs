@@ -1490,6 +1490,15 @@ mod restarts {
         cluster.restarted(2);
         assert_eq!(cluster.at(1), Ok(Some(3)));
     }
+
+    #[test]
+    fn restart_skips_a_node_that_has_left() {
+        let mut cluster = Cluster::new(&[1, 2, 3, 4]);
+        let fixture = &mut cluster.fixture;
+        fixture.voters = Voters::of(set(&[1, 2, 3]));
+        fixture.set_member(peer(4, 1), MemberState::Left, |_| {});
+        assert_eq!(cluster.at(1), Ok(Some(2)));
+    }
 }
 
 #[test]

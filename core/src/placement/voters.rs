@@ -255,7 +255,7 @@ impl VoterManagement {
 }
 
 /// Whether a node left by itself, and does not come back soon.
-fn has_left(node: NodeId, cluster: &Cluster<'_>) -> bool {
+pub(super) fn has_left(node: NodeId, cluster: &Cluster<'_>) -> bool {
     let member = cluster.membership.member(node);
     member.is_some_and(|member| member.state == State::Left)
 }
