@@ -47,7 +47,7 @@ pub(crate) fn run(mut until: u64, program: &[String]) -> io::Result<()> {
     thread::spawn(move || read_orders(&orders));
     thread::spawn(move || await_children(postmaster, &sender));
 
-    let mut is_over = false;
+    let (mut is_over, mut has_expired) = (false, false);
     loop {
         let left = match until {
             _ if is_over => Duration::from_millis(1),
@@ -55,7 +55,7 @@ pub(crate) fn run(mut until: u64, program: &[String]) -> io::Result<()> {
             _ => Duration::from_nanos(until.saturating_sub(clock())),
         };
         match events.recv_timeout(left) {
-            Ok(Event::AllEnded) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            Ok(Event::AllEnded) | Err(RecvTimeoutError::Disconnected) => break,
             Ok(Event::PostmasterEnded) => is_over = true,
             Ok(Event::NodeGone) if until == 0 => signal(postmaster, Signal::INT),
             Ok(Event::NodeGone) => {}
@@ -75,9 +75,8 @@ pub(crate) fn run(mut until: u64, program: &[String]) -> io::Result<()> {
             },
             Err(RecvTimeoutError::Timeout) if is_over => {}
             Err(RecvTimeoutError::Timeout) => {
-                eprintln!("the lease of this primary has ended: PostgreSQL is killed");
                 signal(postmaster, Signal::KILL);
-                is_over = true;
+                (is_over, has_expired) = (true, true);
             }
         }
         if is_over {
@@ -85,6 +84,11 @@ pub(crate) fn run(mut until: u64, program: &[String]) -> io::Result<()> {
             children()?.into_iter().for_each(kill);
         }
     }
+    // Only now, because a log that blocks must not keep PostgreSQL alive.
+    if has_expired {
+        eprintln!("the lease of this primary has ended: PostgreSQL is killed");
+    }
+    Ok(())
 }
 
 fn signal(process: Pid, signal: Signal) {
