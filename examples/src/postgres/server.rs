@@ -48,6 +48,8 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) struct Server {
     config: Config,
     home: PathBuf,
+    /// The path of this program at its start. An upgrade makes `current_exe` name a deleted file.
+    program: PathBuf,
     node: NodeId,
     cluster: String,
     /// The standard input of the watchdog.
@@ -102,6 +104,7 @@ const HAS_NAMES: &str = "SELECT setting <> '' AND sourcefile LIKE '%/quorate.con
 impl Server {
     pub(crate) fn new(config: Config, home: &Path, node: NodeId, cluster: String) -> Server {
         Server {
+            program: std::env::current_exe().unwrap_or_else(|_| "quorate-postgres".into()),
             config,
             home: home.to_owned(),
             node,
@@ -162,7 +165,7 @@ impl Server {
             None => fs::write(signal, "")?,
         }
         let _none = fs::remove_file(self.file("postmaster.pid"));
-        let mut watchdog = Command::new(std::env::current_exe()?);
+        let mut watchdog = Command::new(&self.program);
         watchdog.args(["watchdog", &until.unwrap_or(0).to_string()]);
         watchdog.arg(self.config.programs.join("postgres"));
         watchdog.arg("-D").arg(&self.config.data);
@@ -216,7 +219,7 @@ impl Server {
     /// Makes a data directory of any origin one that the nodes can use.
     fn adopt(&self) -> io::Result<()> {
         let name = format!("/^n[0-9]+\\.{}\\.quorate$", self.cluster);
-        let ident = fs::read_to_string(self.file("pg_ident.conf")).unwrap_or_default();
+        let ident = read_settings(&self.file("pg_ident.conf"))?;
         let nodes = format!("quorate {name} {USER}");
         if !ident.lines().any(|line| line == nodes) {
             fs::write(self.file("pg_ident.conf"), format!("{nodes}\n{ident}"))?;
@@ -224,18 +227,18 @@ impl Server {
         // The first rule that fits counts.
         let nodes = format!("hostssl postgres,replication {USER} all cert map=quorate");
         let configured = self.config.hba.join("\n");
-        let own = fs::read_to_string(self.file(HBA)).unwrap_or_default();
+        let own = read_settings(&self.file(HBA))?;
         let rules = format!("local all all peer\n{nodes}\n{configured}\n{own}");
         fs::write(self.home.join(HBA), rules)?;
         let include = format!("include_if_exists = '{SETTINGS}'");
         let file = self.file("postgresql.conf");
-        let text = fs::read_to_string(&file).unwrap_or_default();
+        let text = read_settings(&file)?;
         if !text.lines().any(|line| line == include) {
             // The last line about a setting counts.
             fs::write(file, format!("{text}\n{include}\n"))?;
         }
         let file = self.file("postgresql.auto.conf");
-        let text = fs::read_to_string(&file).unwrap_or_default();
+        let text = read_settings(&file)?;
         let others = without_own(&text);
         if others != text {
             fs::write(file, others)?;
@@ -640,6 +643,14 @@ async fn succeeded(program: &mut Command) -> Result<String, Failure> {
     Err(format!("{name}: {said}").into())
 }
 
+/// A missing file counts as empty. An unreadable one must not, or it would be overwritten.
+fn read_settings(file: &Path) -> io::Result<String> {
+    match fs::read_to_string(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(|error| io::Error::other(format!("{}: {error}", file.display()))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -689,5 +700,24 @@ mod tests {
         let server = Server::new(config, home, NodeId(1), "shop".into());
         server.copy_from(source).await.unwrap();
         assert!(server.has_data() && server.is_standby());
+    }
+
+    #[test]
+    fn unreadable_settings_are_not_overwritten() {
+        let home = tempfile::tempdir().unwrap();
+        let config = format!(
+            "cluster = '127.0.0.1:1'\nseeds = []\nlisten = '127.0.0.1:2'
+             data = '{0}'\nprograms = '{0}'",
+            home.path().display()
+        );
+        let config = toml::from_str(&config).unwrap();
+        let server = Server::new(config, home.path(), NodeId(1), "shop".into());
+        let (file, latin_1) = (
+            server.file("postgresql.conf"),
+            b"# f\xfcr\nwork_mem = 9MB\n",
+        );
+        fs::write(&file, latin_1).unwrap();
+        assert!(server.adopt().is_err());
+        assert_eq!(fs::read(file).unwrap(), latin_1);
     }
 }
