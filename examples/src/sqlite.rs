@@ -128,6 +128,15 @@ impl Read for Snapshot {
     }
 }
 
+/// A copy that has failed may have filled the disk.
+impl Drop for Snapshot {
+    fn drop(&mut self) {
+        for suffix in ["", "-journal"] {
+            let _none_is_left = fs::remove_file(format!("{}{suffix}", self.file.display()));
+        }
+    }
+}
+
 /// Whether a statement leaves the transaction and the settings of the connection as they are.
 fn is_within(action: AuthAction<'_>) -> bool {
     !matches!(

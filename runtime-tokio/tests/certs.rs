@@ -221,3 +221,17 @@ async fn operator_administers_a_cluster_from_the_command_line() {
         node.shutdown().await;
     }
 }
+
+#[cfg(unix)]
+#[test]
+fn failed_write_leaves_no_file() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let new = "new --cluster demo --nodes 1";
+    let script = format!("trap '' XFSZ; ulimit -f 0; exec \"$0\" certs {new} --out \"$1\"");
+    let full = Command::new("sh")
+        .args(["-c", &script, env!("CARGO_BIN_EXE_quorate")])
+        .arg(directory.path())
+        .output();
+    assert!(!full.expect("a shell").status.success());
+    succeeds(new, directory.path());
+}

@@ -294,3 +294,40 @@ async fn large_database_reaches_late_and_new_nodes_while_writes_go_on() {
         assert_eq!(counted, [format!("Integer({acknowledged})")], "{manager:?}");
     }
 }
+
+/// The test runs itself again in a process that can write only small files.
+#[cfg(unix)]
+#[test]
+fn failed_copy_leaves_no_file() {
+    if let Some(file) = std::env::var_os("QUORATE_TEST_DATABASE") {
+        let database = Sqlite::open(Path::new(&file)).expect("a database");
+        assert!(database.snapshot().expect("a view").read(&mut [0]).is_err());
+        return;
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("n1.db");
+    let mut database = Sqlite::open(&file).expect("a database");
+    let (index, command) = (
+        LogIndex(1),
+        "CREATE TABLE t AS SELECT zeroblob(8000000)".into(),
+    );
+    database
+        .apply(Entry {
+            index,
+            number: 0,
+            command,
+        })
+        .expect("a table");
+    database.commit(index).expect("it is written");
+    drop(database);
+    let child = std::process::Command::new("sh")
+        .args([
+            "-c",
+            "trap '' XFSZ; ulimit -f 2048; exec \"$0\" failed_copy_leaves_no_file",
+        ])
+        .arg(std::env::current_exe().expect("a path"))
+        .env("QUORATE_TEST_DATABASE", &file)
+        .output();
+    assert!(child.expect("a shell").status.success());
+    assert!(!file.with_extension("copy0").exists());
+}

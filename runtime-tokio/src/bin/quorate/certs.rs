@@ -422,9 +422,11 @@ pub(crate) fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -
     if is_secret {
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     }
-    let written = options.open(file).and_then(|mut file| {
-        file.write_all(contents.as_ref())?;
-        file.sync_all()
+    let written = options.open(file).and_then(|mut new| {
+        let written = new
+            .write_all(contents.as_ref())
+            .and_then(|()| new.sync_all());
+        written.inspect_err(|_| drop(fs::remove_file(file)))
     });
     written.map_err(|error| format!("cannot write {}: {error}", file.display()).into())
 }
