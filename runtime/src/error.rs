@@ -294,7 +294,7 @@ pub enum Error {
         session: SessionId,
     },
     /// The session was resumed elsewhere, so this handle can no longer change it.
-    #[error("session {session} was resumed elsewhere: nothing was saved, and nobody waits")]
+    #[error("session {session} was resumed elsewhere: do not reply to its client")]
     SessionMoved {
         /// The id of the session that moved.
         session: SessionId,
@@ -409,7 +409,8 @@ pub enum Error {
 
 impl Error {
     /// Returns whether the failed call may have taken effect, or may still do so. If `false`,
-    /// nothing has happened and it is safe to retry.
+    /// this call has changed nothing and it is safe to retry. An earlier `apply_as` or
+    /// `propose_as` with the same ids stays in doubt.
     #[must_use]
     pub fn may_have_happened(&self) -> bool {
         match self {

@@ -243,6 +243,7 @@ impl<S: Runtime> Session<S> {
     /// with another or a forgotten result: do not reply.
     /// [`Error::SessionLost`] when the session no longer exists. [`Error::TooLarge`] when the state
     /// or the reply is too long. [`Error::Refused`] with `Refusal::Busy` when there is no room.
+    /// A retransmission may find room after all, so repeat the same save, or resume the session.
     pub async fn save(
         &mut self,
         sequence: u64,
