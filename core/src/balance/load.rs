@@ -49,8 +49,8 @@ pub(super) struct Load {
 
     /// 256 times the binary logarithm of the mean latency in nanoseconds; 0 when unknown.
     latency: AtomicI32,
-    /// The same, averaged over all nodes of the router.
-    ordinary: Arc<AtomicI32>,
+    /// The lowest such value among all nodes of the router.
+    fastest: Arc<AtomicI32>,
     /// Requests of other routers in flight at the node.
     pending: AtomicU32,
     /// How busy the node says it is, in permille.
@@ -86,9 +86,9 @@ struct Shared<H> {
 pub(super) struct Entry<H>(Arc<Shared<H>>);
 
 impl<H> Entry<H> {
-    pub(super) fn new(host: H, ordinary: &Arc<AtomicI32>) -> Entry<H> {
+    pub(super) fn new(host: H, fastest: &Arc<AtomicI32>) -> Entry<H> {
         let load = Load {
-            ordinary: Arc::clone(ordinary),
+            fastest: Arc::clone(fastest),
             ..Load::default()
         };
         Entry(Arc::new(Shared { load, host }))
@@ -268,13 +268,19 @@ impl Load {
     }
 
     /// How often the age of the latency has halved its weight.
-    pub(super) fn staleness(&self, now: Time) -> u64 {
+    fn staleness(&self, now: Time) -> u64 {
         halvings(self.age(now))
     }
 
-    /// Twice the latency, or twice the ordinary one while it is unknown; 0 if that is, too.
+    /// How much its age has taken off the cost of the latency, counted up to `at_most`.
+    pub(super) fn faded(&self, now: Time, at_most: i32) -> i32 {
+        let slower = (self.latency().min(at_most) - self.fastest.load(Relaxed)).max(0);
+        self.by_latency.load(Relaxed) * (slower - (slower >> self.staleness(now)))
+    }
+
+    /// Twice the latency, or twice the lowest one while it is unknown; 0 if that is, too.
     fn doubled_latency(&self) -> i32 {
-        match (self.latency(), self.ordinary.load(Relaxed)) {
+        match (self.latency(), self.fastest.load(Relaxed)) {
             (0, 0) => 0,
             (0, latency) | (latency, _) => latency + 256,
         }
@@ -313,9 +319,10 @@ impl Load {
         }
     }
 
-    /// Raises the mean latency to at least `latency`.
+    /// Raises the mean latency to at least `latency`. Any slow sample replaces an old mean.
     fn raise(&self, now: Time, latency: i32) {
-        if self.latency() < latency {
+        let is_slow_again = self.staleness(now) > 0 && self.fastest.load(Relaxed) < latency;
+        if self.latency() < latency || is_slow_again {
             self.learn(now, latency);
         }
     }
@@ -327,16 +334,17 @@ impl Load {
         self.sum_up(now);
     }
 
-    /// Sums the cost up. A node whose latency is unknown costs as much as an ordinary one, and an
-    /// old measurement makes less of a difference.
+    /// Sums the cost up. A node whose latency is unknown costs as much as the fastest one, and an
+    /// old measurement fades towards that. Towards the mean would not do: a node can lose every
+    /// comparison at that cost, and is then never measured again.
     fn sum_up(&self, now: Time) {
         let latency = self.latency();
-        if self.ordinary.load(Relaxed) == 0 {
-            self.ordinary.store(latency, Relaxed);
+        if self.fastest.load(Relaxed) == 0 {
+            self.fastest.store(latency, Relaxed);
         }
         let slower = match latency {
             0 => 0,
-            _ => latency - self.ordinary.load(Relaxed),
+            _ => latency - self.fastest.load(Relaxed),
         };
         let slower = slower >> self.staleness(now);
         // Only a reply brings a new report. If the old one kept all requests away, none would come.

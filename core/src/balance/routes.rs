@@ -71,8 +71,8 @@ pub struct Routes<H> {
     margin: i32,
     /// The fast path applies: no node names tables, and a pick compares only two nodes.
     is_quick: bool,
-    /// The latency that counts as ordinary, as 256 times its logarithm. The loads share it.
-    ordinary: Arc<AtomicI32>,
+    /// The lowest latency of any node, as 256 times its logarithm. The loads share it.
+    fastest: Arc<AtomicI32>,
     began: Time,
     /// One for each target of the snapshot. A node's index in both is its *place*.
     pub(super) nodes: Vec<Node<H>>,
@@ -203,7 +203,7 @@ impl<H> Routes<H> {
             weights: Weights::default(),
             margin: 0,
             is_quick: false,
-            ordinary: Arc::default(),
+            fastest: Arc::default(),
             began: now,
             nodes: Vec::new(),
             any: Group::default(),
@@ -224,7 +224,8 @@ impl<H> Routes<H> {
     ) -> Routes<H> {
         let strategy = strategy.unwrap_or(snapshot.strategy());
         let weights = weights_of(strategy);
-        self.ordinary.store(self.mean_latency(now), Relaxed);
+        let fastest = self.latencies(0..self.nodes.len()).min();
+        self.fastest.store(fastest.unwrap_or(0), Relaxed);
         // A router that has just begun cannot tell which nodes are new: none gets a slow start.
         let can_tell = now.since(self.began) > SLOW_START;
         let warm_at = if can_tell {
@@ -237,7 +238,7 @@ impl<H> Routes<H> {
             while known.next_if(|(peer, _)| *peer < target.peer).is_some() {}
             let (entry, warm_at) = match known.next_if(|(peer, _)| *peer == target.peer) {
                 Some((_, before)) => (Arc::clone(&before.entry), before.warm_at),
-                None => (Arc::new(Entry::new(host(target), &self.ordinary)), warm_at),
+                None => (Arc::new(Entry::new(host(target), &self.fastest)), warm_at),
             };
             let (distance, is_suspected) = (self.distance(target), target.suspected);
             let careful_until = if is_suspected { NEVER } else { warm_at };
@@ -260,7 +261,7 @@ impl<H> Routes<H> {
                 Strategy::Adaptive(_) => factor(weights, MARGIN),
             },
             is_quick: false,
-            ordinary: Arc::clone(&self.ordinary),
+            fastest: Arc::clone(&self.fastest),
             began: self.began,
             nodes: nodes.collect(),
             any: Group::default(),
@@ -276,18 +277,10 @@ impl<H> Routes<H> {
         routes
     }
 
-    /// The mean over the nodes whose latency is known, as 256 times its logarithm; 0 if none is.
-    /// Old measurements count less. Otherwise one timeout would raise the mean for good, and its
-    /// node, which comes to cost the mean, would never be chosen and measured again.
-    fn mean_latency(&self, now: Time) -> i32 {
-        let (mut sum, mut count) = (0_i64, 0_i64);
-        let loads = self.nodes.iter().map(|it| it.entry.load());
-        for load in loads.filter(|it| it.latency() > 0) {
-            let weight = (1 << 15) >> load.staleness(now);
-            sum += i64::from(load.latency()) * weight;
-            count += weight;
-        }
-        i32::try_from(sum / count.max(1)).unwrap_or(0)
+    /// The known latencies of these nodes, each as 256 times its logarithm.
+    fn latencies(&self, places: impl Iterator<Item = usize>) -> impl Iterator<Item = i32> {
+        let all = places.map(|place| self.nodes[place].entry.load().latency());
+        all.filter(|latency| *latency > 0)
     }
 
     fn distance(&self, target: &Target) -> Distance {
@@ -375,11 +368,13 @@ impl<H> Routes<H> {
     /// the root of the difference, since what is left is seen when candidates are compared. Among
     /// nodes of which half are ten times slower, most candidates would otherwise be slow ones.
     fn by_speed(&self, places: &[usize]) -> Turns {
-        let ordinary = self.ordinary.load(Relaxed);
+        let known = self.latencies(places.iter().copied());
+        let (sum, count) = known.fold((0, 0), |(sum, count), it| (sum + it, count + 1));
+        let mean = sum / i32::max(count, 1);
         Turns::weighted(places, |place| {
             let faster = match self.nodes[place].entry.load().latency() {
                 0 => 0,
-                latency => (ordinary - latency).clamp(-1024, 1024),
+                latency => (mean - latency).clamp(-1024, 1024),
             };
             let faster = if faster.abs() < ALIKE { 0 } else { faster / 2 };
             // 1024 stands for one.
@@ -712,8 +707,11 @@ impl<H> Routes<H> {
         let rival_verdict = self.judge(rival, &asked);
         let is_far = |place: usize| self.nodes[place].distance == Distance::Far;
         let returns = is_far(place) && !is_far(rival) && rival_verdict == Verdict::Fit;
+        // An equal node must not look cheaper just because it has been idle.
+        let own = self.nodes[place].entry.load().latency();
+        let faded = self.nodes[rival].entry.load().faded(now, own);
         let moves = verdict == rival_verdict
-            && self.cost(place) - self.cost(rival) > factor(self.weights, MOVING_MARGIN);
+            && self.cost(place) - self.cost(rival) - faded > factor(self.weights, MOVING_MARGIN);
         (is_fit && !moves && !returns).then(|| self.picked([place; 2], None, asked))
     }
 

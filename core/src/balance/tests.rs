@@ -273,11 +273,16 @@ fn node_that_hangs_does_not_look_idle_when_its_callers_give_up() {
     for node in [1, 2] {
         table.done(node, Duration::from_millis(5), None);
     }
-    let given_up = table.begin_at(2);
-    table.now = table.now + Duration::from_secs(1);
-    drop(table.begin_at(2));
-    drop(given_up);
-    assert_eq!(table.shares(&ANY(), 100, 2), [100, 0]);
+    for _ in 0..2 {
+        let given_up = table.begin_at(2);
+        table.now = table.now + Duration::from_secs(1);
+        drop(table.begin_at(2));
+        drop(given_up);
+        assert_eq!(table.shares(&ANY(), 100, 2), [100, 0]);
+        table.now = table.now + Duration::from_secs(120);
+        table.done(1, Duration::from_millis(5), None);
+        table.learn([]);
+    }
 }
 
 #[test]
@@ -1122,4 +1127,14 @@ fn join_with_a_read_only_table_spares_the_owner() {
     table.learn([offered(1, both()), offered(2, both()), granted("p", 1, 5)]);
     let reads = ["countries", "orders"].map(String::from).into();
     assert_eq!(table.shares(&Request { reads, ..ANY() }, 10, 2), [0, 10]);
+}
+
+#[test]
+fn unmeasured_replica_gets_reads_although_writes_are_slow() {
+    let mut table = Table::of(3);
+    table.learn([1, 2, 3].map(|node| offered(node, [has(Some("p"), &["orders"])])));
+    table.done(1, Duration::from_millis(10), None);
+    table.done(2, Duration::from_millis(1), None);
+    table.learn([granted("p", 1, 5)]);
+    assert_eq!(table.shares(&Request::read("orders"), 10, 3), [0, 5, 5]);
 }
