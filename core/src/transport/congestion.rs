@@ -10,8 +10,9 @@
 //! * The window stays between [`WINDOW_MIN`] and [`WINDOW_MAX`].
 //! * A rate measured while the sender was application-limited can raise the estimate, never lower
 //!   it.
-//! * The shortest round trip expires after [`ROUND_TRIP_AGE`]. The window then shrinks to half of
-//!   what the path holds, so that the next measurement does not include a queue of our own.
+//! * The shortest round trip expires after [`ROUND_TRIP_AGE`]. The window then shrinks to a quarter
+//!   of what the path holds, so that the next measurement does not include a queue of our own. Half
+//!   would drain nothing, because `High` may send two windows.
 
 use core::time::Duration;
 
@@ -166,7 +167,7 @@ impl CongestionWindow {
         let path = u128::from(self.rate()) * u128::from(round_trip) / 1_000_000_000;
         let path = u64::try_from(path).unwrap_or(u64::MAX);
         let wanted = if self.probing_until.is_some() {
-            path / 2
+            path / 4
         } else {
             path.saturating_add(path / 2).saturating_add(WINDOW_MIN)
         };
@@ -195,6 +196,8 @@ mod tests {
         /// When each acknowledgement arrives.
         in_flight: VecDeque<(u64, SentSample)>,
         window: CongestionWindow,
+        /// How many windows the sender may have in flight.
+        windows: u64,
     }
 
     impl Path {
@@ -207,6 +210,7 @@ mod tests {
                 burst: 0,
                 in_flight: VecDeque::new(),
                 window: CongestionWindow::default(),
+                windows: 1,
             }
         }
 
@@ -215,7 +219,9 @@ mod tests {
         fn run(&mut self, until: u64) -> (u64, u64) {
             let (mut queue, mut arrived) = (0, 0);
             while self.now < until {
-                while (self.in_flight.len() + 1) as u64 * LEN as u64 <= self.window.bytes() {
+                while (self.in_flight.len() + 1) as u64 * LEN as u64
+                    <= self.window.bytes() * self.windows
+                {
                     let start = self.busy_until.max(self.now + self.one_way);
                     queue = queue.max(start - self.now - self.one_way);
                     let paced = (LEN as u64).saturating_sub(self.burst);
@@ -297,5 +303,14 @@ mod tests {
                 .on_acked(Time((2002 + at * 100) * MS), sample, 100);
         }
         assert!(path.window.bytes() >= wide / 2, "{}", path.window.bytes());
+    }
+
+    #[test]
+    fn queue_stays_short_for_a_class_that_may_send_two_windows() {
+        let mut path = Path::new(12_500_000, MS);
+        path.windows = 2;
+        path.run(35_000 * MS);
+        let (queue, _) = path.run(39_000 * MS);
+        assert!(queue < 30 * MS, "{queue} ns wait");
     }
 }
