@@ -64,7 +64,7 @@ pub(super) struct CongestionWindow {
     probing_until: Option<Time>,
     /// The last round trip in nanoseconds, until somebody asks.
     measured: Option<u64>,
-    /// A segment was acknowledged since that the sender had not waited with.
+    /// Since then the sender has filled the window, and had more to send.
     is_saturated: bool,
 }
 
@@ -120,9 +120,10 @@ impl CongestionWindow {
         self.delivered += len as u64;
         let took = now.as_nanos().saturating_sub(sample.at.as_nanos()).max(1);
         self.measured = Some(took);
-        self.is_saturated |= !sample.is_app_limited;
-        self.update_round_trip(now, took);
         let delivered = self.delivered - sample.delivered;
+        let was_full = delivered + SEGMENT_BYTES as u64 > self.bytes;
+        self.is_saturated |= !sample.is_app_limited && was_full && self.probing_until.is_none();
+        self.update_round_trip(now, took);
         let rate = delivered.saturating_mul(1_000_000_000) / took;
         if now >= self.period_ends {
             let shortest = self.round_trip.unwrap_or(took);
@@ -312,5 +313,18 @@ mod tests {
         path.run(35_000 * MS);
         let (queue, _) = path.run(39_000 * MS);
         assert!(queue < 30 * MS, "{queue} ns wait");
+    }
+
+    #[test]
+    fn only_a_full_window_shows_the_bandwidth() {
+        let mut window = CongestionWindow::default();
+        // Two small messages of different classes wait together.
+        for sample in [false, true].map(|it| window.on_sent(Time(MS), it)) {
+            window.on_acked(Time(2 * MS), sample, 100);
+        }
+        assert!(!window.take_measurement().unwrap().is_saturated);
+        let mut path = Path::new(12_500_000, MS);
+        path.run(1_000 * MS);
+        assert!(path.window.take_measurement().unwrap().is_saturated);
     }
 }
