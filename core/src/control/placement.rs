@@ -184,7 +184,7 @@ pub enum RestartEnd {
     },
     /// A node did not come back, or was not healthy.
     NotBack {
-        /// The node that was restarted last.
+        /// The node that was restarted last, or was to be next.
         node: NodeId,
     },
     /// An operator or a host cancelled it.
@@ -317,8 +317,9 @@ impl PlacementState {
             }
             PlacementCommand::EndRestart { plan, end } => {
                 let plan = self.plan(*plan)?;
-                if *end == RestartEnd::Finished {
-                    plan.done += u32::from(plan.current.is_some());
+                if *end != RestartEnd::Cancelled {
+                    let is_back = |it: Peer| *end != RestartEnd::NotBack { node: it.node };
+                    plan.done += u32::from(plan.current.is_some_and(is_back));
                 }
                 plan.current = None;
                 plan.end = Some(*end);

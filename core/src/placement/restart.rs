@@ -46,7 +46,7 @@ impl Restarts {
             *self = Restarts::default();
             return;
         };
-        let since = match self.step {
+        let mut since = match self.step {
             Some((id, current, since)) if (id, current) == (plan.id, plan.current) => since,
             Some(_) | None => {
                 *self = Restarts::default();
@@ -64,6 +64,8 @@ impl Restarts {
                 if now < verified {
                     return review.again_at(verified.min(now + POLL));
                 }
+                // The wait for the next node has a timeout of its own.
+                since = verified;
                 next(plan, cluster)
             }
             Some(old) => {

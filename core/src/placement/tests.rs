@@ -1499,6 +1499,20 @@ mod restarts {
         fixture.set_member(peer(4, 1), MemberState::Left, |_| {});
         assert_eq!(cluster.at(1), Ok(Some(2)));
     }
+
+    #[test]
+    fn next_node_gets_the_whole_timeout_and_the_verified_one_is_done() {
+        let mut cluster = Cluster::new(&[1, 2, 3]);
+        assert_eq!(cluster.at(1), Ok(Some(2)));
+        assert_eq!(cluster.at(2), Ok(Some(2)));
+        cluster.restarted(2);
+        assert_eq!(cluster.at(20), Ok(Some(2)));
+        cluster.fixture.behind.insert(NodeId(3));
+        assert_eq!(cluster.at(22), Ok(Some(2)));
+        assert_eq!(cluster.at(50), Err(RestartEnd::NotBack { node: NodeId(3) }));
+        let plan = cluster.fixture.state.placement().restart.as_ref();
+        assert_eq!(plan.map(|it| it.done), Some(1));
+    }
 }
 
 #[test]
