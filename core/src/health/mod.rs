@@ -478,7 +478,10 @@ impl Health {
                 cx.out.push(Output::LeaveRelay(node));
                 self.set_relay(cx, node, None);
             }
-            self.forget(node);
+            match cx.members.live_address(node) {
+                Some(_) => self.forget_boot(node),
+                None => self.forget(node),
+            }
             self.monitor.set_relay(node, relay);
         } else if cx.members.live_address(node).is_none() {
             self.lost.set(node, cx.now + LOST_FOR);
@@ -495,8 +498,15 @@ impl Health {
 
     /// Drops all that is known of a former member.
     fn forget(&mut self, node: NodeId) {
-        self.monitor.forget(node);
+        self.forget_boot(node);
         self.links.remove(node);
+    }
+
+    /// Keeps only the links that others have with a node: they do not publish those again when it
+    /// restarts.
+    fn forget_boot(&mut self, node: NodeId) {
+        self.monitor.forget(node);
+        _ = self.links.publish(node, &[]);
         self.lists.remove(&node);
         self.boots.remove(&node);
         self.is_changed = true;
@@ -520,7 +530,7 @@ impl Health {
     fn on_down(&mut self, cx: &mut Context, node: NodeId) {
         let was_relayed = self.connected.remove(&node).is_none();
         if was_relayed {
-            self.monitor.set_relay(node, None);
+            self.set_relay(cx, node, None);
         } else {
             self.monitor.on_down(node);
             self.leave_relay(cx, node, false);

@@ -507,3 +507,24 @@ fn connection_with_a_node_that_has_left_is_not_measured() {
     scenario.input(Input::Down(NodeId(3)));
     assert!(scenario.health.links().all(|it| it.node != NodeId(3)));
 }
+
+#[test]
+fn end_of_the_only_route_through_a_relay_is_reported() {
+    let mut scenario = Scenario::of(3);
+    let (node, relay) = (NodeId(2), Some(NodeId(3)));
+    scenario.input(Input::Down(node));
+    scenario.input(Input::Detour { node, relay });
+    scenario.input(Input::Down(node));
+    scenario.input(Input::Up(node));
+    assert_eq!(scenario.routes, [(node, relay), (node, None)]);
+}
+
+#[test]
+fn links_of_others_with_a_member_outlive_its_restart() {
+    let mut scenario = with_slow_link(80);
+    let joined = testing::joined(Peer { boot: 2, ..peer(2) });
+    testing::apply(&mut scenario.members, NodeId(1), &joined);
+    scenario.input(Input::Member(MemberEvent::Left { peer: peer(2) }));
+    scenario.input(Input::Member(joined));
+    assert_eq!(scenario.health.links_of_others().count(), 1);
+}
