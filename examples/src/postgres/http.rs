@@ -116,7 +116,11 @@ async fn answer(node: Arc<Node>, stream: impl AsyncRead + AsyncWrite + Unpin, ma
 
 /// Whether the node is what the path names, and what it says about itself.
 async fn check(node: &Node, path: &str, lag_max: Option<&str>) -> (bool, Value) {
-    let own = node.status.borrow().clone();
+    let mut own = node.status.borrow().clone();
+    if own.is_primary && !node.server.accepts() {
+        // It restarts, or was stopped during a pause.
+        (own.is_primary, own.state) = (false, State::Stopped);
+    }
     let decided = node.decided();
     let told = node.told().await;
     let primary = told.iter().find(|it| it.is_primary);

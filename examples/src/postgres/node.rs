@@ -362,7 +362,8 @@ impl Node {
             return Ok(());
         }
         let look = self.server.look().await?;
-        if primary.is_none() || look.is_streaming {
+        // A standby begins to stream only when it has replayed what it has.
+        if primary.is_none() || look.is_streaming || !look.is_complete {
             *followed = Instant::now();
         }
         // What a node tells is gone when it is dead.
@@ -436,7 +437,18 @@ impl Node {
             self.follow_primary().await?;
         }
         self.change(|it| it.state = State::Starting);
-        self.server.start(None).await?;
+        // Rewound data needs log from a primary to start, and the primary may change meanwhile.
+        let mut starting = std::pin::pin!(self.server.start(None));
+        loop {
+            if let Ok(started) = tokio::time::timeout(TICK, &mut starting).await {
+                break started?;
+            }
+            if let Ok(Some(_)) = self.follow_primary().await
+                && let Some(Order::Reinitialise) = self.decided().orders.get(&self.me)
+            {
+                return Ok(());
+            }
+        }
         *followed = Instant::now();
         // Those of a primary that has become a standby would hold back its log.
         self.server.keep_slots(&BTreeSet::new()).await?;

@@ -166,10 +166,15 @@ impl Node {
         self.server.prepare().await?;
         let node = self.clone();
         tokio::spawn(async move {
-            match node.server.checkpoint().await {
-                Ok(()) => node.change(|it| it.is_source = it.is_primary),
-                Err(error) => eprintln!("no checkpoint: {error}"),
+            // No node rewinds or copies before it.
+            while let Err(error) = node.server.checkpoint().await {
+                eprintln!("no checkpoint: {error}");
+                sleep(TICK).await;
+                if !node.is_primary.load(Ordering::SeqCst) {
+                    return;
+                }
             }
+            node.change(|it| it.is_source = it.is_primary);
         });
         let waiting = Waiting {
             synchronous,
@@ -330,7 +335,7 @@ impl Node {
                     && let Some(to) = self.successor(None, &waiting.logged).await
                 {
                     eprintln!("PostgreSQL has ended, and {to} replaces it");
-                    self.stop_for_successor(&waiting.logged).await?;
+                    self.stop_for_successor(to, &waiting.logged).await?;
                     return Ok(Some(to));
                 }
                 eprintln!("PostgreSQL has ended, and starts again");
@@ -346,7 +351,7 @@ impl Node {
                 None | Some(Order::Reinitialise) => {}
                 Some(Order::SwitchOver(to)) => {
                     if let Some(to) = self.successor(*to, &waiting.logged).await {
-                        self.stop_for_successor(&waiting.logged).await?;
+                        self.stop_for_successor(to, &waiting.logged).await?;
                         return Ok(Some(to));
                     }
                 }
@@ -390,11 +395,16 @@ impl Node {
         best.map(|it| it.node)
     }
 
-    async fn stop_for_successor(&self, synchronous: &BTreeSet<NodeId>) -> Result<(), Failure> {
+    async fn stop_for_successor(
+        &self,
+        to: NodeId,
+        synchronous: &BTreeSet<NodeId>,
+    ) -> Result<(), Failure> {
         if self.server.runs() {
             // What is written now need not be written while nobody serves.
             self.server.checkpoint().await?;
-            self.server.stop_quickly(synchronous.len().max(1)).await;
+            let names = synchronous.iter().chain([&to]).map(NodeId::to_string);
+            self.server.stop_quickly(&names.collect()).await;
         } else {
             self.server.stop_foreign().await?;
         }

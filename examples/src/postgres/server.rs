@@ -191,7 +191,7 @@ impl Server {
     }
 
     /// Whether PostgreSQL has written that it accepts connections.
-    fn accepts(&self) -> bool {
+    pub(crate) fn accepts(&self) -> bool {
         let written = fs::read_to_string(self.file("postmaster.pid")).unwrap_or_default();
         written.lines().nth(7).map(str::trim) == Some("ready")
     }
@@ -309,10 +309,10 @@ impl Server {
         self.ended().await;
     }
 
-    /// Stops a primary as soon as `standbys` standbys have all its WAL. An orderly shutdown takes
+    /// Stops a primary as soon as the named standbys have all its WAL. An orderly shutdown takes
     /// ten times as long and blocks writes meanwhile, so it is only the fallback if they do not
     /// catch up.
-    pub(crate) async fn stop_quickly(&self, standbys: usize) {
+    pub(crate) async fn stop_quickly(&self, standbys: &BTreeSet<String>) {
         self.order("hold").await;
         let received = async {
             let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
@@ -322,7 +322,7 @@ impl Server {
                 sleep(POLL_INTERVAL).await;
             }
             let position = self.look().await?.position;
-            while self.standbys_at(position).await?.len() < standbys {
+            while !standbys.is_subset(&self.standbys_at(position).await?) {
                 sleep(POLL_INTERVAL).await;
             }
             Ok::<_, Failure>(())
@@ -389,8 +389,27 @@ impl Server {
             // The other was promoted before it heard of this one's promotion.
             return Err("both have begun a timeline of this number".into());
         }
+        if self.file("backup_label").exists() && self.has_fork(&said) == Some(false) {
+            // PostgreSQL would wait for it for ever, without accepting connections.
+            return Err("the primary no longer has the log since the timelines forked".into());
+        }
         self.is_rewound.store(true, Ordering::SeqCst);
         Ok(fs::remove_file(self.partial())?)
+    }
+
+    /// Whether `pg_rewind`, which printed `said`, has copied the first segment of the new timeline.
+    fn has_fork(&self, said: &str) -> Option<bool> {
+        let (_, rest) = said.split_once("diverged at WAL location ")?;
+        let (place, old) = rest.lines().next()?.split_once(" on timeline ")?;
+        let (high, low) = place.split_once('/')?;
+        let (low, old) = (u64::from_str_radix(low, 16).ok()?, old.parse().ok()?);
+        let is_fork = |file: fs::DirEntry| {
+            let name = file.file_name().into_string().ok()?;
+            let segment = low.checked_div(file.metadata().ok()?.len())?;
+            Some(timeline_of(&name)? > old && name.ends_with(&format!("{high:0>8}{segment:08X}")))
+        };
+        let mut files = fs::read_dir(self.file("pg_wal")).ok()?.flatten();
+        Some(files.any(|it| is_fork(it) == Some(true)))
     }
 
     /// Whether rewinding may help: not if it was done, and nothing was received since.
@@ -575,7 +594,9 @@ impl Server {
             answers: BufReader::new(answers.ok_or("no output")?).lines(),
         };
         // What the nodes ask for waits for no standby.
-        session.ask("SET synchronous_commit = local;").await?;
+        session
+            .ask("SET synchronous_commit = local; SET statement_timeout = 0;")
+            .await?;
         Ok(session)
     }
 }
