@@ -206,13 +206,13 @@ fn own(database: &mut Mutex<Connection>) -> &mut Connection {
 fn execute(database: &mut Connection, sql: &str) -> rusqlite::Result<u64> {
     // `changes` would tell of an earlier statement after one that changes no rows.
     let before = database.total_changes();
-    let mut statement = prepare(database, sql, is_the_same_everywhere)?;
-    if statement.column_count() > 0 {
-        // `RETURNING`: the rows have nowhere to go.
-        return Err(rusqlite::Error::ExecuteReturnedResults);
-    }
-    let done = statement.execute([]);
-    drop(statement);
+    let done = prepare(database, sql, is_the_same_everywhere).and_then(|mut statement| {
+        if statement.column_count() > 0 {
+            // `RETURNING`: the rows have nowhere to go.
+            return Err(rusqlite::Error::ExecuteReturnedResults);
+        }
+        statement.execute([])
+    });
     if let Some(code) = done
         .as_ref()
         .err()

@@ -229,7 +229,11 @@ impl Table {
     pub(crate) fn bytes(&self) -> Result<Vec<u8>, SqlError> {
         block_in_place(|| {
             let database = lock(&self.database);
-            database.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))?;
+            let is_busy =
+                database.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |it| it.get(0))?;
+            if is_busy {
+                return Err(SqlError::new(LOCKED, "another program reads the file"));
+            }
             let file = database.path().unwrap_or_default();
             fs::read(file).map_err(|error| SqlError::new("58030", error))
         })
@@ -410,5 +414,21 @@ mod tests {
         for from in ["file FROM PRAGMA_database_list()", "unused FROM dbstat()"] {
             assert!(!look(from).unwrap_err().is_transient(), "{from}");
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn file_that_lacks_commits_is_not_sent() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("1.db");
+        let table = Table::open(&file).unwrap();
+        lock(&table.database)
+            .execute_batch("PRAGMA busy_timeout = 0")
+            .unwrap();
+        let reader = Connection::open(&file).unwrap();
+        reader
+            .execute_batch("BEGIN; SELECT * FROM minisql_epoch")
+            .unwrap();
+        table.create("t", "CREATE TABLE t (a)").unwrap();
+        assert!(table.bytes().is_err());
     }
 }
