@@ -22,6 +22,7 @@ pub struct Payload {
 
 impl Payload {
     /// Copies `bytes` into a new shared block.
+    #[inline]
     #[must_use]
     pub fn copy_from(bytes: &[u8]) -> Payload {
         let block = (!bytes.is_empty()).then(|| Arc::from(bytes));

@@ -140,7 +140,11 @@ impl Held {
     fn take(&mut self, room: &SharedRoom, limit: usize, buffer: &mut Vec<Incoming>) -> Option<Due> {
         let count = self.runs.front()?.messages.min(limit);
         let first = buffer.len();
-        buffer.extend(self.messages.drain(..count));
+        // Unlike `drain`, a range has a length that `Vec` trusts, which saves a copy of each.
+        buffer.extend((0..count).map(|_| match self.messages.pop_front() {
+            Some(message) => message,
+            None => unreachable!("a run counts only messages that are queued"),
+        }));
         self.release(room, &buffer[first..])
     }
 

@@ -446,8 +446,12 @@ impl Session {
         };
         self.check_len(outgoing)?;
         let (mut prefix, mut prefix_len) = ([0; PREFIX_BYTES_MAX], 0);
-        for word in [id, deadline.map(Time::as_nanos)].into_iter().flatten() {
-            prefix[prefix_len..prefix_len + 8].copy_from_slice(&word.to_le_bytes());
+        if let Some(id) = id {
+            prefix[..8].copy_from_slice(&id.to_le_bytes());
+            prefix_len += 8;
+        }
+        if let Some(deadline) = deadline {
+            prefix[prefix_len..][..8].copy_from_slice(&deadline.as_nanos().to_le_bytes());
             prefix_len += 8;
         }
         let cost = cost_of(prefix_len + body.len());

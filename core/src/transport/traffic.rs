@@ -63,8 +63,9 @@ pub enum Outcome<'a> {
 /// What [`Traffic`] reports to its owner.
 #[derive(Debug)]
 pub enum TrafficOutput<'a, W> {
-    /// An output of the connection, or of the session between two connections.
-    Link(Output<'a>),
+    /// An output of the connection, or of the session between two connections. It is borrowed,
+    /// because moving it costs as much as parsing a short message.
+    Link(&'a Output<'a>),
     /// A send ended.
     Ended(W, Outcome<'a>),
 }
@@ -384,7 +385,7 @@ impl<W> Traffic<W> {
                     self.line.remove(&first);
                 }
                 // Wakes the waiting senders, which then see `is_stuck` and give up.
-                sink(TrafficOutput::Link(Output::Room));
+                sink(TrafficOutput::Link(&Output::Room));
             }
         }
         let stall = self.session.tick(now);
@@ -515,7 +516,7 @@ impl<W> Waiters<W> {
             | Output::Room
             | Output::Closed(_) => {}
         }
-        sink(TrafficOutput::Link(output));
+        sink(TrafficOutput::Link(&output));
     }
 
     /// The session is over.

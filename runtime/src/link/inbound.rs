@@ -2,6 +2,7 @@
 //! pending requests. All of it happens under the peer's lock; none of it waits.
 
 use std::io;
+use std::iter::once_with;
 use std::mem::take;
 use std::sync::Arc;
 
@@ -137,6 +138,26 @@ impl PeerState {
     }
 }
 
+#[inline]
+fn incoming(
+    peer: &Peer,
+    priority: Priority,
+    deadline: Option<Time>,
+    body: &[u8],
+    cost: usize,
+) -> Incoming {
+    Incoming {
+        from: peer.node(),
+        client: peer.external().map(|it| it.holder.clone()),
+        priority,
+        payload: Payload::copy_from(body),
+        deadline,
+        reply: None,
+        // No message in one piece comes near that.
+        cost: u32::try_from(cost).unwrap_or(u32::MAX),
+    }
+}
+
 /// Receives the outputs of a session.
 pub(super) struct InboundContext<'a> {
     peer: &'a Arc<Peer>,
@@ -151,21 +172,23 @@ impl InboundContext<'_> {
     #[inline]
     pub(super) fn take(&mut self, output: TrafficOutput<'_, Waiter>) {
         match output {
-            TrafficOutput::Link(Output::Message {
+            TrafficOutput::Link(&Output::Message {
                 priority,
                 deadline,
                 body,
                 cost,
                 ..
             }) if self.peer.external().is_none() => {
-                self.deliver(self.incoming(priority, deadline, body, cost));
+                // Unlike `push`, this builds the message in its place.
+                let message = || incoming(self.peer, priority, deadline, body, cost);
+                self.received.delivered.extend(once_with(message));
             }
             TrafficOutput::Link(output) => self.on_output(output),
             TrafficOutput::Ended(waiter, outcome) => waiter.end(outcome),
         }
     }
 
-    fn on_output(&mut self, output: Output<'_>) {
+    fn on_output(&mut self, output: &Output<'_>) {
         let external = self.peer.external();
         if let Some(reason) = external.and_then(|it| it.forbidden.as_ref())
             && let Output::Message { .. } | Output::StreamOpened { .. } = output
@@ -173,11 +196,11 @@ impl InboundContext<'_> {
             let refused = ConnectionEvent::Ended(ConnectionEnd::Refused(reason.clone()));
             return self.received.events.push(refused);
         }
-        match output {
-            Output::Established(hello) => self
+        match *output {
+            Output::Established(ref hello) => self
                 .received
                 .events
-                .push(ConnectionEvent::Established(hello)),
+                .push(ConnectionEvent::Established(hello.clone())),
             Output::Node { code, body } => {
                 let message = Message::decode(code, body);
                 let event = ConnectionEvent::Node(message, body.len());
@@ -189,7 +212,7 @@ impl InboundContext<'_> {
                 body,
                 cost,
                 ..
-            } => self.deliver(self.incoming(priority, deadline, body, cost)),
+            } => self.deliver(incoming(self.peer, priority, deadline, body, cost)),
             Output::Request {
                 priority,
                 id,
@@ -218,10 +241,10 @@ impl InboundContext<'_> {
                 self.reassembly.lose();
                 *self.has_room = true;
             }
-            Output::Closed(reason) => self
+            Output::Closed(ref reason) => self
                 .received
                 .events
-                .push(ConnectionEvent::Ended(connection_end(reason))),
+                .push(ConnectionEvent::Ended(connection_end(reason.clone()))),
         }
     }
 
@@ -253,7 +276,7 @@ impl InboundContext<'_> {
         };
         let (peer, generation) = (self.peer.clone(), self.reassembly.generation);
         let serving = self.inbox.serving().clone();
-        let mut request = self.incoming(priority, deadline, to_host.unwrap_or(body), cost);
+        let mut request = incoming(self.peer, priority, deadline, to_host.unwrap_or(body), cost);
         request.reply = Some(Reply::to_peer(serving, peer, generation, priority, id));
         match to_host {
             Some(_) if self.inbox.serving().is_over() || self.peer.is_over_quota(priority) => {
@@ -264,26 +287,6 @@ impl InboundContext<'_> {
                 .received
                 .events
                 .push(ConnectionEvent::ExternalRequest(request)),
-        }
-    }
-
-    #[inline]
-    fn incoming(
-        &self,
-        priority: Priority,
-        deadline: Option<Time>,
-        body: &[u8],
-        cost: usize,
-    ) -> Incoming {
-        Incoming {
-            from: self.peer.node(),
-            client: self.peer.external().map(|it| it.holder.clone()),
-            priority,
-            payload: Payload::copy_from(body),
-            deadline,
-            reply: None,
-            // No message in one piece comes near that.
-            cost: u32::try_from(cost).unwrap_or(u32::MAX),
         }
     }
 
@@ -366,7 +369,7 @@ impl InboundContext<'_> {
                 bytes,
             }) if is_complete && bytes.len() == room.len() => self.deliver(Incoming {
                 payload: Payload::from(bytes),
-                ..self.incoming(priority, None, &[], 0)
+                ..incoming(self.peer, priority, None, &[], 0)
             }),
             Some(InboundStream::Message { .. }) | None => {}
         }
@@ -405,7 +408,7 @@ mod tests {
     }
 
     fn take(peer: &Arc<Peer>, inbox: &Inbox, output: Output<'_>) {
-        let output = TrafficOutput::Link(output);
+        let output = TrafficOutput::Link(&output);
         let (mut state, mut received) = (peer.lock(), Received::default());
         state.split(peer, inbox, &mut received).1.take(output);
     }

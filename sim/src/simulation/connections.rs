@@ -434,8 +434,9 @@ impl Simulation {
         let deadline = to.link.deadline();
         if deadline.is_some_and(|deadline| deadline.at <= now) {
             let mut outputs = std::mem::take(&mut self.link_outputs);
-            to.link
-                .tick(now, &mut |output| outputs.push(TrafficOutput::Link(output)));
+            to.link.tick(now, &mut |output| {
+                outputs.push(TrafficOutput::Link(&output))
+            });
             // A link tick never ends a session, so the session ids are unused.
             self.on_link_outputs(conn, end, [SessionIds::default(); 2], outputs);
             self.flush(conn, end);

@@ -94,11 +94,11 @@ impl LinkOutputs {
             }
             TrafficOutput::Link(output) => output,
         };
-        let session_output = match output {
+        let session_output = match *output {
             Output::Resumed => return for_host.push(LinkOutput::Resumed),
             Output::Lost(_) => return for_host.push(LinkOutput::Lost),
-            Output::Established(hello) => {
-                return for_node.push(NodeInput::Established(hello.into()));
+            Output::Established(ref hello) => {
+                return for_node.push(NodeInput::Established(hello.clone().into()));
             }
             Output::Node { code, body } => {
                 return for_node.push(match Message::decode(code, body) {
@@ -106,7 +106,9 @@ impl LinkOutputs {
                     Err(error) => NodeInput::Unreadable(format!("type {code}: {error}")),
                 });
             }
-            Output::Closed(reason) => return for_node.push(NodeInput::Closed(reason.into())),
+            Output::Closed(ref reason) => {
+                return for_node.push(NodeInput::Closed(reason.clone().into()));
+            }
             Output::Service { body } => {
                 return match codec::decode(body) {
                     Ok(message) => for_host.push(LinkOutput::Service(Box::new(message))),
