@@ -202,8 +202,8 @@ impl<S: Runtime> RoleHandle<S> {
 
     /// Moves the role to a live member, and returns the new epoch. The old holder is fenced from
     /// then on, even if it has not learned of the move. For a role placed on the leader, this
-    /// transfers leadership, so call it on the leader; an exclusive role then follows when its
-    /// lease has ended. If the future is dropped, the role may still move.
+    /// transfers leadership, so call it on the leader. If the future is dropped, the role may still
+    /// move.
     ///
     /// The leader chooses only voters, but leaves a role with a member that does not vote. It takes
     /// the role away again from a witness or a node that drains.
@@ -231,13 +231,6 @@ impl<S: Runtime> RoleHandle<S> {
         let spec = view.role_spec(&role);
         if spec.is_some_and(|it| it.placement == Placement::Leader) {
             self.manager.transfer_leadership(Some(to)).await?;
-            // Otherwise the new leader waits for the end of the lease.
-            if let Some(epoch) = ended
-                && spec.is_some_and(|it| it.exclusive)
-                && view.pause.is_none()
-            {
-                let _has_moved = self.confirm_stopped(epoch).await;
-            }
             let there = |state: &&RoleState| state.holder.is_some_and(|holder| holder.node == to);
             let granted = |later: &PublishedView| {
                 if let Some(state) = later.roles.get(&role).filter(there) {

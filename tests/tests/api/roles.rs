@@ -17,7 +17,6 @@ use quorate_tests::cluster::{
 const ROLE: &str = "orders/primary";
 
 on_both_runtimes!(
-    exclusive_role_of_the_leader_is_handed_over_at_once,
     restarted_node_does_not_move_a_role_that_became_exclusive,
     role_is_held_by_one_node_and_moves_with_a_higher_epoch,
     exclusive_role_moves_at_once_when_its_holder_has_stopped,
@@ -337,17 +336,4 @@ async fn restarted_node_does_not_move_a_role_that_became_exclusive<S: Runtime>()
     let (role, seeds) = (late.role(ROLE), Vec::from_iter(all[old].local_addr()));
     let (moved, _) = zip(role.switch_over(node), late.join_cluster(seeds)).await;
     assert!(matches!(moved, Err(Error::Exclusive { .. })), "{moved:?}");
-}
-
-async fn exclusive_role_of_the_leader_is_handed_over_at_once<S: Runtime>() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let all = three::<S>(&TestCluster::new(directory.path())).await;
-    let role = all[0].role(ROLE);
-    let created = role.create_with(Placement::Leader, |it| it.exclusive = true);
-    created.await.expect("a quorum decides");
-    let old = holder(&all).await;
-    let new = &all[(old + 1) % 3];
-    let handed = acquired(&all[old]).await.hand_over(new.me().node).await;
-    let epoch = handed.expect("no lease is awaited");
-    assert_eq!(acquired(new).await.epoch(), epoch);
 }
