@@ -434,7 +434,7 @@ impl Transactions {
             let of_node = ended.entry(it.process.node);
             of_node.or_insert((0, Reverse(*epoch))).0 += 1;
         }
-        // A few epochs are usual. Among those only the age counts, or the single epochs of nodes
+        // Up to `USUAL_EPOCHS` only the age counts. Otherwise the single epochs of nodes
         // that are long gone would outlast a recent one.
         let rank = |(count, oldest): (usize, _)| (count.max(USUAL_EPOCHS), oldest);
         let first = ended.into_values().map(rank).max();

@@ -64,7 +64,7 @@ pub enum Outcome<'a> {
 #[derive(Debug)]
 pub enum TrafficOutput<'a, W> {
     /// An output of the connection, or of the session between two connections. It is borrowed,
-    /// because moving it costs as much as parsing a short message.
+    /// which saves a copy for each message.
     Link(&'a Output<'a>),
     /// A send ended.
     Ended(W, Outcome<'a>),
