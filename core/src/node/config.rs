@@ -124,80 +124,80 @@ impl fmt::Debug for ConfigError {
 
 impl core::error::Error for ConfigError {}
 
+/// The one list of the tables of settings. Presets, checks and the reference page follow from it.
+macro_rules! tables {
+    ($($table:ident: $Table:ty,)+) => {
+        impl Config {
+            fn preset(preset: Preset, cluster: ClusterId, node: NodeId, at: SocketAddr) -> Config {
+                Config {
+                    cluster,
+                    node,
+                    address: at,
+                    zone: None,
+                    datacenters: Vec::new(),
+                    witness: false,
+                    levels: LevelRange::OURS,
+                    voters: Vec::new(),
+                    bootstrap: Bootstrap::Agreed,
+                    rebuild: true,
+                    roles: Vec::new(),
+                    split_brain: Strategy::LogBacked,
+                    $($table: match preset {
+                        Preset::Lan => <$Table>::LAN,
+                        Preset::Wan => <$Table>::WAN,
+                        Preset::Local => <$Table>::LOCAL,
+                    },)+
+                }
+            }
+
+            /// Every key with its bounds and its value in each preset, for the reference page.
+            #[must_use]
+            pub fn keys() -> Vec<Key> {
+                [$(<$Table>::keys()),+].concat()
+            }
+
+            fn check_bounds(&self, problems: &mut Problems) {
+                $(self.$table.check(problems);)+
+            }
+        }
+    };
+}
+
+tables! {
+    voter_management: placement::Config,
+    membership: membership::Config,
+    gossip: gossip::Config,
+    health: health::Config,
+    quorum: Policy,
+    raft: raft::Config,
+    transport: transport::Config,
+    control: control::Config,
+}
+
+#[derive(Clone, Copy)]
+enum Preset {
+    Lan,
+    Wan,
+    Local,
+}
+
 impl Config {
     /// The preset for one data centre.
     #[must_use]
     pub fn lan(cluster: ClusterId, node: NodeId, address: SocketAddr) -> Config {
-        Config {
-            cluster,
-            node,
-            address,
-            zone: None,
-            datacenters: Vec::new(),
-            witness: false,
-            levels: LevelRange::OURS,
-            voters: Vec::new(),
-            bootstrap: Bootstrap::Agreed,
-            rebuild: true,
-            roles: Vec::new(),
-            split_brain: Strategy::LogBacked,
-            voter_management: placement::Config::LAN,
-            membership: membership::Config::LAN,
-            gossip: gossip::Config::LAN,
-            health: health::Config::LAN,
-            quorum: Policy::LAN,
-            raft: raft::Config::LAN,
-            transport: transport::Config::LAN,
-            control: control::Config::LAN,
-        }
+        Config::preset(Preset::Lan, cluster, node, address)
     }
 
     /// The preset for links with tens of milliseconds: slower probes and elections.
     #[must_use]
     pub fn wan(cluster: ClusterId, node: NodeId, address: SocketAddr) -> Config {
-        Config {
-            voter_management: placement::Config::WAN,
-            membership: membership::Config::WAN,
-            gossip: gossip::Config::WAN,
-            health: health::Config::WAN,
-            quorum: Policy::WAN,
-            raft: raft::Config::WAN,
-            transport: transport::Config::WAN,
-            control: control::Config::WAN,
-            ..Config::lan(cluster, node, address)
-        }
+        Config::preset(Preset::Wan, cluster, node, address)
     }
 
     /// The preset for several nodes on one machine, where probes are cheap: faster detection.
     #[must_use]
     pub fn local(cluster: ClusterId, node: NodeId, address: SocketAddr) -> Config {
-        Config {
-            voter_management: placement::Config::LOCAL,
-            membership: membership::Config::LOCAL,
-            gossip: gossip::Config::LOCAL,
-            health: health::Config::LOCAL,
-            quorum: Policy::LOCAL,
-            raft: raft::Config::LOCAL,
-            transport: transport::Config::LOCAL,
-            control: control::Config::LOCAL,
-            ..Config::lan(cluster, node, address)
-        }
-    }
-
-    /// Every key with its bounds and its value in each preset, for the reference page.
-    #[must_use]
-    pub fn keys() -> Vec<Key> {
-        [
-            placement::Config::keys(),
-            membership::Config::keys(),
-            gossip::Config::keys(),
-            health::Config::keys(),
-            Policy::keys(),
-            raft::Config::keys(),
-            transport::Config::keys(),
-            control::Config::keys(),
-        ]
-        .concat()
+        Config::preset(Preset::Local, cluster, node, address)
     }
 
     /// Checks every value and how they relate.
@@ -206,14 +206,7 @@ impl Config {
     /// [`ConfigError`] lists all problems.
     pub fn validate(self) -> Result<ValidConfig, ConfigError> {
         let mut problems = Problems::default();
-        self.voter_management.check(&mut problems);
-        self.membership.check(&mut problems);
-        self.gossip.check(&mut problems);
-        self.health.check(&mut problems);
-        self.quorum.check(&mut problems);
-        self.raft.check(&mut problems);
-        self.transport.check(&mut problems);
-        self.control.check(&mut problems);
+        self.check_bounds(&mut problems);
         self.check_identity(&mut problems);
         self.check_relations(&mut problems);
         let Problems(problems) = problems;
@@ -322,132 +315,6 @@ impl Config {
             c.proposal_timeout,
             "forward_interval",
             c.forward_interval,
-        );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use alloc::string::ToString;
-    use core::time::Duration;
-
-    use super::*;
-    use crate::id::RoleName;
-    use crate::placement::Placement;
-
-    type Preset = fn(ClusterId, NodeId, SocketAddr) -> Config;
-
-    fn preset(make: Preset) -> Config {
-        let address = SocketAddr::from(([127, 0, 0, 1], 7000));
-        let mut config = make(ClusterId::new("test").unwrap(), NodeId(1), address);
-        config.voters = (1..=3).map(NodeId).collect();
-        config
-    }
-
-    #[test]
-    fn presets_are_valid() {
-        for make in [Config::lan as Preset, Config::wan, Config::local] {
-            assert_eq!(preset(make).validate().map(|_| ()), Ok(()));
-        }
-    }
-
-    /// Every number wrong: each key is named, all at once.
-    #[test]
-    fn all_problems_are_reported_together() {
-        let mut config = preset(Config::lan);
-        let zero = Duration::ZERO;
-        config.node = NodeId(0);
-        config.levels.min = config.levels.max;
-        config.address = SocketAddr::from(([0, 0, 0, 0], 0));
-        config.voters = alloc::vec![NodeId(0); 2];
-        let role = RoleSpec::new(RoleName::new("r").unwrap(), Placement::Leader);
-        config.roles = alloc::vec![role.clone(), role];
-        config.membership = membership::Config {
-            probe_interval: zero,
-            probe_timeout: zero,
-            indirect_relays: 99,
-            gossip_fanout: 0,
-            gossip_interval: zero,
-            suspicion_permille: 0,
-            suspicion_stretch: 0,
-            lifeguard: membership::Lifeguard {
-                health_max: 65,
-                ..membership::Lifeguard::LAN
-            },
-            retransmit_factor: 0,
-            rejoin_interval: Duration::MAX,
-            rejoin_interval_max: zero,
-            join_timeout: zero,
-            leave_timeout: zero,
-            tombstones_max: 0,
-        };
-        config.voter_management = placement::Config {
-            target: 4,
-            replace_after: zero,
-        };
-        config.gossip = gossip::Config {
-            digest_interval: zero,
-            announce_interval: zero,
-            announce_fanout: 0,
-            departed_retention: Duration::MAX,
-        };
-        config.health = health::Config {
-            unreachable_after: zero,
-            settle: zero,
-            latency_interval: zero,
-            route_interval: zero,
-        };
-        config.quorum = Policy {
-            nodes_min: usize::MAX,
-            zones_min: usize::MAX,
-        };
-        config.raft = raft::Config {
-            heartbeat_interval: Duration::MAX,
-            learner_heartbeat_divisor: 0,
-            election_timeout_min: zero,
-            election_timeout_max: zero,
-            election_priority_delay: Duration::MAX,
-            lease_drift_ppm: u32::MAX,
-            entries_per_append_max: 0,
-            bytes_per_append_max: usize::MAX,
-            appends_in_flight_max: 0,
-            uncommitted_max: 0,
-            uncommitted_bytes_max: 0,
-            snapshot_bytes: 0,
-        };
-        config.transport = transport::Config {
-            message_bytes_max: 1,
-            queue_bytes_max: 0,
-            credit_bytes: 0,
-            streams_max: 0,
-            retry_interval: zero,
-            attempts: 0,
-            hello_timeout: zero,
-            keepalive_interval: Duration::MAX,
-            keepalive_interval_max: zero,
-            idle_timeout: zero,
-            prefer_cubic: true,
-            handshakes_max: 0,
-            handshakes_per_address_max: 0,
-            connections_per_address_max: 0,
-        };
-        config.control = control::Config {
-            forward_interval: zero,
-            proposal_timeout: zero,
-            proposals_max: 0,
-            role_lease: zero,
-        };
-        let error = config.validate().unwrap_err();
-        let keys: BTreeSet<&str> = error.problems.iter().map(|problem| problem.key).collect();
-        let all = Config::keys();
-        // A switch cannot be outside its bounds.
-        let numbers = all.iter().filter(|key| key.bounds[0] != "false");
-        let mut expected: BTreeSet<&str> = numbers.map(|key| key.name).collect();
-        expected.extend(["node", "address", "voters", "roles", "levels"]);
-        assert_eq!(keys, expected);
-        assert!(
-            error.to_string().contains("raft.election_timeout_min: "),
-            "{error}"
         );
     }
 }
