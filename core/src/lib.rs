@@ -73,6 +73,7 @@ pub mod histogram;
 pub mod id;
 pub mod id_map;
 pub mod level;
+pub mod metric;
 pub mod payload;
 pub mod quorum;
 mod retransmit;

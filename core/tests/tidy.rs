@@ -15,6 +15,7 @@ const LAYERS: [&[&str]; 6] = [
         "id",
         "id_map",
         "level",
+        "metric",
         "seed",
         "fixed",
         "histogram",

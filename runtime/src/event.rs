@@ -209,7 +209,7 @@ pub enum ClusterEvent {
         peer: Peer,
     },
     /// A peer was refused, refused this node, or broke the protocol. At most one event per second
-    /// is sent for each reason and address; `get_all_metrics().refused` counts them all.
+    /// is sent for each reason and address; `connections_refused` in the metrics counts all.
     PeerRefused {
         /// The peer's address.
         address: SocketAddr,

@@ -22,6 +22,7 @@ use quorate_core::balance::{
 };
 use quorate_core::control::Strategy;
 use quorate_core::id::{Epoch, NodeId, Peer};
+use quorate_core::metric::metrics;
 use quorate_core::time::Time;
 
 use crate::runtime::Clock;
@@ -176,25 +177,26 @@ struct Imbalance {
     permille: u64,
 }
 
-/// Counters of this node's routing decisions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RoutingMetrics {
-    /// Requests for which a node was chosen.
-    pub queries_routed: u64,
-    /// Requests that no node could serve.
-    pub routing_failures: u64,
-    /// Times that a table or a key became hot.
-    pub hotspots_detected: u64,
-    /// Requests that went to the node that served earlier requests with the same affinity key.
-    pub affinity_hits: u64,
-    /// Requests that went to another data centre.
-    pub cross_datacenter_routes: u64,
-    /// Times that an affinity key moved, because its node was gone, draining or unhealthy.
-    pub rebalances: u64,
-    /// The recent load of the busiest node, in permille of its fair share by capacity: 1000 is
-    /// fair. 0 while there are too few requests to tell.
-    pub imbalance: u64,
+metrics! {
+    /// Counters of this node's routing decisions.
+    #[derive(Copy)]
+    pub struct RoutingMetrics {
+        /// Requests for which a node was chosen.
+        queries_routed: Counter in Balance,
+        /// Requests that no node could serve.
+        routing_failures: Counter in Balance,
+        /// Times that a table or a key became hot.
+        hotspots_detected: Counter in Balance,
+        /// Requests that went to the node that served earlier requests with the same affinity key.
+        affinity_hits: Counter in Balance,
+        /// Requests that went to another data centre.
+        cross_datacenter_routes: Counter in Balance,
+        /// Times that an affinity key moved, because its node was gone, draining or unhealthy.
+        rebalances: Counter in Balance,
+        /// The recent load of the busiest node, in permille of its fair share by capacity: 1000 is
+        /// fair. 0 while there are too few requests to tell.
+        imbalance: Gauge in Balance,
+    }
 }
 
 /// What a thread remembers of the router it asked last.

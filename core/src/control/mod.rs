@@ -59,6 +59,7 @@ pub use transactions::{TransactionCommand, TransactionEffect, TransactionId};
 
 use crate::id::{ClientId, Epoch, LogIndex, NodeId, Peer, RequestId, RoleName, Ticket};
 use crate::level::Level;
+use crate::metric::metrics;
 use crate::seed::Random;
 use crate::settings::{ms, secs, settings};
 use crate::time::{Deadline, Time, Timer, Wake};
@@ -215,20 +216,21 @@ impl From<Applied> for ProposalResult {
     }
 }
 
-/// Counters; plain numbers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Stats {
-    /// Proposals of this node.
-    pub proposed: u64,
-    /// Times a proposal was forwarded to a leader.
-    pub forwarded_count: u64,
-    /// Proposals answered with "unknown".
-    pub unknown: u64,
-    /// Commands applied.
-    pub applied: u64,
-    /// Commands refused by the state, stale epochs among them.
-    pub refused: u64,
+metrics! {
+    /// Counters since the node started.
+    #[derive(Copy, Hash)]
+    pub struct Stats {
+        /// Commands that this node proposed.
+        commands_proposed: Counter in Control,
+        /// Times a command was forwarded to a leader.
+        commands_forwarded: Counter in Control,
+        /// Commands whose outcome stayed unknown.
+        commands_unanswered: Counter in Control,
+        /// Commands applied.
+        commands_applied: Counter in Control,
+        /// Commands that the replicated state refused.
+        commands_refused: Counter in Control,
+    }
 }
 
 /// The control machine of one node.
@@ -316,12 +318,12 @@ impl Control {
         };
         let ended = self.state.transactions().ended_by(&envelope.command);
         let mut applied = self.state.apply(entry, envelope);
-        self.stats.applied += 1;
+        self.stats.commands_applied += 1;
         match &applied.outcome {
             // A repeated request has the index of its first entry, where it took effect.
             Ok(effect) if applied.index == entry => self.report(entry, envelope, effect, out),
             Ok(_) => {}
-            Err(_) => self.stats.refused += 1,
+            Err(_) => self.stats.commands_refused += 1,
         }
         if let Some(process) = ended.filter(|_| applied.outcome.is_ok()) {
             let epoch = self.state.epoch_of(applied.index);
@@ -369,7 +371,7 @@ impl Control {
                 if self.is_appended(key) {
                     self.forwarded.insert(key, self.me);
                 }
-                self.stats.unknown += 1;
+                self.stats.commands_unanswered += 1;
                 self.end(key, ProposalResult::Unknown, out);
             }
             if let Some(next) = self.pending.iter_mut().map(|it| it.give_up_at).min() {
@@ -390,7 +392,7 @@ impl Control {
         command: Command,
         out: &mut Vec<Output>,
     ) -> Option<ProposalResult> {
-        self.stats.proposed += 1;
+        self.stats.commands_proposed += 1;
         let mut limit = self.config.proposals_max;
         if let Some((client, request)) = request {
             let key = (client, request, command.epoch());
@@ -429,7 +431,7 @@ impl Control {
         let is_same =
             |it: &mut Proposal| it.ticket.is_none() && is_redundant(&command, &it.envelope.command);
         if self.leader == Some(self.me) && !self.pending.iter_mut().any(is_same) {
-            self.stats.proposed += 1;
+            self.stats.commands_proposed += 1;
             if let Some(request) = self.client_ids.take() {
                 self.propose(now, None, Envelope::shared(request, command), out);
             }
@@ -485,7 +487,7 @@ impl Control {
     /// leading and the next leader is asked.
     fn forward(&mut self, key: Key, proposal: &mut Proposal, out: &mut Vec<Output>) {
         let Some(to) = self.leader else { return };
-        self.stats.forwarded_count += 1;
+        self.stats.commands_forwarded += 1;
         proposal.tries += 1;
         let (envelope, proposer) = (proposal.envelope.clone(), self.me);
         if to != self.me {

@@ -69,6 +69,7 @@ use crate::fixed::digits;
 use crate::id::{NodeId, Peer};
 use crate::id_map::IdMap;
 use crate::membership::{MemberEvent, Membership};
+use crate::metric::metrics;
 use crate::payload::Payload;
 use crate::retransmit::RetransmitQueue;
 use crate::seed::Random;
@@ -192,24 +193,25 @@ pub struct StateEntry {
     pub is_live: bool,
 }
 
-/// Counters since the node started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Stats {
-    /// Messages sent, of any kind.
-    pub sent: u64,
-    /// Messages received, of any kind.
-    pub received: u64,
-    /// Digests sent.
-    pub digests_sent: u64,
-    /// Digests received that were equal to the own one.
-    pub digests_equal: u64,
-    /// Updates that changed the copy of another node's state.
-    pub updates_applied: u64,
-    /// Changes of this node's own state.
-    pub writes: u64,
-    /// Messages that broke a rule.
-    pub faults: u64,
+metrics! {
+    /// Counters since the node started.
+    #[derive(Copy, Hash)]
+    pub struct Stats {
+        /// Messages sent that spread what nodes know of each other.
+        gossip_messages_sent: Counter in Topology,
+        /// Messages received that spread what nodes know of each other.
+        gossip_messages_received: Counter in Topology,
+        /// Digests of the shared state sent.
+        state_digests_sent: Counter in State,
+        /// Digests received that were equal to the own one.
+        state_digests_equal: Counter in State,
+        /// Updates that changed the copy of another node's state.
+        state_updates_applied: Counter in State,
+        /// Changes of this node's own state.
+        state_writes: Counter in State,
+        /// Gossip messages that broke a rule.
+        state_peer_faults: Counter in State,
+    }
 }
 
 /// The gossip of one node.
@@ -279,7 +281,7 @@ impl Gossip {
             },
             Input::Connected(node) => self.verify(node, out),
             Input::Received { from, message } if self.is_started => {
-                self.stats.received += 1;
+                self.stats.gossip_messages_received += 1;
                 match message {
                     Message::Digest(digest) => self.on_digest(from, digest, out),
                     Message::PartHashes(theirs) => self.on_part_hashes(from, &theirs, out),
@@ -487,14 +489,14 @@ impl Gossip {
     }
 
     fn send_digest(&mut self, to: NodeId, out: &mut Vec<Output>) {
-        self.stats.digests_sent += 1;
+        self.stats.state_digests_sent += 1;
         let root = self.fingerprints.root();
         self.send(to, Message::Digest(Digest { root }), out);
     }
 
     fn on_digest(&mut self, from: NodeId, digest: Digest, out: &mut Vec<Output>) {
         if digest.root == self.fingerprints.root() {
-            self.stats.digests_equal += 1;
+            self.stats.state_digests_equal += 1;
         } else {
             let hashes = self.fingerprints.parts().to_vec();
             self.send(from, Message::PartHashes(PartHashes { hashes }), out);
@@ -621,7 +623,7 @@ impl Gossip {
                 self.report(from, PeerFault::OutsideBounds, out);
             } else if copy.version > version || is_whole && held.is_some_and(|it| *it != copy) {
                 is_new = true;
-                self.stats.updates_applied += 1;
+                self.stats.state_updates_applied += 1;
                 self.replace(copy, out);
                 self.announce_soon(now, owner.node);
             }
@@ -661,7 +663,7 @@ impl Gossip {
         change(own);
         let version = own.version;
         self.fingerprints.toggle(me.node, version);
-        self.stats.writes += 1;
+        self.stats.state_writes += 1;
         self.announce_soon(now, me.node);
         version
     }
@@ -717,12 +719,12 @@ impl Gossip {
     }
 
     fn report(&mut self, from: NodeId, fault: PeerFault, out: &mut Vec<Output>) {
-        self.stats.faults += 1;
+        self.stats.state_peer_faults += 1;
         out.push(Output::PeerFault { from, fault });
     }
 
     fn send(&mut self, to: NodeId, message: Message, out: &mut Vec<Output>) {
-        self.stats.sent += 1;
+        self.stats.gossip_messages_sent += 1;
         out.push(Output::Send { to, message });
     }
 }

@@ -246,7 +246,7 @@ fn an_idle_exchange_is_one_message_of_eight_bytes() {
         assert!(cluster.agrees());
         let digests = |cluster: &Cluster| -> u64 {
             let nodes = cluster.nodes.values();
-            nodes.map(|(node, _)| node.stats().digests_sent).sum()
+            nodes.map(|(node, _)| node.stats().state_digests_sent).sum()
         };
         let before = digests(&cluster);
         cluster.sent = (0, 0);
@@ -546,7 +546,11 @@ fn no_member_changes_what_its_peers_read_of_a_connected_node() {
         let read = cluster.read(3, 1, "role/postgres");
         assert_eq!(read, Some("behind".into()));
     }
-    assert_eq!(cluster.gossip(1).stats().writes, 1, "it heard of no lie");
+    assert_eq!(
+        cluster.gossip(1).stats().state_writes,
+        1,
+        "it heard of no lie"
+    );
 }
 
 #[test]
@@ -667,7 +671,7 @@ fn message_is_read_up_to_its_second_update_of_one_node() {
     cluster.receive(1, 2, updates(many.collect()));
     let fault = (NodeId(1), NodeId(2), PeerFault::OutsideBounds);
     assert_eq!(cluster.faults, [fault]);
-    assert_eq!(cluster.gossip(1).stats.updates_applied, 1);
+    assert_eq!(cluster.gossip(1).stats.state_updates_applied, 1);
 }
 
 #[test]

@@ -54,6 +54,7 @@ use crate::histogram::Histogram;
 use crate::id::{NodeId, Peer};
 use crate::id_map::{IdMap, IdSet};
 use crate::membership::{MemberEvent, Membership};
+use crate::metric::metrics;
 use crate::payload::Payload;
 use crate::quorum::majority;
 use crate::settings::{ms, secs, settings};
@@ -202,26 +203,29 @@ pub struct PublishedLink {
     pub latency: u16,
 }
 
-/// Counters since the node started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Stats {
-    /// Times a whole cluster was found to be partitioned.
-    pub partition_detections: u64,
-    /// Times a partition was found to be over.
-    pub partition_heals: u64,
-    /// Changes of the own list that were published.
-    pub lists_published: u64,
-    /// Lists of other nodes that could not be decoded.
-    pub lists_malformed: u64,
-    /// Published links whose other ends publish a very different round trip.
-    pub links_disputed: u64,
-    /// Links that were found to be degraded or bad.
-    pub links_degraded: u64,
-    /// Times the messages of the hosts got another route through a member.
-    pub routes: u64,
-    /// Round trips to peers.
-    pub round_trips: Histogram,
+metrics! {
+    /// Counters since the node started.
+    #[derive(Copy, Hash)]
+    pub struct Stats {
+        /// Times a whole cluster was found to be partitioned.
+        partition_detections: Counter in Topology,
+        /// Times a partition was found to be over.
+        partition_heals: Counter in Topology,
+        /// Changes of this node's list of unreachable members.
+        unreachable_lists_published: Counter in Topology,
+        /// Lists of unreachable members that could not be read.
+        unreachable_lists_malformed: Counter in Topology,
+        /// Times another member began to forward what hosts send: that was faster, or the only way.
+        route_optimizations: Counter in Health,
+        /// Published links whose ends disagree about the round trip: one lies, or measures badly.
+        links_disputed: Counter in Health,
+        /// Times a link was found to be degraded or bad.
+        links_degraded: Counter in Health,
+    }
+    fields {
+        /// Round trips to peers.
+        round_trips: Histogram,
+    }
 }
 
 /// The view that one node has of the network's health.
@@ -640,7 +644,7 @@ impl Health {
     /// The messages of the hosts take another route to a member.
     fn set_relay(&mut self, cx: &mut Context, node: NodeId, relay: Option<NodeId>) {
         if self.monitor.set_relay(node, relay) {
-            self.stats.routes += u64::from(relay.is_some());
+            self.stats.route_optimizations += u64::from(relay.is_some());
             cx.out.push(Output::Route { node, relay });
         }
     }
@@ -669,7 +673,7 @@ impl Health {
             return;
         }
         let Some(list) = decode(list.unwrap_or(&[])) else {
-            self.stats.lists_malformed += 1;
+            self.stats.unreachable_lists_malformed += 1;
             return;
         };
         if list.is_empty() {
@@ -686,7 +690,7 @@ impl Health {
         }
         match PublishedLink::decode(links.unwrap_or(&[])) {
             Some(links) => self.stats.links_disputed += self.links.publish(owner.node, &links),
-            None => self.stats.lists_malformed += 1,
+            None => self.stats.unreachable_lists_malformed += 1,
         }
     }
 
@@ -721,7 +725,7 @@ impl Health {
             return;
         }
         self.published = list().copied().collect();
-        self.stats.lists_published += 1;
+        self.stats.unreachable_lists_published += 1;
         cx.out.push(Output::Publish(encode(&self.published)));
     }
 

@@ -283,7 +283,7 @@ fn lists_of_non_members_and_malformed_lists_are_ignored() {
     }
     scenario.run(SETTLE * 3);
     assert_eq!(scenario.reported, []);
-    assert_eq!(scenario.health.stats().lists_malformed, 2);
+    assert_eq!(scenario.health.stats().unreachable_lists_malformed, 2);
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn measured_links_are_published_and_read_by_others() {
         let (owner, links) = (peer(2), Some(Payload::from(bytes)));
         scenario.input(Input::LinksPublished { owner, links });
     }
-    assert_eq!(scenario.health.stats().lists_malformed, 3);
+    assert_eq!(scenario.health.stats().unreachable_lists_malformed, 3);
 }
 
 #[test]

@@ -97,7 +97,7 @@ impl Membership {
     /// The one place where messages leave.
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
         if !message.updates().is_empty() {
-            self.stats.gossip_sent += 1;
+            self.stats.gossip_messages_sent += 1;
         }
         self.out.push(Output::Send { to, message });
     }

@@ -377,7 +377,7 @@ impl Membership {
 
     fn announce(&mut self, now: Time, event: MemberEvent) {
         self.views.note(now, &event);
-        self.stats.changes += 1;
+        self.stats.topology_changes += 1;
         self.out.push(Output::MemberEvent(event));
     }
 
@@ -469,7 +469,7 @@ impl Membership {
     }
 
     fn refute(&mut self, accusation: &Update) {
-        self.stats.refutations += 1;
+        self.stats.refutation_count += 1;
         self.health.worsen(1);
         self.become_alive_above(accusation.incarnation);
         self.note(Notice::Refuting {

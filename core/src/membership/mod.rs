@@ -77,6 +77,7 @@ use views::Views;
 
 use crate::id::{Incarnation, NodeId, Peer, Zone};
 use crate::level::{Incompatible, Level, LevelRange};
+use crate::metric::metrics;
 use crate::retransmit::RetransmitQueue;
 use crate::seed::Random;
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
@@ -278,34 +279,35 @@ pub enum JoinOutcome {
     Rejected(Reason),
 }
 
-/// Counters; plain numbers, read by the metrics of the adapters.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Stats {
-    /// Probes sent.
-    pub pings: u64,
-    /// Probes answered in time, directly or through a relay.
-    pub acks: u64,
-    /// Probes answered through a relay only.
-    pub indirect_acks: u64,
-    /// Negative answers of relays: the target did not answer them either.
-    pub nacks: u64,
-    /// Suspicions started, by anyone.
-    pub suspicions: u64,
-    /// Accusations against this node that it refuted.
-    pub refutations: u64,
-    /// Probes that failed directly and through every relay.
-    pub failed_pings: u64,
-    /// Messages sent that carried updates.
-    pub gossip_sent: u64,
-    /// Messages received that carried updates.
-    pub gossip_received: u64,
-    /// Table syncs started, because two answers in a row had a different fingerprint.
-    pub syncs: u64,
-    /// Member events reported.
-    pub changes: u64,
-    /// Updates ignored because too many members were known only by hearsay.
-    pub hearsay_ignored: u64,
+metrics! {
+    /// Counters since the node started.
+    #[derive(Copy, Hash)]
+    pub struct Stats {
+        /// Probes sent to other members.
+        ping_count: Counter in Topology,
+        /// Probes answered in time, directly or through a relay.
+        ack_count: Counter in Topology,
+        /// Probes answered through a relay only.
+        indirect_ack_count: Counter in Topology,
+        /// Answers of relays that the target of a probe did not answer them either.
+        nack_count: Counter in Topology,
+        /// Suspicions started, by any member.
+        suspect_count: Counter in Topology,
+        /// Times this node refuted a report that it is suspected or dead.
+        refutation_count: Counter in Topology,
+        /// Probes that failed directly and through every relay.
+        failed_ping_count: Counter in Topology,
+        /// Messages sent that spread what nodes know of each other.
+        gossip_messages_sent: Counter in Topology,
+        /// Messages received that spread what nodes know of each other.
+        gossip_messages_received: Counter in Topology,
+        /// Comparisons of the member list with another node that this node began.
+        sync_count: Counter in Topology,
+        /// Changes of the member list.
+        topology_changes: Counter in Topology,
+        /// Reports of members ignored because too many have never been in contact with this node.
+        hearsay_ignored: Counter in Topology,
+    }
 }
 
 /// The membership machine of one node.
@@ -555,7 +557,7 @@ impl Membership {
             return;
         }
         if !message.updates().is_empty() {
-            self.stats.gossip_received += 1;
+            self.stats.gossip_messages_received += 1;
         }
         self.flap_damping
             .on_contact(now, self.config.probe_interval);

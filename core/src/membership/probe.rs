@@ -176,14 +176,14 @@ impl Membership {
             self.report(from, PeerFault::UnexpectedAck);
         } else if let Some(probe) = own {
             if !is_direct {
-                self.stats.indirect_acks += 1;
+                self.stats.indirect_ack_count += 1;
                 self.health.worsen(REACHED_BY_RELAYS_ONLY);
             } else if probe.relays.is_empty() {
                 self.health.improve();
             }
             self.prober.outstanding = None;
             self.prober.probe_timeout.stop();
-            self.stats.acks += 1;
+            self.stats.ack_count += 1;
             self.learn_incarnation(now, from, ack.alive, ack.incarnation);
             self.compare(now, from, ack.fingerprint);
         } else if is_direct {
@@ -209,7 +209,7 @@ impl Membership {
             return;
         }
         probe.nacks.push(from);
-        self.stats.nacks += 1;
+        self.stats.nack_count += 1;
         if probe.nacks.len() < probe.relays.len() {
             return;
         }
@@ -331,7 +331,7 @@ impl Membership {
         let Some(failed) = self.prober.outstanding.take() else {
             return;
         };
-        self.stats.failed_pings += 1;
+        self.stats.failed_ping_count += 1;
         let silent = failed.relays.len().saturating_sub(failed.nacks.len());
         let signs = if failed.relays.is_empty() { 1 } else { silent };
         self.health.worsen(u32::try_from(signs).unwrap_or(u32::MAX));
@@ -419,7 +419,7 @@ impl Membership {
         };
         self.prober.probe_timeout.set(now + timeout);
         self.prober.period.set(now + self.pace(now, interval));
-        self.stats.pings += 1;
+        self.stats.ping_count += 1;
         let updates = self.piggyback(self.accusation(target));
         self.send_ping(target, number, updates);
         if is_refused {

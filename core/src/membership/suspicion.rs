@@ -263,7 +263,7 @@ impl Suspicions {
 impl Membership {
     /// Starts the suspicion timeout, within which the suspect may refute.
     pub(super) fn suspect(&mut self, now: Time, node: NodeId, evidence: &Evidence) {
-        self.stats.suspicions += 1;
+        self.stats.suspect_count += 1;
         let has_confirmed = evidence.is_by(self.me.node);
         let mut timeout = self.timeout(u32::from(evidence.health));
         if !has_confirmed && self.config.lifeguard.dogpile {

@@ -133,7 +133,7 @@ impl Membership {
     pub(super) fn send_sync(&mut self, to: NodeId) {
         let parts = self.table.fingerprints().parts().to_vec();
         let updates = self.updates_for(to, false);
-        self.stats.syncs += 1;
+        self.stats.sync_count += 1;
         self.send(to, Message::Sync(Sync { parts, updates }));
     }
 

@@ -40,6 +40,7 @@ use crate::gossip::Gossip;
 use crate::histogram::Histogram;
 use crate::id::{LogIndex, NodeId, Peer};
 use crate::membership::{Member, Membership};
+use crate::metric::metrics;
 use crate::raft::{self, Raft};
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::voters::{ChangeRefused, Voters};
@@ -271,16 +272,19 @@ pub enum Notice {
     },
 }
 
-/// Counters since the node started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Stats {
-    /// Times that leadership went to another node.
-    pub failovers: u64,
-    /// How long each took, from the last sign of the old leader.
-    pub failover_gaps: Histogram,
-    /// Rolling restarts that ended well.
-    pub rolling_restarts: u64,
+metrics! {
+    /// Counters since the node started.
+    #[derive(Copy, Hash)]
+    pub struct Stats {
+        /// Times that leadership went to another node, as this node saw it.
+        failover_events: Counter in Failover,
+        /// Rolling restarts that ended well.
+        rolling_restarts: Counter in Failover,
+    }
+    fields {
+        /// How long each failover took, from the last sign of the old leader.
+        failover_gaps: Histogram,
+    }
 }
 
 /// The placement machine of one node.
@@ -410,7 +414,7 @@ impl Placer {
         let are_granted = |leader| roles::are_with_leader(&self.configured, leader, cluster);
         let failover = self.timeline.review(now, cluster.leader, are_granted);
         if let Some(failover) = failover {
-            self.stats.failovers += 1;
+            self.stats.failover_events += 1;
             self.stats.failover_gaps.add(failover.granted, 1);
             out.push(Output::Notify(Notice::FailedOver(failover)));
         }

@@ -83,7 +83,7 @@ impl Raft {
                 self.out.push(Output::Rejected { data, why });
             }
             Ok(joint) => {
-                self.stats.changes += 1;
+                self.stats.voter_changes += 1;
                 self.append_own(now, data, Some(joint));
                 self.stream_to_all();
             }

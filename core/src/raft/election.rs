@@ -298,7 +298,7 @@ impl Raft {
         cause: Cause,
     ) {
         if let RaftState::Leader(state) = &mut self.state {
-            self.stats.step_downs += 1;
+            self.stats.leader_step_downs += 1;
             if let Some(transfer) = state.transfer.take() {
                 transfer.on_step_down(leader, cause, &mut self.out);
             }
@@ -331,7 +331,7 @@ impl Raft {
         if self.term.0 == u64::MAX {
             return;
         }
-        self.stats.pre_elections += 1;
+        self.stats.pre_votes_started += 1;
         self.leader = None;
         self.last_contact = None;
         let mut votes = Votes::default();
@@ -363,7 +363,7 @@ impl Raft {
     /// Campaigns in the next term and votes for itself. `by_transfer`: the leader has transferred
     /// leadership.
     pub(super) fn become_candidate(&mut self, now: Time, cause: Cause, by_transfer: bool) {
-        self.stats.elections += 1;
+        self.stats.elections_started += 1;
         self.term = self.term.next();
         self.jitter.on_campaign(now, self.term);
         self.vote = Some(self.me);

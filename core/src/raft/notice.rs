@@ -8,6 +8,7 @@ use thiserror::Error;
 
 use super::{Role, Waiting};
 use crate::id::{LogIndex, NodeId, Term};
+use crate::metric::metrics;
 
 /// What an operator may want to know about consensus.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -210,38 +211,39 @@ pub enum PeerFault {
     TermLeap,
 }
 
-/// Counters; plain numbers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Stats {
-    /// Pre-votes started.
-    pub pre_elections: u64,
-    /// Elections started.
-    pub elections: u64,
-    /// Elections won.
-    pub elections_won: u64,
-    /// Entries proposed here as leader.
-    pub proposed: u64,
-    /// Proposals refused because too much waits to be committed.
-    pub proposals_rejected: u64,
-    /// Entries committed.
-    pub committed: u64,
-    /// Appends refused by followers for a log conflict.
-    pub conflicts: u64,
-    /// Times this node stepped down, for any cause.
-    pub step_downs: u64,
-    /// Leadership transfers started.
-    pub transfers: u64,
-    /// Changes of the voters begun here as leader.
-    pub changes: u64,
-    /// Reads answered by a lease, without a round trip.
-    pub leased_reads: u64,
-    /// Reads that the leader was asked about.
-    pub reads_asked: u64,
-    /// Snapshots of the own state taken.
-    pub snapshots_taken: u64,
-    /// Snapshots of a leader installed.
-    pub snapshots_installed: u64,
-    /// Elections started because the leader transferred leadership here.
-    pub elections_by_transfer: u64,
+metrics! {
+    /// Counters since the node started.
+    #[derive(Copy, Hash)]
+    pub struct Stats {
+        /// Elections that this node won.
+        leader_elections: Counter in Failover,
+        /// Times this node stopped leading.
+        leader_step_downs: Counter in Raft,
+        /// Transfers of leadership that this node began, whether or not they succeeded.
+        leadership_transfers: Counter in Raft,
+        /// Elections in which this node was a candidate.
+        elections_started: Counter in Raft,
+        /// Elections started because a leader handed over.
+        elections_by_transfer: Counter in Raft,
+        /// Times this node asked whether it could win an election.
+        pre_votes_started: Counter in Raft,
+        /// Changes of the voters that this node began as leader.
+        voter_changes: Counter in Raft,
+        /// Entries that this node appended as leader.
+        entries_proposed: Counter in Raft,
+        /// Entries known to be committed.
+        entries_committed: Counter in Raft,
+        /// Appends of this leader that a follower refused because its log did not match.
+        entries_conflicting: Counter in Raft,
+        /// Proposals that found no room in the log.
+        entries_rejected: Counter in Raft,
+        /// Linearizable reads answered under the leader's lease.
+        reads_by_lease: Counter in Raft,
+        /// Linearizable reads that asked the leader.
+        reads_by_leader: Counter in Raft,
+        /// Snapshots taken.
+        snapshots_taken: Counter in Raft,
+        /// Snapshots installed from a leader.
+        snapshots_installed: Counter in Raft,
+    }
 }

@@ -109,7 +109,7 @@ impl Raft {
     fn confirm(&mut self, now: Time, reader: Reader) {
         let is_settled = self.has_committed_in_term();
         if is_settled && self.has_lease(now) {
-            self.stats.leased_reads += 1;
+            self.stats.reads_by_lease += 1;
             return self.out.push(reader.answer(Ok(self.commit)));
         }
         let RaftState::Leader(state) = &mut self.state else {
@@ -380,7 +380,7 @@ impl Raft {
             index: None,
         };
         pending_reads.open.push_back(read);
-        self.stats.reads_asked += 1;
+        self.stats.reads_by_leader += 1;
         if pending_reads.missed.is_none() {
             self.send(leader, read.request(boot));
         }

@@ -337,7 +337,7 @@ impl Raft {
                 progress.can_vote = !reply.is_rebuilding;
             }
             AppendOutcome::Conflict { index, term } => {
-                self.stats.conflicts += 1;
+                self.stats.entries_conflicting += 1;
                 // A conflict does not wait for the disk, so it cannot prove that a rebuild is over.
                 progress.can_vote &= !reply.is_rebuilding;
                 let hint = self.log.find_conflict_by_term(index, term);
@@ -373,7 +373,7 @@ impl Raft {
     /// Becomes leader. Its first entry, without a command, lets everything before it be committed
     /// (§3.6.2).
     pub(super) fn become_leader(&mut self, now: Time, votes: &Votes) {
-        self.stats.elections_won += 1;
+        self.stats.leader_elections += 1;
         self.jitter.on_elected(now);
         let next = self.log.last_index().next();
         let others = self.voters.iter().chain(self.reachable.keys());
@@ -565,7 +565,7 @@ impl Raft {
         {
             let bytes = log::size_of(entry);
             self.commit = entry.index;
-            self.stats.committed += 1;
+            self.stats.entries_committed += 1;
             self.bytes_since_snapshot = self.bytes_since_snapshot.saturating_add(bytes);
             self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(bytes);
             if self.needs_snapshot() {
@@ -644,14 +644,14 @@ impl Raft {
             match self.check_proposal(data.len(), is_internal) {
                 Ok(()) => self.put_own(data, None),
                 Err(why) => {
-                    self.stats.proposals_rejected += u64::from(why == Rejection::Backlog);
+                    self.stats.entries_rejected += u64::from(why == Rejection::Backlog);
                     self.out.push(Output::Rejected { data, why });
                 }
             }
         }
         let last = self.log.last_index();
         if last > before {
-            self.stats.proposed += last.0 - before.0;
+            self.stats.entries_proposed += last.0 - before.0;
             self.persist_own(now, before.next());
             self.stream_to_all();
         }

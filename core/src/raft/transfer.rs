@@ -199,7 +199,7 @@ impl Raft {
     }
 
     fn begin_transfer(&mut self, now: Time, to: NodeId, why: TransferCause) {
-        self.stats.transfers += 1;
+        self.stats.leadership_transfers += 1;
         if let RaftState::Leader(state) = &mut self.state {
             state.transfer = Some(Transfer {
                 to,

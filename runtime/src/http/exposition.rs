@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_core::health::LinkHealth;
 use quorate_core::histogram::Histogram;
 use quorate_core::membership::{Member, State};
-use quorate_core::metrics::Kind;
+use quorate_core::metric::Kind;
 use quorate_core::transport::Priority;
 
 use crate::metrics::Metrics;

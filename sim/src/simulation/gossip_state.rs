@@ -56,7 +56,7 @@ impl Simulation {
         let process = self.hosts[index].process.as_mut()?;
         let view = process.node.view();
         let (me, gossip) = (view.me(), view.gossip());
-        let writes = gossip.stats().writes;
+        let writes = gossip.stats().state_writes;
         if process.state_writes == writes {
             return None;
         }
@@ -153,7 +153,7 @@ impl Simulation {
             return None;
         }
         process.state_seen = digest;
-        if gossip.stats().updates_applied > 0 {
+        if gossip.stats().state_updates_applied > 0 {
             self.marks.hit(Mark::StateUpdated);
         }
         verify!(self: state_is_owned.holds(id, gossip.states()));

@@ -49,7 +49,7 @@ impl Simulation {
             Ok(Answer::Register(register)) => {
                 self.on_register(&asked, register.as_ref());
                 let raft = self.hosts[host].view().map(|it| it.raft());
-                if raft.is_some_and(|raft| raft.stats().leased_reads > 0) {
+                if raft.is_some_and(|raft| raft.stats().reads_by_lease > 0) {
                     self.marks.hit(Mark::ReadByLease);
                 }
                 let leader = raft.and_then(|raft| self.index_of(raft.soft_state().leader?));

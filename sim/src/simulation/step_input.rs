@@ -43,7 +43,7 @@ pub(super) struct Before {
     pub(super) soft_state: SoftState,
     pub(super) commit: LogIndex,
     pub(super) last: LogIndex,
-    pub(super) forwarded_count: u64,
+    pub(super) commands_forwarded: u64,
     pub(super) incarnation: Incarnation,
     /// The highest incarnation of this node that the event declares not alive.
     pub(super) accused: Option<Incarnation>,
@@ -86,7 +86,7 @@ impl Simulation {
             soft_state: raft.soft_state(),
             commit: raft.commit(),
             last: raft.last_index(),
-            forwarded_count: view.control().stats().forwarded_count,
+            commands_forwarded: view.control().stats().commands_forwarded,
             incarnation: view.membership().incarnation(),
             accused,
             has_another,

@@ -401,7 +401,7 @@ impl Simulation {
             self.checkers
                 .leader_is_kept
                 .forget_leader(id, before.soft_state.leader);
-            if view.control().stats().forwarded_count > before.forwarded_count {
+            if view.control().stats().commands_forwarded > before.commands_forwarded {
                 self.marks.hit(Mark::ProposalResent);
             }
         }

@@ -150,7 +150,7 @@ async fn leader_reports_a_member_that_proposes_what_only_voters_may<S: Runtime>(
     assert!(matches!(removal, Err(Error::NotDecided(_))), "{removal:?}");
     let reason = event::<S, _>(&mut events, "the report", refused).await;
     assert_eq!(reason, PeerRefusal::NeedsVoter { node: NodeId(2) });
-    assert!(first.get_all_metrics().refused > 0);
+    assert!(first.get_all_metrics().connections_refused > 0);
     deliver(&second, &first, "it stays a member").await;
     for manager in [third, second, first] {
         manager.shutdown().await;

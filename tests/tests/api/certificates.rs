@@ -167,8 +167,7 @@ async fn invalid_identity_changes_nothing<S: Runtime>() {
     assert!(Identity::from_pem(parts.0, parts.1, yours.key.as_bytes()).is_err());
     assert!(Identity::from_pem(parts.0, &parts.1[..50], mine.key.as_bytes()).is_err());
     two.send("as before").await.expect("still connected");
-    let left = two.a.get_all_metrics().certificate_left;
-    assert!(left.is_some_and(|left| left.as_secs() > 3600));
+    assert!(two.a.get_all_metrics().certificate_left_seconds > 3600);
     two.end().await;
 }
 

@@ -117,7 +117,7 @@ async fn client_cannot_join_vote_or_change_the_cluster<S: Runtime>() {
     let seeds = vec![address];
     let reason = forbidden(client.ask(Command::Join { seeds }).await);
     assert!(reason.contains("`join`"), "{reason}");
-    assert_eq!(node.get_all_metrics().refused, 6);
+    assert_eq!(node.get_all_metrics().connections_refused, 6);
     let members = node.get_cluster_members().await.expect("it runs");
     assert_eq!(members.len(), 1, "a client is no member");
 

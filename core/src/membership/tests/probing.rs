@@ -23,13 +23,13 @@ fn only_the_target_or_a_relay_may_answer_a_probe() {
         assert_eq!(fault(&out), Some(PeerFault::UnexpectedAck));
     }
     assert_eq!(fault(&step(&mut machine, *at, received(2, ack(2)))), None);
-    assert_eq!(machine.stats().acks, 1);
+    assert_eq!(machine.stats().ack_count, 1);
     assert_eq!(
         fault(&step(&mut machine, *at, received(2, ack(2)))),
         None,
         "only a repetition"
     );
-    assert_eq!(machine.stats().acks, 1);
+    assert_eq!(machine.stats().ack_count, 1);
 }
 
 #[test]
@@ -42,7 +42,10 @@ fn nack_of_a_member_that_was_not_asked_does_not_end_a_probe() {
     let nack = Message::Nack(Nack { probe: ping.probe });
     let out = step(&mut machine, *at, received(5 - target, nack));
     assert_eq!(member_events(&out), []);
-    assert_eq!((machine.stats().failed_pings, machine.health()), (0, 0));
+    assert_eq!(
+        (machine.stats().failed_ping_count, machine.health()),
+        (0, 0)
+    );
 }
 
 #[test]
@@ -86,7 +89,7 @@ fn unanswered_probe_leads_to_indirect_probes_then_to_suspicion() {
         },
     };
     assert_eq!(member_events(&out), [event]);
-    assert_eq!(machine.stats().failed_pings, 1);
+    assert_eq!(machine.stats().failed_ping_count, 1);
 }
 
 #[test]

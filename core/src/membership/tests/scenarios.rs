@@ -55,12 +55,12 @@ fn idle_cluster_has_no_suspicion_and_two_messages_per_second() {
     net.assert_all_alive(8);
     for machine in net.nodes.values() {
         let stats = machine.stats();
-        assert_eq!((stats.suspicions, stats.failed_pings), (0, 0));
+        assert_eq!((stats.suspect_count, stats.failed_ping_count), (0, 0));
         assert!(
-            stats.pings > 590 && stats.pings - stats.acks <= 1,
+            stats.ping_count > 590 && stats.ping_count - stats.ack_count <= 1,
             "{stats:?}"
         );
-        assert_eq!(stats.changes, 7);
+        assert_eq!(stats.topology_changes, 7);
     }
     let sent = net.messages - before;
     assert!(sent <= 600 * 8 * 2 + 16, "{sent} messages");
@@ -184,7 +184,7 @@ fn indirect_probes_save_a_member_whose_direct_path_is_cut() {
     assert!(
         net.nodes
             .values()
-            .all(|machine| machine.stats().suspicions == 0)
+            .all(|machine| machine.stats().suspect_count == 0)
     );
     assert_eq!(net.notes, []);
 }
@@ -293,19 +293,23 @@ fn restart_reports_left_of_the_old_boot_before_joined_of_the_new_one() {
 #[test]
 fn flapping_connections_and_pauses_cause_no_death() {
     let mut net = Net::joined(5);
-    let before: u64 = net.nodes.values().map(|n| n.stats().pings).sum();
+    let before: u64 = net.nodes.values().map(|n| n.stats().ping_count).sum();
     for _ in 0..1_000 {
         net.break_link(NodeId(1), NodeId(2));
         net.run(SECOND / 50);
     }
     net.assert_all_alive(5);
-    let pings: u64 = net.nodes.values().map(|n| n.stats().pings).sum();
+    let pings: u64 = net.nodes.values().map(|n| n.stats().ping_count).sum();
     assert!(
         pings - before <= 5 * 20 * 2,
         "{} probes in 20 s",
         pings - before
     );
-    let each: Vec<u64> = net.nodes.values().map(|n| n.stats().suspicions).collect();
+    let each: Vec<u64> = net
+        .nodes
+        .values()
+        .map(|n| n.stats().suspect_count)
+        .collect();
     assert_eq!(each, [0; 5]);
 }
 

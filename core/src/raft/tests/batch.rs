@@ -58,7 +58,7 @@ fn proposals_of_one_step_share_a_record_a_promise_and_one_append_per_follower() 
     let own = promise(1, append_reply(1, 0, matched(6)));
     assert!(out.contains(&own));
     assert_eq!(out.len(), 4);
-    assert_eq!(raft.stats().proposed, 5);
+    assert_eq!(raft.stats().entries_proposed, 5);
     receive(&mut raft, 1002, 1, append_reply(1, 0, matched(6)));
     let out = receive(&mut raft, 1002, 2, append_reply(1, 4, matched(6)));
     let up_to = LogIndex(6);
@@ -91,7 +91,7 @@ fn batch_beyond_the_uncommitted_limit_is_rejected_one_by_one() {
     };
     assert_eq!(out.iter().filter(|output| **output == refused).count(), 1);
     assert_eq!(raft.last_index(), LogIndex(4), "the short one still fits");
-    assert_eq!(raft.stats().proposals_rejected, 1);
+    assert_eq!(raft.stats().entries_rejected, 1);
 }
 
 #[test]

@@ -79,7 +79,7 @@ fn lease_starts_when_the_heartbeat_that_a_majority_answered_was_sent() {
     receive(&mut raft, 1110, 3, lease_reply(1, round, matched(1)));
     assert!(is_answered(&mut raft, 1172), "sent at 1050");
     assert!(!is_answered(&mut raft, 1173));
-    assert_eq!(raft.stats().leased_reads, 1);
+    assert_eq!(raft.stats().reads_by_lease, 1);
 }
 
 /// Timeouts may follow delays up to 1.5 s. A voter's promise does not, so no lease may.

@@ -78,7 +78,7 @@ fn followers_and_learners_read_what_the_leader_has_committed() {
         let took = cluster.run_until(50 * MS, |w| !w.nodes[&node].reads.is_empty());
         assert!(took <= 4 * MS, "{node}: {took:?}");
         assert_eq!(cluster.nodes[&node].reads, [Ok((Ticket(7), LogIndex(2)))]);
-        assert_eq!(cluster.raft(node).stats().reads_asked, 1);
+        assert_eq!(cluster.raft(node).stats().reads_by_leader, 1);
     }
 }
 

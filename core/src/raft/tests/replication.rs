@@ -9,7 +9,7 @@ use super::helpers::{MS, data, n};
 use crate::time::Time;
 
 fn conflicts(cluster: &Cluster, node: NodeId) -> u64 {
-    cluster.raft(node).stats().conflicts
+    cluster.raft(node).stats().entries_conflicting
 }
 
 pub(super) fn others(cluster: &Cluster, node: NodeId) -> Vec<NodeId> {

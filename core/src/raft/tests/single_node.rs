@@ -431,7 +431,7 @@ fn uncommitted_bytes_are_bounded_except_for_entries_of_the_protocol() {
     let out = do_step(&mut raft, 1003, propose([data.clone()]));
     let why = Rejection::Backlog;
     assert_eq!(out, [Output::Rejected { data, why }]);
-    assert_eq!(raft.stats().proposals_rejected, 4);
+    assert_eq!(raft.stats().entries_rejected, 4);
     // A change of the voters is not rejected for the backlog.
     receive(&mut raft, 1003, 3, append_reply(1, 1, matched(1)));
     let change = VoterChange {

@@ -50,7 +50,7 @@ fn split_vote_ends_with_the_next_randomized_timeouts() {
         cluster.latency = (30 * MS, 60 * MS);
         cluster.run_until(BOUND_MS * MS, |cluster| cluster.leader().is_some());
         let attempts: u64 = (1..=3)
-            .map(|it| cluster.raft(n(it)).stats().pre_elections)
+            .map(|it| cluster.raft(n(it)).stats().pre_votes_started)
             .sum();
         collided += u64::from(attempts > 1);
         longest = longest.max(cluster.now);

@@ -224,12 +224,20 @@ fn leader_with_a_stalled_disk_leads_on_until_a_voter_has_a_faster_one() {
     do_step(&mut raft, 1001, propose([data(1)]));
     do_step(&mut raft, 1001, Input::PeerUp { node: n(3) });
     do_step(&mut raft, 1200, Input::DiskStalled);
-    assert_eq!(raft.stats().transfers, 0, "n2 waits for its disk, too");
+    assert_eq!(
+        raft.stats().leadership_transfers,
+        0,
+        "n2 waits for its disk, too"
+    );
     receive(&mut raft, 1210, 2, append_reply(1, 3, matched(2)));
     let (node, dead) = (n(3), true);
     do_step(&mut raft, 1220, Input::PeerDown { node, dead });
     do_step(&mut raft, 1220, Input::DiskStalled);
-    assert_eq!(raft.stats().transfers, 0, "n2 would need this disk");
+    assert_eq!(
+        raft.stats().leadership_transfers,
+        0,
+        "n2 would need this disk"
+    );
     do_step(&mut raft, 1230, Input::PeerUp { node: n(3) });
     let out = do_step(&mut raft, 1290, Input::DiskStalled);
     let call = Message::TimeoutNow(TimeoutNow { term: Term(1) });
