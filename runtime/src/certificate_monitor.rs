@@ -23,7 +23,7 @@ const FILES_INTERVAL: Duration = Duration::from_secs(5);
 /// Checks all certificates periodically until the node stops.
 pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>) {
     announce_own(&context);
-    while let Some(()) = context.until_stopped(context.runtime.sleep(INTERVAL)).await {
+    while context.tasks.pause(INTERVAL).await {
         disconnect_untrusted(&context);
         announce_own(&context);
     }
@@ -32,8 +32,8 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>) {
 /// Ends the connections to peers that are no longer trusted: their certificates have expired, or
 /// the authorities and lists have changed.
 pub(crate) fn disconnect_untrusted<S: Runtime>(context: &NodeContext<S>) {
-    let settings = context.settings();
-    for connection in context.connections() {
+    let settings = context.access.settings();
+    for connection in context.registry.all() {
         disconnect_if_untrusted(context, &settings, &connection);
     }
 }
@@ -50,7 +50,7 @@ pub(crate) fn disconnect_if_untrusted<S: Runtime>(
     if let Some(external) = connection.peer().external()
         && refused.is_none()
     {
-        let right = context.authorize(&external.holder, Operation::Send);
+        let right = context.access.authorize(&external.holder, Operation::Send);
         match (right, &external.forbidden) {
             (Err(reason), None) => refused = Some(reason),
             // Its next connection has the right.
@@ -85,7 +85,7 @@ fn replace<S: Runtime>(
             found: identity.subject().clone(),
         });
     }
-    let mut settings = context.settings_mut();
+    let mut settings = context.access.settings_mut();
     if known.is_some_and(|known| !known.is_same(&settings)) {
         return Ok(false);
     }
@@ -100,9 +100,8 @@ fn replace<S: Runtime>(
 pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
     let node = context.name.node;
     let (mut refused, mut is_unreadable) = (None, false);
-    let pause = || context.runtime.sleep(FILES_INTERVAL);
-    while let Some(()) = context.until_stopped(pause()).await {
-        let known = context.settings();
+    while context.tasks.pause(FILES_INTERVAL).await {
+        let known = context.access.settings();
         let Some(source) = known.source.clone() else {
             continue;
         };
@@ -169,7 +168,7 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
 }
 
 fn announce_own<S: Runtime>(context: &NodeContext<S>) {
-    let Some(left) = context.settings().validity_left() else {
+    let Some(left) = context.access.settings().validity_left() else {
         return;
     };
     if left < WARNED_BEFORE {

@@ -19,6 +19,7 @@ use quorate_core::replicated::{KeptApart, kept_apart};
 use quorate_core::transport::{Config as TransportConfig, Priority};
 use quorate_core::wire::codec;
 
+use crate::access::Access;
 use crate::error::Error;
 use crate::event::{ClusterEvent, EventBus};
 use crate::handle::Applied;
@@ -144,8 +145,7 @@ impl<S: Runtime> Client<S> {
                 node: NO_NODE,
                 cluster,
             },
-            settings,
-            authorizer: Arc::new(|_, _| false),
+            access: Access::new(settings, Arc::new(|_, _| false)),
             transport,
             proposal_timeout: ANSWER_TIMEOUT,
             leave_timeout: Duration::ZERO,
@@ -159,7 +159,9 @@ impl<S: Runtime> Client<S> {
             data: None,
         });
         context.introduce(1, nowhere);
-        context.spawn(register_connections(context.clone(), driver_events));
+        context
+            .tasks
+            .spawn(register_connections(context.clone(), driver_events));
         let inner = Inner {
             context,
             addresses,
@@ -382,7 +384,13 @@ impl<S: Runtime> Client<S> {
         let context = &self.inner.context;
         let (runtime, cluster) = (context.runtime.clone(), context.name.cluster.clone());
         let transport = context.transport.clone();
-        Client::new(runtime, context.settings(), cluster, addresses, transport)
+        Client::new(
+            runtime,
+            context.access.settings(),
+            cluster,
+            addresses,
+            transport,
+        )
     }
 
     /// Returns a client with the same identity for the member `node`.
@@ -432,7 +440,9 @@ impl<S: Runtime> Client<S> {
         let attempt = self.inner.connecting.join((), |completer| {
             let (shared, addresses) = (context.clone(), self.inner.addresses.clone());
             // A task of its own: a caller that gives up leaves no half-made connection to the next.
-            context.spawn(async move { completer.complete(connect(&shared, &addresses).await) });
+            context
+                .tasks
+                .spawn(async move { completer.complete(connect(&shared, &addresses).await) });
         });
         attempt.result().await.unwrap_or(Err(Error::Stopped))
     }
@@ -450,7 +460,7 @@ async fn connect<S: Runtime>(
         let mut events = context.event_bus.subscribe();
         let (token, dial_ended) = async_channel::bounded::<()>(1);
         let dial = connecting::dial(context.clone(), address, None, false);
-        context.spawn(async move {
+        context.tasks.spawn(async move {
             dial.await;
             drop(token);
         });
@@ -480,7 +490,7 @@ async fn register_connections<S: Runtime>(
 ) {
     // The runtime may end before the client. No timeout would then end a request.
     let _with_the_runtime = StopOnDrop(&context);
-    while let Some(Ok(driver_event)) = context.until_stopped(driver_events.recv()).await {
+    while let Some(Ok(driver_event)) = context.tasks.until_stopped(driver_events.recv()).await {
         if let DriverEvent::LinkUp {
             connection,
             address,

@@ -47,14 +47,18 @@ pub(crate) fn launch<S: Runtime>(
             name,
             refresh,
         };
-        context.spawn(lookup.run(random));
+        context.tasks.spawn(lookup.run(random));
     }
     if let Some(file) = known_members {
-        context.spawn(known_members::run(context.clone(), file));
+        context
+            .tasks
+            .spawn(known_members::run(context.clone(), file));
     }
     if let Some(settings) = discovery.multicast {
         // Names have the parts from 1 on.
         let random = seed.part(0).stream(Stream::Discovery);
-        context.spawn(multicast::run(context.clone(), settings, random, port));
+        context
+            .tasks
+            .spawn(multicast::run(context.clone(), settings, random, port));
     }
 }

@@ -26,7 +26,9 @@ pub(crate) async fn leave<S: Runtime>(
 ) -> Option<Result<Answer, Refusal>> {
     let attempt = context.leaving.join((), |completer| {
         let shared = context.clone();
-        context.spawn(async move { completer.complete(drain_and_leave(&shared).await) });
+        context
+            .tasks
+            .spawn(async move { completer.complete(drain_and_leave(&shared).await) });
     });
     attempt.result().await.flatten()
 }
@@ -34,7 +36,7 @@ pub(crate) async fn leave<S: Runtime>(
 /// Does not wait for the host to give back roles or to answer requests.
 async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<Answer, Refusal>> {
     let (runtime, timeout) = (&context.runtime, context.leave_timeout);
-    let before_drain = context.view().filter(|_| can_hand_over(context));
+    let before_drain = context.published.view().filter(|_| can_hand_over(context));
     if let Some(peer) = before_drain.as_ref().map(|view| view.status.me) {
         let nobody_is_left = async {
             while can_hand_over(context) {
@@ -77,7 +79,7 @@ async fn finish_prepared<S: Runtime>(context: &NodeContext<S>) {
 /// Whether the cluster has sessions, and the leader could move them to another member. It does not
 /// matter whether this node has any now: it could get those of another node that leaves.
 fn can_hand_over<S: Runtime>(context: &NodeContext<S>) -> bool {
-    context.view().is_some_and(|view| {
+    context.published.view().is_some_and(|view| {
         let me = context.name.node;
         let live = || view.members.iter().filter(|it| it.state.is_live());
         let drains = |it: &Member| view.draining.get(&it.node) == Some(&it.peer().boot);
@@ -107,7 +109,10 @@ pub(crate) async fn hand_over<S: Runtime>(
 ) {
     while !context.mailbox.is_closed() {
         let status = context.services.stats().sessions;
-        let is_draining = context.view().is_some_and(|view| view.is_draining);
+        let is_draining = context
+            .published
+            .view()
+            .is_some_and(|view| view.is_draining);
         if status.buckets == 0 && (status.backups == 0 || !is_draining) {
             return;
         }
@@ -148,7 +153,11 @@ pub(crate) async fn while_draining<S: Runtime>(
     let ended = async {
         loop {
             context.runtime.sleep(HAND_OVER_AGAIN).await;
-            if !context.view().is_some_and(|view| view.is_draining) {
+            if !context
+                .published
+                .view()
+                .is_some_and(|view| view.is_draining)
+            {
                 return false;
             }
         }

@@ -267,7 +267,7 @@ impl<S: Runtime> Driver<S> {
             } => {
                 let link = connection.id();
                 // The node may have learned the origin of its log since the other end said hello.
-                if let Some(view) = self.parts.context.view() {
+                if let Some(view) = self.parts.context.published.view() {
                     self.refuse_other_origin(view.origin, &connection);
                 }
                 self.connections.insert(link, connection);
@@ -365,7 +365,7 @@ impl<S: Runtime> Driver<S> {
                 } => {
                     let (context, relay) = (self.parts.context.clone(), (relay, relay_address));
                     let dialing = connecting::dial_through(context, relay, node, address);
-                    self.parts.context.spawn(dialing);
+                    self.parts.context.tasks.spawn(dialing);
                 }
                 Action::Hangup { link } => self.hang_up(link),
                 Action::Admit { link } => self.admit(link),
@@ -396,18 +396,18 @@ impl<S: Runtime> Driver<S> {
     fn publish_routes(&self) {
         for action in self.actions.iter().rev() {
             if let Action::PublishRoutes(routes) = action {
-                return self.parts.context.publish(Arc::clone(routes));
+                return self.parts.context.router.publish(Arc::clone(routes));
             }
         }
     }
 
     fn publish_view(&mut self) {
         let (now, node) = (self.parts.context.runtime.now(), self.parts.node.view());
-        let before = self.parts.context.view();
+        let before = self.parts.context.published.view();
         let view = PublishedView::new(now, &node, before.as_deref());
         let is_known = before.is_some_and(|before| before.origin == view.origin);
         let learned = (!is_known).then_some(view.origin);
-        self.parts.context.publish_view(view);
+        self.parts.context.published.publish(view);
         if let Some(ours) = learned {
             let connections = self.connections.values();
             connections.for_each(|connection| self.refuse_other_origin(ours, connection));
@@ -479,7 +479,9 @@ impl<S: Runtime> Driver<S> {
 
     fn dial(&self, address: SocketAddr, expected: Option<NodeId>) {
         let context = &self.parts.context;
-        context.spawn(connecting::dial(context.clone(), address, expected, true));
+        context
+            .tasks
+            .spawn(connecting::dial(context.clone(), address, expected, true));
     }
 
     /// The host uses a connection from now on.
@@ -522,7 +524,7 @@ impl<S: Runtime> Driver<S> {
                 let restart = restart::run(context.clone(), method, plan);
                 context.runtime.spawn(restart);
             } else {
-                self.parts.context.spawn(async move {
+                self.parts.context.tasks.spawn(async move {
                     let _is_done = drain::hand_over_to_stop(&context).await;
                 });
             }
@@ -534,11 +536,17 @@ impl<S: Runtime> Driver<S> {
                     node: context.name.node,
                     boot: incarnation.boot(),
                 };
-                context.spawn(service_task::run(context.clone(), me));
-                context.spawn(certificate_monitor::run(context.clone()));
-                context.spawn(certificate_monitor::follow_files(context.clone()));
-                context.spawn(measuring::run(context.clone()));
-                context.spawn(connecting::accept(context.clone(), listener));
+                context.tasks.spawn(service_task::run(context.clone(), me));
+                context
+                    .tasks
+                    .spawn(certificate_monitor::run(context.clone()));
+                context
+                    .tasks
+                    .spawn(certificate_monitor::follow_files(context.clone()));
+                context.tasks.spawn(measuring::run(context.clone()));
+                context
+                    .tasks
+                    .spawn(connecting::accept(context.clone(), listener));
             }
             if let Some(listeners) = self.parts.http.take() {
                 http::launch(context, listeners);
@@ -598,7 +606,7 @@ impl<S: Runtime> DriverParts<S> {
     fn close_mailbox(&self) {
         self.mailbox.close();
         while self.mailbox.try_recv().is_ok() {}
-        self.context.roles_changed.notify(usize::MAX);
+        self.context.published.roles_changed.notify(usize::MAX);
     }
 }
 

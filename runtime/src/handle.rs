@@ -394,7 +394,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             self.ask(Command::Status).await?;
         }
         let is_over = context.mailbox.is_closed() || context.halted.get().is_some();
-        let view = context.view().filter(|_| !is_over);
+        let view = context.published.view().filter(|_| !is_over);
         view.ok_or_else(|| self.stop_reason())
     }
 

@@ -90,12 +90,17 @@ pub(crate) fn launch<S: Runtime>(
     listeners: HttpListeners<S::Listener>,
 ) {
     let following = context.clone();
-    context.spawn(async move { following.until_stopped(follow_events(&following)).await });
+    context.tasks.spawn(async move {
+        following
+            .tasks
+            .until_stopped(follow_events(&following))
+            .await
+    });
     if let Some(listener) = listeners.endpoints {
-        context.spawn(serve(context.clone(), listener));
+        context.tasks.spawn(serve(context.clone(), listener));
     }
     if let Some(listener) = listeners.agent {
-        context.spawn(serve_agent(context.clone(), listener));
+        context.tasks.spawn(serve_agent(context.clone(), listener));
     }
 }
 
@@ -104,7 +109,7 @@ async fn follow_events<S: Runtime>(context: &NodeContext<S>) {
     let history = &context.history;
     let mut events = context.event_bus.subscribe();
     // Start the history with the current leader.
-    if let Some(view) = context.view() {
+    if let Some(view) = context.published.view() {
         let (term, leader) = (view.status.term, view.status.leader);
         let event = ClusterEvent::LeaderChanged { term, leader };
         history::lock(history).add(view.at, &event);
@@ -145,7 +150,7 @@ async fn serve_agent<S: Runtime>(context: Arc<NodeContext<S>>, listener: S::List
         let context = context.clone();
         async move {
             // The checker sends nothing that we need.
-            let (view, states) = (context.view(), context.machines.problems());
+            let (view, states) = (context.published.view(), context.machines.problems());
             let line = agent::line(context.runtime.now(), view.as_deref(), &states);
             if writer.write_all(line.as_bytes()).await.is_ok() && writer.shutdown().await.is_ok() {
                 drain(&mut reader).await;
@@ -165,13 +170,12 @@ async fn accept<S: Runtime, F: Future<Output = ()> + Send + 'static>(
     let mut tokens: VecDeque<Sender<Infallible>> = VecDeque::new();
     loop {
         let accepted = context.runtime.accept(listener);
-        let stream = match context.until_stopped(accepted).await {
+        let stream = match context.tasks.until_stopped(accepted).await {
             None => return,
             Some(Ok((stream, _))) => stream,
             Some(Err(error)) => {
                 tracing::debug!(node = %context.name.node, %error, "no HTTP connection accepted");
-                let pause = context.runtime.sleep(ACCEPT_PAUSE);
-                if context.until_stopped(pause).await.is_none() {
+                if !context.tasks.pause(ACCEPT_PAUSE).await {
                     return;
                 }
                 continue;
@@ -185,7 +189,7 @@ async fn accept<S: Runtime, F: Future<Output = ()> + Send + 'static>(
         tokens.push_back(token);
         let (reader, writer) = context.runtime.split(stream);
         let (served, runtime) = (serve(reader, writer), context.runtime.clone());
-        context.spawn(async move {
+        context.tasks.spawn(async move {
             let ending = async {
                 let _closed = ended.recv().await;
             };

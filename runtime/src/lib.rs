@@ -28,6 +28,7 @@
 
 pub mod runtime;
 
+mod access;
 mod builder;
 mod certificate_monitor;
 mod client;
@@ -64,6 +65,7 @@ mod services;
 mod single_flight;
 pub mod sql;
 mod stream;
+mod tasks;
 pub mod tls;
 mod trace;
 mod wal_writer;

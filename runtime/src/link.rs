@@ -18,6 +18,7 @@ pub(crate) mod peer;
 mod read_buffer;
 pub(crate) mod reassembly;
 pub(crate) mod refusals;
+pub(crate) mod registry;
 mod relay;
 pub(crate) mod requests;
 pub(crate) mod resettable_timer;

@@ -26,8 +26,7 @@ const SAMPLES: usize = 5;
 pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>) {
     let mut measured: BTreeMap<NodeId, Measurement> = BTreeMap::new();
     for nth in 1usize.. {
-        let pause = context.runtime.sleep(SAMPLE_INTERVAL);
-        if context.until_stopped(pause).await.is_none() {
+        if !context.tasks.pause(SAMPLE_INTERVAL).await {
             return;
         }
         for peer in context.directory.all() {

@@ -76,11 +76,11 @@ impl Metrics {
     pub(crate) fn of<S: Runtime>(context: &NodeContext<S>) -> Metrics {
         let seconds = |span: Option<Duration>| span.unwrap_or_default().as_secs();
         let mut sum = Metrics {
-            node: context.metrics(),
+            node: context.published.metrics(),
             routing: context.router.metrics(),
             connections_rejected: context.limiter.rejected(),
             connections_refused: context.refusals.count(),
-            certificate_left_seconds: seconds(context.settings().validity_left()),
+            certificate_left_seconds: seconds(context.access.settings().validity_left()),
             health_checks: context.checks.all.load(Ordering::Relaxed),
             failed_checks: context.checks.failed.load(Ordering::Relaxed),
             ..Metrics::default()

@@ -1,54 +1,50 @@
-//! The context that the tasks of one node share.
+//! The parts that the tasks of one node share. Each part guards its own state.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::future::Future;
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use event_listener::Event;
-use futures_lite::future::or;
-use quorate_core::balance::{Snapshot, Viewpoint};
-use quorate_core::id::{Epoch, LinkId, LogIndex, NodeId, Peer as Process, RoleName};
-use quorate_core::metrics::Metrics;
+use quorate_core::balance::Viewpoint;
+use quorate_core::id::{LogIndex, NodeId, Peer as Process};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::transport::{Config, Hello, VersionRange};
 
+use crate::access::Access;
 use crate::event::{ClusterEvent, EventBus};
 use crate::health::Checks;
 use crate::holder::{Holder, Name};
 use crate::http::history::History;
 use crate::inbox::Inbox;
-use crate::link::Connection;
 use crate::link::directory::Directory;
-use crate::link::external::{Authorizer, External, Operation};
+use crate::link::external::{External, Operation};
 use crate::link::limiter::ConnectionLimiter;
 use crate::link::peer::Peer;
 use crate::link::refusals::Refusals;
+use crate::link::registry::Registry;
 use crate::mailbox::DriverEvent;
 use crate::peer_refusal::PeerRefusal;
-use crate::published_view::PublishedView;
+use crate::published_view::Published;
 use crate::replicated::slot::Slots;
 use crate::replicated::transfer::messages::Transfers;
 use crate::router::Router;
 use crate::runtime::{Clock, Runtime};
 use crate::services::Services;
 use crate::single_flight::SingleFlight;
-use crate::tls::Settings;
+use crate::tasks::Tasks;
 
 /// The context that the tasks of one node share.
 pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) runtime: S,
     pub(crate) clock: Clock,
     pub(crate) name: Name,
-    settings: RwLock<Settings>,
-    authorizer: Authorizer,
+    pub(crate) tasks: Tasks<S>,
+    pub(crate) access: Access,
     pub(crate) transport: Config,
     /// `control.proposal_timeout`.
     pub(crate) proposal_timeout: Duration,
@@ -68,17 +64,9 @@ pub(crate) struct NodeContext<S: Runtime> {
     /// Large states on their way between nodes.
     pub(crate) transfers: Transfers,
     pub(crate) router: Router,
-    /// What the node knew after its last round of steps; `None` before the first.
-    view: RwLock<Option<Arc<PublishedView>>>,
-    /// Notified when the view says something new about roles, and when the node stops.
-    pub(crate) roles_changed: Event,
+    pub(crate) published: Published,
     /// Notified when a call of `join_cluster` ends.
     pub(crate) join_ended: Event,
-    /// For each role, the last epoch that the host has given up. The view shows this node as the
-    /// holder until it applies the entry, but by then another node may act on the role.
-    given_up: RwLock<BTreeMap<RoleName, Epoch>>,
-    /// Notified when the view has a later applied entry.
-    applied_changed: Event,
     pub(crate) checks: Checks,
     pub(crate) history: Mutex<History>,
     /// Where the node records its boots, if it does.
@@ -92,25 +80,18 @@ pub(crate) struct NodeContext<S: Runtime> {
     process: RandomState,
     /// Why the node halted, if it did.
     pub(crate) halted: OnceLock<String>,
-    links: AtomicU64,
-    /// Every connection whose tasks run, established or not.
-    registry: Mutex<BTreeMap<LinkId, Arc<Connection>>>,
+    pub(crate) registry: Registry,
     pub(crate) limiter: Arc<ConnectionLimiter>,
     /// Connections of others that this node forwards.
     pub(crate) relayed: Arc<AtomicUsize>,
     pub(crate) refusals: Refusals,
-    is_stopping: AtomicBool,
-    stopping: Event,
-    /// Each task holds a clone; when all are gone, the tasks are over.
-    task_token: Mutex<Option<Sender<Infallible>>>,
 }
 
 /// The parts of a [`NodeContext`] that its creator provides.
 pub(crate) struct NodeContextParts<S: Runtime> {
     pub(crate) runtime: S,
     pub(crate) name: Name,
-    pub(crate) settings: Settings,
-    pub(crate) authorizer: Authorizer,
+    pub(crate) access: Access,
     pub(crate) transport: Config,
     /// `control.proposal_timeout`.
     pub(crate) proposal_timeout: Duration,
@@ -130,7 +111,7 @@ pub(crate) struct NodeContextParts<S: Runtime> {
 impl<S: Runtime> NodeContext<S> {
     /// A context, and a channel that closes when its tasks are over.
     pub(crate) fn new(parts: NodeContextParts<S>) -> (Arc<NodeContext<S>>, Receiver<Infallible>) {
-        let (token, tasks) = async_channel::bounded(1);
+        let (tasks, finished) = Tasks::new(parts.runtime.clone());
         let runtime = parts.runtime.clone();
         let limiter = ConnectionLimiter::new(&parts.transport);
         let clock: Clock = Arc::new(move || runtime.now());
@@ -139,8 +120,8 @@ impl<S: Runtime> NodeContext<S> {
             router: Router::new(clock.clone(), parts.viewpoint, parts.routing_seed),
             clock,
             name: parts.name,
-            settings: RwLock::new(parts.settings),
-            authorizer: parts.authorizer,
+            tasks,
+            access: parts.access,
             transport: parts.transport,
             proposal_timeout: parts.proposal_timeout,
             leave_timeout: parts.leave_timeout,
@@ -153,11 +134,8 @@ impl<S: Runtime> NodeContext<S> {
             leaving: SingleFlight::new(),
             machines: Slots::default(),
             transfers: Transfers::default(),
-            view: RwLock::default(),
-            roles_changed: Event::new(),
+            published: Published::default(),
             join_ended: Event::new(),
-            given_up: RwLock::default(),
-            applied_changed: Event::new(),
             checks: Checks::default(),
             history: Mutex::default(),
             recordings: parts.recordings,
@@ -165,16 +143,12 @@ impl<S: Runtime> NodeContext<S> {
             hello: OnceLock::new(),
             process: RandomState::new(),
             halted: OnceLock::new(),
-            links: AtomicU64::new(1),
-            registry: Mutex::default(),
+            registry: Registry::default(),
             limiter,
             relayed: Arc::default(),
             refusals: Refusals::default(),
-            is_stopping: AtomicBool::new(false),
-            stopping: Event::new(),
-            task_token: Mutex::new(Some(token)),
         };
-        (Arc::new(context), tasks)
+        (Arc::new(context), finished)
     }
 
     /// What this process says of itself on each connection from now on.
@@ -201,33 +175,12 @@ impl<S: Runtime> NodeContext<S> {
     pub(crate) fn hello_to(&self, peer: &Holder) -> Option<Hello> {
         let mut hello = self.hello.get()?.clone();
         hello.process = self.process.hash_one(peer);
-        hello.origin = self.view().map(|view| view.origin).unwrap_or_default();
+        hello.origin = self
+            .published
+            .view()
+            .map(|view| view.origin)
+            .unwrap_or_default();
         Some(hello)
-    }
-
-    /// A link id never used before in this boot.
-    pub(crate) fn next_link(&self) -> LinkId {
-        LinkId(self.links.fetch_add(1, Ordering::Relaxed))
-    }
-
-    /// The TLS settings in force.
-    pub(crate) fn settings(&self) -> Settings {
-        self.settings
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-    }
-
-    /// Locks the TLS settings to change them for new connections.
-    pub(crate) fn settings_mut(&self) -> RwLockWriteGuard<'_, Settings> {
-        self.settings
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Every connection whose tasks run.
-    pub(crate) fn connections(&self) -> Vec<Arc<Connection>> {
-        self.registry().values().cloned().collect()
     }
 
     /// The peer of that id, and whether it is new.
@@ -241,7 +194,7 @@ impl<S: Runtime> NodeContext<S> {
 
     /// An operator or a client that has just connected.
     pub(crate) fn external_peer(&self, holder: Holder) -> Arc<Peer> {
-        let forbidden = self.authorize(&holder, Operation::Send).err();
+        let forbidden = self.access.authorize(&holder, Operation::Send).err();
         let (clock, usage) = (self.clock.clone(), self.inbox.usage(holder.clone()));
         let external = External::new(holder, forbidden);
         Peer::of_external(
@@ -251,31 +204,6 @@ impl<S: Runtime> NodeContext<S> {
             usage,
             self.services.clone(),
         )
-    }
-
-    /// Whether an operator or a client may do something: the table of rights must allow it, and
-    /// neither the configuration nor the host forbid it.
-    pub(crate) fn authorize(
-        &self,
-        holder: &Holder,
-        operation: Operation<'_>,
-    ) -> Result<(), PeerRefusal> {
-        let (kind, right) = (holder.kind(), operation.right());
-        let ask_host = AssertUnwindSafe(|| (self.authorizer)(holder, operation));
-        let withheld_by = if !right.is_of(kind) {
-            None
-        } else if let Some(key) = self.settings().withheld_by(kind, right) {
-            Some(key)
-        } else if catch_unwind(ask_host).unwrap_or(false) {
-            return Ok(());
-        } else {
-            Some("the host")
-        };
-        Err(PeerRefusal::Forbidden {
-            holder: holder.clone(),
-            right,
-            withheld_by,
-        })
     }
 
     /// A peer is refused, or has refused this node: reports it, unless there is a burst of them.
@@ -303,66 +231,22 @@ impl<S: Runtime> NodeContext<S> {
 
     /// Where a node listens, as far as the routing table knows.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<SocketAddr> {
-        let routes = self.routes();
+        let routes = self.router.snapshot();
         let mut targets = routes.targets().iter();
         let known = targets.find(|known| known.peer.node == node)?;
         Some(known.address)
     }
 
-    /// Runs a task that `stop` waits for; nothing after `stop`.
-    pub(crate) fn spawn<T: Send>(&self, task: impl Future<Output = T> + Send + 'static) {
-        let token = self
-            .task_token
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        if let Some(token) = token {
-            self.runtime.spawn(async move {
-                let _result = task.await;
-                drop(token);
-            });
-        }
-    }
-
-    /// Registers a connection, so that stopping the node ends it.
-    pub(crate) fn register(&self, connection: &Arc<Connection>) {
-        self.registry().insert(connection.id(), connection.clone());
-        // Either `stop` found it in the registry, or this call sees that the node stops.
-        if self.is_stopping.load(Ordering::SeqCst) {
-            stop(connection);
-        }
-    }
-
-    pub(crate) fn unregister(&self, link: LinkId) {
-        self.registry().remove(&link);
-    }
-
-    fn registry(&self) -> MutexGuard<'_, BTreeMap<LinkId, Arc<Connection>>> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes all tasks end, with a goodbye where there is time for it; no further ones start.
     pub(crate) fn stop(&self) {
-        self.end_tasks(stop);
+        self.tasks.stop();
+        self.registry.close();
     }
 
     /// Ends all tasks; nothing that is queued leaves.
     pub(crate) fn halt(&self) {
-        self.end_tasks(Connection::cut_with_peer);
-    }
-
-    fn end_tasks(&self, end: impl Fn(&Connection)) {
-        self.is_stopping.store(true, Ordering::SeqCst);
-        self.stopping.notify(usize::MAX);
-        // Cloned, so that nothing is called under the lock.
-        let connections = self.connections();
-        connections.iter().for_each(|connection| end(connection));
-        drop(
-            self.task_token
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take(),
-        );
+        self.tasks.stop();
+        self.registry.cut();
     }
 
     /// Closes all subscriptions of the host.
@@ -373,105 +257,14 @@ impl<S: Runtime> NodeContext<S> {
         self.machines.close();
         self.event_bus.close();
         self.services.close();
-        self.roles_changed.notify(usize::MAX);
+        self.published.roles_changed.notify(usize::MAX);
         self.inbox.close();
-    }
-
-    /// Completes when the node stops.
-    pub(crate) async fn stopped(&self) {
-        let stopping = self.stopping.listen();
-        if !self.is_stopping.load(Ordering::SeqCst) {
-            stopping.await;
-        }
-    }
-
-    /// Returns the result of `work`, or `None` if the node stops first.
-    pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let done = async { Some(work.await) };
-        let stopped = async {
-            self.stopped().await;
-            None
-        };
-        or(done, stopped).await
-    }
-
-    pub(crate) fn routes(&self) -> Arc<Snapshot> {
-        self.router.snapshot()
-    }
-
-    /// What the node knew after its last round of steps; `None` before the first.
-    pub(crate) fn view(&self) -> Option<Arc<PublishedView>> {
-        self.view
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-    }
-
-    pub(crate) fn publish_view(&self, view: PublishedView) {
-        let mut published = self.view.write().unwrap_or_else(PoisonError::into_inner);
-        let before = published.as_ref();
-        let has_other_roles = before.is_none_or(|before| before.has_other_roles(&view));
-        let has_applied = before.is_none_or(|it| it.status.applied != view.status.applied);
-        *published = Some(Arc::new(view));
-        drop(published);
-        if has_other_roles {
-            self.roles_changed.notify(usize::MAX);
-        }
-        if has_applied {
-            self.applied_changed.notify(usize::MAX);
-        }
     }
 
     /// Waits until the view shows the effect of the entry `index`, or the node stops. A node that
     /// is cut off does not get the entry, so this waits for at most `control.proposal_timeout`.
     pub(crate) async fn until_applied(&self, index: LogIndex) {
-        let applied = async {
-            loop {
-                let changed = self.applied_changed.listen();
-                if self.view().is_some_and(|view| view.status.applied >= index) {
-                    return;
-                }
-                changed.await;
-            }
-        };
-        let applied = self.until_stopped(applied);
+        let applied = self.tasks.until_stopped(self.published.applied(index));
         let _late = self.runtime.within(self.proposal_timeout, applied).await;
     }
-
-    /// Ends this node's right to act on a role under `epoch`, for good. Returns whether it had not
-    /// ended before.
-    pub(crate) fn give_up_role(&self, role: &RoleName, epoch: Epoch) -> bool {
-        let mut given_up = self
-            .given_up
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
-        let is_new = given_up.get(role).is_none_or(|last| *last < epoch);
-        if is_new {
-            given_up.insert(role.clone(), epoch);
-        }
-        drop(given_up);
-        self.roles_changed.notify(usize::MAX);
-        is_new
-    }
-
-    /// Whether the host has given up a role under `epoch` or a later one.
-    pub(crate) fn has_given_up(&self, role: &RoleName, epoch: Epoch) -> bool {
-        let given_up = self.given_up.read().unwrap_or_else(PoisonError::into_inner);
-        given_up.get(role).is_some_and(|last| epoch <= *last)
-    }
-
-    /// The node's metrics as of its last round of steps.
-    pub(crate) fn metrics(&self) -> Metrics {
-        self.view().map_or(Metrics::default(), |view| view.metrics)
-    }
-
-    pub(crate) fn publish(&self, routes: Arc<Snapshot>) {
-        self.router.publish(routes);
-    }
-}
-
-/// Ends a connection with the node; the other end learns what was not taken.
-fn stop(connection: &Connection) {
-    connection.peer().stop();
-    connection.close();
 }

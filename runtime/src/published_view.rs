@@ -7,8 +7,9 @@
 //! changes is shared with the view before.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
+use event_listener::Event;
 use quorate_core::control::{RestartPlan, RoleSpec, RoleState};
 use quorate_core::health::{LinkHealth, PartitionStatus, PublishedLink};
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName};
@@ -17,6 +18,82 @@ use quorate_core::metrics::Metrics;
 use quorate_core::node::{Quorum, Status, View};
 use quorate_core::time::Time;
 use quorate_core::transport::LogOrigin;
+
+/// The latest view, and who waits for the next.
+#[derive(Default)]
+pub(crate) struct Published {
+    view: RwLock<Option<Arc<PublishedView>>>,
+    /// Notified when the view says something new about roles, and when the node stops.
+    pub(crate) roles_changed: Event,
+    /// Notified when the view has a later applied entry.
+    applied_changed: Event,
+    /// For each role, the last epoch that the host has given up. The view shows this node as the
+    /// holder until it applies the entry, but by then another node may act on the role.
+    given_up: RwLock<BTreeMap<RoleName, Epoch>>,
+}
+
+impl Published {
+    /// What the node knew after its last round of steps; `None` before the first.
+    pub(crate) fn view(&self) -> Option<Arc<PublishedView>> {
+        self.view
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    pub(crate) fn publish(&self, view: PublishedView) {
+        let mut published = self.view.write().unwrap_or_else(PoisonError::into_inner);
+        let before = published.as_ref();
+        let has_other_roles = before.is_none_or(|before| before.has_other_roles(&view));
+        let has_applied = before.is_none_or(|it| it.status.applied != view.status.applied);
+        *published = Some(Arc::new(view));
+        drop(published);
+        if has_other_roles {
+            self.roles_changed.notify(usize::MAX);
+        }
+        if has_applied {
+            self.applied_changed.notify(usize::MAX);
+        }
+    }
+
+    /// Completes when the view shows the effect of the entry `index`.
+    pub(crate) async fn applied(&self, index: LogIndex) {
+        loop {
+            let changed = self.applied_changed.listen();
+            if self.view().is_some_and(|view| view.status.applied >= index) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Ends this node's right to act on a role under `epoch`, for good. Returns whether it had not
+    /// ended before.
+    pub(crate) fn give_up_role(&self, role: &RoleName, epoch: Epoch) -> bool {
+        let mut given_up = self
+            .given_up
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        let is_new = given_up.get(role).is_none_or(|last| *last < epoch);
+        if is_new {
+            given_up.insert(role.clone(), epoch);
+        }
+        drop(given_up);
+        self.roles_changed.notify(usize::MAX);
+        is_new
+    }
+
+    /// Whether the host has given up a role under `epoch` or a later one.
+    pub(crate) fn has_given_up(&self, role: &RoleName, epoch: Epoch) -> bool {
+        let given_up = self.given_up.read().unwrap_or_else(PoisonError::into_inner);
+        given_up.get(role).is_some_and(|last| epoch <= *last)
+    }
+
+    /// The node's metrics as of its last round of steps.
+    pub(crate) fn metrics(&self) -> Metrics {
+        self.view().map_or(Metrics::default(), |view| view.metrics)
+    }
+}
 
 /// What a node knew after its last round of steps.
 #[derive(Clone, Debug)]

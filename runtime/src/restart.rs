@@ -64,7 +64,7 @@ pub(crate) async fn run<S: Runtime>(
     let serving = context.inbox.serving();
     // The plan may end without this node, and the host may stop the node itself.
     let is_due = || {
-        let view = context.view();
+        let view = context.published.view();
         !context.mailbox.is_closed() && view.is_some_and(|view| view.restart == Some(plan))
     };
     if !drain::hand_over_to_stop(&context).await {

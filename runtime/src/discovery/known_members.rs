@@ -59,10 +59,11 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             false
         };
         is_over = context
+            .tasks
             .until_stopped(or(changed, joined))
             .await
             .unwrap_or(true);
-        let Some(view) = context.view() else {
+        let Some(view) = context.published.view() else {
             continue;
         };
         let (left, mut there): (Vec<_>, Vec<_>) =

@@ -65,8 +65,7 @@ pub(super) async fn run<S: Runtime>(
         };
         let (node, group) = (context.name.node, settings.group);
         tracing::warn!(%node, %group, %error, "multicast failed");
-        let pause = context.runtime.sleep(REOPEN);
-        if context.until_stopped(pause).await.is_none() {
+        if !context.tasks.pause(REOPEN).await {
             return;
         }
     }
@@ -97,7 +96,7 @@ async fn serve<S: Runtime>(
             context.runtime.sleep_until(due).await;
             Woken::Due
         };
-        match context.until_stopped(or(is_due, received)).await {
+        match context.tasks.until_stopped(or(is_due, received)).await {
             None => return Ok(()),
             Some(Woken::Due) => {
                 context
@@ -117,7 +116,7 @@ async fn serve<S: Runtime>(
                 {
                     let address = SocketAddr::new(from.ip(), theirs.port);
                     let dial = connecting::dial(context.clone(), address, Some(theirs.node), false);
-                    context.spawn(dial);
+                    context.tasks.spawn(dial);
                 }
             }
         }
@@ -126,7 +125,7 @@ async fn serve<S: Runtime>(
 
 /// Whether `node` is not a member, and this node is the one to dial it.
 fn is_ours_to_dial<S: Runtime>(context: &NodeContext<S>, node: NodeId) -> bool {
-    let routes = context.routes();
+    let routes = context.router.snapshot();
     let mut live = routes.targets().iter().map(|target| target.peer.node);
     let is_first = live.all(|member| context.name.node <= member && member != node);
     is_first && context.directory.connected(node).is_none()

@@ -35,7 +35,7 @@ impl<S: Runtime> Lookup<S> {
         let mut failures = 0;
         let mut known = None;
         loop {
-            match self.context.until_stopped(self.resolve()).await {
+            match self.context.tasks.until_stopped(self.resolve()).await {
                 None => return,
                 Some(Ok(found)) => {
                     failures = 0;
@@ -57,11 +57,8 @@ impl<S: Runtime> Lookup<S> {
                 }
             }
             let pause = pause_after(failures, self.refresh);
-            let pause = self
-                .context
-                .runtime
-                .sleep(random.span(pause / 2, pause * 3 / 2));
-            if self.context.until_stopped(pause).await.is_none() {
+            let pause = random.span(pause / 2, pause * 3 / 2);
+            if !self.context.tasks.pause(pause).await {
                 return;
             }
         }

@@ -13,6 +13,7 @@ use quorate_core::recording::Start;
 use quorate_core::seed::Stream;
 
 use super::{ClusterNetworkManager, Running, Setup};
+use crate::access::Access;
 use crate::config::HttpConfig;
 use crate::discovery;
 use crate::disk;
@@ -182,8 +183,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let (context, tasks) = NodeContext::new(NodeContextParts {
             runtime: runtime.clone(),
             name: self.inner.name.clone(),
-            settings: setup.settings,
-            authorizer: setup.authorizer,
+            access: Access::new(setup.settings, setup.authorizer),
             transport: config.transport.clone(),
             proposal_timeout: config.control.proposal_timeout,
             leave_timeout: config.membership.leave_timeout,

@@ -74,7 +74,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         };
         let mut has_handed_over = false;
         let work = async {
-            while !context.view().is_some_and(|view| has_nothing(&view))
+            while !context
+                .published
+                .view()
+                .is_some_and(|view| has_nothing(&view))
                 && let Some(event) = events.next().await
             {
                 if event.is_ok_and(|it| matches!(it.event, ClusterEvent::Drained { .. })) {
@@ -85,7 +88,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             has_handed_over = true;
             serving.all_answered().await;
         };
-        let work = context.until_stopped(drain::while_draining(context, work));
+        let work = context
+            .tasks
+            .until_stopped(drain::while_draining(context, work));
         let ended = runtime.within(end.since(self.now()), work).await;
         if ended == Some(None) || context.mailbox.is_closed() {
             return Err(self.stop_reason());
@@ -105,7 +110,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`drain`](Self::drain), an operator's command or a rolling restart.
     #[must_use]
     pub fn is_draining(&self) -> bool {
-        let view = self.running().ok().and_then(|it| it.context.view());
+        let view = self
+            .running()
+            .ok()
+            .and_then(|it| it.context.published.view());
         view.is_some_and(|view| view.is_draining)
     }
 

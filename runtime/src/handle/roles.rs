@@ -145,7 +145,7 @@ impl<S: Runtime> RoleHandle<S> {
     /// role was never granted or the node has not started.
     #[must_use]
     pub fn state(&self) -> Option<RoleState> {
-        let view = self.manager.running().ok()?.context.view()?;
+        let view = self.manager.running().ok()?.context.published.view()?;
         view.roles.get(self.name.as_ref().ok()?).copied()
     }
 
@@ -188,7 +188,8 @@ impl<S: Runtime> RoleHandle<S> {
         let (name, context) = (self.name()?, &self.manager.running()?.context);
         let to_release = |view: &PublishedView| {
             let RoleState { epoch, holder } = *view.roles.get(name)?;
-            let is_ours = holder == Some(view.status.me) && !context.has_given_up(name, epoch);
+            let is_ours =
+                holder == Some(view.status.me) && !context.published.has_given_up(name, epoch);
             (is_ours && view.must_release(name)).then_some(epoch)
         };
         let release = async {
@@ -296,14 +297,14 @@ impl<S: Runtime> RoleHandle<S> {
         let (context, role) = (self.manager.context()?, self.name()?);
         // Closes when this call returns or is dropped.
         let (_call, call_ended) = async_channel::bounded::<Infallible>(1);
-        if is_holder(context, role, epoch) && context.give_up_role(role, epoch) {
+        if is_holder(context, role, epoch) && context.published.give_up_role(role, epoch) {
             let (shared, role) = (context.clone(), role.clone());
-            context.spawn(async move {
+            context.tasks.spawn(async move {
                 let released = async {
                     let _closed = call_ended.recv().await;
                     release_while_held(&shared, &role, epoch).await;
                 };
-                shared.until_stopped(released).await
+                shared.tasks.until_stopped(released).await
             });
         }
         self.manager.decide(command).await
@@ -327,11 +328,11 @@ impl<S: Runtime> RoleHandle<S> {
     async fn when<T>(&self, wanted: impl Fn(&PublishedView) -> Option<T>) -> Result<T, Error> {
         let context = &self.manager.running()?.context;
         loop {
-            let changed = context.roles_changed.listen();
+            let changed = context.published.roles_changed.listen();
             if context.mailbox.is_closed() {
                 return Err(self.manager.stop_reason());
             }
-            if let Some(found) = context.view().and_then(|view| wanted(&view)) {
+            if let Some(found) = context.published.view().and_then(|view| wanted(&view)) {
                 return Ok(found);
             }
             changed.await;
@@ -359,9 +360,13 @@ impl<S: Runtime> HeldRole<S> {
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
         let context = &self.role.manager.running().ok()?.context;
-        let view = context.view().filter(|_| !context.mailbox.is_closed())?;
+        let view = context
+            .published
+            .view()
+            .filter(|_| !context.mailbox.is_closed())?;
         let (epoch, lease_end) = view.held_role(&self.name)?;
-        let must_stop = view.must_release(&self.name) || context.has_given_up(&self.name, epoch);
+        let must_stop =
+            view.must_release(&self.name) || context.published.has_given_up(&self.name, epoch);
         let is_held = epoch == self.epoch && !must_stop && self.role.manager.now() < lease_end;
         is_held.then_some(lease_end)
     }
@@ -375,7 +380,7 @@ impl<S: Runtime> HeldRole<S> {
             return;
         };
         loop {
-            let changed = running.context.roles_changed.listen();
+            let changed = running.context.published.roles_changed.listen();
             let Some(deadline) = self.deadline() else {
                 return;
             };
@@ -414,7 +419,7 @@ impl<S: Runtime> HeldRole<S> {
 
 /// Whether the log, as far as this node has applied it, gives it the role under `epoch`.
 fn is_holder<S: Runtime>(context: &NodeContext<S>, role: &RoleName, epoch: Epoch) -> bool {
-    context.view().is_some_and(|view| {
+    context.published.view().is_some_and(|view| {
         let holder = Some(view.status.me);
         view.roles.get(role) == Some(&RoleState { epoch, holder })
     })

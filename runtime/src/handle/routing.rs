@@ -101,7 +101,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
         picked.map_err(|why| {
             let needs_holder = matches!(why, NoTarget::NoHolder { .. });
-            if needs_holder && context.metrics().voters == 0 {
+            if needs_holder && context.published.metrics().voters == 0 {
                 return Error::NoVoters;
             }
             Error::NoTarget(why)
@@ -277,6 +277,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error::NotStarted`].
     pub fn routes(&self) -> Result<Arc<Snapshot>, Error> {
-        Ok(self.running()?.context.routes())
+        Ok(self.running()?.context.router.snapshot())
     }
 }

@@ -111,7 +111,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let looked = async {
             let view = self.view().await?;
             let context = &self.running()?.context;
-            let left = context.settings().validity_left();
+            let left = context.access.settings().validity_left();
             let result = HealthCheckResult::of(&view, left, &context.machines.problems());
             context.checks.count(result.status == HealthStatus::Healthy);
             Ok(result)

@@ -153,7 +153,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             // Until it is known better: a node that stops runs no further task.
             results.insert(target, Err(Error::Stopped));
             let (manager, message, outcome) = (self.clone(), message.clone(), outcome.clone());
-            context.spawn(async move {
+            context.tasks.spawn(async move {
                 let sent = manager.send_message(target, address, &*message).await;
                 let _caller_gone = outcome.try_send((target, sent));
             });
@@ -258,7 +258,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
         // The inbox keeps an unread request when the node stops.
         let answered = match self.context() {
-            Ok(context) => context.until_stopped(answered.recv()).await,
+            Ok(context) => context.tasks.until_stopped(answered.recv()).await,
             Err(_) => Some(answered.recv().await),
         };
         let answered = answered.and_then(Result::ok);
@@ -406,7 +406,7 @@ fn shared_dial<S: Runtime>(
 ) -> Attempt<bool> {
     context.dials.join((target, address), |completer| {
         let shared = context.clone();
-        context.spawn(async move {
+        context.tasks.spawn(async move {
             // The previous attempt may have succeeded since the caller looked for a connection.
             if shared.directory.connected(target).is_some() {
                 return completer.complete(true);
@@ -414,7 +414,9 @@ fn shared_dial<S: Runtime>(
             // `dial` also serves the connection, so it outlives the attempt in a task of its own.
             let (sender, ended) = async_channel::bounded(1);
             let dial = connecting::dial(shared.clone(), address, Some(target), false);
-            shared.spawn(async move { sender.try_send(dial.await) });
+            shared
+                .tasks
+                .spawn(async move { sender.try_send(dial.await) });
             let connected = async {
                 shared.directory.wait_for(target).await;
                 true

@@ -66,7 +66,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let (answer, ended) = async_channel::bounded(1);
         let mut by_peer: BTreeMap<Peer, Vec<Payload>> = BTreeMap::new();
         let mut bytes: BTreeMap<Peer, usize> = BTreeMap::new();
-        let routes = context.routes();
+        let routes = context.router.snapshot();
         for (node, operation) in operations {
             let mut live = routes.targets().iter().map(|target| target.peer);
             let Some(peer) = live.find(|peer| peer.node == node) else {

@@ -68,7 +68,8 @@ impl<S: Runtime> Endpoints<S> {
 
     fn host(&self, view: Option<&PublishedView>) -> Host {
         let roles = view.into_iter().flat_map(|it| it.roles.iter());
-        let given_up = roles.filter(|(name, it)| self.context.has_given_up(name, it.epoch));
+        let given_up =
+            roles.filter(|(name, it)| self.context.published.has_given_up(name, it.epoch));
         Host {
             state_problems: self.context.machines.problems(),
             backlog: self.context.machines.backlog(),
@@ -77,7 +78,7 @@ impl<S: Runtime> Endpoints<S> {
     }
 
     pub(super) fn respond(&self, request: &Request) -> Response {
-        let (now, view) = (self.context.runtime.now(), self.context.view());
+        let (now, view) = (self.context.runtime.now(), self.context.published.view());
         let view = view.as_deref();
         if let Some(check) = check(now, view, &self.host(view), &request.path, &request.query) {
             self.context.checks.count(check.is_ok());
@@ -148,7 +149,7 @@ impl<S: Runtime> Endpoints<S> {
 
     /// Where requests would go now, and why there.
     fn requests(&self) -> Vec<Value> {
-        let routes = self.context.routes();
+        let routes = self.context.router.snapshot();
         let offers = routes
             .targets()
             .iter()
@@ -177,7 +178,7 @@ impl<S: Runtime> Endpoints<S> {
 
     /// All that the page shows.
     fn cluster(&self, now: Time, view: &PublishedView) -> Value {
-        let left = self.context.settings().validity_left();
+        let left = self.context.access.settings().validity_left();
         let health = HealthCheckResult::of(view, left, &self.context.machines.problems());
         let status = &view.status;
         // Thousands may have left, and the page draws a cell for each pair of members.

@@ -42,7 +42,7 @@ pub(crate) async fn accept<S: Runtime>(context: Arc<NodeContext<S>>, listener: S
     let mut is_failing = false;
     loop {
         let accepted = context.runtime.accept(&listener);
-        match context.until_stopped(accepted).await {
+        match context.tasks.until_stopped(accepted).await {
             None => return,
             Some(Ok((stream, address))) => {
                 is_failing = false;
@@ -52,8 +52,7 @@ pub(crate) async fn accept<S: Runtime>(context: Arc<NodeContext<S>>, listener: S
                 if !std::mem::replace(&mut is_failing, true) {
                     tracing::warn!(node = %context.name.node, %error, "cannot accept connections");
                 }
-                let pause = context.runtime.sleep(ACCEPT_PAUSE);
-                if context.until_stopped(pause).await.is_none() {
+                if !context.tasks.pause(ACCEPT_PAUSE).await {
                     return;
                 }
             }
@@ -65,7 +64,9 @@ fn admit<S: Runtime>(context: &Arc<NodeContext<S>>, stream: S::Stream, address: 
     match context.limiter.admit(context.runtime.now(), address.ip()) {
         Ok(permit) => {
             let socket = Socket::new(context, stream);
-            context.spawn(serve_accepted(context.clone(), socket, address, permit));
+            context
+                .tasks
+                .spawn(serve_accepted(context.clone(), socket, address, permit));
         }
         Err(reason) => context.refuse(address, reason),
     }
@@ -82,7 +83,7 @@ async fn serve_accepted<S: Runtime>(
     let limit = context.transport.hello_timeout;
     let read = async { context.runtime.within(limit, reading).await };
     let ended = async {
-        or(context.stopped(), permit.revoked()).await;
+        or(context.tasks.stopped(), permit.revoked()).await;
         Some(Err(io::ErrorKind::Interrupted.into()))
     };
     let relay = match or(read, ended).await {
@@ -123,7 +124,7 @@ pub(crate) async fn dial_through<S: Runtime>(
         Ok::<_, io::Error>(socket)
     };
     let connected = context.runtime.within(limit, connecting);
-    if let Some(Some(Ok(socket))) = context.until_stopped(connected).await {
+    if let Some(Some(Ok(socket))) = context.tasks.until_stopped(connected).await {
         let origin = Origin::Dialed {
             expected: Some(node),
             is_solicited: false,
@@ -148,7 +149,7 @@ pub(crate) async fn dial<S: Runtime>(
             .await
             .unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
     };
-    let connected = context.until_stopped(connected).await;
+    let connected = context.tasks.until_stopped(connected).await;
     match connected.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into())) {
         Ok(stream) => {
             let origin = Origin::Dialed {
@@ -196,7 +197,7 @@ async fn run_connection<S: Runtime>(
     origin: Origin,
     permit: Option<Permit>,
 ) -> bool {
-    let settings = context.settings();
+    let settings = context.access.settings();
     let handshake = introduce(&context, &settings, &mut socket, origin);
     let limit = context.transport.hello_timeout;
     let limited = async {
@@ -214,7 +215,7 @@ async fn run_connection<S: Runtime>(
         }
         Err(ConnectionEnd::Local)
     };
-    let introduced = context.until_stopped(or(limited, revoked)).await;
+    let introduced = context.tasks.until_stopped(or(limited, revoked)).await;
     let introduced = introduced.unwrap_or(Err(ConnectionEnd::Local));
     let ends = (address, origin.relay());
     let connected = introduced.and_then(|(session, holder)| {
@@ -235,9 +236,9 @@ async fn run_connection<S: Runtime>(
         let limiter = &context.limiter;
         limiter.on_authenticated(connection.node(), address.ip());
     }
-    context.register(&connection);
+    context.registry.register(&connection);
     // A change of the settings in between has not found it in the registry.
-    let in_force = context.settings();
+    let in_force = context.access.settings();
     if !in_force.is_same(&settings) {
         certificate_monitor::disconnect_if_untrusted(&context, &in_force, &connection);
     }
@@ -255,7 +256,7 @@ async fn run_connection<S: Runtime>(
     // The driver gets it, too; it may have ended by now.
     let peer = task.connection.peer();
     peer.remove(task.connection.id(), !matches!(end, ConnectionEnd::Local));
-    context.unregister(task.connection.id());
+    context.registry.unregister(task.connection.id());
     if task.peer.is_some() && context.name.node == NO_NODE {
         // The node forgets the session of an operator or a client with the connection.
         peer.give_up();
@@ -283,7 +284,9 @@ fn open<S: Runtime>(
         Holder::Node(node) => {
             let (peer, is_new) = context.peer(node);
             if is_new {
-                context.spawn(supervise(context.clone(), peer.clone()));
+                context
+                    .tasks
+                    .spawn(supervise(context.clone(), peer.clone()));
             }
             peer
         }
@@ -291,7 +294,14 @@ fn open<S: Runtime>(
     };
     let (now, inbox) = (context.runtime.now(), context.inbox.clone());
     let link = Link::new(context.transport.clone(), hello, Some(peer.node()), now);
-    let connection = Connection::new(context.next_link(), peer, inbox, ends, session, link);
+    let connection = Connection::new(
+        context.registry.next_link(),
+        peer,
+        inbox,
+        ends,
+        session,
+        link,
+    );
     Some(connection)
 }
 
@@ -368,7 +378,7 @@ async fn supervise<S: Runtime>(context: Arc<NodeContext<S>>, peer: Arc<Peer>) {
         let is_away = deadline.is_none() && peer.external().is_none() && !peer.is_connected();
         let forget_at = is_away.then(|| runtime.now() + forget_after);
         let due = or(timer.until(deadline.or(forget_at)), watched);
-        if context.until_stopped(due).await.is_none() {
+        if context.tasks.until_stopped(due).await.is_none() {
             return;
         }
         if forget_at.is_some_and(|at| at <= runtime.now()) && forget(&context, &peer) {
@@ -396,7 +406,7 @@ async fn supervise<S: Runtime>(context: Arc<NodeContext<S>>, peer: Arc<Peer>) {
 /// Forgets a node, unless it is a live member or in use. Returns whether it did.
 fn forget<S: Runtime>(context: &NodeContext<S>, peer: &Arc<Peer>) -> bool {
     let node = peer.node();
-    let is_live = context.view().is_some_and(|view| {
+    let is_live = context.published.view().is_some_and(|view| {
         let mut members = view.members.iter();
         members.any(|member| member.node == node && member.state.is_live())
     });
@@ -414,5 +424,5 @@ fn redial<S: Runtime>(context: &Arc<NodeContext<S>>, peer: &Arc<Peer>) {
         return;
     };
     let dial = dial(context.clone(), address, Some(peer.node()), false);
-    context.spawn(dial);
+    context.tasks.spawn(dial);
 }

@@ -284,7 +284,7 @@ impl<S: Runtime> ConnectionTask<S> {
         if let Message::Membership(message) = &mut message
             && !message.updates().is_empty()
         {
-            let (settings, me) = (self.context.settings(), self.context.name.node);
+            let (settings, me) = (self.context.access.settings(), self.context.name.node);
             message.retain_updates(|update| {
                 !update.state.is_live() || update.node == me || settings.allows(&update.node.into())
             });

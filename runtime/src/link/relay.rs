@@ -131,7 +131,7 @@ pub(super) async fn forward<S: Runtime>(
     (mut reader, mut writer): (S::Reader, S::Writer),
 ) {
     let node = context.name.node;
-    let view = context.view();
+    let view = context.published.view();
     let members = view
         .iter()
         .filter(|view| !(view.is_leaving || is_detour && view.is_draining));
@@ -162,7 +162,7 @@ pub(super) async fn forward<S: Runtime>(
     let back = copy(context, &mut their_reader, &mut writer);
     // Both directions end by themselves: a socket that is closed with unread bytes resets the
     // connection, and the last words on their way there are lost.
-    let _ended = context.until_stopped(try_zip(there, back)).await;
+    let _ended = context.tasks.until_stopped(try_zip(there, back)).await;
 }
 
 async fn copy<S: Runtime>(

@@ -49,7 +49,7 @@ impl Slot {
             Ok(()) => {}
             Err(TrySendError::Closed(_)) => slot.close(),
             // Not in the caller's task: it may give up, and others rely on this.
-            Err(TrySendError::Full(call)) => context.spawn(async move {
+            Err(TrySendError::Full(call)) => context.tasks.spawn(async move {
                 if mailbox.send(call).await.is_err() {
                     slot.close();
                 }

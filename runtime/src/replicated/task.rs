@@ -199,7 +199,7 @@ impl<M: StateMachine> Task<M> {
                 if kept_apart(&bytes).is_some() {
                     // Commands go on meanwhile.
                     let (context, slot) = (context.clone(), self.slot.clone());
-                    context.clone().spawn(async move {
+                    context.clone().tasks.spawn(async move {
                         if transfer::until_held(&context, &slot).await {
                             send_saved(&context, &slot, index, &bytes).await;
                         }

@@ -100,7 +100,7 @@ pub(crate) fn receive<S: Runtime>(
         return true;
     };
     let context = context.clone();
-    context.clone().spawn(async move {
+    context.clone().tasks.spawn(async move {
         let served = async {
             let Some(slot) = ready(&context, &machine).await else {
                 let slot = context.machines.find(&machine);
@@ -121,7 +121,7 @@ pub(crate) fn receive<S: Runtime>(
             };
             let _repeated = send(&context, &peer, Message::Answer { ticket, answer }).await;
         };
-        context.until_stopped(served).await;
+        context.tasks.until_stopped(served).await;
     });
     true
 }
@@ -226,7 +226,7 @@ async fn send<S: Runtime>(
 /// The voters that live, without this node. The leader has enough to do and comes late. A witness
 /// is a small machine and comes last, but it is part of majorities and may be the only holder left.
 fn voters<S: Runtime>(context: &NodeContext<S>) -> Vec<Process> {
-    let Some(view) = context.view() else {
+    let Some(view) = context.published.view() else {
         return Vec::new();
     };
     let mut others = others(context);
@@ -238,7 +238,7 @@ fn voters<S: Runtime>(context: &NodeContext<S>) -> Vec<Process> {
 /// The nodes that may give this one a state (I2). Its only holder may have been demoted.
 async fn sources<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot) -> Vec<Process> {
     let voters = voters(context);
-    let Some(view) = context.view() else {
+    let Some(view) = context.published.view() else {
         return voters;
     };
     let mut former = others(context);
@@ -272,7 +272,7 @@ async fn all_lack_state<F: Future<Output = io::Result<()>>>(
 
 /// The other live members.
 fn others<S: Runtime>(context: &NodeContext<S>) -> Vec<Member> {
-    let members = context.view().map(|it| it.members.clone());
+    let members = context.published.view().map(|it| it.members.clone());
     let members = members.iter().flat_map(|it| it.iter());
     let is_other = |it: &&Member| it.state.is_live() && it.node != context.name.node;
     members.filter(is_other).cloned().collect()
@@ -285,7 +285,7 @@ async fn reach<S: Runtime>(context: &Arc<NodeContext<S>>, node: NodeId) -> io::R
     }
     if let Some(address) = context.address_of(node) {
         let dial = connecting::dial(context.clone(), address, Some(node), false);
-        context.spawn(dial);
+        context.tasks.spawn(dial);
     }
     let reached = context.directory.wait_for(node);
     let reached = context.runtime.within(REACH_TIMEOUT, reached).await;
@@ -319,7 +319,7 @@ async fn wait<S: Runtime>(
         if let Some(answer) = context.runtime.within(LOOK_AGAIN, &mut answer).await {
             return answer.map_err(|_| io::ErrorKind::NotConnected.into());
         }
-        let view = context.view();
+        let view = context.published.view();
         let is_there = view.is_some_and(|view| {
             let mut members = view.members.iter();
             members.any(|it| it.state.is_live() && it.peer() == asked)
@@ -356,7 +356,7 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
             context.runtime.sleep(ASK_AGAIN).await;
         }
     };
-    context.until_stopped(held).await.unwrap_or(false)
+    context.tasks.until_stopped(held).await.unwrap_or(false)
 }
 
 /// Waits until all other live members but witnesses hold the states that the host of this node
@@ -405,7 +405,7 @@ pub(crate) async fn until_others_hold<S: Runtime>(
         }
         Ok(())
     };
-    context.until_stopped(held).await.unwrap_or(Ok(()))
+    context.tasks.until_stopped(held).await.unwrap_or(Ok(()))
 }
 
 /// The next node that has to hold a state before this one leaves.
@@ -426,14 +426,14 @@ fn next_to_hold<S: Runtime>(
 
 /// Another voter, if this node may give it a state (I2).
 fn dependent_voter<S: Runtime>(context: &NodeContext<S>) -> Option<NodeId> {
-    let (view, me) = (context.view()?, context.name.node);
+    let (view, me) = (context.published.view()?, context.name.node);
     let has_voted = view.status.voters.contains(me) || view.former_voters.contains(&me);
     let mut voters = view.status.voters.now().iter().copied();
     voters.find(|it| has_voted && *it != me)
 }
 
 fn is_majority<S: Runtime>(context: &NodeContext<S>, holders: &BTreeSet<NodeId>) -> bool {
-    context.view().is_some_and(|view| {
+    context.published.view().is_some_and(|view| {
         let verdict = view.status.voters.tally(|it| Some(holders.contains(&it)));
         verdict == Verdict::Won
     })
@@ -495,7 +495,7 @@ pub(super) async fn fetch<S: Runtime>(
         }
     };
     slot.is_missing.store(true, Ordering::Relaxed);
-    context.until_stopped(fetched).await
+    context.tasks.until_stopped(fetched).await
 }
 
 async fn fetch_from<S: Runtime>(

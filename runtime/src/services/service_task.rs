@@ -77,7 +77,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
         let own = async { inbox.own.recv().await.ok().map(Some) };
         let received = async { inbox.received.recv().await.ok().map(Some) };
         let next = or(or(own, received), due);
-        let Some(first) = context.until_stopped(next).await.flatten() else {
+        let Some(first) = context.tasks.until_stopped(next).await.flatten() else {
             return;
         };
         for event in first.into_iter().chain(inbox.waiting()).take(ROUND) {
@@ -94,7 +94,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
 /// Asks the host what it had prepared when its last process ended.
 fn recover<S: Runtime>(context: &Arc<NodeContext<S>>) {
     let context = context.clone();
-    context.clone().spawn(async move {
+    context.clone().tasks.spawn(async move {
         let in_doubt = match &context.services.participant {
             Some(participant) => loop {
                 if let Some(in_doubt) = participant.in_doubt().await {
@@ -103,8 +103,7 @@ fn recover<S: Runtime>(context: &Arc<NodeContext<S>>) {
                 let node = context.name.node;
                 tracing::warn!(%node, "the host panicked when it was asked which transactions are \
                     in doubt, and is asked again");
-                let pause = context.runtime.sleep(ASK_AGAIN);
-                if context.until_stopped(pause).await.is_none() {
+                if !context.tasks.pause(ASK_AGAIN).await {
                     return;
                 }
             },
@@ -157,9 +156,7 @@ async fn finish_at_host<S: Runtime>(
         let node = context.name.node;
         tracing::warn!(%node, %transaction, commits, %error, "the host did not finish a \
             transaction and is asked again");
-        context
-            .until_stopped(context.runtime.sleep(ASK_AGAIN))
-            .await;
+        context.tasks.pause(ASK_AGAIN).await;
         if context.mailbox.is_closed() {
             // The next process finds it in doubt.
             return false;
@@ -253,7 +250,7 @@ impl<S: Runtime> Task<S> {
     /// A participant that has died since the caller looked. The machine has been told of that
     /// already, and is not told again.
     fn gone(&self, operations: &BTreeMap<Peer, Vec<Payload>>) -> Option<NodeId> {
-        let view = self.context.view()?;
+        let view = self.context.published.view()?;
         let is_live = |peer: &Peer| {
             let mut live = view.members.iter().filter(|it| it.state.is_live());
             live.any(|it| it.peer() == *peer)
@@ -392,7 +389,7 @@ impl<S: Runtime> Task<S> {
         event_of: impl FnOnce(Option<Answer>) -> Option<ServiceEvent> + Send + 'static,
     ) {
         let context = self.context.clone();
-        self.context.spawn(async move {
+        self.context.tasks.spawn(async move {
             let command = Command::Propose {
                 request: None,
                 command,
@@ -408,7 +405,7 @@ impl<S: Runtime> Task<S> {
     /// lock never holds up the end of the one that has it.
     fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) {
         let context = self.context.clone();
-        self.context.spawn(async move {
+        self.context.tasks.spawn(async move {
             let Some(vote) = prepare_at_host(&context, transaction, operations).await else {
                 return undo_after_panic(&context, transaction).await;
             };
@@ -426,7 +423,7 @@ impl<S: Runtime> Task<S> {
     /// The host finishes a transaction, with as many retries as it needs.
     fn finish(&self, transaction: TransactionId, commits: bool) {
         let context = self.context.clone();
-        self.context.spawn(async move {
+        self.context.tasks.spawn(async move {
             if finish_at_host(&context, transaction, commits).await {
                 let finished = transaction::Input::Finished { transaction };
                 context.services.tell(ServiceEvent::Transactions(finished));
@@ -448,7 +445,7 @@ impl<S: Runtime> Task<S> {
             self.dialled.insert(to, now);
             let context = self.context.clone();
             let dial = connecting::dial(context, address, Some(to), false);
-            self.context.spawn(dial);
+            self.context.tasks.spawn(dial);
         }
     }
 }

@@ -71,7 +71,7 @@ pub(in crate::link) fn serve<S: Runtime>(
     let (context_of_task, holder) = (context.clone(), Holder::clone(&external.holder));
     let len = request.payload.len() + TASK_BYTES;
     let charge = Charge::new(peer.usage(), Quota::Replies, len);
-    context.spawn(async move {
+    context.tasks.spawn(async move {
         if let Some(body) = asked.answer(context_of_task, holder).await {
             let _connection_gone = reply.send(&body);
         }
@@ -105,13 +105,13 @@ impl ExternalRequest {
                 right: Right::Join,
                 withheld_by: None,
             }),
-            ExternalRequest::Command(command) => {
-                context.authorize(holder, Operation::Command(command))
-            }
-            ExternalRequest::Page(path) => context.authorize(holder, Operation::Page(path)),
-            ExternalRequest::State(request) => {
-                context.authorize(holder, Operation::Command(&request.as_command()))
-            }
+            ExternalRequest::Command(command) => context
+                .access
+                .authorize(holder, Operation::Command(command)),
+            ExternalRequest::Page(path) => context.access.authorize(holder, Operation::Page(path)),
+            ExternalRequest::State(request) => context
+                .access
+                .authorize(holder, Operation::Command(&request.as_command())),
         }
     }
 
@@ -150,7 +150,7 @@ impl ExternalRequest {
 
 /// Answers a question without waking the driver, if the published view has the answer.
 fn answer_from_view<S: Runtime>(context: &NodeContext<S>, command: &Command) -> Option<Answer> {
-    let view = context.view()?;
+    let view = context.published.view()?;
     if context.mailbox.is_closed() || context.runtime.now().since(view.at) > VIEW_AGE_MAX {
         None
     } else if let Command::Status = command {

@@ -1,0 +1,65 @@
+//! Who may connect to this node, and what an operator or a client may do.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
+
+use crate::holder::Holder;
+use crate::link::external::{Authorizer, Operation};
+use crate::peer_refusal::PeerRefusal;
+use crate::tls::Settings;
+
+/// The TLS settings, which change when certificates are reloaded, and the host's authorizer.
+pub(crate) struct Access {
+    settings: RwLock<Settings>,
+    authorizer: Authorizer,
+}
+
+impl Access {
+    pub(crate) fn new(settings: Settings, authorizer: Authorizer) -> Access {
+        let settings = RwLock::new(settings);
+        Access {
+            settings,
+            authorizer,
+        }
+    }
+
+    /// The TLS settings in force.
+    pub(crate) fn settings(&self) -> Settings {
+        self.settings
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// Locks the TLS settings to change them for new connections.
+    pub(crate) fn settings_mut(&self) -> RwLockWriteGuard<'_, Settings> {
+        self.settings
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether an operator or a client may do something: the table of rights must allow it, and
+    /// neither the configuration nor the host forbid it.
+    pub(crate) fn authorize(
+        &self,
+        holder: &Holder,
+        operation: Operation<'_>,
+    ) -> Result<(), PeerRefusal> {
+        let (kind, right) = (holder.kind(), operation.right());
+        let ask_host = AssertUnwindSafe(|| (self.authorizer)(holder, operation));
+        let withheld_by = if !right.is_of(kind) {
+            None
+        } else if let Some(key) = self.settings().withheld_by(kind, right) {
+            Some(key)
+        } else if catch_unwind(ask_host).unwrap_or(false) {
+            return Ok(());
+        } else {
+            Some("the host")
+        };
+        Err(PeerRefusal::Forbidden {
+            holder: holder.clone(),
+            right,
+            withheld_by,
+        })
+    }
+}

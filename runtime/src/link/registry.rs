@@ -1,0 +1,71 @@
+//! Every connection whose task runs, established or not, so that a node that stops can end them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_core::id::LinkId;
+
+use super::Connection;
+
+/// The connections of one node.
+#[derive(Default)]
+pub(crate) struct Registry(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    connections: BTreeMap<LinkId, Arc<Connection>>,
+    last_link: u64,
+    is_closed: bool,
+}
+
+impl Registry {
+    /// A link id never used before in this boot.
+    pub(crate) fn next_link(&self) -> LinkId {
+        let mut state = self.lock();
+        state.last_link += 1;
+        LinkId(state.last_link)
+    }
+
+    /// Adds a connection. If the node has stopped, it ends at once.
+    pub(crate) fn register(&self, connection: &Arc<Connection>) {
+        let mut state = self.lock();
+        (state.connections).insert(connection.id(), connection.clone());
+        if state.is_closed {
+            drop(state);
+            say_goodbye(connection);
+        }
+    }
+
+    pub(crate) fn unregister(&self, link: LinkId) {
+        self.lock().connections.remove(&link);
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Connection>> {
+        self.lock().connections.values().cloned().collect()
+    }
+
+    /// Ends all connections, with a goodbye where there is time for it.
+    pub(crate) fn close(&self) {
+        self.end_all(say_goodbye);
+    }
+
+    /// Ends all connections; nothing that is queued leaves.
+    pub(crate) fn cut(&self) {
+        self.end_all(Connection::cut_with_peer);
+    }
+
+    fn end_all(&self, end: impl Fn(&Connection)) {
+        self.lock().is_closed = true;
+        self.all().iter().for_each(|connection| end(connection));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Ends a connection with the node; the other end learns what was not taken.
+fn say_goodbye(connection: &Connection) {
+    connection.peer().stop();
+    connection.close();
+}

@@ -1,0 +1,81 @@
+//! The tasks of one node: how they start, and how they learn that it stops.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_channel::{Receiver, Sender};
+use event_listener::Event;
+use futures_lite::future::or;
+
+use crate::runtime::Runtime;
+
+/// Starts the tasks of one node, and ends them.
+pub(crate) struct Tasks<S> {
+    runtime: S,
+    is_stopping: AtomicBool,
+    stopping: Event,
+    /// Each task holds a clone; when all are gone, the tasks are over.
+    token: Mutex<Option<Sender<Infallible>>>,
+}
+
+impl<S: Runtime> Tasks<S> {
+    /// No tasks yet, and a channel that closes when all are over after [`Tasks::stop`].
+    pub(crate) fn new(runtime: S) -> (Tasks<S>, Receiver<Infallible>) {
+        let (token, finished) = async_channel::bounded(1);
+        let tasks = Tasks {
+            runtime,
+            is_stopping: AtomicBool::new(false),
+            stopping: Event::new(),
+            token: Mutex::new(Some(token)),
+        };
+        (tasks, finished)
+    }
+
+    /// Runs a task, unless the node stops.
+    pub(crate) fn spawn<T: Send>(&self, task: impl Future<Output = T> + Send + 'static) {
+        let token = self.token().clone();
+        if let Some(token) = token {
+            self.runtime.spawn(async move {
+                let _result = task.await;
+                drop(token);
+            });
+        }
+    }
+
+    /// Tells all tasks to end; no further one starts.
+    pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        self.stopping.notify(usize::MAX);
+        self.token().take();
+    }
+
+    /// Completes when the node stops.
+    pub(crate) async fn stopped(&self) {
+        let stopping = self.stopping.listen();
+        if !self.is_stopping.load(Ordering::SeqCst) {
+            stopping.await;
+        }
+    }
+
+    /// Returns the result of `work`, or `None` if the node stops first.
+    pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let done = async { Some(work.await) };
+        let stopped = async {
+            self.stopped().await;
+            None
+        };
+        or(done, stopped).await
+    }
+
+    /// Sleeps. Returns false if the node stops first.
+    pub(crate) async fn pause(&self, span: Duration) -> bool {
+        self.until_stopped(self.runtime.sleep(span)).await.is_some()
+    }
+
+    fn token(&self) -> MutexGuard<'_, Option<Sender<Infallible>>> {
+        self.token.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
