@@ -14,10 +14,14 @@
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::iter;
 
 use bincode::config::{self, Configuration, Fixint, LittleEndian};
+use bincode::de::read::{BorrowReader, SliceReader};
+use bincode::de::{BorrowDecode, BorrowDecoder, Decoder, DecoderImpl};
 use bincode::enc::write::Writer;
 use bincode::error::EncodeError;
+use bincode::serde::BorrowCompat;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -98,13 +102,8 @@ pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
 /// # Errors
 /// [`DecodeError`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    // bincode takes its limit as a constant, so the length of the bytes chooses from a ladder.
     match bytes.len() {
-        0..=0x100 => limited::<T, 0x100>(bytes),
-        0x101..=0x1000 => limited::<T, 0x1000>(bytes),
-        0x1001..=0x1_0000 => limited::<T, 0x1_0000>(bytes),
-        0x1_0001..=0x10_0000 => limited::<T, 0x10_0000>(bytes),
-        0x10_0001..=BYTES_MAX => limited::<T, BYTES_MAX>(bytes),
+        ..=BYTES_MAX => decode_large(bytes),
         len => Err(DecodeError::TooLong { len }),
     }
 }
@@ -123,10 +122,16 @@ pub(crate) fn borrow_first<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<(T
 /// [`DecodeError`].
 pub fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     const LARGE_MAX: usize = 128 * 1024 * 1024;
-    if bytes.len() <= BYTES_MAX {
-        return decode(bytes);
+    let config = CONFIG.with_limit::<LARGE_MAX>();
+    let mut decoder = DecoderImpl::new(SliceReader::new(bytes), config, ());
+    // bincode takes its limit as a constant. Using up the excess leaves the length of the bytes.
+    let limited = decoder.claim_bytes_read(LARGE_MAX.saturating_sub(bytes.len()));
+    let decoded = limited.and_then(|()| BorrowCompat::borrow_decode(&mut decoder));
+    let BorrowCompat(value) = decoded.map_err(|_| DecodeError::Malformed)?;
+    match count_rest(decoder.borrow_reader()) {
+        0 => Ok(value),
+        len => Err(DecodeError::Trailing { len }),
     }
-    limited::<T, LARGE_MAX>(bytes)
 }
 
 /// No value of this project has more bytes.
@@ -134,14 +139,9 @@ pub const BYTES_MAX: usize = 16 * 1024 * 1024;
 
 const CONFIG: Configuration<LittleEndian, Fixint> = config::legacy();
 
-/// Reads exactly one value of at most `N` bytes.
-fn limited<T: DeserializeOwned, const N: usize>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let decoded = bincode::serde::decode_from_slice(bytes, CONFIG.with_limit::<N>());
-    let (value, read) = decoded.map_err(|_| DecodeError::Malformed)?;
-    match bytes.len().saturating_sub(read) {
-        0 => Ok(value),
-        len => Err(DecodeError::Trailing { len }),
-    }
+/// The reader does not tell how many bytes it has left, so this takes them.
+fn count_rest(reader: &mut SliceReader<'_>) -> usize {
+    iter::from_fn(|| reader.take_bytes(1).ok()).count()
 }
 
 /// Writes at the end of the caller's buffer.
@@ -206,10 +206,10 @@ mod tests {
     }
 
     #[test]
-    fn every_decode_limit_reads_its_longest_value() {
-        for total in [
-            0x100, 0x101, 0x1000, 0x1001, 0x1_0000, 0x1_0001, 0x10_0000, 0x10_0001,
-        ] {
+    fn limit_admits_a_value_that_fills_its_bytes() {
+        let numbers = (true, 'é', -1_i128, [7_u16; 3], Some(1_usize));
+        assert_eq!(decode(&bytes_of(&numbers)), Ok(numbers));
+        for total in [8, 9, 0x1_0000, BYTES_MAX] {
             let value = Payload::from(vec![9; total - 8]);
             let bytes = bytes_of(&value);
             assert_eq!((bytes.len(), decode(&bytes)), (total, Ok(value)));
