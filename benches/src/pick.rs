@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use cpu_time::ThreadTime;
-use quorate_core::balance::{Balance, Request, Routes, Snapshot, Viewpoint};
+use quorate_core::balance::{Holders, Request, Routes, Snapshot, Target, Viewpoint};
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::time::Time;
 use tower::Service;
@@ -33,15 +33,12 @@ const NANOS: Measure = Measure {
 };
 
 fn snapshot(nodes: u64) -> Arc<Snapshot> {
-    let mut balance = Balance::default();
-    for node in 1..=nodes {
-        let peer = Peer {
-            node: NodeId(node),
-            boot: 1,
-        };
-        balance.add(peer, SocketAddr::from(([10, 0, 0, 1], 7000)), None);
-    }
-    balance.snapshot()
+    let target = |node| {
+        let (node, address) = (NodeId(node), SocketAddr::from(([10, 0, 0, 1], 7000)));
+        Target::new(Peer { node, boot: 1 }, address)
+    };
+    let (targets, roles) = ((1..=nodes).map(target).collect(), Holders::new());
+    Arc::new(Snapshot::new(targets, roles, Default::default()))
 }
 
 /// Builds a routing table that already holds latency measurements.

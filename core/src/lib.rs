@@ -83,29 +83,32 @@ mod sum;
 pub mod time;
 pub mod voters;
 
-// Layer 1: the subsystems. Gossip and health read membership; no other imports another.
+// Layer 1: the owners of the facts, and the connections. Only gossip imports another: membership.
 pub mod control;
 pub mod gossip;
-pub mod health;
 pub mod membership;
 pub mod raft;
 pub mod transport;
 
-// Layer 2: what is built on the control state.
+// Layer 2: the read-only view over those owners.
+pub mod cluster;
+
+// Layer 3: what is built on the view, or on the control state.
 pub mod balance;
+pub mod health;
 pub mod placement;
 pub mod replicated;
 pub mod sessions;
 pub mod transaction;
 
-// Layer 3: unions of the subsystems' messages, records and notices.
+// Layer 4: unions of the subsystems' messages, records and notices.
 pub mod durable;
 pub mod metrics;
 pub mod notice;
 pub mod wire;
 
-// Layer 4: the composition.
+// Layer 5: the composition.
 pub mod node;
 
-// Layer 5: record and replay.
+// Layer 6: record and replay.
 pub mod recording;

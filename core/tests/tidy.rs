@@ -7,9 +7,9 @@ use std::fs;
 use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 /// The layers, lowest first. A module imports from lower layers and from its own directory. Modules
-/// of layers 0 and 3 may also import from their own layer, and every module may import
+/// of layers 0 and 4 may also import from their own layer, and every module may import
 /// `wire::codec`.
-const LAYERS: [&[&str]; 6] = [
+const LAYERS: [&[&str]; 7] = [
     &[
         "time",
         "id",
@@ -29,15 +29,10 @@ const LAYERS: [&[&str]; 6] = [
         "retransmit",
         "settings",
     ],
+    &["membership", "gossip", "raft", "control", "transport"],
+    &["cluster"],
     &[
-        "membership",
-        "gossip",
         "health",
-        "raft",
-        "control",
-        "transport",
-    ],
-    &[
         "placement",
         "balance",
         "replicated",
@@ -48,9 +43,6 @@ const LAYERS: [&[&str]; 6] = [
     &["node"],
     &["recording", "lib"],
 ];
-
-/// The only imports within layer 1: these two read the member list instead of copying it.
-const READ_MEMBERSHIP: [&str; 2] = ["gossip", "health"];
 
 const LINE_CHARS_MAX: usize = 100;
 
@@ -92,10 +84,11 @@ fn imports(source: &str) -> Vec<String> {
 
 fn upward_imports(module: &str, source: &str) -> Vec<String> {
     let own = layer(module);
-    let sideways = matches!(own, Some(0 | 3));
+    let sideways = matches!(own, Some(0 | 4));
     let allowed = |name: &str| {
         let theirs = layer(name);
-        let reads_members = name == "membership" && READ_MEMBERSHIP.contains(&module);
+        // The only import within layer 1: gossip reads the member list instead of copying it.
+        let reads_members = (module, name) == ("gossip", "membership");
         name == module
             || reads_members
             || theirs.is_some() && (theirs < own || sideways && theirs == own)

@@ -492,8 +492,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::balance::{Balance, Change, Input};
-    use quorate_core::control::RoleState;
+    use quorate_core::balance::{Offer, Target};
     use quorate_core::id::RoleName;
 
     use super::*;
@@ -507,25 +506,21 @@ mod tests {
     /// takes a millisecond.
     fn router(nodes: u64) -> Router {
         let role = RoleName::new("primary").expect("a name");
-        let mut says = Balance::default();
-        let change = Change::Tables {
-            role: Some(role.clone()),
-            names: vec!["orders".to_owned(), "customers".to_owned()],
+        let tables = ["orders", "customers"].map(|it| (it.to_owned(), Some(role.clone())));
+        let offer = Arc::new(Offer {
+            tables: tables.into(),
+            ..Offer::default()
+        });
+        let target = |node| Target {
+            offer: Arc::clone(&offer),
+            ..Target::new(peer(node), SocketAddr::from(([10, 0, 0, 1], 7000)))
         };
-        let offer = says.change_offer(change).expect("it is short");
-        let mut balance = Balance::default();
-        for peer in (1..=nodes).map(peer) {
-            balance.add(peer, SocketAddr::from(([10, 0, 0, 1], 7000)), None);
-            let offer = Some(offer.clone());
-            balance.step(Input::Offered { peer, offer });
-        }
-        let (epoch, holder) = (Epoch(1), Some(peer(1)));
-        let state = RoleState { epoch, holder };
-        balance.step(Input::RoleChanged { role, state });
+        let (targets, roles) = ((1..=nodes).map(target), [(role, Some((peer(1), Epoch(1))))]);
+        let snapshot = Snapshot::new(targets.collect(), roles.into(), Strategy::default());
         let millis = AtomicU64::new(100_000);
         let clock = move || Time::from_millis(millis.fetch_add(1, Ordering::Relaxed));
         let router = Router::new(Arc::new(clock), Viewpoint::default(), 7);
-        router.publish(balance.snapshot());
+        router.publish(Arc::new(snapshot));
         router
     }
 

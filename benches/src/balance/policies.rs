@@ -3,10 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate_core::balance::{Balance, InFlight, Input, Report, Request, Routes, Viewpoint};
+use quorate_core::balance::{Holders, InFlight, Report, Request, Routes, Snapshot, Target, Viewpoint};
 use quorate_core::control::Strategy;
 use quorate_core::id::{NodeId, Peer};
-use quorate_core::membership::MemberEvent;
 use quorate_core::time::Time;
 
 use super::simulation::{Nanos, Random};
@@ -35,7 +34,8 @@ pub trait Policy {
 
 /// The library's own routing table, one per router.
 pub struct Ours {
-    balance: Balance,
+    targets: Vec<Target>,
+    strategy: Strategy,
     routers: Vec<(Routes<()>, u64)>,
     request: Request,
 }
@@ -50,24 +50,20 @@ fn peer(server: usize) -> Peer {
     }
 }
 
-fn add(balance: &mut Balance, server: usize) {
-    balance.add(peer(server), SocketAddr::from(([10, 0, 0, 1], 7000)), None);
+fn target(server: usize) -> Target {
+    Target::new(peer(server), SocketAddr::from(([10, 0, 0, 1], 7000)))
 }
 
 impl Ours {
     pub fn new(strategy: Strategy, servers: usize, routers: usize, seed: u64) -> Ours {
-        let mut balance = Balance::default();
-        balance.step(Input::Strategy(strategy));
-        for server in 0..servers {
-            add(&mut balance, server);
-        }
         let mut random = Random::new(seed ^ 77);
         let new = |_| {
             let routes = Routes::new(Viewpoint::default(), Time::ZERO);
             (routes, random.next_u64() >> 32)
         };
         let mut ours = Ours {
-            balance,
+            targets: (0..servers).map(target).collect(),
+            strategy,
             routers: (0..routers).map(new).collect(),
             request: Request::default(),
         };
@@ -76,7 +72,8 @@ impl Ours {
     }
 
     fn publish(&mut self, now: Time) {
-        let snapshot = self.balance.snapshot();
+        let snapshot = Snapshot::new(self.targets.clone(), Holders::new(), self.strategy);
+        let snapshot = Arc::new(snapshot);
         for (routes, _) in &mut self.routers {
             *routes = routes.next(Arc::clone(&snapshot), None, now, |_| ());
         }
@@ -116,13 +113,13 @@ impl Policy for Ours {
     }
 
     fn join(&mut self, now: Nanos, server: usize) {
-        add(&mut self.balance, server);
+        self.targets.retain(|it| it.peer != peer(server));
+        self.targets.push(target(server));
         self.publish(Time(START + now));
     }
 
     fn leave(&mut self, now: Nanos, server: usize) {
-        let left = MemberEvent::Left { peer: peer(server) };
-        self.balance.step(Input::Member(left));
+        self.targets.retain(|it| it.peer != peer(server));
         self.publish(Time(START + now));
     }
 }

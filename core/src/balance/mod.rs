@@ -1,15 +1,15 @@
 //! Load distribution: facts in, a routing table out, and one function that chooses.
 //!
-//! [`Balance`] folds slow facts into a [`Snapshot`]: who is alive and suspected, who holds which
-//! role under which epoch, and what each node offers ([`Offer`]). An adapter makes [`Routes`] of
-//! it, which any thread asks without a lock. What changes with every request (how many are in
-//! flight, how long they take, how busy the node says it is) is measured by the router itself or
-//! comes back with replies: gossip would deliver it too late to be of use, and would send
-//! all routers to the same node at once.
+//! [`Balance`] copies the slow facts of the [`Cluster`] into a [`Snapshot`] for other threads: who
+//! is alive and suspected, who holds which role under which epoch, and what each node offers
+//! ([`Offer`]). An adapter makes [`Routes`] of it, which any thread asks without a lock. What
+//! changes with every request (how many are in flight, how long they take, how busy the node says
+//! it is) is measured by the router itself or comes back with replies: gossip would deliver it too
+//! late to be of use, and would send all routers to the same node at once.
 //!
 //! ```text
-//! membership, control log, gossip ──Input──▶ Balance ──Snapshot──▶ Routes ──pick──▶ a node
-//!                                                        replies, failures ──▶ Load ──┘
+//! Cluster ──▶ Balance ──Snapshot──▶ Routes ──pick──▶ a node
+//!                         replies, failures ──▶ Load ──┘
 //! ```
 //!
 //! Example: n1, n2 and n3 offer the table `orders`, and n2 holds the role that owns it, under
@@ -34,7 +34,7 @@ mod turns;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
@@ -47,11 +47,10 @@ pub use offer::{CAPACITY_DEFAULT, CAPACITY_MAX, Change, OFFER_KEY, Offer};
 pub use request::{NoTarget, Request};
 pub use routes::{Pick, Routes, Viewpoint};
 
-use crate::control::{RoleState, Strategy};
-use crate::gossip::StateRefused;
-use crate::id::{Epoch, Peer, RoleName, Zone};
-use crate::membership::MemberEvent;
-use crate::payload::Payload;
+use crate::cluster::Cluster;
+use crate::control::Strategy;
+use crate::id::{Epoch, NodeId, Peer, RoleName, Zone};
+use crate::membership::State;
 
 /// A node that requests may go to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -71,6 +70,19 @@ pub struct Target {
 }
 
 impl Target {
+    /// A healthy node without a zone, with the default offer.
+    #[must_use]
+    pub fn new(peer: Peer, address: SocketAddr) -> Target {
+        Target {
+            peer,
+            address,
+            zone: None,
+            suspected: false,
+            is_drained: false,
+            offer: Arc::default(),
+        }
+    }
+
     /// Whether it is to get no further requests, but for the roles that it still holds.
     #[must_use]
     pub fn is_draining(&self) -> bool {
@@ -85,11 +97,26 @@ pub struct Snapshot {
     pub version: u64,
     /// Live members by id.
     targets: Vec<Target>,
-    roles: BTreeMap<RoleName, Option<(Peer, Epoch)>>,
+    roles: Holders,
     strategy: Strategy,
 }
 
+/// The holder of each role, and its epoch; `None` while the role is vacant.
+pub type Holders = BTreeMap<RoleName, Option<(Peer, Epoch)>>;
+
 impl Snapshot {
+    /// A snapshot of these facts, to route without a node.
+    #[must_use]
+    pub fn new(mut targets: Vec<Target>, roles: Holders, strategy: Strategy) -> Snapshot {
+        targets.sort_by_key(|target| target.peer);
+        Snapshot {
+            version: 1,
+            targets,
+            roles,
+            strategy,
+        }
+    }
+
     /// Everyone a request may go to, by id.
     #[must_use]
     pub fn targets(&self) -> &[Target] {
@@ -99,7 +126,7 @@ impl Snapshot {
     /// Who holds which role, and under which epoch: as the control log says, alive or not. A vacant
     /// role is listed, too: its writes must wait for a holder, and not go to any node.
     #[must_use]
-    pub fn roles(&self) -> &BTreeMap<RoleName, Option<(Peer, Epoch)>> {
+    pub fn roles(&self) -> &Holders {
         &self.roles
     }
 
@@ -119,180 +146,111 @@ impl Snapshot {
     }
 }
 
-/// What balance receives.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// Which part of the [`Cluster`] has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// The member list has changed. A member that joins becomes a target.
-    Member(MemberEvent),
-    /// The control log drains a node, or ends its drain.
-    Drained {
-        /// The boot of the node.
-        peer: Peer,
-        /// False when the drain ends.
-        is_drained: bool,
-    },
-    /// Gossip brings a node's offer, perhaps before the node has joined.
-    Offered {
-        /// The boot that published it.
-        peer: Peer,
-        /// The value of [`OFFER_KEY`].
-        offer: Option<Payload>,
-    },
-    /// Gossip has dropped all that a boot published.
-    Forgotten(Peer),
-    /// The control log has granted or released a role.
-    RoleChanged {
-        /// The role.
-        role: RoleName,
-        /// Its new state.
-        state: RoleState,
-    },
-    /// The control log has set the cluster's strategy.
-    Strategy(Strategy),
+    /// Anything about one node: its membership, its offer, or whether it drains.
+    Node(NodeId),
+    /// The roles, their holders, or the strategy.
+    Control,
 }
 
-/// The machine that keeps the facts. The snapshot that was published last is changed in place once
-/// nobody reads it, and copied before that.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+/// Keeps the snapshot current. The one that was published last is changed in place once nobody
+/// reads it, and copied before that.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Balance {
     table: Arc<Snapshot>,
-    /// What nodes say about themselves: as much and as long as gossip keeps it.
-    offers: BTreeMap<Peer, Arc<Offer>>,
-    /// As the control log says, perhaps before they are known to be alive.
-    drained: BTreeSet<Peer>,
-    /// What this node offers.
-    own: Offer,
+    /// The table has changed since it was published.
+    is_changed: bool,
+    /// The roles of the configuration, which the control log knows only from their first grant on.
+    configured: Vec<RoleName>,
     /// Shared by all targets that have published no offer.
     default_offer: Arc<Offer>,
 }
 
 impl Balance {
-    /// A machine that knows nobody. This node is in `datacenter`.
+    /// The table of a node that has just started, and knows no other.
     #[must_use]
-    pub fn new(datacenter: Option<Zone>) -> Balance {
-        let mut balance = Balance::default();
-        balance.own.datacenter = datacenter;
+    pub fn new(configured: Vec<RoleName>, cluster: &Cluster<'_>) -> Balance {
+        let mut balance = Balance {
+            table: Arc::default(),
+            is_changed: true,
+            configured,
+            default_offer: Arc::default(),
+        };
+        balance.step(Input::Node(cluster.me.node), cluster);
+        balance.step(Input::Control, cluster);
         balance
     }
 
-    /// What this node offers, for gossip to spread.
-    ///
-    /// # Errors
-    /// [`StateRefused`]: it is too much for gossip.
-    pub fn offer(&self) -> Result<Payload, StateRefused> {
-        self.own.encode()
-    }
-
-    /// Changes what this node offers, and returns all of it.
-    ///
-    /// # Errors
-    /// [`StateRefused`]: it would be too much for gossip, and nothing is changed.
-    pub fn change_offer(&mut self, change: Change) -> Result<Payload, StateRefused> {
-        let mut changed = self.own.clone();
-        changed.apply(change);
-        let bytes = changed.encode()?;
-        self.own = changed;
-        Ok(bytes)
-    }
-
-    /// Handles one input; true when a new snapshot is due.
-    pub fn step(&mut self, input: Input) -> bool {
+    /// Reads a part of the cluster again.
+    pub fn step(&mut self, input: Input, cluster: &Cluster<'_>) {
         match input {
-            Input::Member(event) => self.on_member_event(event),
-            Input::Drained { peer, is_drained } => {
-                match is_drained {
-                    true => self.drained.insert(peer),
-                    false => self.drained.remove(&peer),
-                };
-                self.change(peer, |target| target.is_drained = is_drained)
-            }
-            Input::Offered { peer, offer } => {
-                let offer = Arc::new(Offer::decode(offer.as_deref().unwrap_or_default()));
-                self.offers.insert(peer, Arc::clone(&offer));
-                self.change(peer, |target| target.offer = offer)
-            }
-            Input::Forgotten(peer) => {
-                self.offers.remove(&peer);
-                self.change(peer, |target| target.offer = Arc::default())
-            }
-            Input::RoleChanged { role, state } => {
-                let held = state.holder.map(|holder| (holder, state.epoch));
-                let is_new = self.table.roles.get(&role) != Some(&held);
-                if is_new {
-                    Arc::make_mut(&mut self.table).roles.insert(role, held);
-                }
-                is_new
-            }
-            Input::Strategy(strategy) => {
-                let is_new = self.table.strategy != strategy;
-                if is_new {
-                    Arc::make_mut(&mut self.table).strategy = strategy;
-                }
-                is_new
-            }
+            Input::Node(node) => self.on_node(node, cluster),
+            Input::Control => self.on_control(cluster),
         }
     }
 
-    /// The facts as they stand.
-    pub fn snapshot(&mut self) -> Arc<Snapshot> {
-        Arc::make_mut(&mut self.table).version += 1;
-        Arc::clone(&self.table)
-    }
-
-    /// Makes a live member a target; true when a new snapshot is due.
-    pub fn add(&mut self, peer: Peer, address: SocketAddr, zone: Option<Zone>) -> bool {
-        self.put(Target {
-            peer,
-            address,
-            zone,
-            suspected: false,
-            is_drained: self.drained.contains(&peer),
-            offer: Arc::clone(self.offers.get(&peer).unwrap_or(&self.default_offer)),
-        })
-    }
-
-    /// Lists a role that may not have been granted yet; true when a new snapshot is due.
-    pub fn add_role(&mut self, role: &RoleName) -> bool {
-        let is_new = !self.table.roles.contains_key(role);
-        if is_new {
-            let roles = &mut Arc::make_mut(&mut self.table).roles;
-            roles.insert(role.clone(), None);
+    /// The next snapshot to publish, if anything has changed since the last one.
+    pub fn take_snapshot(&mut self) -> Option<Arc<Snapshot>> {
+        if !self.is_changed {
+            return None;
         }
-        is_new
+        self.table_mut().version += 1;
+        self.is_changed = false;
+        Some(Arc::clone(&self.table))
     }
 
-    fn on_member_event(&mut self, event: MemberEvent) -> bool {
-        let peer = event.peer();
-        match event {
-            MemberEvent::Joined(member) => self.add(peer, member.address, member.zone),
-            MemberEvent::Suspected { .. } => self.change(peer, |it| it.suspected = true),
-            MemberEvent::Refuted { .. } => self.change(peer, |it| it.suspected = false),
-            MemberEvent::Moved { address, .. } => self.change(peer, |it| it.address = address),
-            MemberEvent::Died { .. } | MemberEvent::Left { .. } => {
-                let place = self.table.place(peer);
-                let removed = place.map(|it| Arc::make_mut(&mut self.table).targets.remove(it));
-                removed.is_some()
-            }
-        }
-    }
-
-    /// Adds a target, or replaces any boot of its node. True if that changes the table.
-    fn put(&mut self, target: Target) -> bool {
+    fn on_node(&mut self, node: NodeId, cluster: &Cluster<'_>) {
         let targets = &self.table.targets;
-        match targets.binary_search_by_key(&target.peer.node, |it| it.peer.node) {
-            Ok(place) if targets[place] == target => return false,
-            Ok(place) => Arc::make_mut(&mut self.table).targets[place] = target,
-            Err(place) => Arc::make_mut(&mut self.table).targets.insert(place, target),
+        let place = targets.binary_search_by_key(&node, |it| it.peer.node);
+        match (place, self.target(node, cluster)) {
+            (Ok(place), Some(target)) if targets[place] == target => {}
+            (Ok(place), Some(target)) => self.table_mut().targets[place] = target,
+            (Err(place), Some(target)) => self.table_mut().targets.insert(place, target),
+            (Ok(place), None) => _ = self.table_mut().targets.remove(place),
+            (Err(_), None) => {}
         }
-        true
     }
 
-    /// Changes the target of this boot, if there is one. True if that changes the table.
-    fn change(&mut self, peer: Peer, how: impl FnOnce(&mut Target)) -> bool {
-        self.table.place(peer).is_some_and(|place| {
-            let mut target = self.table.targets[place].clone();
-            how(&mut target);
-            self.put(target)
+    /// Requests go to live members, except to witnesses.
+    fn target(&self, node: NodeId, cluster: &Cluster<'_>) -> Option<Target> {
+        let member = cluster.live_member(node).filter(|it| !it.is_witness)?;
+        // The member list may name a later boot of this node, which does not run.
+        let peer = match node == cluster.me.node {
+            true => cluster.me,
+            false => member.peer(),
+        };
+        Some(Target {
+            peer,
+            address: member.address,
+            zone: member.zone,
+            suspected: member.state == State::Suspect,
+            is_drained: cluster.is_draining(peer),
+            offer: match cluster.published(peer, OFFER_KEY) {
+                Some(bytes) => Arc::new(Offer::decode(bytes)),
+                None => Arc::clone(&self.default_offer),
+            },
         })
+    }
+
+    fn on_control(&mut self, cluster: &Cluster<'_>) {
+        let state = cluster.state;
+        let created = state.placement().roles.iter().map(|spec| &spec.name);
+        let known = self.configured.iter().chain(created);
+        let mut roles: Holders = known.map(|role| (role.clone(), None)).collect();
+        for (role, it) in state.roles() {
+            roles.insert(role.clone(), it.holder.map(|holder| (holder, it.epoch)));
+        }
+        let strategy = state.strategy().unwrap_or_default();
+        if roles != self.table.roles || strategy != self.table.strategy {
+            let table = self.table_mut();
+            (table.roles, table.strategy) = (roles, strategy);
+        }
+    }
+
+    fn table_mut(&mut self) -> &mut Snapshot {
+        self.is_changed = true;
+        Arc::make_mut(&mut self.table)
     }
 }

@@ -72,7 +72,7 @@ impl Offer {
         lookup(&self.tables, table).map(Option::as_ref)
     }
 
-    pub(super) fn apply(&mut self, change: Change) {
+    pub(crate) fn apply(&mut self, change: Change) {
         match change {
             Change::Capacity(capacity) => self.capacity = capacity.clamp(1, CAPACITY_MAX),
             Change::Draining(is_draining) => self.is_draining = is_draining,
@@ -85,7 +85,7 @@ impl Offer {
     }
 
     /// The bytes that gossip carries.
-    pub(super) fn encode(&self) -> Result<Payload, StateRefused> {
+    pub(crate) fn encode(&self) -> Result<Payload, StateRefused> {
         let mut bytes = Vec::new();
         codec::encode(self, &mut bytes);
         match bytes.len() {
@@ -95,7 +95,7 @@ impl Offer {
     }
 
     /// Bytes that cannot be decoded stand for the default offer.
-    pub(super) fn decode(bytes: &[u8]) -> Offer {
+    pub(crate) fn decode(bytes: &[u8]) -> Offer {
         if bytes.len() > VALUE_BYTES_MAX {
             return Offer::default();
         }

@@ -1,16 +1,17 @@
 //! Who may do a request, and which of them does it.
 
+use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::load::exp2;
 use super::*;
-use crate::control::Weights;
+use crate::cluster::testing::Owners;
+use crate::control::{Command, PlacementCommand, Weights};
 use crate::fixed::Permille;
-use crate::id::NodeId;
-use crate::membership::testing::{died, member, suspected};
-use crate::membership::{Member, State};
+use crate::membership::Member;
+use crate::membership::testing::member;
 use crate::seed::{Seed, Stream};
 use crate::time::Time;
 use crate::transport::Priority;
@@ -20,6 +21,7 @@ const NOW: Time = Time::from_millis(100_000);
 
 /// Facts, and the table that is made of them.
 struct Table {
+    owners: Owners,
     balance: Balance,
     routes: Routes<()>,
     now: Time,
@@ -41,23 +43,46 @@ fn role(name: &str) -> RoleName {
     RoleName::new(name).unwrap()
 }
 
-fn alive(peer: Peer, zone: Option<Zone>) -> Input {
-    let member = member(peer, State::Alive);
-    Input::Member(MemberEvent::Joined(Member { zone, ..member }))
-}
+/// Changes a fact at its owner, and returns the notification.
+type Fact = Box<dyn FnOnce(&mut Owners) -> Input>;
 
-fn gone(peer: Peer) -> Input {
-    Input::Member(died(peer))
-}
-
-fn suspicion(peer: Peer, is_suspected: bool) -> Input {
-    Input::Member(match is_suspected {
-        true => suspected(peer),
-        false => MemberEvent::Refuted { peer },
+fn listed(member: Member) -> Fact {
+    Box::new(|owners| {
+        let node = member.node;
+        owners.membership.set_member(member);
+        Input::Node(node)
     })
 }
 
-fn offered(node: u64, changes: impl IntoIterator<Item = Change>) -> Input {
+fn alive(peer: Peer, zone: Option<Zone>) -> Fact {
+    let member = member(peer, State::Alive);
+    listed(Member { zone, ..member })
+}
+
+fn gone(peer: Peer) -> Fact {
+    listed(member(peer, State::Dead))
+}
+
+fn suspicion(peer: Peer, is_suspected: bool) -> Fact {
+    Box::new(move |owners| {
+        let mut member = owners.membership.member(peer.node).unwrap();
+        member.state = match is_suspected {
+            true => State::Suspect,
+            false => State::Alive,
+        };
+        listed(member)(owners)
+    })
+}
+
+fn published(peer: Peer, offer: Option<Offer>) -> Fact {
+    Box::new(move |owners| {
+        let value = offer.map(|offer| offer.encode().unwrap());
+        owners.gossip.set_state(peer, OFFER_KEY, value);
+        Input::Node(peer.node)
+    })
+}
+
+fn offered(node: u64, changes: impl IntoIterator<Item = Change>) -> Fact {
     offered_from(node, None, changes)
 }
 
@@ -65,14 +90,25 @@ fn offered_from(
     node: u64,
     datacenter: Option<Zone>,
     changes: impl IntoIterator<Item = Change>,
-) -> Input {
-    let mut publisher = Balance::new(datacenter);
-    let mut offer = publisher.offer().unwrap();
-    for change in changes {
-        offer = publisher.change_offer(change).unwrap();
-    }
-    let (peer, offer) = (peer(node), Some(offer));
-    Input::Offered { peer, offer }
+) -> Fact {
+    let mut offer = Offer {
+        datacenter,
+        ..Offer::default()
+    };
+    changes.into_iter().for_each(|change| offer.apply(change));
+    published(peer(node), Some(offer))
+}
+
+fn drain(peer: Peer, is_drained: bool) -> Fact {
+    Box::new(move |owners| {
+        let command = match is_drained {
+            true => PlacementCommand::Drain { peer },
+            false => PlacementCommand::EndDrain { peer },
+        };
+        let index = owners.state.applied().next();
+        owners.apply(index.0, Command::Placement(command));
+        Input::Node(peer.node)
+    })
 }
 
 fn has(owner: Option<&str>, names: &[&str]) -> Change {
@@ -82,15 +118,25 @@ fn has(owner: Option<&str>, names: &[&str]) -> Change {
     }
 }
 
-fn granted(name: &str, node: u64, epoch: u64) -> Input {
-    let state = RoleState {
-        epoch: Epoch(epoch),
-        holder: Some(peer(node)),
-    };
-    Input::RoleChanged {
-        role: role(name),
-        state,
-    }
+fn granted(name: &str, node: u64, epoch: u64) -> Fact {
+    held(name, Some(peer(node)), epoch)
+}
+
+fn held(name: &str, holder: Option<Peer>, epoch: u64) -> Fact {
+    let role = role(name);
+    Box::new(move |owners| {
+        let expected = owners.state.role(&role).unwrap_or_default().epoch;
+        let command = match holder {
+            Some(holder) => Command::GrantRole {
+                role,
+                holder,
+                expected,
+            },
+            None => Command::ReleaseRole { role, expected },
+        };
+        owners.apply(epoch, command);
+        Input::Control
+    })
 }
 
 impl Table {
@@ -99,8 +145,14 @@ impl Table {
     }
 
     fn seen_from(viewpoint: Viewpoint, nodes: u64) -> Table {
+        // This node is a witness, so that only the others are targets.
+        let mut owners = Owners::new(peer(u64::from(u16::MAX)));
+        let mut me = member(owners.me, State::Alive);
+        me.is_witness = true;
+        owners.membership.set_member(me);
         let mut table = Table {
-            balance: Balance::default(),
+            balance: Balance::new(Vec::new(), &owners.cluster()),
+            owners,
             routes: Routes::new(viewpoint, NOW),
             now: NOW,
             strategy: None,
@@ -109,11 +161,13 @@ impl Table {
         table
     }
 
-    fn learn(&mut self, changes: impl IntoIterator<Item = Input>) {
+    fn learn(&mut self, changes: impl IntoIterator<Item = Fact>) {
         for change in changes {
-            self.balance.step(change);
+            let input = change(&mut self.owners);
+            self.balance.step(input, &self.owners.cluster());
         }
-        let snapshot = self.balance.snapshot();
+        let snapshot = self.balance.take_snapshot();
+        let snapshot = snapshot.unwrap_or_else(|| Arc::clone(&self.balance.table));
         self.routes = self.routes.next(snapshot, self.strategy, self.now, |_| ());
     }
 
@@ -335,13 +389,12 @@ fn share_of_a_dead_node_does_not_fall_on_its_neighbour() {
 #[test]
 fn node_that_the_log_drains_gets_no_request_also_when_it_is_no_longer_suspected() {
     let mut table = Table::of(3);
-    let (peer, is_drained) = (peer(2), true);
+    let peer = peer(2);
     let suspected = |suspected| suspicion(peer, suspected);
-    table.learn([Input::Drained { peer, is_drained }]);
+    table.learn([drain(peer, true)]);
     table.learn([suspected(true), suspected(false), alive(peer, None)]);
     assert_eq!(table.shares(&ANY(), 300, 3)[1], 0);
-    let is_drained = false;
-    table.learn([Input::Drained { peer, is_drained }]);
+    table.learn([drain(peer, false)]);
     assert_eq!(table.shares(&ANY(), 300, 3), [100, 100, 100]);
 }
 
@@ -593,16 +646,9 @@ fn without_named_tables_the_only_role_owns_everything() {
 
 #[test]
 fn vacant_role_still_owns_the_writes() {
-    let released = |name, epoch| Input::RoleChanged {
-        role: role(name),
-        state: RoleState {
-            epoch: Epoch(epoch),
-            holder: None,
-        },
-    };
     let mut table = Table::of(3);
     let write = Request::write("orders");
-    table.learn([granted("primary", 2, 4), released("primary", 5)]);
+    table.learn([granted("primary", 2, 4), held("primary", None, 5)]);
     let role = role("primary");
     assert_eq!(table.picked(&write, 0), Err(NoTarget::NoHolder { role }));
     assert_eq!(table.shares(&Request::read("orders"), 9, 3), [3, 3, 3]);
@@ -851,6 +897,26 @@ fn adaptive_weights_decide_what_counts() {
 }
 
 #[test]
+fn offer_of_an_earlier_boot_does_not_count() {
+    let mut table = Table::of(1);
+    table.learn([offered(1, [Change::Capacity(200)])]);
+    table.learn([alive(Peer { boot: 2, ..peer(1) }, None)]);
+    let offer = &table.routes.snapshot().targets()[0].offer;
+    assert_eq!(offer.capacity, CAPACITY_DEFAULT);
+}
+
+#[test]
+fn notification_without_a_change_publishes_no_snapshot() {
+    let mut table = Table::of(2);
+    table.learn([offered(1, [Change::Capacity(200)]), granted("p", 1, 5)]);
+    for input in [1, 2, 3].map(NodeId).map(Input::Node) {
+        table.balance.step(input, &table.owners.cluster());
+    }
+    table.balance.step(Input::Control, &table.owners.cluster());
+    assert_eq!(table.balance.take_snapshot(), None);
+}
+
+#[test]
 fn offers_are_kept_while_gossip_keeps_them() {
     let mut table = Table::of(2);
     table.learn([offered(3, [Change::Capacity(200)]), alive(peer(3), None)]);
@@ -862,7 +928,7 @@ fn offers_are_kept_while_gossip_keeps_them() {
     );
     table.learn([gone(peer(3)), alive(peer(3), None)]);
     assert_eq!(capacity(&table), 200, "declared dead by mistake");
-    table.learn([Input::Forgotten(peer(3))]);
+    table.learn([published(peer(3), None)]);
     assert_eq!(capacity(&table), CAPACITY_DEFAULT);
 }
 

@@ -185,7 +185,7 @@ pub enum Output {
     /// This feature level is in force from here on.
     LevelRaised(Level),
     /// Requests are distributed in this way from here on.
-    StrategySet(Strategy),
+    StrategySet,
     /// These buckets of sessions have another owner or backup, or the cluster holds sessions now.
     BucketsChanged(Vec<(u16, Bucket)>),
     /// These processes commit transactions under no earlier epochs than these.
@@ -576,7 +576,7 @@ impl Control {
             }
             (Effect::Removed { .. } | Effect::Admitted, _) => out.push(Output::RemovedChanged),
             (Effect::LevelRaised, _) => out.push(Output::LevelRaised(state.level())),
-            (Effect::StrategySet, _) => out.extend(state.strategy().map(Output::StrategySet)),
+            (Effect::StrategySet, _) => out.push(Output::StrategySet),
             (Effect::Sessions(_), _) => {
                 out.push(Output::BucketsChanged(state.buckets().changed_at(epoch)));
             }
@@ -607,7 +607,7 @@ impl Control {
             out.push(Output::LevelRaised(self.state.level()));
         }
         if before.strategy() != self.state.strategy() {
-            out.extend(self.state.strategy().map(Output::StrategySet));
+            out.push(Output::StrategySet);
         }
         if before.buckets() != self.state.buckets() {
             let all = self.state.buckets().all().iter();
@@ -1322,7 +1322,7 @@ mod tests {
             | Output::RemovedChanged
             | Output::PlacementChanged
             | Output::LevelRaised(_)
-            | Output::StrategySet(_)
+            | Output::StrategySet
             | Output::BucketsChanged(_)
             | Output::Coordinators(_) => None,
         });

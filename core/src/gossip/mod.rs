@@ -390,6 +390,20 @@ impl Gossip {
         })
     }
 
+    /// The value that a boot has written under a key.
+    pub(crate) fn value(&self, owner: Peer, key: &str) -> Option<&Payload> {
+        let state = self.states.get(&owner.node)?;
+        state.value(key).filter(|_| state.owner == owner)
+    }
+
+    /// Replaces the state of a node by one key, for the tests of those who read it.
+    #[cfg(test)]
+    pub(crate) fn set_state(&mut self, owner: Peer, key: &str, value: Option<Payload>) {
+        let mut state = NodeState::new(owner);
+        state.write(key.into(), value);
+        self.replace(state, &mut Vec::new());
+    }
+
     /// The states of live nodes: what digests cover. A reader may keep one: it does not change.
     pub fn states(&self) -> impl Iterator<Item = (NodeId, &Arc<NodeState>)> {
         let live = |(node, _): &_| self.departed.moment(node).is_none();

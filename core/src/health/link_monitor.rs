@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 use super::PublishedLink;
 use super::routes::PeerPath;
 use super::window::{Latency, Loss, Window};
+use crate::cluster::Cluster;
 use crate::id::NodeId;
 use crate::id_map::IdMap;
 use crate::time::Time;
@@ -183,8 +184,6 @@ struct Link {
     relay: Option<NodeId>,
     /// What this node's own lateness adds to the time of a message, as of the last check.
     own_us: u64,
-    /// The peer is being drained, so it is no relay.
-    is_draining: bool,
 }
 
 /// The links of one node.
@@ -276,16 +275,8 @@ impl LinkMonitor {
         relayed.map(|(node, _)| node)
     }
 
-    /// A member is being drained, or its drain ends.
-    pub(super) fn set_draining(&mut self, node: NodeId, is_draining: bool) {
-        if is_draining || self.links.contains(&node) {
-            let link = self.links.get_or_insert_with(node, Link::default);
-            link.is_draining = is_draining;
-        }
-    }
-
     /// The routes to the directly connected members, by id.
-    pub(super) fn paths(&self) -> impl Iterator<Item = PeerPath> {
+    pub(super) fn paths(&self, cluster: &Cluster<'_>) -> impl Iterator<Item = PeerPath> {
         let direct = self.links.iter().filter(|(_, link)| link.is_connected);
         direct.map(|(node, link)| PeerPath {
             node,
@@ -293,7 +284,7 @@ impl LinkMonitor {
                 true => u16::MAX,
                 false => link.delays().round_trip(),
             },
-            forwards: !link.is_draining,
+            forwards: (cluster.live_member(node)).is_none_or(|it| !cluster.is_draining(it.peer())),
             relay: link.relay,
         })
     }
@@ -588,14 +579,6 @@ mod tests {
         (0..40).for_each(|_| drop(scenario.check(&well)));
         assert!(scenario.states.contains(&LinkState::Bad));
         assert_eq!(scenario.link().state, LinkState::Good);
-    }
-
-    #[test]
-    fn member_that_drains_before_it_connects_is_no_relay() {
-        let mut monitor = LinkMonitor::default();
-        monitor.set_draining(PEER, true);
-        monitor.on_up(Time::ZERO, PEER);
-        assert!(monitor.paths().map(|path| path.forwards).eq([false]));
     }
 
     fn vec_of(took: Duration, count: usize) -> Vec<Duration> {

@@ -50,9 +50,10 @@ use link_monitor::{LinkMonitor, PROBES_BEYOND_MESH, PROBES_MAX};
 pub use window::{Latency, Loss};
 
 use self::routes::{LinkTable, PeerPath, Routes};
+use crate::cluster::Cluster;
 use crate::histogram::Histogram;
 use crate::id::{NodeId, Peer};
-use crate::id_map::{IdMap, IdSet};
+use crate::id_map::IdMap;
 use crate::membership::{MemberEvent, Membership};
 use crate::metric::metrics;
 use crate::payload::Payload;
@@ -123,15 +124,15 @@ pub enum Input {
         /// The member that forwards them.
         relay: Option<NodeId>,
     },
-    /// The last connection to a node is gone.
-    Down(NodeId),
-    /// A node is being drained, or its drain ends. A draining node is no relay.
-    Draining {
-        /// The boot of the node.
-        peer: Peer,
-        /// False when the drain ends.
-        is_draining: bool,
+    /// The direct connection to a node is gone, or else the last one.
+    Down {
+        /// The other end.
+        node: NodeId,
+        /// False if a relay forwarded its bytes.
+        was_direct: bool,
     },
+    /// The control log drains a node. A draining node is no relay.
+    Draining(NodeId),
     /// Nobody answered at an address.
     DialFailed(SocketAddr),
     /// A member published the nodes that it cannot reach; `None` when it reaches all.
@@ -237,8 +238,6 @@ pub struct Health {
     mesh_max: usize,
     /// There were at most `mesh_max` others when the last member joined.
     is_mesh: bool,
-    /// The nodes with a direct connection.
-    connected: IdSet<NodeId>,
     /// When live members without a connection become unreachable.
     missing: Timers<NodeId>,
     unreachable: BTreeSet<NodeId>,
@@ -281,7 +280,7 @@ pub struct Health {
 /// What the handlers of one step share.
 struct Context<'a> {
     now: Time,
-    members: &'a Membership,
+    cluster: &'a Cluster<'a>,
     out: &'a mut Vec<Output>,
 }
 
@@ -298,7 +297,6 @@ impl Health {
             me,
             mesh_max,
             is_mesh: true,
-            connected: IdSet::default(),
             relay_pauses: Timers::default(),
             relays_asked: BTreeSet::new(),
             routes: Routes::default(),
@@ -322,9 +320,9 @@ impl Health {
         }
     }
 
-    /// Handles one input. `members` are as they are after it.
-    pub fn step(&mut self, now: Time, input: Input, members: &Membership, out: &mut Vec<Output>) {
-        let cx = &mut Context { now, members, out };
+    /// Handles one input. `cluster` is as it is after it.
+    pub fn step(&mut self, now: Time, input: Input, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
+        let cx = &mut Context { now, cluster, out };
         match input {
             Input::Tick => {}
             Input::Member(event) => match event {
@@ -338,8 +336,8 @@ impl Health {
             Input::Removed(node) => self.on_removed(node),
             Input::Up(node) => self.on_up(cx, node),
             Input::Detour { node, relay } => self.on_detour(cx, node, relay),
-            Input::Down(node) => self.on_down(cx, node),
-            Input::Draining { peer, is_draining } => self.on_draining(cx, peer, is_draining),
+            Input::Down { node, was_direct } => self.on_down(cx, node, was_direct),
+            Input::Draining(node) => self.leave_relay(cx, node, true),
             Input::DialFailed(address) => self.on_dial_failed(cx, address),
             Input::Published { owner, list } => self.on_list(owner, list.as_deref()),
             Input::LinksPublished { owner, links } => self.on_links(cx, owner, links.as_deref()),
@@ -443,17 +441,16 @@ impl Health {
         self.links.add(node);
         // A boot that was wrongly declared dead does not publish its list again, so that is kept.
         if self.boots.insert(node, boot) != Some(boot) {
-            self.monitor.set_draining(node, false);
             self.lists.remove(&node);
         }
         self.lost.stop(&node);
         // The connection may be older than the membership.
-        if self.connected.contains(&node) {
+        if cx.cluster.is_direct(node) {
             self.on_reachable(cx, node);
         }
         let was_mesh = self.is_mesh;
-        self.is_mesh = cx.members.live_others() <= self.mesh_max;
-        if self.is_mesh && !self.connected.contains(&node) && self.await_connection(cx.now, node) {
+        self.is_mesh = cx.cluster.membership.live_others() <= self.mesh_max;
+        if self.is_mesh && !cx.cluster.is_direct(node) && self.await_connection(cx.now, node) {
             self.untried.insert(node);
         }
         if was_mesh && !self.is_mesh {
@@ -473,21 +470,22 @@ impl Health {
         asked.retain(|(to, relay)| *to != node && *relay != node);
         if left {
             // A new boot may be connected through a relay already.
-            let relay = cx.members.live_address(node).and(self.monitor.relay(node));
+            let relay = cx
+                .cluster
+                .membership
+                .live_address(node)
+                .and(self.monitor.relay(node));
             // The same process may join again, and would still be behind its detour.
-            if relay.is_none()
-                && self.connected.contains(&node)
-                && self.monitor.relay(node).is_some()
-            {
+            if relay.is_none() && cx.cluster.is_direct(node) && self.monitor.relay(node).is_some() {
                 cx.out.push(Output::LeaveRelay(node));
                 self.set_relay(cx, node, None);
             }
-            match cx.members.live_address(node) {
+            match cx.cluster.membership.live_address(node) {
                 Some(_) => self.forget_boot(node),
                 None => self.forget(node),
             }
             self.monitor.set_relay(node, relay);
-        } else if cx.members.live_address(node).is_none() {
+        } else if cx.cluster.membership.live_address(node).is_none() {
             self.lost.set(node, cx.now + LOST_FOR);
             self.on_unreachable(cx, node);
         }
@@ -517,7 +515,6 @@ impl Health {
     }
 
     fn on_up(&mut self, cx: &mut Context, node: NodeId) {
-        self.connected.insert(node, ());
         self.set_relay(cx, node, None);
         self.relays_asked.retain(|(to, _)| *to != node);
         self.stop_missing(node);
@@ -531,19 +528,18 @@ impl Health {
         }
     }
 
-    fn on_down(&mut self, cx: &mut Context, node: NodeId) {
-        let was_relayed = self.connected.remove(&node).is_none();
-        if was_relayed {
-            self.set_relay(cx, node, None);
-        } else {
+    fn on_down(&mut self, cx: &mut Context, node: NodeId, was_direct: bool) {
+        if was_direct {
             self.monitor.on_down(node);
             self.leave_relay(cx, node, false);
+        } else {
+            self.set_relay(cx, node, None);
         }
-        if cx.members.live_address(node).is_none() {
+        if cx.cluster.membership.live_address(node).is_none() {
             return;
         }
         self.await_connection(cx.now, node);
-        if was_relayed {
+        if !was_direct {
             // The relay may be gone: another one forwards at once. But the other end may also close
             // each new connection, because it keeps a half-open one.
             if let Some(until) = self.relay_pauses.moment(&node) {
@@ -558,9 +554,9 @@ impl Health {
 
     /// The members at `address` did not answer.
     fn on_dial_failed(&mut self, cx: &mut Context, address: SocketAddr) {
-        for (node, listens) in cx.members.live_addresses() {
+        for (node, listens) in cx.cluster.membership.live_addresses() {
             // The other end may have dialled meanwhile, with more success.
-            if listens == address && !self.connected.contains(&node) {
+            if listens == address && !cx.cluster.is_direct(node) {
                 self.untried.remove(&node);
                 self.await_connection(cx.now, node);
                 self.dial_through(cx, node);
@@ -606,7 +602,7 @@ impl Health {
         while self.relay_pauses.fire(cx.now).is_some() {}
         if self.monitor.relay(node).is_none()
             && self.relay_pauses.moment(&node).is_none()
-            && let Some(relay) = self.relay_to(node, cx.members)
+            && let Some(relay) = self.relay_to(node, cx.cluster)
         {
             let until = cx.now + self.config.unreachable_after;
             self.relay_pauses.set(node, until);
@@ -617,9 +613,10 @@ impl Health {
 
     /// The connected member with the fastest route to `node`, among those that reach it. One that
     /// was asked already may have refused, so it comes last.
-    fn relay_to(&self, node: NodeId, members: &Membership) -> Option<NodeId> {
+    fn relay_to(&self, node: NodeId, cluster: &Cluster<'_>) -> Option<NodeId> {
+        let members = cluster.membership;
         let reaches = |relay| !self.lists.get(&relay).is_some_and(|it| it.contains(&node));
-        let paths = self.monitor.paths().filter(|path| {
+        let paths = self.monitor.paths(cluster).filter(|path| {
             path.node != node && members.live_address(path.node).is_some() && reaches(path.node)
         });
         let best = paths.min_by_key(|path| {
@@ -635,8 +632,8 @@ impl Health {
     /// try at once. Later tries are rare, which keeps the traffic off a link that flaps.
     fn on_detour(&mut self, cx: &mut Context, node: NodeId, relay: Option<NodeId>) {
         self.set_relay(cx, node, relay);
-        if relay.is_some() && !self.connected.contains(&node) {
-            let address = cx.members.live_address(node);
+        if relay.is_some() && !cx.cluster.is_direct(node) {
+            let address = cx.cluster.membership.live_address(node);
             cx.out.extend(address.map(Output::Dial));
         }
     }
@@ -654,16 +651,6 @@ impl Health {
     fn leave_relay(&self, cx: &mut Context, relay: NodeId, has_direct: bool) {
         let relayed = self.monitor.relayed_by(relay, has_direct);
         cx.out.extend(relayed.map(Output::LeaveRelay));
-    }
-
-    fn on_draining(&mut self, cx: &mut Context, peer: Peer, is_draining: bool) {
-        // The end of an earlier boot's drain says nothing of this one.
-        if self.boots.get(&peer.node) == Some(&peer.boot) {
-            self.monitor.set_draining(peer.node, is_draining);
-            if is_draining {
-                self.leave_relay(cx, peer.node, true);
-            }
-        }
     }
 
     // ---- What other members publish ----
@@ -685,7 +672,7 @@ impl Health {
     }
 
     fn on_links(&mut self, cx: &Context, owner: Peer, links: Option<&[u8]>) {
-        if !cx.members.is_live(owner) {
+        if !cx.cluster.membership.is_live(owner) {
             return;
         }
         match PublishedLink::decode(links.unwrap_or(&[])) {
@@ -707,7 +694,7 @@ impl Health {
         self.publish_list(cx);
         self.dial_again(cx);
         if self.monitor_timer.fire(cx.now) {
-            self.judge_links(cx.now, cx.out);
+            self.judge_links(cx);
             self.compare_routes(cx);
         }
         if self.is_changed && !self.graph_timer.is_set() {
@@ -737,7 +724,8 @@ impl Health {
         }
         if self.dial_timer.fire(cx.now) {
             let unreachable = self.unreachable.iter();
-            let addresses = unreachable.filter_map(|node| cx.members.live_address(*node));
+            let addresses =
+                unreachable.filter_map(|node| cx.cluster.membership.live_address(*node));
             cx.out.extend(addresses.map(Output::Dial));
         }
         if !self.dial_timer.is_set() {
@@ -745,7 +733,8 @@ impl Health {
         }
     }
 
-    fn judge_links(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn judge_links(&mut self, cx: &mut Context) {
+        let (now, out) = (cx.now, &mut *cx.out);
         let probes = match self.is_mesh {
             true => PROBES_MAX,
             false => PROBES_BEYOND_MESH,
@@ -758,7 +747,7 @@ impl Health {
             out.push(Output::Link(*link));
         }
         self.publish_links(now, !findings.changed.is_empty(), out);
-        if !self.connected.is_empty() {
+        if !cx.cluster.direct.is_empty() {
             self.monitor_timer.set(now + interval);
         }
     }
@@ -792,7 +781,7 @@ impl Health {
             return;
         }
         self.routes_due = cx.now + self.config.route_interval;
-        let paths: Vec<PeerPath> = self.monitor.paths().collect();
+        let paths: Vec<PeerPath> = self.monitor.paths(cx.cluster).collect();
         for (node, relay) in self.routes.check(self.me, &paths, &self.links) {
             let detour = relay.map(|relay| dial_through(node, relay, true));
             cx.out.push(detour.unwrap_or(Output::LeaveRelay(node)));
@@ -802,7 +791,7 @@ impl Health {
     /// Judges the graph, and reports the status once it has held for long enough.
     fn judge_graph(&mut self, cx: &mut Context) {
         self.is_changed = false;
-        let others = cx.members.live_addresses().map(|(node, _)| node);
+        let others = cx.cluster.membership.live_addresses().map(|(node, _)| node);
         let live = others.chain([self.me]).collect();
         let lists = self.lists.iter().map(|(node, list)| (*node, list));
         let lists = lists.chain([(self.me, &self.unreachable)]);

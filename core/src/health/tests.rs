@@ -3,6 +3,8 @@
 use alloc::vec;
 
 use super::*;
+use crate::cluster::testing::Owners;
+use crate::control::{Command, PlacementCommand};
 use crate::membership::testing::{self, address};
 
 const SETTLE: Duration = Duration::from_secs(2);
@@ -16,7 +18,7 @@ fn peer(node: u64) -> Peer {
 
 struct Scenario {
     now: Time,
-    members: Membership,
+    owners: Owners,
     health: Health,
     published: Vec<Option<Payload>>,
     reported: Vec<PartitionStatus>,
@@ -39,7 +41,7 @@ impl Scenario {
         };
         let mut scenario = Scenario {
             now: Time::ZERO,
-            members: testing::alone(peer(1)),
+            owners: Owners::new(peer(1)),
             health: Health::new(config, NodeId(1), MESH),
             published: Vec::new(),
             reported: Vec::new(),
@@ -54,7 +56,7 @@ impl Scenario {
         for node in 1..=count {
             scenario.join(node);
             if node != 1 {
-                scenario.input(Input::Up(NodeId(node)));
+                scenario.connect(node);
             }
         }
         scenario
@@ -62,6 +64,17 @@ impl Scenario {
 
     fn join(&mut self, node: u64) {
         self.member_event(testing::joined(peer(node)));
+    }
+
+    fn connect(&mut self, node: u64) {
+        self.owners.direct.insert(NodeId(node), ());
+        self.input(Input::Up(NodeId(node)));
+    }
+
+    fn disconnect(&mut self, node: u64) {
+        let node = NodeId(node);
+        let was_direct = self.owners.direct.remove(&node).is_some();
+        self.input(Input::Down { node, was_direct });
     }
 
     fn lose(&mut self, node: u64, left: bool) {
@@ -72,13 +85,14 @@ impl Scenario {
     }
 
     fn member_event(&mut self, event: MemberEvent) {
-        testing::apply(&mut self.members, NodeId(1), &event);
+        testing::apply(&mut self.owners.membership, NodeId(1), &event);
         self.input(Input::Member(event));
     }
 
     fn input(&mut self, input: Input) {
         let mut out = Vec::new();
-        self.health.step(self.now, input, &self.members, &mut out);
+        let cluster = self.owners.cluster();
+        self.health.step(self.now, input, &cluster, &mut out);
         for output in out {
             match output {
                 Output::Publish(list) => self.published.push(list),
@@ -116,12 +130,12 @@ fn list(ids: &[u64]) -> Option<Payload> {
 #[test]
 fn a_member_is_unreachable_after_its_connection_was_missing_for_the_set_time() {
     let mut scenario = Scenario::of(4);
-    scenario.input(Input::Down(NodeId(2)));
+    scenario.disconnect(2);
     scenario.run(UNREACHABLE / 2);
-    scenario.input(Input::Up(NodeId(2)));
+    scenario.connect(2);
     scenario.run(UNREACHABLE * 3);
     assert_eq!(scenario.published, [], "a short break");
-    scenario.input(Input::Down(NodeId(2)));
+    scenario.disconnect(2);
     scenario.run(UNREACHABLE);
     assert_eq!(scenario.published, [list(&[2])]);
     scenario.input(Input::DialFailed(address(3)));
@@ -131,7 +145,7 @@ fn a_member_is_unreachable_after_its_connection_was_missing_for_the_set_time() {
         Some(&list(&[2])),
         "it is connected all the same"
     );
-    scenario.input(Input::Down(NodeId(3)));
+    scenario.disconnect(3);
     scenario.input(Input::DialFailed(address(3)));
     scenario.run(UNREACHABLE);
     assert_eq!(
@@ -139,7 +153,7 @@ fn a_member_is_unreachable_after_its_connection_was_missing_for_the_set_time() {
         Some(&list(&[2, 3])),
         "a failed dial counts as well"
     );
-    scenario.input(Input::Up(NodeId(3)));
+    scenario.connect(3);
     scenario.lose(2, false);
     assert_eq!(
         scenario.published.last(),
@@ -182,8 +196,8 @@ fn only_in_a_mesh_is_a_member_unreachable_that_was_never_dialled() {
         Some(&list(&[4])),
         "time alone changes nothing"
     );
-    scenario.input(Input::Up(NodeId(20)));
-    scenario.input(Input::Down(NodeId(20)));
+    scenario.connect(20);
+    scenario.disconnect(20);
     scenario.input(Input::DialFailed(address(30)));
     scenario.run(UNREACHABLE);
     assert_eq!(
@@ -195,7 +209,7 @@ fn only_in_a_mesh_is_a_member_unreachable_that_was_never_dialled() {
     scenario.run(UNREACHABLE);
     assert_eq!(scenario.dialed, [4, 20, 30].map(address), "once in a while");
     for node in [4, 20, 30] {
-        scenario.input(Input::Up(NodeId(node)));
+        scenario.connect(node);
     }
     scenario.run(UNREACHABLE * 3);
     assert_eq!(scenario.dialed.len(), 3, "no longer");
@@ -241,7 +255,7 @@ fn half_the_cluster_lost_is_a_split_until_it_returns_or_counts_as_removed() {
     };
     assert_eq!(scenario.reported.last(), Some(&split));
     scenario.join(4);
-    scenario.input(Input::Up(NodeId(4)));
+    scenario.connect(4);
     scenario.run(SETTLE * 2);
     assert_eq!(
         scenario.reported.last(),
@@ -259,7 +273,7 @@ fn half_the_cluster_lost_is_a_split_until_it_returns_or_counts_as_removed() {
 fn members_that_left_are_not_lost() {
     let mut scenario = Scenario::of(4);
     for node in [2, 3, 4] {
-        scenario.input(Input::Down(NodeId(node)));
+        scenario.disconnect(node);
         scenario.lose(node, true);
     }
     scenario.run(UNREACHABLE * 2);
@@ -289,7 +303,7 @@ fn lists_of_non_members_and_malformed_lists_are_ignored() {
 #[test]
 fn a_list_is_bounded() {
     let mut scenario = Scenario::of(200);
-    (2..=200).for_each(|node| scenario.input(Input::Down(NodeId(node))));
+    (2..=200).for_each(|node| scenario.disconnect(node));
     scenario.run(UNREACHABLE);
     let unreachable_list = scenario.published.last().cloned().flatten().unwrap();
     assert_eq!(unreachable_list.len(), 8 * UNREACHABLE_MAX);
@@ -376,7 +390,7 @@ fn relayed(relay: u64, is_detour: bool) -> (Relay, NodeId) {
 fn lost_member_is_reached_through_one_that_reaches_it_and_the_next_when_that_dies() {
     let mut scenario = Scenario::of(5);
     scenario.publish(3, &[2]);
-    scenario.input(Input::Down(NodeId(2)));
+    scenario.disconnect(2);
     assert_eq!(scenario.relays, [], "it is dialled first");
     scenario.input(Input::DialFailed(address(2)));
     scenario.input(Input::DialFailed(address(2)));
@@ -392,10 +406,10 @@ fn lost_member_is_reached_through_one_that_reaches_it_and_the_next_when_that_die
         "which is tried again"
     );
     scenario.lose(4, false);
-    scenario.input(Input::Down(NodeId(4)));
-    scenario.input(Input::Down(NodeId(2)));
+    scenario.disconnect(4);
+    scenario.disconnect(2);
     assert_eq!(scenario.relays.last(), Some(&relayed(5, false)));
-    scenario.input(Input::Up(NodeId(2)));
+    scenario.connect(2);
     scenario.run(UNREACHABLE * 3);
     assert_eq!(scenario.relays.len(), 2);
 }
@@ -445,11 +459,11 @@ fn faster_route_is_taken_after_three_checks_and_left_with_its_relay() {
     (0..5).for_each(|_| check(&mut scenario, 80));
     assert_eq!((scenario.relays.len(), &scenario.left[..]), (1, &[][..]));
 
-    scenario.input(Input::Down(NodeId(3)));
+    scenario.disconnect(3);
     assert_eq!(scenario.left, [node], "at once");
     scenario.input(Input::Detour { node, relay: None });
     assert_eq!(scenario.routes, [(node, relay), (node, None)]);
-    scenario.input(Input::Up(NodeId(3)));
+    scenario.connect(3);
     (0..2).for_each(|_| check(&mut scenario, 80));
     assert_eq!(scenario.relays.len(), 1);
     check(&mut scenario, 80);
@@ -461,6 +475,24 @@ fn faster_route_is_taken_after_three_checks_and_left_with_its_relay() {
         scenario.left, [node; 2],
         "the direct route is as good again"
     );
+}
+
+#[test]
+fn draining_member_is_no_relay() {
+    let mut scenario = with_slow_link(80);
+    let (node, relay, peer) = (NodeId(2), Some(NodeId(3)), peer(3));
+    scenario.input(Input::Detour { node, relay });
+    let drain = Command::Placement(PlacementCommand::Drain { peer });
+    scenario.owners.apply(1, drain);
+    scenario.input(Input::Draining(peer.node));
+    assert_eq!(scenario.left, [node], "at once");
+    scenario.input(Input::Detour { node, relay: None });
+    scenario.run(Config::LAN.route_interval * 9);
+    assert_eq!(scenario.relays, []);
+    let end = Command::Placement(PlacementCommand::EndDrain { peer });
+    scenario.owners.apply(2, end);
+    scenario.run(Config::LAN.route_interval * 3);
+    assert_eq!(scenario.relays, [relayed(3, true)]);
 }
 
 #[test]
@@ -501,10 +533,10 @@ fn detour_does_not_outlive_a_leave() {
 fn connection_with_a_node_that_has_left_is_not_measured() {
     let mut scenario = Scenario::of(3);
     scenario.lose(3, true);
-    scenario.input(Input::Down(NodeId(3)));
-    scenario.input(Input::Up(NodeId(3)));
+    scenario.disconnect(3);
+    scenario.connect(3);
     scenario.run(Duration::from_secs(30));
-    scenario.input(Input::Down(NodeId(3)));
+    scenario.disconnect(3);
     assert!(scenario.health.links().all(|it| it.node != NodeId(3)));
 }
 
@@ -512,10 +544,10 @@ fn connection_with_a_node_that_has_left_is_not_measured() {
 fn end_of_the_only_route_through_a_relay_is_reported() {
     let mut scenario = Scenario::of(3);
     let (node, relay) = (NodeId(2), Some(NodeId(3)));
-    scenario.input(Input::Down(node));
+    scenario.disconnect(2);
     scenario.input(Input::Detour { node, relay });
-    scenario.input(Input::Down(node));
-    scenario.input(Input::Up(node));
+    scenario.disconnect(2);
+    scenario.connect(2);
     assert_eq!(scenario.routes, [(node, relay), (node, None)]);
 }
 
@@ -523,7 +555,7 @@ fn end_of_the_only_route_through_a_relay_is_reported() {
 fn links_of_others_with_a_member_outlive_its_restart() {
     let mut scenario = with_slow_link(80);
     let joined = testing::joined(Peer { boot: 2, ..peer(2) });
-    testing::apply(&mut scenario.members, NodeId(1), &joined);
+    testing::apply(&mut scenario.owners.membership, NodeId(1), &joined);
     scenario.input(Input::Member(MemberEvent::Left { peer: peer(2) }));
     scenario.input(Input::Member(joined));
     assert_eq!(scenario.health.links_of_others().count(), 1);

@@ -31,11 +31,6 @@ pub(crate) fn joined(peer: Peer) -> MemberEvent {
     MemberEvent::Joined(member(peer, State::Alive))
 }
 
-pub(crate) fn suspected(peer: Peer) -> MemberEvent {
-    let evidence = evidence();
-    MemberEvent::Suspected { peer, evidence }
-}
-
 pub(crate) fn died(peer: Peer) -> MemberEvent {
     let evidence = evidence();
     MemberEvent::Died { peer, evidence }

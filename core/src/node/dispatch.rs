@@ -14,9 +14,8 @@ use super::{Action, Answer, Leave, Node, Refusal, links, log};
 use crate::control;
 use crate::durable::Record;
 use crate::id::{LinkId, LogIndex, NodeId, Ticket};
-use crate::membership::JoinOutcome;
+use crate::membership::{JoinOutcome, Member};
 use crate::notice::Notice;
-use crate::placement::Cluster;
 use crate::time::Time;
 use crate::wire::Message;
 use crate::{balance, gossip, health, membership, placement, raft};
@@ -142,8 +141,8 @@ impl Node {
             stack[below..].reverse();
         }
         self.buffers.stack = stack;
-        if core::mem::take(&mut self.routes_changed) {
-            actions.push(Action::PublishRoutes(self.balance.snapshot()));
+        if let Some(snapshot) = self.balance.take_snapshot() {
+            actions.push(Action::PublishRoutes(snapshot));
         }
     }
 
@@ -175,7 +174,7 @@ impl Node {
             }
             Work::Health(input) => {
                 let mut out = Vec::new();
-                self.health.step(now, input, &self.membership, &mut out);
+                self.health.step(now, input, &cluster!(self), &mut out);
                 for output in out {
                     self.on_health(now, output, next, actions);
                 }
@@ -183,15 +182,13 @@ impl Node {
             Work::Raft(input) => self.step_raft(now, input, next, actions),
             Work::Control(input) => self.step_control(now, *input, next, actions),
             Work::Placement(input) => {
-                let (state, mut out) = (self.control.state(), Vec::new());
-                let (members, gossip, raft) = (&self.membership, &self.gossip, &self.raft);
-                let cluster = Cluster::of(now, self.me, members, gossip, raft, state);
-                self.placement.step(now, input, &cluster, &mut out);
+                let mut out = Vec::new();
+                self.placement.step(now, input, &cluster!(self), &mut out);
                 for output in out {
                     self.on_placement(output, next, actions);
                 }
             }
-            Work::Balance(input) => self.routes_changed |= self.balance.step(input),
+            Work::Balance(input) => self.balance.step(input, &cluster!(self)),
             Work::Links(input) => {
                 let mut out = core::mem::take(&mut self.buffers.links);
                 self.links.step(now, input, &mut out);
@@ -268,10 +265,12 @@ impl Node {
         let incarnation = self.membership.incarnation();
         actions.push(Action::Notify(Notice::Started { incarnation }));
         // The offer is spread from the start only if the configuration says anything about it.
-        if let Ok(offer) = self.balance.offer()
-            && !self.config.datacenters.is_empty()
-        {
-            self.publish(now, balance::OFFER_KEY, Some(offer), next, actions);
+        if let Some(datacenter) = self.config.datacenters.first() {
+            let offer = balance::Offer {
+                datacenter: Some(datacenter.clone()),
+                ..balance::Offer::default()
+            };
+            self.publish(now, balance::OFFER_KEY, offer.encode().ok(), next, actions);
         }
         let state = self.control.state();
         let placed: Vec<_> = state.buckets().all().clone().into_iter().collect();
@@ -383,9 +382,8 @@ impl Node {
                 if node != self.me.node || peer == self.me {
                     next.push(Work::Raft(raft::Input::Draining { node, is_draining }));
                 }
-                next.push(Work::Health(health::Input::Draining { peer, is_draining }));
-                let is_drained = is_draining;
-                next.push(Work::Balance(balance::Input::Drained { peer, is_drained }));
+                next.extend(is_draining.then_some(Work::Health(health::Input::Draining(node))));
+                next.push(Work::Balance(balance::Input::Node(node)));
             }
             placement::Output::Notify(notice) => {
                 actions.push(Action::Notify(Notice::Placement(notice)));
@@ -393,47 +391,38 @@ impl Node {
         }
     }
 
+    /// Tells the other subsystems of a change of the member list.
     fn on_member_event(&self, event: membership::MemberEvent, next: &mut Vec<Work>) {
         use membership::MemberEvent;
         let node = event.peer().node;
-        let to_health = || Work::Health(health::Input::Member(event.clone()));
-        let to_gossip = || Work::Gossip(gossip::Input::Member(event.clone()));
-        let to_balance = Work::Balance(balance::Input::Member(event.clone()));
-        let to_placement = Work::Placement(match matches!(event, MemberEvent::Died { .. }) {
+        let has_died = matches!(event, MemberEvent::Died { .. });
+        let is_gone = has_died || matches!(event, MemberEvent::Left { .. });
+        // Raft and the connections are below the view, so they get the facts themselves.
+        if let MemberEvent::Joined(Member { address, .. }) | MemberEvent::Moved { address, .. } =
+            event
+        {
+            next.push(Work::Links(links::Input::Known { node, address }));
+        }
+        if let MemberEvent::Joined(Member { is_witness, .. }) = event {
+            // The death of an earlier boot ended replication; its connection may already be the
+            // new boot's.
+            next.push(Work::Raft(match self.links.active(node) {
+                Some(_) => raft::Input::PeerUp { node },
+                None => raft::Input::PeerKnown { node },
+            }));
+            next.push(Work::Raft(raft::Input::Witness { node, is_witness }));
+        }
+        next.extend(is_gone.then_some(Work::Raft(raft::Input::PeerDown { node, dead: true })));
+        if is_gone || matches!(event, MemberEvent::Joined(_)) {
+            next.push(Work::Health(health::Input::Member(event.clone())));
+            next.push(Work::Gossip(gossip::Input::Member(event)));
+        }
+        next.push(Work::Placement(match has_died {
             true => placement::Input::Died(node),
             false => placement::Input::Changed,
-        });
-        match event {
-            MemberEvent::Joined(ref member) => {
-                let (address, is_witness) = (member.address, member.is_witness);
-                if node != self.me.node {
-                    next.push(Work::Links(links::Input::Known { node, address }));
-                }
-                // The death of an earlier boot ended replication; its connection may already be the
-                // new boot's.
-                next.push(Work::Raft(match self.links.active(node) {
-                    Some(_) => raft::Input::PeerUp { node },
-                    None => raft::Input::PeerKnown { node },
-                }));
-                next.extend([to_health(), to_gossip()]);
-                next.push(Work::Raft(raft::Input::Witness { node, is_witness }));
-                next.push(to_placement);
-                // No request goes to a witness.
-                next.extend((!is_witness).then_some(to_balance));
-            }
-            MemberEvent::Suspected { .. } | MemberEvent::Refuted { .. } => {
-                next.extend([to_balance, to_placement]);
-            }
-            MemberEvent::Died { .. } | MemberEvent::Left { .. } => {
-                next.push(Work::Raft(raft::Input::PeerDown { node, dead: true }));
-                next.extend([to_health(), to_gossip(), to_placement, to_balance]);
-                next.push(Work::Links(links::Input::Gone { node }));
-            }
-            MemberEvent::Moved { address, .. } => {
-                next.push(Work::Links(links::Input::Known { node, address }));
-                next.push(to_balance);
-            }
-        }
+        }));
+        next.push(Work::Balance(balance::Input::Node(node)));
+        next.extend(is_gone.then_some(Work::Links(links::Input::Gone { node })));
     }
 
     /// `is_next`: no earlier output has left work or halted the node, so a message leaves at once.
@@ -560,10 +549,10 @@ impl Node {
                     next.push(Work::Placement(placement::Input::Changed));
                 }
             }
-            links::Output::Down { peer } => {
+            links::Output::Down { peer, was_direct } => {
                 actions.push(Action::Notify(Notice::LinkDown { peer }));
                 let node = peer.node;
-                next.push(Work::Health(health::Input::Down(node)));
+                next.push(Work::Health(health::Input::Down { node, was_direct }));
                 next.push(Work::Membership(membership::Input::LinkDown { node }));
                 // No member event follows for a node that has connected after its death or leave.
                 let member = self.membership.member(node);
@@ -573,8 +562,8 @@ impl Node {
                 next.extend(dead.then_some(Work::Links(links::Input::Gone { node })));
             }
             links::Output::Relayed { node, relay } => {
-                let relay = Some(relay);
-                next.push(Work::Health(health::Input::Down(node)));
+                let (relay, was_direct) = (Some(relay), true);
+                next.push(Work::Health(health::Input::Down { node, was_direct }));
                 next.push(Work::Health(health::Input::Detour { node, relay }));
             }
             links::Output::Refused { node } => {

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::dispatch::{Work, send};
 use super::links;
 use super::{Action, Node, Refusal};
-use crate::balance::{self, OFFER_KEY};
+use crate::balance::{self, OFFER_KEY, Offer};
 use crate::gossip::{self, Gossip, RESERVED_PREFIX, StateEntry, StateEvent};
 use crate::health::{self, LINKS_KEY, UNREACHABLE_KEY};
 use crate::id::{NodeId, Peer};
@@ -22,7 +22,7 @@ fn to_reader(owner: Peer, key: &str, value: Option<Payload>) -> Option<Work> {
     Some(match (key, value) {
         (UNREACHABLE_KEY, list) => Work::Health(health::Input::Published { owner, list }),
         (LINKS_KEY, links) => Work::Health(health::Input::LinksPublished { owner, links }),
-        (OFFER_KEY, offer) => Work::Balance(balance::Input::Offered { peer: owner, offer }),
+        (OFFER_KEY, _) => Work::Balance(balance::Input::Node(owner.node)),
         // Placement reads its key in place, and a later version may reserve more keys.
         _ => return None,
     })
@@ -42,7 +42,7 @@ impl Node {
             }) if key.starts_with(RESERVED_PREFIX) => next.extend(to_reader(owner, &key, value)),
             gossip::Output::Event(event) => {
                 if let StateEvent::Forgotten { owner } = event {
-                    next.push(Work::Balance(balance::Input::Forgotten(owner)));
+                    next.push(Work::Balance(balance::Input::Node(owner.node)));
                     next.extend(to_reader(owner, UNREACHABLE_KEY, None));
                 }
                 actions.push(Action::Notify(Notice::State(event)));
@@ -142,7 +142,10 @@ impl Node {
         change: balance::Change,
         actions: &mut Vec<Action>,
     ) -> Result<u64, Refusal> {
-        let offer = self.balance.change_offer(change).map_err(Refusal::State)?;
+        let published = self.gossip.value(self.me, OFFER_KEY);
+        let mut offer = published.map_or_else(Offer::default, |bytes| Offer::decode(bytes));
+        offer.apply(change);
+        let offer = offer.encode().map_err(Refusal::State)?;
         Ok(self.write_state(now, actions, |gossip, out| {
             gossip.write(now, OFFER_KEY.into(), Some(offer), out)
         }))

@@ -78,7 +78,7 @@ impl Node {
             return;
         };
         let (known, end) = self.leave_times(leave);
-        let is_last = self.raft.is_only_voter() && !self.cluster().has_others();
+        let is_last = self.raft.is_only_voter() && !cluster!(self).has_others();
         let is_succeeded = leave.had_vote && self.raft.soft_state().leader.is_some();
         let is_free = !self.has_vote() && (is_succeeded || known <= now);
         if is_free || is_last || mutant!(LeavesWithVote) {

@@ -29,7 +29,7 @@ use core::time::Duration;
 
 use crate::health::Relay;
 use crate::id::{LinkId, NodeId, Peer};
-use crate::id_map::IdMap;
+use crate::id_map::{IdMap, IdSet};
 use crate::seed::Random;
 use crate::time::Time;
 use crate::wire::Message;
@@ -100,7 +100,7 @@ pub(super) enum Output {
         relay: Option<NodeId>,
     },
     /// The last connection to a node is gone.
-    Down { peer: Peer },
+    Down { peer: Peer, was_direct: bool },
     /// The direct connection to a node is gone, and one through a relay is in use already.
     Relayed { node: NodeId, relay: NodeId },
     /// Nobody listens where a node without a connection was.
@@ -180,6 +180,8 @@ pub(super) struct Links {
     keep: BTreeSet<NodeId>,
     routes: IdMap<NodeId, Route>,
     nodes: IdMap<LinkId, NodeId>,
+    /// The nodes with a connection that no relay forwards, in use or spare: an index of `routes`.
+    direct: IdSet<NodeId>,
     /// The messages that wait for a connection, and since when.
     outboxes: IdMap<NodeId, VecDeque<(Time, Message)>>,
     /// The spare connections that are detours.
@@ -205,6 +207,7 @@ impl Links {
             keep,
             routes: IdMap::default(),
             nodes: IdMap::default(),
+            direct: IdSet::default(),
             outboxes: IdMap::default(),
             detours: BTreeSet::new(),
             dialing: BTreeMap::new(),
@@ -254,6 +257,11 @@ impl Links {
     /// The node at the other end of a connection.
     pub(super) fn node(&self, link: LinkId) -> Option<NodeId> {
         self.nodes.get(&link).copied()
+    }
+
+    /// The nodes with a connection that no relay forwards.
+    pub(super) fn direct(&self) -> &IdSet<NodeId> {
+        &self.direct
     }
 
     /// Whether a connection is there for the messages of the hosts alone.
@@ -359,6 +367,9 @@ impl Links {
             }
             route.repeated_until = now + BACKOFF_MAX;
         }
+        if relay.is_none() {
+            self.direct.insert(peer.node, ());
+        }
         let was_relayed = old.is_some_and(|old| old.relay.is_some());
         // Of two crossing dials each end may have seen the other's first, as the one who was
         // called. One of them must still act as the caller, on the connection that stays. Messages
@@ -414,30 +425,29 @@ impl Links {
         let Some(node) = self.nodes.remove(&link) else {
             return;
         };
+        let has_direct = (self.connections(node)).any(|it| it.link != link && it.relay.is_none());
+        let was_direct = !has_direct && self.direct.remove(&node).is_some();
         let was_detour = self.detours.remove(&link);
-        let me = self.me;
-        let route = self.route(node);
-        let address = route.address;
-        let traffic = route.traffic();
-        if let Some(spare) = traffic.spare.take_if(|spare| spare.link == link) {
-            if was_detour {
-                out.push(Output::Detour { node, relay: None });
-            } else if spare.relay.is_none()
-                && let Some(Relay { node: relay, .. }) = traffic.active.and_then(|it| it.relay)
-            {
-                out.push(Output::Relayed { node, relay });
-            }
-        }
-        let Some(active) = traffic.active.filter(|active| active.link == link) else {
+        let route = self.routes.get_mut(&node);
+        let Some((address, Some(traffic))) = route.map(|it| (it.address, &mut it.traffic)) else {
             return;
         };
-        traffic.active = traffic.spare.take();
-        let next = traffic.active;
-        let detour = next.filter(Active::is_detour);
-        if detour.is_some() || next.map(|spare| spare.peer) != Some(active.peer) {
-            out.push(Output::Down { peer: active.peer });
+        let was_spare = traffic.spare.take_if(|it| it.link == link).is_some();
+        let ended = traffic.active.take_if(|it| it.link == link);
+        if ended.is_some() {
+            traffic.active = traffic.spare.take();
         }
-        if active.relay.is_some() && next.is_some_and(|spare| spare.relay.is_none()) {
+        let next = traffic.active;
+        let detour = next.filter(|it| ended.is_some() && it.is_detour());
+        let is_last =
+            |it: &Active| detour.is_some() || next.is_none_or(|next| next.peer != it.peer);
+        if let Some(Active { peer, .. }) = ended.filter(is_last) {
+            out.push(Output::Down { peer, was_direct });
+        } else if was_direct && let Some(Relay { node: relay, .. }) = next.and_then(|it| it.relay) {
+            out.push(Output::Relayed { node, relay });
+        }
+        let was_relayed = ended.is_some_and(|it| it.relay.is_some());
+        if was_spare && was_detour || was_relayed && has_direct {
             out.push(Output::Detour { node, relay: None });
         }
         // The direct connection is gone, so the node's own messages use the detour too.
@@ -446,7 +456,7 @@ impl Links {
             out.push(Output::Up {
                 peer: detour.peer,
                 address,
-                dialed: detour.dialer == me,
+                dialed: detour.dialer == self.me,
                 relay: detour.relay.map(|relay| relay.node),
             });
         }
@@ -801,8 +811,26 @@ mod tests {
                 node: NodeId(1),
                 boot: 1,
             },
+            was_direct: true,
         };
         assert_eq!(step(&mut links, 3, Input::Down { link: LinkId(1) }), [down]);
+    }
+
+    #[test]
+    fn loss_of_the_direct_connection_is_reported_when_a_relayed_spare_takes_over() {
+        let (mut links, node, relay) = (links(1), NodeId(2), NodeId(3));
+        for link in [1, 2] {
+            step(
+                &mut links,
+                0,
+                arriving(link, 2, 1, false, through(3, false)),
+            );
+        }
+        step(&mut links, 1, up(3, 2, 1, true));
+        assert!(links.direct().contains(&node));
+        let out = step(&mut links, 2, Input::Down { link: LinkId(3) });
+        assert_eq!(out, [Output::Relayed { node, relay }]);
+        assert!(!links.direct().contains(&node));
     }
 
     #[test]

@@ -24,6 +24,8 @@ use crate::{balance, membership, placement, raft};
 
 /// Tells placement that the control state has changed.
 const REVIEW_PLACEMENT: Work = Work::Placement(placement::Input::Changed);
+/// Tells balance the same.
+const UPDATE_ROUTES: Work = Work::Balance(balance::Input::Control);
 
 /// Uncommitted `Settle` commands of one node. Each can take a millisecond to apply, so thousands
 /// would stall every voter. The coordinator's next one covers one that is refused.
@@ -243,12 +245,11 @@ impl Node {
             Output::RoleChanged { role, state } => {
                 let (holder, epoch) = (state.holder, state.epoch);
                 actions.push(Action::Notify(Notice::RoleChanged {
-                    role: role.clone(),
+                    role,
                     holder,
                     epoch,
                 }));
-                next.push(REVIEW_PLACEMENT);
-                next.push(Work::Balance(balance::Input::RoleChanged { role, state }));
+                next.extend([REVIEW_PLACEMENT, UPDATE_ROUTES]);
             }
             Output::Machine {
                 index,
@@ -260,19 +261,12 @@ impl Node {
                 command,
             })),
             Output::RemovedChanged => next.extend([REVIEW_PLACEMENT, Work::UpdateRemoved]),
-            Output::PlacementChanged => {
-                for spec in &self.control.state().placement().roles {
-                    self.routes_changed |= self.balance.add_role(&spec.name);
-                }
-                next.push(REVIEW_PLACEMENT);
-            }
+            Output::PlacementChanged => next.extend([REVIEW_PLACEMENT, UPDATE_ROUTES]),
             Output::LevelRaised(level) => {
                 actions.push(Action::Notify(Notice::LevelRaised { level }));
                 next.push(Work::Membership(membership::Input::Level(level)));
             }
-            Output::StrategySet(strategy) => {
-                next.push(Work::Balance(balance::Input::Strategy(strategy)));
-            }
+            Output::StrategySet => next.push(UPDATE_ROUTES),
             Output::BucketsChanged(buckets) => {
                 if !buckets.is_empty() {
                     actions.push(Action::Notify(Notice::SessionsPlaced(buckets)));

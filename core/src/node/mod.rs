@@ -1,5 +1,21 @@
 //! The node: every subsystem composed into one machine.
 
+/// The view over the owners of a node. A method would borrow all of the node, and so also the
+/// subsystem that is stepped with the view.
+macro_rules! cluster {
+    ($node:expr) => {
+        $crate::cluster::Cluster::of(
+            $node.now,
+            $node.me,
+            &$node.membership,
+            &$node.gossip,
+            $node.links.direct(),
+            &$node.raft,
+            $node.control.state(),
+        )
+    };
+}
+
 pub mod access;
 mod admission;
 mod batch;
@@ -50,7 +66,7 @@ use crate::id::{
 use crate::level::Incompatible;
 use crate::membership::{self, Membership};
 use crate::notice::Notice;
-use crate::placement::{self, Cluster, Placer};
+use crate::placement::{self, Placer};
 use crate::raft::{self, Raft};
 use crate::time::{Deadline, Time, Wake};
 use crate::transport::Priority;
@@ -174,6 +190,19 @@ pub enum Action {
     Halt(Incompatible),
 }
 
+/// The deadline of a subsystem, and the tick that it gets then.
+type Timed = (fn(&Node) -> Option<Deadline>, fn() -> Work);
+
+/// The subsystems with timers. Raft and control are not listed: their deadlines change with most
+/// steps, so the node does not cache them.
+#[rustfmt::skip]
+const TIMED: &[Timed] = &[
+    (|node| node.membership.deadline(), || Work::Membership(membership::Input::Tick)),
+    (|node| node.gossip.deadline(), || Work::Gossip(gossip::Input::Tick)),
+    (|node| node.health.deadline(), || Work::Health(health::Input::Tick)),
+    (|node| node.placement.deadline(), || Work::Placement(placement::Input::Tick)),
+];
+
 /// The state machine of one cluster node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
@@ -193,7 +222,6 @@ pub struct Node {
     control: Control,
     placement: Placer,
     balance: Balance,
-    routes_changed: bool,
     /// The disk has completed no write since it was reported as stalled.
     is_disk_stalled: bool,
     links: Links,
@@ -353,23 +381,8 @@ impl Node {
 
     /// The first deadline of the subsystems that replication does not step.
     fn find_other_deadline(&self) -> Option<Deadline> {
-        let members = Deadline::earliest(self.membership.deadline(), self.admission.deadline());
-        let hints = Deadline::earliest(self.gossip.deadline(), self.health.deadline());
-        let first = Deadline::earliest(members, hints);
-        Deadline::earliest(first, self.placement.deadline())
-    }
-
-    /// What placement reads.
-    fn cluster(&self) -> Cluster<'_> {
-        let (members, gossip, raft) = (&self.membership, &self.gossip, &self.raft);
-        Cluster::of(
-            self.now,
-            self.me,
-            members,
-            gossip,
-            raft,
-            self.control.state(),
-        )
+        let timed = TIMED.iter().map(|(deadline, _)| deadline(self));
+        timed.fold(self.admission.deadline(), Deadline::earliest)
     }
 
     /// Read-only getters.
@@ -396,20 +409,13 @@ impl Node {
         if due(self.raft.deadline()) {
             self.dispatch(now, Work::Raft(raft::Input::Tick), actions);
         }
-        if due(self.membership.deadline()) {
-            self.dispatch(now, Work::Membership(membership::Input::Tick), actions);
-        }
-        if due(self.gossip.deadline()) {
-            self.dispatch(now, Work::Gossip(gossip::Input::Tick), actions);
-        }
-        if due(self.health.deadline()) {
-            self.dispatch(now, Work::Health(health::Input::Tick), actions);
+        for (deadline, tick) in TIMED {
+            if due(deadline(self)) {
+                self.dispatch(now, tick(), actions);
+            }
         }
         if due(self.control.deadline()) {
             self.dispatch_control(now, control::Input::Tick, actions);
-        }
-        if due(self.placement.deadline()) {
-            self.dispatch(now, Work::Placement(placement::Input::Tick), actions);
         }
         self.on_adding_timer(now, actions);
         self.ask_about_admissions(now, actions);

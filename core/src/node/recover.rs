@@ -10,7 +10,8 @@ use super::duplicate_ids::DuplicateIds;
 use super::faults::Faults;
 use super::links::{self, Links};
 use super::{Bootstrap, Config, Node, ValidConfig};
-use crate::balance::{self, Balance};
+use crate::balance::Balance;
+use crate::cluster::Cluster;
 use crate::control::{self, Control};
 use crate::durable::gate::Gate;
 use crate::durable::{Durable, recovery};
@@ -59,7 +60,11 @@ impl Node {
         let raft = begin_raft(me, &config, past, &seed, now);
         let random = seed.stream(Stream::Control);
         let voters: BTreeSet<NodeId> = raft.voters().iter().collect();
-        let balance = begin_balance(me, &config, &state);
+        let links = Links::new(me.node, address, voters, seed.stream(Stream::Links));
+        let gossip = Gossip::new(config.gossip.clone(), me, seed.stream(Stream::Gossip));
+        let cluster = Cluster::of(now, me, &membership, &gossip, links.direct(), &raft, &state);
+        let roles = config.roles.iter().map(|spec| spec.name.clone());
+        let balance = Balance::new(roles.collect(), &cluster);
         let admission = Admission::new(me.node, &state);
         Node {
             me,
@@ -69,7 +74,7 @@ impl Node {
             started: false,
             membership,
             health: Health::new(config.health.clone(), me.node, links::MESH_MAX),
-            gossip: Gossip::new(config.gossip.clone(), me, seed.stream(Stream::Gossip)),
+            gossip,
             control: Control::new(config.control.clone(), me.node, state, random),
             placement: Placer::new(
                 config.roles.clone(),
@@ -80,8 +85,7 @@ impl Node {
             ),
             raft,
             balance,
-            routes_changed: true,
-            links: Links::new(me.node, address, voters, seed.stream(Stream::Links)),
+            links,
             duplicate_ids: DuplicateIds::default(),
             admission,
             faults: Faults::default(),
@@ -164,24 +168,4 @@ fn bootstrap_entry(config: &Config, seed: &Seed) -> Payload {
     let mut bytes = Vec::new();
     codec::encode(&envelope, &mut bytes);
     Payload::from(bytes)
-}
-
-/// Balance starts with the roles of the configuration and of the state.
-fn begin_balance(me: Peer, config: &Config, state: &control::State) -> Balance {
-    let mut balance = Balance::new(config.datacenters.first().cloned());
-    // No request goes to a witness.
-    if !config.witness {
-        balance.add(me, config.address, config.zone.clone());
-    }
-    for spec in config.roles.iter().chain(&state.placement().roles) {
-        balance.add_role(&spec.name);
-    }
-    for (role, state) in state.roles() {
-        let (role, state) = (role.clone(), *state);
-        balance.step(balance::Input::RoleChanged { role, state });
-    }
-    if let Some(strategy) = state.strategy() {
-        balance.step(balance::Input::Strategy(strategy));
-    }
-    balance
 }

@@ -5,7 +5,8 @@
 
 use alloc::vec::Vec;
 
-use super::{Cluster, NEW_LEADER_GRACE, Notice, Output, RETRY, Review};
+use super::{NEW_LEADER_GRACE, Notice, Output, RETRY, Review};
+use crate::cluster::Cluster;
 use crate::control::{Command, DRAINING_MAX, PlacementCommand};
 use crate::id::Peer;
 use crate::membership::State;

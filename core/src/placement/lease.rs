@@ -12,7 +12,8 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Cluster, Output, RETRY};
+use super::{Output, RETRY};
+use crate::cluster::Cluster;
 use crate::time::{Deadline, Time, Timer, Wake};
 
 /// A holder that got no answer asks again after this long.

@@ -26,7 +26,7 @@ mod tests;
 mod timeline;
 mod voters;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -34,16 +34,14 @@ pub use roles::{CANDIDATE_PREFIX, Candidate};
 pub use timeline::Failover;
 pub use voters::Config;
 
+use crate::cluster::Cluster;
 use crate::control::{Command, PlacementCommand, RestartEnd, RestartPlan, State};
 pub use crate::control::{Placement, RoleSpec};
-use crate::gossip::Gossip;
 use crate::histogram::Histogram;
 use crate::id::{LogIndex, NodeId, Peer};
-use crate::membership::{Member, Membership};
 use crate::metric::metrics;
-use crate::raft::{self, Raft};
 use crate::time::{Deadline, Time, Timer, Wake};
-use crate::voters::{ChangeRefused, Voters};
+use crate::voters::ChangeRefused;
 use drain::{DrainCleanup, OwnDrain};
 use lease::Lease;
 use outage::Outage;
@@ -68,111 +66,10 @@ const NEW_LEADER_GRACE: Duration = Duration::from_secs(5);
 /// right after its election, when healthy nodes have not answered yet either.
 pub(crate) const STALLED_KEY: &str = "quorate/stalled";
 
-/// What placement reads, each part at its owner.
-#[derive(Clone, Debug)]
-pub struct Cluster<'a> {
-    /// This node.
-    pub me: Peer,
-    /// Who leads, if that is known.
-    pub leader: Option<NodeId>,
-    /// This node leads, and has applied an entry of its own term.
-    pub is_leading: bool,
-    /// This node, or the leader that it follows, has a majority behind it.
-    pub has_quorum: bool,
-    /// Who is alive, in which zone, and whether it is a witness.
-    pub membership: &'a Membership,
-    /// What hosts report about themselves.
-    pub gossip: &'a Gossip,
-    /// Who votes.
-    pub voters: &'a Voters,
-    /// The voters that the leader does not replicate to, because they do not answer or lack the
-    /// entry that began a running rolling restart. Only the leader knows them.
-    pub behind: BTreeSet<NodeId>,
-    /// When other nodes last asked this leader whether they still hold their roles.
-    pub asked: Option<&'a BTreeMap<NodeId, Time>>,
-    /// Who is to leave the cluster.
-    pub leaving: &'a BTreeSet<NodeId>,
-    /// Who holds which role, and who is removed.
-    pub state: &'a State,
-}
-
-impl<'a> Cluster<'a> {
-    /// The view of a node whose parts these are.
-    #[must_use]
-    pub fn of(
-        now: Time,
-        me: Peer,
-        membership: &'a Membership,
-        gossip: &'a Gossip,
-        raft: &'a Raft,
-        state: &'a State,
-    ) -> Self {
-        let soft_state = raft.soft_state();
-        let is_current = raft.term_at(state.applied()) == Some(soft_state.term);
-        let is_leader = soft_state.role == raft::Role::Leader;
-        let mut behind = BTreeSet::new();
-        if is_leader {
-            let restart = state.placement().running_restart();
-            let needed = restart.map_or(LogIndex(0), |plan| plan.id);
-            let is_behind = |node: &NodeId| !raft.replicates_to(now, *node, needed);
-            behind.extend(raft.voters().iter().filter(is_behind));
-        }
-        Cluster {
-            me,
-            leader: soft_state.leader,
-            is_leading: is_leader && is_current,
-            has_quorum: raft.has_quorum(now),
-            membership,
-            gossip,
-            voters: raft.voters(),
-            behind,
-            asked: raft.last_reads(),
-            leaving: raft.leaving(),
-            state,
-        }
-    }
-
-    /// Whether any other live member stays, which could take over this node's vote.
-    #[must_use]
-    pub fn has_others(&self) -> bool {
-        let mut others = self.live().filter(|member| member.node != self.me.node);
-        others.any(|member| !self.is_removed_or_leaving(member.node))
-    }
-
-    fn holds_any_role(&self) -> bool {
-        let mut roles = self.state.roles().values();
-        roles.any(|role| role.holder == Some(self.me))
-    }
-
-    /// The live members, this node included.
-    fn live(&self) -> impl Iterator<Item = Member> {
-        let members = self.membership.members();
-        members.filter(|member| member.state.is_live() || member.node == self.me.node)
-    }
-
-    /// What is known of a node that is a live member.
-    fn live_member(&self, node: NodeId) -> Option<Member> {
-        let member = self.membership.member(node);
-        member.filter(|member| member.state.is_live() || node == self.me.node)
-    }
-
-    /// Whether this very boot is a live member.
-    fn is_live(&self, peer: Peer) -> bool {
-        self.live_member(peer.node)
-            .is_some_and(|it| it.peer() == peer)
-    }
-
-    /// Whether this boot reports that its disk stalls. It then soon gets no more entries of the
-    /// log, and would not learn what is placed on it.
-    fn is_stalled(&self, peer: Peer) -> bool {
-        let mut reports = self.gossip.entries(Some(peer.node), STALLED_KEY);
-        reports.any(|it| it.key == STALLED_KEY && it.owner == peer)
-    }
-
-    /// Whether a node is removed or is leaving.
-    fn is_removed_or_leaving(&self, node: NodeId) -> bool {
-        self.state.removed().contains_key(&node) || self.leaving.contains(&node)
-    }
+/// Whether a boot reports that its disk stalls. It then soon gets no more entries of the log, and
+/// would not learn what is placed on it.
+fn is_stalled(cluster: &Cluster<'_>, peer: Peer) -> bool {
+    cluster.published(peer, STALLED_KEY).is_some()
 }
 
 /// One pass of the leader over roles, voters, sessions and restarts.

@@ -10,7 +10,8 @@
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use super::{Cluster, Input, NEW_LEADER_GRACE};
+use super::{Input, NEW_LEADER_GRACE};
+use crate::cluster::Cluster;
 use crate::id::NodeId;
 use crate::membership::State;
 use crate::time::Time;

@@ -15,7 +15,8 @@
 use core::time::Duration;
 
 use super::voters::has_left;
-use super::{Cluster, RETRY, Review};
+use super::{RETRY, Review};
+use crate::cluster::Cluster;
 use crate::control::{Command, PlacementCommand, RestartEnd, RestartPlan};
 use crate::id::{LogIndex, NodeId, Peer};
 use crate::membership::{Member, State};

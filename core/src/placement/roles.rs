@@ -28,7 +28,8 @@ use alloc::string::String;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use super::{Cluster, NEW_LEADER_GRACE, RETRY, Review};
+use super::{NEW_LEADER_GRACE, RETRY, Review, is_stalled};
+use crate::cluster::Cluster;
 use crate::control::{Command, Placement, PlacementCommand, RoleSpec};
 use crate::id::{Epoch, NodeId, Peer, RoleName};
 use crate::time::Time;
@@ -233,16 +234,15 @@ impl Roles {
         };
         let key = format!("{CANDIDATE_PREFIX}{}", spec.name);
         let rank = |peer: Peer| {
-            let mut reports = cluster.gossip.entries(Some(peer.node), &key);
-            let report = reports.find(|it| it.key == key && it.owner == peer);
-            let report = report.and_then(|it| Candidate::of_text(&it.value));
+            let report = cluster.published(peer, &key);
+            let report = report.and_then(|it| Candidate::of_text(it));
             let Candidate { position, priority } = report.unwrap_or_default();
             let zone = cluster.live_member(peer.node).and_then(|it| it.zone);
             let is_elsewhere = spec.zone.is_some() && zone != spec.zone;
             // If all have lost a role they take turns, so that a broken one does not keep it.
             let lost_at = self.lost.get(&peer.node).copied();
             // The data comes first: what a holder lacks is lost.
-            let fitness = (Reverse(position), cluster.is_stalled(peer), lost_at);
+            let fitness = (Reverse(position), is_stalled(cluster, peer), lost_at);
             let preference = (Reverse(priority), is_elsewhere, review.is_behind(peer.node));
             (priority > 0).then(|| (fitness, preference, load(&peer), peer))
         };

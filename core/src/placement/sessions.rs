@@ -17,7 +17,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::{NEW_LEADER_GRACE, RETRY, Review};
+use super::{NEW_LEADER_GRACE, RETRY, Review, is_stalled};
 use crate::control::sessions::{BUCKETS, Bucket, Buckets, PLACED_MAX, Placement};
 use crate::control::{Command, SessionCommand};
 use crate::fingerprint::scramble;
@@ -57,7 +57,7 @@ impl SessionPlacement {
         let placement = cluster.state.placement();
         let peers = members.values().map(Member::peer);
         plan.draining = peers.filter(|it| placement.is_draining(*it)).collect();
-        let lags = |it: &Peer| cluster.is_stalled(*it) || review.is_behind(it.node);
+        let lags = |it: &Peer| is_stalled(cluster, *it) || review.is_behind(it.node);
         plan.lagging = members.values().map(Member::peer).filter(lags).collect();
         let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
         let buckets = plan.placements(buckets);

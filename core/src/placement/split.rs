@@ -30,7 +30,8 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Notice, Output};
+use super::{Notice, Output};
+use crate::cluster::Cluster;
 use crate::id::NodeId;
 use crate::membership::State;
 use crate::time::{Deadline, Time, Timer, Wake};

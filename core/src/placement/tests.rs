@@ -1,13 +1,12 @@
 //! Tests of placement on the leader: each changes the cluster state and checks the proposals.
 
 use super::*;
-use crate::control::{Envelope, RoleState};
-use crate::gossip;
-use crate::id::{ClientId, Epoch, Incarnation, LogIndex, RequestId, RoleName, Zone};
+use crate::cluster::testing::Owners;
+use crate::control::RoleState;
+use crate::id::{Epoch, Incarnation, LogIndex, RoleName, Zone};
 use crate::level::LevelRange;
-use crate::membership::{self, State as MemberState};
-use crate::seed::{Seed, Stream};
-use crate::voters::VoterChange;
+use crate::membership::{Member, State as MemberState};
+use crate::voters::{VoterChange, Voters};
 use core::net::{Ipv4Addr, SocketAddr};
 
 const LEASE: Duration = Duration::from_secs(3);
@@ -16,28 +15,11 @@ const LEASE: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 struct Fixture {
     placer: Placer,
-    is_leading: bool,
-    membership: Membership,
-    gossip: Gossip,
-    behind: BTreeSet<NodeId>,
-    voters: Voters,
-    leaving: BTreeSet<NodeId>,
-    asked: BTreeMap<NodeId, Time>,
-    state: State,
+    owners: Owners,
 }
 
 impl Fixture {
     fn new(voters: &[u64], target: usize, roles: Vec<RoleSpec>) -> Fixture {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let me = membership::LocalMember {
-            node: NodeId(1),
-            address,
-            zone: None,
-            is_witness: false,
-            levels: LevelRange::OURS,
-        };
-        let random = Seed::from_number(1).stream(Stream::Membership);
-        let boot = Incarnation::of_boot(1);
         let management = Config {
             target,
             ..Config::LAN
@@ -50,18 +32,10 @@ impl Fixture {
                 Strategy::KeepMajority,
                 LogIndex(9),
             ),
-            is_leading: false,
-            membership: Membership::new(membership::Config::LAN, me, boot, random),
-            gossip: Gossip::new(
-                gossip::Config::LAN,
-                peer(1, 1),
-                Seed::from_number(1).stream(Stream::Gossip),
-            ),
-            behind: BTreeSet::new(),
-            voters: Voters::of(set(voters)),
-            leaving: BTreeSet::new(),
-            asked: BTreeMap::new(),
-            state: State::default(),
+            owners: Owners {
+                voters: Voters::of(set(voters)),
+                ..Owners::new(peer(1, 1))
+            },
         }
     }
 
@@ -70,23 +44,7 @@ impl Fixture {
     }
 
     fn lease_end(&self) -> Option<Time> {
-        self.placer.lease_end(peer(1, 1), &self.state)
-    }
-
-    fn cluster(&self) -> Cluster<'_> {
-        Cluster {
-            me: peer(1, 1),
-            leader: self.is_leading.then_some(NodeId(1)),
-            is_leading: self.is_leading,
-            has_quorum: true,
-            membership: &self.membership,
-            gossip: &self.gossip,
-            behind: self.behind.clone(),
-            voters: &self.voters,
-            leaving: &self.leaving,
-            asked: Some(&self.asked),
-            state: &self.state,
-        }
+        self.placer.lease_end(peer(1, 1), &self.owners.state)
     }
 
     fn set_member(&mut self, peer: Peer, state: MemberState, change: impl Fn(&mut Member)) {
@@ -100,17 +58,7 @@ impl Fixture {
             levels: LevelRange::OURS,
         };
         change(&mut member);
-        self.membership.set_member(member);
-    }
-
-    fn apply(&mut self, index: u64, command: Command) {
-        let envelope = Envelope {
-            client: ClientId(index),
-            request: RequestId(1),
-            command,
-        };
-        let applied = self.state.apply(LogIndex(index), &envelope);
-        assert!(applied.outcome.is_ok(), "{applied:?}");
+        self.owners.membership.set_member(member);
     }
 }
 
@@ -157,7 +105,7 @@ fn outputs(
     placer.step(
         Time::from_millis(millis),
         input,
-        &fixture.cluster(),
+        &fixture.owners.cluster(),
         &mut out,
     );
     fixture.placer = placer;
@@ -169,18 +117,18 @@ fn tick(_: &mut Fixture) -> Input {
 }
 
 fn leading(fixture: &mut Fixture) -> Input {
-    fixture.is_leading = true;
+    fixture.owners.is_leading = true;
     Input::Changed
 }
 
 fn following(fixture: &mut Fixture) -> Input {
-    fixture.is_leading = false;
+    fixture.owners.is_leading = false;
     Input::Changed
 }
 
 fn voters(voters: Voters) -> impl FnOnce(&mut Fixture) -> Input {
     move |fixture| {
-        fixture.voters = voters;
+        fixture.owners.voters = voters;
         Input::Changed
     }
 }
@@ -207,7 +155,7 @@ fn gone(peer: Peer) -> impl FnOnce(&mut Fixture) -> Input {
 fn ended(peer: Peer, state: MemberState) -> impl FnOnce(&mut Fixture) -> Input {
     move |fixture| {
         fixture.set_member(peer, state, |_| {});
-        fixture.leaving.remove(&peer.node);
+        fixture.owners.leaving.remove(&peer.node);
         match state == MemberState::Dead {
             true => Input::Died(peer.node),
             false => Input::Changed,
@@ -245,9 +193,12 @@ mod roles {
 
     fn granted(to: Peer, epoch: u64) -> impl FnOnce(&mut Fixture) -> Input {
         move |fixture| {
-            let RoleState { epoch: old, .. } =
-                fixture.state.role(&role("primary")).unwrap_or_default();
-            fixture.apply(epoch, grant_of("primary", to, old.0));
+            let RoleState { epoch: old, .. } = fixture
+                .owners
+                .state
+                .role(&role("primary"))
+                .unwrap_or_default();
+            fixture.owners.apply(epoch, grant_of("primary", to, old.0));
             Input::Changed
         }
     }
@@ -304,7 +255,7 @@ mod roles {
         step(&mut fixture, 0, granted(peer(4, 1), 5));
         assert_eq!(step(&mut fixture, 0, leading), []);
         let mut after = |millis, behind: &[u64]| {
-            fixture.behind = set(behind);
+            fixture.owners.behind = set(behind);
             step(&mut fixture.clone(), millis, gone(peer(4, 1)))
         };
         assert_eq!(after(5000, &[]), grant(peer(2, 1), 5));
@@ -400,7 +351,9 @@ mod roles {
         for (node, at, next) in [(2, 5, 1), (1, 7, 2)] {
             step(&mut fixture, at, granted(peer(node, 1), at));
             let (role, expected) = (role("primary"), Epoch(at));
-            fixture.apply(at + 1, Command::ReleaseRole { role, expected });
+            fixture
+                .owners
+                .apply(at + 1, Command::ReleaseRole { role, expected });
             assert_eq!(
                 step(&mut fixture, at + 1, tick),
                 grant(peer(next, 1), at + 1)
@@ -461,8 +414,8 @@ mod voters {
     fn leaving(node: u64, is_leaving: bool) -> impl FnOnce(&mut Fixture) -> Input {
         move |fixture| {
             match is_leaving {
-                true => fixture.leaving.insert(NodeId(node)),
-                false => fixture.leaving.remove(&NodeId(node)),
+                true => fixture.owners.leaving.insert(NodeId(node)),
+                false => fixture.owners.leaving.remove(&NodeId(node)),
             };
             Input::Changed
         }
@@ -472,7 +425,7 @@ mod voters {
         move |fixture| {
             for node in nodes.iter().copied() {
                 let command = Command::RemoveNode { node: NodeId(node) };
-                fixture.apply(node, command);
+                fixture.owners.apply(node, command);
             }
             Input::Changed
         }
@@ -697,7 +650,7 @@ mod voters {
         let mut fixture = voter_management(&[1, 2, 3], 3);
         (2..=3).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
         (1..=3).for_each(|node| drop(step(&mut fixture, 0, leaving(node, true))));
-        assert!(!fixture.cluster().has_others());
+        assert!(!fixture.owners.cluster().has_others());
         let chosen = step(&mut fixture, 1, leading);
         assert_eq!(chosen, change(&[2, 3], &[]));
         step(&mut fixture, 1, voters(Voters::of(set(&[1]))));
@@ -781,20 +734,20 @@ mod exclusive {
     fn granted(role: &RoleName, to: Peer, epoch: u64) -> impl FnOnce(&mut Fixture) -> Input {
         let role = role.clone();
         move |fixture| {
-            let expected = fixture.state.role(&role).unwrap_or_default().epoch;
+            let expected = fixture.owners.state.role(&role).unwrap_or_default().epoch;
             let grant = Command::GrantRole {
                 role,
                 holder: to,
                 expected,
             };
-            fixture.apply(epoch, grant);
+            fixture.owners.apply(epoch, grant);
             Input::Changed
         }
     }
 
     fn applied(index: u64, command: Command) -> impl FnOnce(&mut Fixture) -> Input {
         move |fixture| {
-            fixture.apply(index, command);
+            fixture.owners.apply(index, command);
             Input::Changed
         }
     }
@@ -805,7 +758,7 @@ mod exclusive {
         let spec = RoleSpec::new(role.clone(), Placement::Voter);
         let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
         step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
-        fixture.apply(6, expire(&role, 5));
+        fixture.owners.apply(6, expire(&role, 5));
         assert_eq!(step(&mut fixture, 0, leading), []);
         let out = step(&mut fixture, 3_300, tick);
         assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
@@ -827,16 +780,23 @@ mod exclusive {
     #[test]
     fn new_leader_waits_for_the_lease_that_the_last_holder_has_announced() {
         let (role, mut fixture) = exclusive_role();
-        fixture.apply(4, set_lease(peer(2, 1), 20));
+        fixture.owners.apply(4, set_lease(peer(2, 1), 20));
         step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
         // Later boots fill the table, before and after the role is taken.
         for index in 6..4_000 {
             match index {
-                2_000 => fixture.apply(index, expire(&role, 5)),
-                _ => fixture.apply(index, set_lease(peer(2, index), 1)),
+                2_000 => fixture.owners.apply(index, expire(&role, 5)),
+                _ => fixture.owners.apply(index, set_lease(peer(2, index), 1)),
             }
         }
-        assert!(!fixture.state.placement().leases.contains_key(&peer(2, 1)));
+        assert!(
+            !fixture
+                .owners
+                .state
+                .placement()
+                .leases
+                .contains_key(&peer(2, 1))
+        );
         assert_eq!(step(&mut fixture, 0, leading), []);
         let mut confirmed = fixture.clone();
         assert_eq!(step(&mut fixture, 21_999, tick), []);
@@ -855,13 +815,19 @@ mod exclusive {
         step(&mut fixture, 0, alive(peer(2, 1)));
         step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
         assert_eq!(step(&mut fixture, 1, leading), []);
-        fixture.asked.insert(NodeId(2), Time::from_millis(10));
+        fixture
+            .owners
+            .asked
+            .insert(NodeId(2), Time::from_millis(10));
         let mut silent = fixture.clone();
         assert_eq!(step(&mut fixture, 12, gone(peer(2, 1))), [expire(&role, 5)]);
         let mut released = fixture.clone();
         assert_eq!(step(&mut fixture, 20, applied(6, expire(&role, 5))), []);
         let mut expired = fixture.clone();
-        fixture.asked.insert(NodeId(2), Time::from_millis(30));
+        fixture
+            .owners
+            .asked
+            .insert(NodeId(2), Time::from_millis(30));
         assert_eq!(step(&mut fixture, 3_309, tick), [], "it may still act");
         let grant = [Command::GrantRole {
             role: role.clone(),
@@ -906,6 +872,7 @@ mod candidates {
             let report = Candidate { position, priority }.to_text();
             let key = "role/primary".into();
             fixture
+                .owners
                 .gossip
                 .set_entry(peer(node, 1), key, report.into_bytes().into());
             Input::Changed
@@ -966,7 +933,7 @@ mod candidates {
         };
         let apply = |index, command| {
             move |fixture: &mut Fixture| {
-                fixture.apply(index, command);
+                fixture.owners.apply(index, command);
                 Input::Changed
             }
         };
@@ -988,7 +955,7 @@ mod leases_and_drains {
     fn granted(fixture: &mut Fixture) -> Input {
         let role = RoleName::new("primary").unwrap();
         let (holder, expected) = (peer(1, 1), Epoch(0));
-        fixture.apply(
+        fixture.owners.apply(
             5,
             Command::GrantRole {
                 role,
@@ -1013,7 +980,7 @@ mod leases_and_drains {
         );
         assert_eq!(fixture.lease_end(), None);
         assert!(outputs(&mut fixture, 2_100, tick).contains(&announce));
-        fixture.apply(20, set_lease(peer(1, 1), 30));
+        fixture.owners.apply(20, set_lease(peer(1, 1), 30));
         assert_eq!(fixture.lease_end(), Some(Time::from_millis(27_100)));
         assert!(!outputs(&mut fixture, 4_100, tick).contains(&announce));
     }
@@ -1048,7 +1015,9 @@ mod leases_and_drains {
         outputs(&mut fixture, 0, granted);
         let drain = |fixture: &mut Fixture| {
             let peer = peer(1, 1);
-            fixture.apply(6, Command::Placement(PlacementCommand::Drain { peer }));
+            fixture
+                .owners
+                .apply(6, Command::Placement(PlacementCommand::Drain { peer }));
             Input::Changed
         };
         let avoid = Output::Avoid {
@@ -1059,7 +1028,7 @@ mod leases_and_drains {
         let moved = |fixture: &mut Fixture| {
             let role = RoleName::new("primary").unwrap();
             let (holder, expected) = (peer(2, 1), Epoch(5));
-            fixture.apply(
+            fixture.owners.apply(
                 7,
                 Command::GrantRole {
                     role,
@@ -1076,7 +1045,9 @@ mod leases_and_drains {
     #[test]
     fn leader_ends_the_drain_of_a_node_that_has_left() {
         let (mut fixture, peer) = (Fixture::new(&[1], 0, Vec::new()), peer(2, 1));
-        fixture.apply(5, Command::Placement(PlacementCommand::Drain { peer }));
+        fixture
+            .owners
+            .apply(5, Command::Placement(PlacementCommand::Drain { peer }));
         step(&mut fixture, 0, leading);
         assert_eq!(step(&mut fixture, 1, gone(peer)), []);
         let end = [Command::Placement(PlacementCommand::EndDrain { peer })];
@@ -1092,7 +1063,9 @@ mod leases_and_drains {
         let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
         let pause = |fixture: &mut Fixture| {
             let lasts = Duration::from_secs(10);
-            fixture.apply(5, Command::Placement(PlacementCommand::Pause { lasts }));
+            fixture
+                .owners
+                .apply(5, Command::Placement(PlacementCommand::Pause { lasts }));
             Input::Changed
         };
         assert_eq!(step(&mut fixture, 0, pause), []);
@@ -1104,7 +1077,7 @@ mod leases_and_drains {
         let out = step(&mut fixture, 10_000, tick);
         assert_eq!(out, core::slice::from_ref(&resume));
         let resumed = |fixture: &mut Fixture| {
-            fixture.apply(6, resume);
+            fixture.owners.apply(6, resume);
             Input::Changed
         };
         assert_eq!(
@@ -1127,20 +1100,28 @@ fn sessions_of_a_dead_node_and_a_rolling_restart_wait_for_the_end_of_a_pause() {
         backup: Some(peer(1, 1)),
     };
     let buckets = [bucket].into();
-    fixture.apply(1, Command::Sessions(SessionCommand::Start));
-    fixture.apply(2, Command::Sessions(SessionCommand::Place { buckets }));
+    fixture
+        .owners
+        .apply(1, Command::Sessions(SessionCommand::Start));
+    fixture
+        .owners
+        .apply(2, Command::Sessions(SessionCommand::Place { buckets }));
     let lasts = Duration::from_secs(60);
-    fixture.apply(3, Command::Placement(PlacementCommand::Pause { lasts }));
+    fixture
+        .owners
+        .apply(3, Command::Placement(PlacementCommand::Pause { lasts }));
     let begin = PlacementCommand::BeginRestart(RestartSchedule {
         nodes: Vec::new(),
         verify: Duration::ZERO,
         timeout: Duration::ZERO,
     });
-    fixture.apply(4, Command::Placement(begin));
+    fixture.owners.apply(4, Command::Placement(begin));
     assert_eq!(step(&mut fixture, 0, leading), []);
     assert_eq!(step(&mut fixture, 30_000, gone(peer(2, 1))), []);
     let pause = LogIndex(3);
-    fixture.apply(5, Command::Placement(PlacementCommand::Resume { pause }));
+    fixture
+        .owners
+        .apply(5, Command::Placement(PlacementCommand::Resume { pause }));
     let proposed = step(&mut fixture, 30_001, tick);
     let [
         Command::Sessions(SessionCommand::Place { buckets }),
@@ -1161,11 +1142,13 @@ fn buckets_go_to_a_voter_that_is_behind_only_if_there_is_no_other() {
         step(&mut fixture, 0, alive(peer(2, 1)));
         step(&mut fixture, 0, alive(peer(3, 1)));
         step(&mut fixture, 0, leading);
-        fixture.behind = set(behind);
-        fixture.apply(1, Command::Sessions(SessionCommand::Start));
+        fixture.owners.behind = set(behind);
+        fixture
+            .owners
+            .apply(1, Command::Sessions(SessionCommand::Start));
         let place = step(&mut fixture, millis, tick).remove(0);
-        fixture.apply(2, place);
-        let holders = fixture.state.buckets().holders().keys();
+        fixture.owners.apply(2, place);
+        let holders = fixture.owners.state.buckets().holders().keys();
         holders.map(|peer| peer.node).collect::<BTreeSet<_>>()
     };
     assert_eq!(holders(5000, &[2]), set(&[1, 3]));
@@ -1179,7 +1162,9 @@ fn new_leader_gives_the_dead_replicas_of_a_bucket_time_to_come_back() {
 
     // Only bucket 0 is on n2 and n3 alone.
     let mut fixture = Fixture::new(&[1], 0, Vec::new());
-    fixture.apply(1, Command::Sessions(SessionCommand::Start));
+    fixture
+        .owners
+        .apply(1, Command::Sessions(SessionCommand::Start));
     let placement = |bucket| sessions::Placement {
         bucket,
         expected: Epoch(0),
@@ -1189,7 +1174,9 @@ fn new_leader_gives_the_dead_replicas_of_a_bucket_time_to_come_back() {
     let all: Vec<_> = (0..sessions::BUCKETS).map(placement).collect();
     for (index, buckets) in (2..).zip(all.chunks(sessions::PLACED_MAX)) {
         let buckets = buckets.to_vec();
-        fixture.apply(index, Command::Sessions(SessionCommand::Place { buckets }));
+        fixture
+            .owners
+            .apply(index, Command::Sessions(SessionCommand::Place { buckets }));
     }
     step(&mut fixture, 0, gone(peer(2, 1)));
     step(&mut fixture, 0, gone(peer(3, 1)));
@@ -1228,9 +1215,9 @@ fn rolling_restart_that_ended_before_this_boot_is_not_reported() {
         };
         let (plan, end) = (LogIndex(index), RestartEnd::Finished);
         let begin = PlacementCommand::BeginRestart(order);
-        fixture.apply(index, Command::Placement(begin));
+        fixture.owners.apply(index, Command::Placement(begin));
         let end = PlacementCommand::EndRestart { plan, end };
-        fixture.apply(index + 1, Command::Placement(end));
+        fixture.owners.apply(index + 1, Command::Placement(end));
         let out = outputs(&mut fixture, index, |_| Input::Changed);
         let is_new = |it: &Output| matches!(it, Output::Notify(Notice::Restart(_)));
         assert_eq!(out.iter().filter(|it| is_new(it)).count(), restarts);
@@ -1254,7 +1241,7 @@ fn steps_of_a_rolling_restart_are_not_reported_again_from_the_recovered_log() {
             PlacementCommand::EndRestart { plan, end },
         ];
         let reported = (first..).zip(commands).map(|(index, command)| {
-            fixture.apply(index, Command::Placement(command));
+            fixture.owners.apply(index, Command::Placement(command));
             let out = outputs(&mut fixture, index, |_| Input::Changed);
             let is_report = |it: &Output| matches!(it, Output::Notify(Notice::Restart(_)));
             out.iter().any(is_report)
@@ -1336,7 +1323,7 @@ fn seconds_of_advice(
             };
             fixture.set_member(peer(node, 1), state, |_| {});
         }
-        let (mut cluster, mut out) = (fixture.cluster(), Vec::new());
+        let (mut cluster, mut out) = (fixture.owners.cluster(), Vec::new());
         cluster.has_quorum = has_quorum(*secs);
         advisor.review(Time::from_millis(secs * 1000), &cluster, &mut out);
         !out.is_empty()
@@ -1383,7 +1370,7 @@ fn quorum_must_be_missing_at_two_looks_before_a_node_is_advised_to_stop() {
     fixture.set_member(peer(3, 1), MemberState::Dead, |_| {});
     let mut advisor = Advisor::new(Strategy::LogBacked, true);
     let advised_at = (0..30).filter(|secs| {
-        let (mut cluster, mut out) = (fixture.cluster(), Vec::new());
+        let (mut cluster, mut out) = (fixture.owners.cluster(), Vec::new());
         cluster.has_quorum = *secs != 15 && *secs < 20;
         advisor.review(Time::from_millis(secs * 1000), &cluster, &mut out);
         !out.is_empty()
@@ -1413,7 +1400,9 @@ mod restarts {
                 verify: Duration::from_secs(2),
                 timeout: Duration::from_secs(20),
             };
-            fixture.apply(1, Command::Placement(PlacementCommand::BeginRestart(order)));
+            fixture
+                .owners
+                .apply(1, Command::Placement(PlacementCommand::BeginRestart(order)));
             Cluster { fixture, index: 1 }
         }
 
@@ -1421,9 +1410,16 @@ mod restarts {
         fn at(&mut self, secs: u64) -> Result<Option<u64>, RestartEnd> {
             for command in step(&mut self.fixture, secs * 1000, |_| Input::Changed) {
                 self.index += 1;
-                self.fixture.apply(self.index, command);
+                self.fixture.owners.apply(self.index, command);
             }
-            let plan = self.fixture.state.placement().restart.clone().unwrap();
+            let plan = self
+                .fixture
+                .owners
+                .state
+                .placement()
+                .restart
+                .clone()
+                .unwrap();
             match plan.end {
                 Some(end) => Err(end),
                 None => Ok(plan.current.map(|peer| peer.node.0)),
@@ -1453,7 +1449,7 @@ mod restarts {
     #[test]
     fn restart_waits_for_lagging_voters_and_then_stops() {
         let mut cluster = Cluster::new(&[1, 2, 3, 4, 5]);
-        cluster.fixture.behind.insert(NodeId(4));
+        cluster.fixture.owners.behind.insert(NodeId(4));
         assert_eq!(
             cluster.at(1),
             Ok(None),
@@ -1495,7 +1491,7 @@ mod restarts {
     fn restart_skips_a_node_that_has_left() {
         let mut cluster = Cluster::new(&[1, 2, 3, 4]);
         let fixture = &mut cluster.fixture;
-        fixture.voters = Voters::of(set(&[1, 2, 3]));
+        fixture.owners.voters = Voters::of(set(&[1, 2, 3]));
         fixture.set_member(peer(4, 1), MemberState::Left, |_| {});
         assert_eq!(cluster.at(1), Ok(Some(2)));
     }
@@ -1507,10 +1503,10 @@ mod restarts {
         assert_eq!(cluster.at(2), Ok(Some(2)));
         cluster.restarted(2);
         assert_eq!(cluster.at(20), Ok(Some(2)));
-        cluster.fixture.behind.insert(NodeId(3));
+        cluster.fixture.owners.behind.insert(NodeId(3));
         assert_eq!(cluster.at(22), Ok(Some(2)));
         assert_eq!(cluster.at(50), Err(RestartEnd::NotBack { node: NodeId(3) }));
-        let plan = cluster.fixture.state.placement().restart.as_ref();
+        let plan = cluster.fixture.owners.state.placement().restart.as_ref();
         assert_eq!(plan.map(|it| it.done), Some(1));
     }
 }
@@ -1520,7 +1516,9 @@ fn drains_of_dead_nodes_do_not_fill_the_list() {
     let mut fixture = Fixture::new(&[1], 0, Vec::new());
     for node in 2..2 + crate::control::DRAINING_MAX as u64 {
         let peer = peer(node, 1);
-        fixture.apply(node, Command::Placement(PlacementCommand::Drain { peer }));
+        fixture
+            .owners
+            .apply(node, Command::Placement(PlacementCommand::Drain { peer }));
         fixture.set_member(peer, MemberState::Dead, |_| {});
     }
     assert_eq!(step(&mut fixture, 0, leading), []);

@@ -29,7 +29,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Cluster, RETRY, Review};
+use super::{RETRY, Review};
+use crate::cluster::Cluster;
 use crate::control::Command;
 use crate::id::{NodeId, Zone};
 use crate::membership::{Member, State};

@@ -1,0 +1,215 @@
+//! The cluster as one node knows it: a read-only view over the owners of the facts.
+//!
+//! | fact | owner |
+//! |---|---|
+//! | who is a member, alive, suspected, a witness | [`Membership`] |
+//! | what nodes publish about themselves | [`Gossip`] |
+//! | who leads, votes and leaves | [`Raft`] |
+//! | who holds a role, drains, is removed | the control [`State`] |
+//! | who has a direct connection | the node's table of connections |
+//!
+//! `health`, `placement` and `balance` read these facts here and keep no copies. An input tells
+//! them that something has changed. The view then shows the owner after its whole step, which may
+//! be ahead of that input: if a node restarts, it shows the new boot already when the old one is
+//! reported to have left.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use crate::control::State;
+use crate::gossip::Gossip;
+use crate::id::{LogIndex, NodeId, Peer};
+use crate::id_map::IdSet;
+use crate::membership::{Member, Membership};
+use crate::payload::Payload;
+use crate::raft::{self, Raft};
+use crate::time::Time;
+use crate::voters::Voters;
+
+/// The facts of the cluster, each at its owner.
+#[derive(Clone, Debug)]
+pub struct Cluster<'a> {
+    /// This node.
+    pub me: Peer,
+    /// Who is alive, in which zone, and whether it is a witness.
+    pub membership: &'a Membership,
+    /// What nodes publish about themselves.
+    pub gossip: &'a Gossip,
+    /// The nodes with a connection that no relay forwards.
+    pub direct: &'a IdSet<NodeId>,
+    /// Who holds which role, who drains, and who is removed.
+    pub state: &'a State,
+    /// Who leads, if that is known.
+    pub leader: Option<NodeId>,
+    /// This node leads, and has applied an entry of its own term.
+    pub is_leading: bool,
+    /// This node, or the leader that it follows, has a majority behind it.
+    pub has_quorum: bool,
+    /// Who votes.
+    pub voters: &'a Voters,
+    /// The voters that the leader does not replicate to, because they do not answer or lack the
+    /// entry that began a running rolling restart. Only the leader knows them.
+    pub behind: BTreeSet<NodeId>,
+    /// When other nodes last asked this leader whether they still hold their roles.
+    pub asked: Option<&'a BTreeMap<NodeId, Time>>,
+    /// Who is to leave the cluster.
+    pub leaving: &'a BTreeSet<NodeId>,
+}
+
+impl<'a> Cluster<'a> {
+    /// The view of a node whose parts these are.
+    #[must_use]
+    pub fn of(
+        now: Time,
+        me: Peer,
+        membership: &'a Membership,
+        gossip: &'a Gossip,
+        direct: &'a IdSet<NodeId>,
+        raft: &'a Raft,
+        state: &'a State,
+    ) -> Self {
+        let soft_state = raft.soft_state();
+        let is_leader = soft_state.role == raft::Role::Leader;
+        let mut behind = BTreeSet::new();
+        if is_leader {
+            let restart = state.placement().running_restart();
+            let needed = restart.map_or(LogIndex(0), |plan| plan.id);
+            let is_behind = |node: &NodeId| !raft.replicates_to(now, *node, needed);
+            behind.extend(raft.voters().iter().filter(is_behind));
+        }
+        Cluster {
+            me,
+            membership,
+            gossip,
+            direct,
+            state,
+            leader: soft_state.leader,
+            is_leading: is_leader && raft.term_at(state.applied()) == Some(soft_state.term),
+            has_quorum: raft.has_quorum(now),
+            voters: raft.voters(),
+            behind,
+            asked: raft.last_reads(),
+            leaving: raft.leaving(),
+        }
+    }
+
+    /// The live members, this node included.
+    pub(crate) fn live(&self) -> impl Iterator<Item = Member> {
+        let members = self.membership.members();
+        members.filter(|member| member.state.is_live() || member.node == self.me.node)
+    }
+
+    /// What is known of a node that is a live member.
+    pub(crate) fn live_member(&self, node: NodeId) -> Option<Member> {
+        let member = self.membership.member(node);
+        member.filter(|member| member.state.is_live() || node == self.me.node)
+    }
+
+    /// Whether this very boot is a live member.
+    pub(crate) fn is_live(&self, peer: Peer) -> bool {
+        self.live_member(peer.node)
+            .is_some_and(|it| it.peer() == peer)
+    }
+
+    /// Whether a node has a connection with this one that no relay forwards.
+    pub(crate) fn is_direct(&self, node: NodeId) -> bool {
+        self.direct.contains(&node)
+    }
+
+    /// What a boot has published under a key of its gossip state.
+    pub(crate) fn published(&self, peer: Peer, key: &str) -> Option<&'a Payload> {
+        self.gossip.value(peer, key)
+    }
+
+    /// Whether the control log drains a boot, also for its turn in a rolling restart.
+    pub(crate) fn is_draining(&self, peer: Peer) -> bool {
+        self.state.placement().is_draining(peer)
+    }
+
+    /// Whether a node is removed or is leaving.
+    pub(crate) fn is_removed_or_leaving(&self, node: NodeId) -> bool {
+        self.state.removed().contains_key(&node) || self.leaving.contains(&node)
+    }
+
+    /// Whether any other live member stays, which could take over this node's vote.
+    pub(crate) fn has_others(&self) -> bool {
+        let mut others = self.live().filter(|member| member.node != self.me.node);
+        others.any(|member| !self.is_removed_or_leaving(member.node))
+    }
+
+    /// Whether this boot holds a role.
+    pub(crate) fn holds_any_role(&self) -> bool {
+        let mut roles = self.state.roles().values();
+        roles.any(|role| role.holder == Some(self.me))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod testing {
+    use super::*;
+    use crate::control::{Command, Envelope};
+    use crate::id::{ClientId, RequestId};
+    use crate::membership::testing::alone;
+    use crate::seed::{Seed, Stream};
+
+    /// The owners of the facts, for the tests of those who read them.
+    #[derive(Clone)]
+    pub(crate) struct Owners {
+        pub(crate) me: Peer,
+        pub(crate) membership: Membership,
+        pub(crate) gossip: Gossip,
+        pub(crate) direct: IdSet<NodeId>,
+        pub(crate) state: State,
+        pub(crate) is_leading: bool,
+        pub(crate) voters: Voters,
+        pub(crate) behind: BTreeSet<NodeId>,
+        pub(crate) asked: BTreeMap<NodeId, Time>,
+        pub(crate) leaving: BTreeSet<NodeId>,
+    }
+
+    impl Owners {
+        /// Those of a node that knows no other.
+        pub(crate) fn new(me: Peer) -> Owners {
+            let random = Seed::from_number(1).stream(Stream::Gossip);
+            Owners {
+                me,
+                membership: alone(me),
+                gossip: Gossip::new(crate::gossip::Config::LAN, me, random),
+                direct: IdSet::default(),
+                state: State::default(),
+                is_leading: false,
+                voters: Voters::of([me.node].into()),
+                behind: BTreeSet::new(),
+                asked: BTreeMap::new(),
+                leaving: BTreeSet::new(),
+            }
+        }
+
+        pub(crate) fn cluster(&self) -> Cluster<'_> {
+            Cluster {
+                me: self.me,
+                membership: &self.membership,
+                gossip: &self.gossip,
+                direct: &self.direct,
+                state: &self.state,
+                leader: self.is_leading.then_some(self.me.node),
+                is_leading: self.is_leading,
+                has_quorum: true,
+                voters: &self.voters,
+                behind: self.behind.clone(),
+                asked: Some(&self.asked),
+                leaving: &self.leaving,
+            }
+        }
+
+        /// Applies a command as the entry `index` of the log.
+        pub(crate) fn apply(&mut self, index: u64, command: Command) {
+            let envelope = Envelope {
+                client: ClientId(index),
+                request: RequestId(1),
+                command,
+            };
+            let applied = self.state.apply(LogIndex(index), &envelope);
+            assert!(applied.outcome.is_ok(), "{applied:?}");
+        }
+    }
+}
