@@ -65,6 +65,7 @@ pub mod relay_answers;
 pub mod removes_only_conflicts;
 pub mod restarts_take_turns;
 pub mod roles_stay;
+pub mod routes_are_current;
 pub mod routes_are_steady;
 pub mod sends_end;
 pub mod sessions_go_on;

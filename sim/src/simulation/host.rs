@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use quorate_core::balance::Snapshot;
 use quorate_core::id::{Epoch, LogIndex, NodeId, RoleName, Ticket};
 use quorate_core::id_map::IdMap;
 use quorate_core::membership::State;
@@ -69,6 +70,8 @@ pub(super) struct Process {
     pub(super) saved: Option<(LogIndex, Vec<u8>)>,
     /// The member list's change count and `process_changes` when the list was last correct.
     pub(super) agreed: Option<(u64, u64)>,
+    /// The routing table that the node published last.
+    pub(super) routes: Arc<Snapshot>,
     /// The transaction and session machines, if the workload uses them.
     pub(super) services: Option<Box<ProcessServices>>,
 }

@@ -13,6 +13,7 @@ use quorate_core::durable::Record;
 use quorate_core::gossip;
 use quorate_core::id::{LogIndex, Term};
 use quorate_core::level::LevelRange;
+use quorate_core::membership::MemberEvent::Died;
 use quorate_core::membership::{self, State};
 use quorate_core::node::{
     Action, Arrival, Command, Config, Event, Node, Refusal, ValidConfig, View,
@@ -279,6 +280,16 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         HostFault::AltersActions(|actions| {
             let unknown = Err(Refusal::Unknown);
             actions.retain(|it| !matches!(it, Action::Reply { answer, .. } if *answer == unknown));
+        }),
+    ),
+    (
+        "routes-miss-deaths",
+        "The routing table is not published when a member dies.",
+        HostFault::AltersActions(|actions| {
+            let dies = |it: &Action| matches!(it, Action::Notify(Notice::Member(Died { .. })));
+            if actions.iter().any(dies) {
+                actions.retain(|it| !matches!(it, Action::PublishRoutes(_)));
+            }
         }),
     ),
     (

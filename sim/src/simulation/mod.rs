@@ -561,7 +561,11 @@ impl Simulation {
             }
             Action::Reply { ticket, ref answer } => self.on_reply(index, ticket, answer),
             Action::Machines(ref work) => self.on_machine_work(index, work),
-            Action::PublishRoutes(_) => {}
+            Action::PublishRoutes(ref routes) => {
+                if let Some(process) = &mut self.hosts[index].process {
+                    process.routes = routes.clone();
+                }
+            }
             Action::Halt(_) => return self.on_incompatible(index),
             Action::Notify(ref notice) if levels::is_level_rejection(notice) => {
                 return self.on_incompatible(index);

@@ -113,7 +113,7 @@ impl Simulation {
         voters.filter(could).collect()
     }
 
-    /// Checks the member lists and outboxes of `count` hosts, starting at `first`.
+    /// Checks the member lists, outboxes and routing tables of `count` hosts, starting at `first`.
     fn check_member_lists(&mut self, first: usize, count: usize) {
         let gone = |host: &&Host| host.process.is_none();
         let gone: Vec<NodeId> = self.hosts.iter().filter(gone).map(|host| host.id).collect();
@@ -122,6 +122,7 @@ impl Simulation {
             self.observe_beliefs(index);
             self.check_crash_detection(index, &gone);
             self.check_outboxes(index);
+            self.check_routes(index);
         }
     }
 
@@ -145,6 +146,14 @@ impl Simulation {
         let checked = outboxes.map(|(to, waiting)| outbox_bounded::check(host.id, to, waiting));
         let verdict = checked.fold(Ok(()), Verdict::and);
         self.verify("outbox_bounded", verdict);
+        Some(())
+    }
+
+    fn check_routes(&mut self, index: usize) -> Option<()> {
+        let process = self.hosts[index].process.as_ref().filter(|it| it.started)?;
+        let view = process.node.view();
+        let (members, state) = (view.membership().members(), view.control().state());
+        verify!(self: routes_are_current::check(view.me(), &process.routes, members, state));
         Some(())
     }
 

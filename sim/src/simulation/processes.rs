@@ -103,6 +103,7 @@ impl Simulation {
             host_state,
             saved: None,
             agreed: None,
+            routes: Arc::default(),
             services: None,
         });
         let id = host.id;
