@@ -9,7 +9,6 @@ use alloc::sync::Arc;
 use core::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering::Relaxed};
 use core::time::Duration;
 
-use super::offer::CAPACITY_DEFAULT;
 use crate::control::Weights;
 use crate::fixed::Permille;
 use crate::time::Time;
@@ -40,7 +39,7 @@ pub struct Report {
 pub(super) struct Load {
     /// The cost of a request at the node, without the requests in flight.
     cost: AtomicI32,
-    /// How much a request in flight counts, in 256ths: less where the capacity is larger.
+    /// How much a request in flight counts, in 256ths: more where the capacity is smaller.
     counts: AtomicU32,
     /// How much the requests of other routers count together.
     others: AtomicU32,
@@ -105,7 +104,7 @@ impl<H> Entry<H> {
         Arc::strong_count(&self.0) - 1
     }
 
-    /// All known requests in flight, scaled to a node of the default capacity.
+    /// All known requests in flight, each weighted by the capacity of the node.
     #[inline]
     fn connections(&self) -> usize {
         let counts = self.load().counts.load(Relaxed) as usize;
@@ -247,10 +246,10 @@ impl Load {
         &self,
         now: Time,
         weights: Weights,
-        (fixed, capacity): (i32, u16),
+        fixed: i32,
+        counts: u32,
         careful: Time,
     ) {
-        let counts = 256 * u32::from(CAPACITY_DEFAULT) / u32::from(capacity.max(1));
         self.counts.store(counts, Relaxed);
         self.fixed.store(fixed, Relaxed);
         self.by_latency.store(weights.latency.into(), Relaxed);

@@ -25,7 +25,7 @@ use core::time::Duration;
 
 use super::choice::{Candidate, Choice, Distance, Verdict, factor, fixed_cost, weights_of};
 use super::load::{BUSY, BUSY_FOR, Entry, InFlight, exp2};
-use super::offer::{is_prefix, lookup};
+use super::offer::{CAPACITY_DEFAULT, is_prefix, lookup};
 use super::request::{NoTarget, Request};
 use super::turns::Turns;
 use super::{Snapshot, Target};
@@ -233,6 +233,9 @@ impl<H> Routes<H> {
         } else {
             Time::ZERO
         };
+        // A request counts as at least one at every node, so that rounding hides none.
+        let capacities = snapshot.targets().iter().map(|it| it.offer.capacity);
+        let largest = capacities.fold(CAPACITY_DEFAULT, u16::max);
         let mut known = self.peers().zip(&self.nodes).peekable();
         let nodes = snapshot.targets().iter().map(|target| {
             while known.next_if(|(peer, _)| *peer < target.peer).is_some() {}
@@ -242,8 +245,9 @@ impl<H> Routes<H> {
             };
             let (distance, is_suspected) = (self.distance(target), target.suspected);
             let careful_until = if is_suspected { NEVER } else { warm_at };
-            let cost = (fixed_cost(weights, distance), target.offer.capacity);
-            entry.load().renew(now, weights, cost, careful_until);
+            let fixed = fixed_cost(weights, distance);
+            let counts = 256 * u32::from(largest) / u32::from(target.offer.capacity.max(1));
+            (entry.load()).renew(now, weights, fixed, counts, careful_until);
             Node {
                 entry,
                 warm_at,

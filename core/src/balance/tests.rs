@@ -277,6 +277,17 @@ fn least_connections_picks_the_fewest_for_the_capacity() {
 }
 
 #[test]
+fn least_connections_counts_single_requests_at_any_capacity() {
+    for capacity in [1, CAPACITY_DEFAULT, 300, CAPACITY_MAX] {
+        let mut table = Table::of(2);
+        table.learn([1, 2].map(|node| offered(node, [Change::Capacity(capacity)])));
+        table.use_strategy(Strategy::LeastConnections);
+        let _held = table.begin_at(1);
+        assert_eq!(table.shares(&ANY(), 10, 2), [0, 10], "{capacity}");
+    }
+}
+
+#[test]
 fn weighted_round_robin_follows_the_capacity() {
     let mut table = Table::of(3);
     table.learn([
@@ -788,6 +799,22 @@ fn requests_leave_their_data_centre_only_when_nobody_in_it_fits() {
         "in the stated order"
     );
     assert_eq!(table.pick(&ANY(), 0).unwrap().distance(), Distance::Far);
+}
+
+#[test]
+fn affinity_moves_to_a_faster_node_but_not_to_an_equal_one_that_was_idle() {
+    let (fast, slow) = (Duration::from_millis(1), Duration::from_millis(100));
+    for (rival, stays) in [(slow, true), (fast, false)] {
+        let mut table = Table::of(3);
+        table.done(2, rival, None);
+        // An old latency fades towards that of the fastest node.
+        table.done(3, fast, None);
+        table.now = NOW + Duration::from_secs(60);
+        table.done(1, slow, None);
+        table.learn([offered(3, [Change::Draining(true)])]);
+        let again = |word| table.routes.pick_again(&ANY(), table.now, word, peer(1));
+        assert_eq!((0..10).all(|word| again(word).is_some()), stays);
+    }
 }
 
 #[test]
