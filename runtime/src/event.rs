@@ -60,7 +60,8 @@ pub enum ClusterEvent {
         /// The boot of the node that left.
         peer: Peer,
     },
-    /// A member has a new address.
+    /// A member has a new address. It is also reported, with the old address, when a lie about the
+    /// member's zone or its being a witness arrives or is corrected.
     Moved {
         /// The member that moved.
         peer: Peer,

@@ -36,7 +36,8 @@ pub enum MemberEvent {
         /// The boot that ended.
         peer: Peer,
     },
-    /// It listens elsewhere now.
+    /// It listens elsewhere now. After a lie or its correction, it may be its zone or its being a
+    /// witness that has changed instead.
     Moved {
         /// The boot that moved.
         peer: Peer,

@@ -356,7 +356,11 @@ impl Membership {
                 if old.state == State::Suspect {
                     self.announce(now, MemberEvent::Refuted { peer });
                 }
-                if old.address != address {
+                let was = self
+                    .table
+                    .member(new.node)
+                    .map(|it| (it.zone, it.is_witness));
+                if old.address != address || was != Some((new.zone.clone(), new.is_witness)) {
                     self.announce(now, MemberEvent::Moved { peer, address });
                 }
                 return;

@@ -401,16 +401,17 @@ impl Node {
         if let MemberEvent::Joined(Member { address, .. }) | MemberEvent::Moved { address, .. } =
             event
         {
+            let is_witness = self.membership.member(node).is_some_and(|it| it.is_witness);
             next.push(Work::Links(links::Input::Known { node, address }));
+            next.push(Work::Raft(raft::Input::Witness { node, is_witness }));
         }
-        if let MemberEvent::Joined(Member { is_witness, .. }) = event {
+        if let MemberEvent::Joined(_) = event {
             // The death of an earlier boot ended replication; its connection may already be the
             // new boot's.
             next.push(Work::Raft(match self.links.active(node) {
                 Some(_) => raft::Input::PeerUp { node },
                 None => raft::Input::PeerKnown { node },
             }));
-            next.push(Work::Raft(raft::Input::Witness { node, is_witness }));
         }
         next.extend(is_gone.then_some(Work::Raft(raft::Input::PeerDown { node, dead: true })));
         if is_gone || matches!(event, MemberEvent::Joined(_)) {

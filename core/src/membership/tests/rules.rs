@@ -144,6 +144,21 @@ fn refutation_ends_a_suspicion_and_may_bring_a_new_address() {
     assert_eq!(member_events(&out), [refuted, moved]);
 }
 
+/// Otherwise a node that first hears the lie would never route a request to the member.
+#[test]
+fn lie_that_a_member_is_a_witness_and_its_correction_are_reported() {
+    let mut machine = knowing(&[2, 3]);
+    let mut report = update(2, 1, State::Alive);
+    for (is_witness, is_change) in [(true, true), (false, true), (false, false)] {
+        report.incarnation = report.incarnation.above(report.incarnation);
+        report.is_witness = is_witness;
+        let out = step(&mut machine, Time(1), gossip(3, [report.clone()].to_vec()));
+        let (peer, address) = (peer(2, 1), address(2));
+        let moved = is_change.then_some(MemberEvent::Moved { peer, address });
+        assert_eq!(member_events(&out), Vec::from_iter(moved));
+    }
+}
+
 #[test]
 fn only_a_higher_incarnation_revives_a_dead_member() {
     let mut machine = knowing(&[2, 3]);
