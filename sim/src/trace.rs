@@ -97,7 +97,15 @@ impl Trace {
 
     /// Hashes the actions of a step.
     pub fn actions(&mut self, actions: &[Action]) {
-        actions.hash(&mut self.hasher);
+        self.hasher.word(actions.len() as u64);
+        for action in actions {
+            if let Action::PublishRoutes(routes) = action {
+                // Its contents follow from earlier actions, and grow with the cluster.
+                self.hasher.word(routes.version);
+            } else {
+                action.hash(&mut self.hasher);
+            }
+        }
     }
 
     /// Hashes any other event that the run depends on.
