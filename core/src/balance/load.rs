@@ -108,7 +108,8 @@ impl<H> Entry<H> {
     #[inline]
     fn connections(&self) -> usize {
         let counts = self.load().counts.load(Relaxed) as usize;
-        (self.load().others.load(Relaxed) as usize + self.in_flight() * counts) >> 8
+        let others = self.load().others.load(Relaxed) as usize;
+        others.saturating_add(self.in_flight().saturating_mul(counts)) >> 8
     }
 
     /// The cost of a request at the node; `None` when [`LOGS`] is too short for its connections.

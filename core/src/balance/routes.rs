@@ -233,9 +233,13 @@ impl<H> Routes<H> {
         } else {
             Time::ZERO
         };
-        // A request counts as at least one at every node, so that rounding hides none.
+        // The capacity at which a request counts as one. Smaller counts are rounded down, which
+        // least connections cannot afford. Larger ones would outweigh the latency.
         let capacities = snapshot.targets().iter().map(|it| it.offer.capacity);
-        let largest = capacities.fold(CAPACITY_DEFAULT, u16::max);
+        let unit = match strategy == Strategy::LeastConnections {
+            true => capacities.fold(CAPACITY_DEFAULT, u16::max),
+            false => CAPACITY_DEFAULT,
+        };
         let mut known = self.peers().zip(&self.nodes).peekable();
         let nodes = snapshot.targets().iter().map(|target| {
             while known.next_if(|(peer, _)| *peer < target.peer).is_some() {}
@@ -246,7 +250,7 @@ impl<H> Routes<H> {
             let (distance, is_suspected) = (self.distance(target), target.suspected);
             let careful_until = if is_suspected { NEVER } else { warm_at };
             let fixed = fixed_cost(weights, distance);
-            let counts = 256 * u32::from(largest) / u32::from(target.offer.capacity.max(1));
+            let counts = 256 * u32::from(unit) / u32::from(target.offer.capacity.max(1));
             (entry.load()).renew(now, weights, fixed, counts, careful_until);
             Node {
                 entry,
