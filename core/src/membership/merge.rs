@@ -28,7 +28,8 @@
 //!
 //! An address, a zone, being a witness and the levels known belong to a boot, and are fixed at its
 //! start: they are taken from a higher incarnation only, so that no two tables can disagree about
-//! them for good.
+//! them for good. A node that is connected with the boot takes another zone, witness flag or levels
+//! only from that boot itself: roles and routes follow from them.
 
 use alloc::vec::Vec;
 
@@ -110,6 +111,9 @@ impl Membership {
         let (node, known) = (update.node, self.table.known(update.node));
         if from != self.me.node && !self.is_plausible_incarnation(now, from, &update, known) {
             self.report(from, PeerFault::IncarnationLeap);
+            return true;
+        }
+        if from != node && known.is_some_and(|it| self.misdescribes_connected(&update, &it)) {
             return true;
         }
         let is_declared_dead = update.state == State::Dead && self.is_confirmed(&update, known);
@@ -211,6 +215,19 @@ impl Membership {
             self.leap_allowed_at = now + self.config.probe_interval;
         }
         is_due
+    }
+
+    /// Whether an update would change what is fixed for the boot of a connected, live member.
+    fn misdescribes_connected(&self, update: &Update, known: &Known) -> bool {
+        let differs = |held: Member| {
+            (held.is_witness, held.levels) != (update.is_witness, update.levels)
+                || held.zone != update.zone
+        };
+        update.incarnation > known.incarnation
+            && known.state.is_live()
+            && known.peer() == update.peer()
+            && self.connected.is_up(known.peer())
+            && self.table.member(known.node).is_some_and(differs)
     }
 
     /// Whether a third node reports the end of a live member that is connected and answers.

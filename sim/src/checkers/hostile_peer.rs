@@ -46,7 +46,7 @@ impl Checker {
     /// Checks the member list of `by`, which has `all` entries.
     ///
     /// # Errors
-    /// An honest node is not live, or the list has too many invented members.
+    /// An honest node is not live or is misdescribed, or the list has too many invented members.
     pub fn check_members(
         &self,
         by: Peer,
@@ -55,7 +55,9 @@ impl Checker {
         all: usize,
     ) -> Verdict {
         if let Some(missing) = honest.iter().find(|peer| !is_live(**peer)) {
-            return Err(format!("{by} does not hold {missing} live, which is well"));
+            return Err(format!(
+                "{by} holds {missing} gone, or is wrong about its being a witness"
+            ));
         }
         must!(
             all <= honest.len() + INVENTED_MAX,

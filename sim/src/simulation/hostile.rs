@@ -338,7 +338,12 @@ impl Simulation {
             let (me, members) = (view.me(), view.membership());
             let is_live = |peer: Peer| {
                 let member = members.member(peer.node);
-                member.is_some_and(|it| it.state.is_live() && it.peer() == peer)
+                let is_witness = self.hosts[Host::index_of(peer.node)].config.witness;
+                let is_excused = || view.link(peer.node).is_none();
+                member.is_some_and(|it| {
+                    let is_as_configured = it.is_witness == is_witness || is_excused();
+                    it.state.is_live() && it.peer() == peer && is_as_configured
+                })
             };
             let checker = &self.checkers.hostile_peer;
             let stays = checker.check_members(me, is_live, &truth, members.members().count());

@@ -383,6 +383,23 @@ fn connect_node_2(machine: &mut Membership, boot: u64) {
 }
 
 #[test]
+fn connected_member_becomes_a_witness_only_by_its_own_word() {
+    let mut machine = knowing(&[2, 3]);
+    connect_node_2(&mut machine, 1);
+    let mut report = update(2, 1, State::Alive);
+    report.incarnation = report.incarnation.above(report.incarnation);
+    report.is_witness = true;
+    for (from, is_believed) in [(3, false), (2, true)] {
+        step(
+            &mut machine,
+            Time(2),
+            gossip(from, [report.clone()].to_vec()),
+        );
+        assert_eq!(machine.member(NodeId(2)).unwrap().is_witness, is_believed);
+    }
+}
+
+#[test]
 fn connected_member_is_gone_by_its_own_word_or_with_the_connection() {
     let connected = || {
         let mut machine = knowing(&[2, 3]);

@@ -290,6 +290,7 @@ fn belief(random: &mut Random, it: &Knowledge) -> Update {
         incarnation,
         state: one_of(random, states),
         evidence: Some(evidence),
+        is_witness: it.victim.is_witness ^ (incarnation > known && incarnation.0 % 2 == 0),
         ..it.victim.clone()
     }
 }
