@@ -8,10 +8,10 @@
 //! | who holds a role, drains, is removed | the control [`State`] |
 //! | who has a direct connection | the node's table of connections |
 //!
-//! `health`, `placement` and `balance` read these facts here and keep no copies. An input tells
-//! them that something has changed. The view then shows the owner after its whole step, which may
-//! be ahead of that input: if a node restarts, it shows the new boot already when the old one is
-//! reported to have left.
+//! `health`, `placement` and `balance` read these facts here. An input tells them that something
+//! has changed. The view then shows the owner after its whole step, which may be ahead of that
+//! input: if a node restarts, it shows the new boot already when the old one is reported to have
+//! left.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 

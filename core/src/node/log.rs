@@ -24,8 +24,6 @@ use crate::{balance, membership, placement, raft};
 
 /// Tells placement that the control state has changed.
 const REVIEW_PLACEMENT: Work = Work::Placement(placement::Input::Changed);
-/// Tells balance the same.
-const UPDATE_ROUTES: Work = Work::Balance(balance::Input::Control);
 
 /// Uncommitted `Settle` commands of one node. Each can take a millisecond to apply, so thousands
 /// would stall every voter. The coordinator's next one covers one that is refused.
@@ -249,7 +247,8 @@ impl Node {
                     holder,
                     epoch,
                 }));
-                next.extend([REVIEW_PLACEMENT, UPDATE_ROUTES]);
+                next.push(REVIEW_PLACEMENT);
+                update_routes(next);
             }
             Output::Machine {
                 index,
@@ -261,12 +260,15 @@ impl Node {
                 command,
             })),
             Output::RemovedChanged => next.extend([REVIEW_PLACEMENT, Work::UpdateRemoved]),
-            Output::PlacementChanged => next.extend([REVIEW_PLACEMENT, UPDATE_ROUTES]),
+            Output::PlacementChanged => {
+                next.push(REVIEW_PLACEMENT);
+                update_routes(next);
+            }
             Output::LevelRaised(level) => {
                 actions.push(Action::Notify(Notice::LevelRaised { level }));
                 next.push(Work::Membership(membership::Input::Level(level)));
             }
-            Output::StrategySet => next.push(UPDATE_ROUTES),
+            Output::StrategySet => update_routes(next),
             Output::BucketsChanged(buckets) => {
                 if !buckets.is_empty() {
                     actions.push(Action::Notify(Notice::SessionsPlaced(buckets)));
@@ -390,6 +392,14 @@ impl Node {
         self.proposed.push(kept, envelope);
         let earlier = self.batch.take();
         next.extend(earlier.into_iter().chain([alone]).map(Work::Raft));
+    }
+}
+
+/// Tells balance that the control state has changed. Once is enough for all roles of a snapshot.
+fn update_routes(next: &mut Vec<Work>) {
+    let update = Work::Balance(balance::Input::Control);
+    if !next.contains(&update) {
+        next.push(update);
     }
 }
 

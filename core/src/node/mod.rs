@@ -409,13 +409,14 @@ impl Node {
         if due(self.raft.deadline()) {
             self.dispatch(now, Work::Raft(raft::Input::Tick), actions);
         }
+        // Before placement, whose retry is dropped while control holds the earlier proposal.
+        if due(self.control.deadline()) {
+            self.dispatch_control(now, control::Input::Tick, actions);
+        }
         for (deadline, tick) in TIMED {
             if due(deadline(self)) {
                 self.dispatch(now, tick(), actions);
             }
-        }
-        if due(self.control.deadline()) {
-            self.dispatch_control(now, control::Input::Tick, actions);
         }
         self.on_adding_timer(now, actions);
         self.ask_about_admissions(now, actions);

@@ -20,7 +20,7 @@ pub fn check(
 ) -> Verdict {
     let mut targets = routes.targets().iter().map(|it| {
         let (suspected, is_drained) = (it.suspected, it.is_drained);
-        (it.peer, it.address, suspected, is_drained)
+        (it.peer, it.address, &it.zone, suspected, is_drained)
     });
     for member in members.filter(|it| !it.is_witness) {
         let peer = match member.node == me.node {
@@ -30,17 +30,17 @@ pub fn check(
         };
         let is_drained = state.placement().is_draining(peer);
         let is_suspected = member.state == State::Suspect;
-        let (expected, found) = (
-            (peer, member.address, is_suspected, is_drained),
-            targets.next(),
-        );
+        let expected = (peer, member.address, &member.zone, is_suspected, is_drained);
+        let found = targets.next();
         must!(
             found == Some(expected),
-            "{me} routes to {found:?} instead of {expected:?} (boot, address, suspected, drained)"
+            "{me} routes to {found:?} instead of {expected:?} (…, suspected, drained)"
         )?;
     }
     let surplus = targets.next();
     must!(surplus.is_none(), "{me} still routes to {surplus:?}")?;
+    let (found, set) = (routes.strategy(), state.strategy().unwrap_or_default());
+    must!(found == set, "{me} routes by {found} instead of {set}")?;
     state.roles().iter().try_for_each(|(role, it)| {
         let (held, found) = (it.holder.zip(Some(it.epoch)), routes.roles().get(role));
         must!(
