@@ -107,9 +107,9 @@ impl<H> Entry<H> {
     /// All known requests in flight, each weighted by the capacity of the node.
     #[inline]
     fn connections(&self) -> usize {
-        let counts = self.load().counts.load(Relaxed) as usize;
-        let others = self.load().others.load(Relaxed) as usize;
-        others.saturating_add(self.in_flight().saturating_mul(counts)) >> 8
+        let own = self.in_flight() as u64 * u64::from(self.load().counts.load(Relaxed));
+        let all = (u64::from(self.load().others.load(Relaxed)) + own) >> 8;
+        usize::try_from(all).unwrap_or(usize::MAX)
     }
 
     /// The cost of a request at the node; `None` when [`LOGS`] is too short for its connections.
