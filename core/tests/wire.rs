@@ -264,8 +264,7 @@ fn frames_keep_their_bytes() {
     let (mut a, mut b) = established_pair();
     let (body, id) = (&b"body"[..], 0x1122_3344_5566_7788);
     let (none, deadline) = (None, Some(Time::from_millis(1500)));
-    let payload = Payload::copy_from(body);
-    a.link.submit(Priority::Critical, 0x22, payload).unwrap();
+    a.link.submit(Priority::Critical, 0x22, body).unwrap();
     check_sample("node", &mut a, &mut b);
     let message = |deadline| Outgoing::Message { body, deadline };
     let request = |deadline| Outgoing::Request { id, body, deadline };

@@ -108,6 +108,8 @@ pub(crate) struct Driver<S: Runtime> {
     machines: Machines,
     next_ticket: Ticket,
     actions: Vec<Action>,
+    /// The buffer into which each message of the node is encoded.
+    body: Vec<u8>,
     /// Connections that got something in this round.
     touched: BTreeSet<LinkId>,
     records: Writer,
@@ -130,6 +132,7 @@ impl<S: Runtime> Driver<S> {
             machines: Machines::default(),
             next_ticket: Ticket(1),
             actions: Vec::new(),
+            body: Vec::new(),
             touched: BTreeSet::new(),
             records,
             last: Lsn::default(),
@@ -464,9 +467,9 @@ impl<S: Runtime> Driver<S> {
             let reason = PeerRefusal::NeedsVoter { node };
             self.parts.context.refuse(connection.address(), reason);
         }
-        let mut body = Vec::new();
-        let code = message.encode(&mut body);
-        match connection.submit_quietly(priority, code, body.into()) {
+        self.body.clear();
+        let code = message.encode(&mut self.body);
+        match connection.submit_quietly(priority, code, &self.body) {
             Ok(()) => {
                 self.touched.insert(link);
             }

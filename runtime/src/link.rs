@@ -31,7 +31,6 @@ use std::sync::atomic::Ordering;
 
 use quorate_core::health::Relay;
 use quorate_core::id::{LinkId, NodeId};
-use quorate_core::payload::Payload;
 use quorate_core::transport::{Link, LogOrigin, Output, Priority, SubmitError};
 use rustls_pki_types::CertificateDer;
 
@@ -117,7 +116,7 @@ impl Connection {
         &self,
         priority: Priority,
         code: u8,
-        body: Payload,
+        body: &[u8],
     ) -> Result<(), SubmitError> {
         let mut state = self.link.lock();
         if state.stage != Stage::Open {

@@ -181,6 +181,19 @@ impl Header {
     }
 }
 
+/// Sets the version of as many of these encoded frames as fit into `bytes_max`. Returns their size.
+pub(super) fn set_version(frames: &mut [u8], version: u8, bytes_max: usize) -> usize {
+    let mut at = 0;
+    while let Some(header) = frames[at..].first_chunk_mut::<HEADER_LEN>() {
+        let end = at + HEADER_LEN + usize::from(u16::from_le_bytes([header[4], header[5]]));
+        if end > bytes_max {
+            break;
+        }
+        (header[0], at) = (version, end);
+    }
+    at
+}
+
 /// A complete frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Frame<'a> {

@@ -39,7 +39,6 @@ use super::{
     Stats, SubmitError, VersionRange,
 };
 use crate::id::NodeId;
-use crate::payload::Payload;
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::wire::codec;
 
@@ -197,7 +196,7 @@ impl Link {
         // Frames borrow from the deframer, so it is not part of `self` while they are handled.
         let mut deframer = mem::take(&mut self.deframer);
         let mut rest = bytes;
-        while self.phase != Phase::Closed {
+        while self.phase != Phase::Closed && !rest.is_empty() {
             let handled = match deframer.next(&mut rest, self.version()) {
                 Ok(None) => break,
                 Ok(Some(ref frame)) => self.on_frame(now, frame, session, sink),
@@ -394,12 +393,7 @@ impl Link {
     ///
     /// # Errors
     /// [`SubmitError`]: nothing was queued.
-    pub fn submit(
-        &mut self,
-        priority: Priority,
-        code: u8,
-        body: Payload,
-    ) -> Result<(), SubmitError> {
+    pub fn submit(&mut self, priority: Priority, code: u8, body: &[u8]) -> Result<(), SubmitError> {
         if self.phase == Phase::Closed || self.close_state != CloseState::Open {
             return Err(SubmitError::Closed);
         }
@@ -775,6 +769,10 @@ impl Link {
         let partials = self.partials.iter().flatten();
         self.deframer.buffered_bytes()
             + partials.map(|it| it.bytes.capacity()).sum::<usize>()
-            + self.datagrams.iter().map(|it| it.bytes).sum::<usize>()
+            + self
+                .datagrams
+                .iter()
+                .map(DatagramQueue::held_bytes)
+                .sum::<usize>()
     }
 }

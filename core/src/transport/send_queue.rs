@@ -9,12 +9,12 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 use super::congestion::SentSample;
-use super::frame::{BODY_BYTES_MAX, HEADER_LEN, Header, SEGMENT_BYTES};
+use super::frame::{self, BODY_BYTES_MAX, HEADER_LEN, Header, SEGMENT_BYTES};
 use super::{LinkFault, SubmitError};
-use crate::payload::Payload;
 use crate::time::Time;
 
 /// Complete frames that leave together.
@@ -277,12 +277,7 @@ impl SendQueue {
     /// Rewrites the protocol version of all waiting frames.
     pub(super) fn set_version(&mut self, version: u8) {
         for segment in &mut self.waiting {
-            let mut rest = segment.bytes.as_mut_slice();
-            while let Some((header, behind)) = rest.split_at_mut_checked(HEADER_LEN) {
-                header[0] = version;
-                let len = usize::from(u16::from_le_bytes([header[4], header[5]]));
-                rest = behind.get_mut(len..).unwrap_or_default();
-            }
+            frame::set_version(&mut segment.bytes, version, SEGMENT_BYTES);
         }
     }
 
@@ -326,62 +321,62 @@ pub(super) struct Sent<'a> {
 /// The unnumbered frames of one class: node messages, which may be longer than a frame.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct DatagramQueue {
-    waiting: VecDeque<Datagram>,
-    /// Bytes that wait, one header per message included.
-    pub(super) bytes: usize,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Datagram {
-    header: Header,
-    body: Payload,
-    /// How many bytes of the body were sent.
+    /// Complete frames, except for their version: a message may be queued before that is known.
+    frames: Vec<u8>,
+    /// How many of these bytes were sent.
     sent: usize,
 }
 
 impl DatagramQueue {
+    /// An empty queue keeps this much memory, so that heartbeats and probes allocate nothing.
+    const IDLE_BYTES_MAX: usize = 512;
+
+    /// Splits a message into frames and queues them. An empty queue accepts any message.
     pub(super) fn push(
         &mut self,
         header: Header,
-        body: Payload,
+        mut body: &[u8],
         bytes_max: usize,
     ) -> Result<(), SubmitError> {
-        let size = HEADER_LEN + body.len();
-        if !self.waiting.is_empty() && self.bytes.saturating_add(size) > bytes_max {
+        let size = HEADER_LEN * body.len().div_ceil(BODY_BYTES_MAX).max(1) + body.len();
+        if !self.is_empty() && self.frames.len() - self.sent + size > bytes_max {
             return Err(SubmitError::Full);
         }
-        self.bytes += size;
-        let sent = 0;
-        self.waiting.push_back(Datagram { header, body, sent });
-        Ok(())
+        self.frames.reserve(size);
+        loop {
+            let (part, rest) = body.split_at(body.len().min(BODY_BYTES_MAX));
+            let more = !rest.is_empty();
+            let header = Header { more, ..header };
+            self.frames.extend_from_slice(&header.encode(part.len()));
+            self.frames.extend_from_slice(part);
+            if !more {
+                return Ok(());
+            }
+            body = rest;
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.frames.is_empty()
     }
 
     /// Appends complete frames to `record` until it is a full segment.
     pub(super) fn send(&mut self, version: u8, record: &mut Vec<u8>) {
-        while let Some(next) = self.waiting.front_mut() {
-            let left = next.body.len() - next.sent;
-            let len = left.min(BODY_BYTES_MAX);
-            if record.len() + HEADER_LEN + len > SEGMENT_BYTES {
-                return;
-            }
-            let more = left > len;
-            let header = Header {
-                version,
-                more,
-                ..next.header
-            };
-            record.extend_from_slice(&header.encode(len));
-            record.extend_from_slice(&next.body[next.sent..next.sent + len]);
-            next.sent += len;
-            if !more {
-                self.bytes -= HEADER_LEN + next.body.len();
-                self.waiting.pop_front();
-            }
+        let waiting = &mut self.frames[self.sent..];
+        let len = frame::set_version(waiting, version, SEGMENT_BYTES - record.len());
+        record.extend_from_slice(&waiting[..len]);
+        self.sent += len;
+        // Moving the rest to the front then costs no more than sending has.
+        if self.sent >= self.frames.len() / 2 {
+            self.frames.drain(..mem::take(&mut self.sent));
         }
+        if self.is_empty() && self.held_bytes() > Self::IDLE_BYTES_MAX {
+            self.frames = Vec::new();
+        }
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.frames.capacity()
     }
 }
 
@@ -438,6 +433,33 @@ mod tests {
         assert_eq!(send(&mut queue), Some((20, 1, 0)));
         assert_eq!(queue.on_ack(2, |_, _| {}), Ok(true));
         assert!(!queue.has_unacked());
+    }
+
+    #[test]
+    fn datagram_queue_that_never_drains_stays_small_and_keeps_the_order() {
+        const BYTES_MAX: usize = 8 * SEGMENT_BYTES;
+        let (mut queue, header) = (DatagramQueue::default(), Header::new(0, Kind::Node));
+        let (mut queued, mut sent) = (Vec::new(), Vec::new());
+        let mut send = |queue: &mut DatagramQueue| {
+            let mut record = Vec::new();
+            queue.send(3, &mut record);
+            assert!((1..=SEGMENT_BYTES).contains(&record.len()));
+            sent.append(&mut record);
+        };
+        for round in 0..=u8::MAX {
+            let body = alloc::vec![round; usize::from(round) * 61];
+            while queue.push(header, &body, BYTES_MAX).is_ok() {
+                queued.extend(Header::new(3, Kind::Node).encode(body.len()));
+                queued.extend(&body);
+            }
+            send(&mut queue);
+            assert!(!queue.is_empty() && queue.held_bytes() <= 4 * BYTES_MAX);
+        }
+        while !queue.is_empty() {
+            send(&mut queue);
+        }
+        assert!(sent == queued);
+        assert_eq!(queue.held_bytes(), 0);
     }
 
     #[test]

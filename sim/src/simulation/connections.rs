@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_core::id::LinkId;
 use quorate_core::node::Event;
-use quorate_core::payload::Payload;
 use quorate_core::transport::{
     CONNECT_INTERVAL, CONNECT_TIMEOUT, Hello, Link, Priority, Traffic, TrafficOutput, VersionRange,
 };
@@ -191,9 +190,8 @@ impl Simulation {
         let from = state.ends.get_mut(end).filter(|end| end.open)?;
         self.scratch.clear();
         let code = message.encode(&mut self.scratch);
-        let body = Payload::copy_from(&self.scratch);
         // What a full queue refuses is lost, as the contract of `Send` allows.
-        let sent = from.link.submit(priority, code, body);
+        let sent = from.link.submit(priority, code, &self.scratch);
         self.totals.messages += u64::from(sent.is_ok());
         if let (Err(_), Some(record)) = (&sent, &mut self.record) {
             record.refused((conn, end), message);
@@ -212,11 +210,11 @@ impl Simulation {
 
     /// Flushes the connection ends that have newly submitted messages.
     pub(super) fn flush_submitted(&mut self) {
-        let mut unflushed = std::mem::take(&mut self.unflushed);
-        for (conn, end) in unflushed.drain(..) {
+        for nth in 0..self.unflushed.len() {
+            let (conn, end) = self.unflushed[nth];
             self.flush(conn, end);
         }
-        self.unflushed = unflushed;
+        self.unflushed.clear();
     }
 
     /// Sends an end's pending bytes until its socket is full.

@@ -51,7 +51,7 @@ impl HostilePeer {
         let (mut link, mut session) = link_with(node, CLUSTER, small_and_patient);
         if node != 0 {
             let (code, body) = join_of(node);
-            let join = link.submit(MessagePriority::Normal, code, body);
+            let join = link.submit(MessagePriority::Normal, code, &body);
             join.expect("it is up");
         }
         socket.resume(&mut link, &mut session)?;
@@ -300,7 +300,7 @@ async fn member_introduces_only_nodes_that_are_allowed() {
         let mut peer = HostilePeer::connect(at, &certificates, 7)?;
         for invented in [8, 9] {
             let (code, body) = join_of(invented);
-            let join = peer.link.submit(MessagePriority::Normal, code, body);
+            let join = peer.link.submit(MessagePriority::Normal, code, &body);
             join.expect("room");
         }
         peer.send().map(|()| peer)

@@ -181,7 +181,7 @@ pub(crate) fn hello_and_all<const N: usize>(node: u64, frames: [NodeFrame; N]) -
     let answer = hello_of(1, CLUSTER);
     here.receive(Time::ZERO, &answer, &mut session, &mut |_| {});
     for (code, body) in frames {
-        here.submit(MessagePriority::Normal, code, body)
+        here.submit(MessagePriority::Normal, code, &body)
             .expect("it is up");
     }
     bytes.extend(transmit(&mut here, &mut session));
@@ -584,7 +584,7 @@ async fn announced_messages_of_one_peer_leave_room_for_others() {
         let mut greedy = UntrustedClient::connect(at, Some(&certificates))?;
         let (mut link, mut session) = link_of(7, CLUSTER);
         let (code, body) = join_of(7);
-        link.submit(MessagePriority::Normal, code, body)
+        link.submit(MessagePriority::Normal, code, &body)
             .expect("it is up");
         greedy.resume(&mut link, &mut session)?;
         let (class, longest) = (MessagePriority::Low, 64 << 20);

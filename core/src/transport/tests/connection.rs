@@ -7,7 +7,6 @@ use super::super::frame::{HEADER_LEN, Header, Kind};
 use super::super::*;
 use super::harness::*;
 use crate::id::{ClusterId, NodeId};
-use crate::payload::Payload;
 use crate::seed::{Seed, Stream};
 
 fn outputs_for(theirs: Hello, expected: Option<NodeId>) -> Vec<Event> {
@@ -299,8 +298,7 @@ fn goodbye_follows_everything_submitted() {
     a.send_node(Priority::Low, 8, 20_000);
     a.link.close();
     a.link.close();
-    let (code, body) = (7, Payload::copy_from(b""));
-    let late = a.link.submit(Priority::Low, code, body);
+    let late = a.link.submit(Priority::Low, 7, b"");
     assert_eq!(late, Err(SubmitError::Closed));
     b.send(Priority::Low, b"crossing").unwrap();
     let (at_a, at_b) = exchange(&mut a, &mut b);

@@ -9,7 +9,6 @@ use super::super::{
     Config, Hello, Link, LinkFault, Outgoing, Output, Priority, Session, SubmitError, VersionRange,
 };
 use crate::id::{ClusterId, NodeId, Peer};
-use crate::payload::Payload;
 use crate::time::Time;
 use crate::transport::CloseReason;
 
@@ -111,8 +110,7 @@ impl End {
     }
 
     pub(super) fn send_node(&mut self, class: Priority, code: u8, len: usize) {
-        let body = Payload::from(vec![code; len]);
-        self.link.submit(class, code, body).unwrap();
+        self.link.submit(class, code, &vec![code; len]).unwrap();
     }
 
     /// The next record, empty if there is none.
