@@ -1,16 +1,23 @@
 //! Checksums of what is kept or sent in pieces.
 
-use crc::{CRC_32_ISCSI, Crc, Table};
 use twox_hash::XxHash3_64;
-
-/// A static, so that its tables (16 KiB, sixteen bytes per step) exist once.
-static CRC32C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
 /// A checksum. That of zeros is not zero, so a run of zeros is no frame.
 pub(crate) type Sum = fn(&[u8]) -> u32;
 
 /// CRC-32C, which finds every error of a few bits: for the log and for snapshots.
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
+    #[cfg(feature = "simd")]
+    return crc32c::crc32c(bytes);
+    #[cfg(not(feature = "simd"))]
+    crc32c_by_table(bytes)
+}
+
+#[cfg(any(test, not(feature = "simd")))]
+fn crc32c_by_table(bytes: &[u8]) -> u32 {
+    use crc::{CRC_32_ISCSI, Crc, Table};
+    /// A static, so that its tables (16 KiB, sixteen bytes per step) exist once.
+    static CRC32C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
     CRC32C.checksum(bytes)
 }
 
@@ -54,6 +61,17 @@ impl Digest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn crc32c_is_the_same_with_and_without_the_feature_simd() {
+        let bytes: alloc::vec::Vec<u8> = (0..20_000_u32).flat_map(u32::to_le_bytes).collect();
+        for start in 0..8 {
+            for len in (0..40).chain([767, 768, 769, 24_575, 24_576, 79_000]) {
+                let part = &bytes[start..start + len];
+                assert_eq!(crc32c(part), crc32c_by_table(part), "{start} {len}");
+            }
+        }
+    }
 
     #[test]
     fn the_checksum_is_crc32c() {
