@@ -38,6 +38,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
+use core::{iter, mem};
 
 pub use affinity::{AFFINITY_IDLE, AFFINITY_MAX, Affinity};
 pub use choice::{Candidate, Choice, Distance, Verdict};
@@ -136,6 +137,24 @@ impl Snapshot {
         self.strategy
     }
 
+    /// The next version, with these targets added, replaced or removed.
+    fn next(&self, changes: BTreeMap<NodeId, Option<Target>>) -> Snapshot {
+        let mut targets = Vec::with_capacity(self.targets.len() + changes.len());
+        let mut old = self.targets.iter().peekable();
+        for (node, target) in changes {
+            targets.extend(iter::from_fn(|| old.next_if(|it| it.peer.node < node)).cloned());
+            old.next_if(|it| it.peer.node == node);
+            targets.extend(target);
+        }
+        targets.extend(old.cloned());
+        Snapshot {
+            version: self.version + 1,
+            targets,
+            roles: self.roles.clone(),
+            strategy: self.strategy,
+        }
+    }
+
     fn holder(&self, role: &RoleName) -> Option<(Peer, Epoch)> {
         *self.roles.get(role)?
     }
@@ -155,12 +174,14 @@ pub enum Input {
     Control,
 }
 
-/// Keeps the snapshot current. The one that was published last is changed in place once nobody
-/// reads it, and copied before that.
+/// Keeps the snapshot current. Other threads read the one that was published last, so the next one
+/// is a copy. It takes all changes of targets at once: one message can bring hundreds of members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Balance {
     table: Arc<Snapshot>,
-    /// The table has changed since it was published.
+    /// The targets that the table does not show yet; `None` for a node that is gone.
+    changes: BTreeMap<NodeId, Option<Target>>,
+    /// A snapshot is to be published.
     is_changed: bool,
     /// The roles of the configuration, which the control log knows only from their first grant on.
     configured: Vec<RoleName>,
@@ -174,6 +195,7 @@ impl Balance {
     pub fn new(configured: Vec<RoleName>, cluster: &Cluster<'_>) -> Balance {
         let mut balance = Balance {
             table: Arc::default(),
+            changes: BTreeMap::new(),
             is_changed: true,
             configured,
             default_offer: Arc::default(),
@@ -193,23 +215,20 @@ impl Balance {
 
     /// The next snapshot to publish, if anything has changed since the last one.
     pub fn take_snapshot(&mut self) -> Option<Arc<Snapshot>> {
-        if !self.is_changed {
-            return None;
-        }
-        self.table_mut().version += 1;
-        self.is_changed = false;
-        Some(Arc::clone(&self.table))
+        mem::take(&mut self.is_changed).then(|| {
+            self.table = Arc::new(self.table.next(mem::take(&mut self.changes)));
+            Arc::clone(&self.table)
+        })
     }
 
     fn on_node(&mut self, node: NodeId, cluster: &Cluster<'_>) {
-        let targets = &self.table.targets;
+        let (targets, target) = (&self.table.targets, self.target(node, cluster));
         let place = targets.binary_search_by_key(&node, |it| it.peer.node);
-        match (place, self.target(node, cluster)) {
-            (Ok(place), Some(target)) if targets[place] == target => {}
-            (Ok(place), Some(target)) => self.table_mut().targets[place] = target,
-            (Err(place), Some(target)) => self.table_mut().targets.insert(place, target),
-            (Ok(place), None) => _ = self.table_mut().targets.remove(place),
-            (Err(_), None) => {}
+        if target.as_ref() == place.ok().map(|place| &targets[place]) {
+            self.changes.remove(&node);
+        } else {
+            self.changes.insert(node, target);
+            self.is_changed = true;
         }
     }
 
@@ -244,13 +263,9 @@ impl Balance {
         }
         let strategy = state.strategy().unwrap_or_default();
         if roles != self.table.roles || strategy != self.table.strategy {
-            let table = self.table_mut();
+            self.is_changed = true;
+            let table = Arc::make_mut(&mut self.table);
             (table.roles, table.strategy) = (roles, strategy);
         }
-    }
-
-    fn table_mut(&mut self) -> &mut Snapshot {
-        self.is_changed = true;
-        Arc::make_mut(&mut self.table)
     }
 }

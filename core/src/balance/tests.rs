@@ -944,6 +944,26 @@ fn notification_without_a_change_publishes_no_snapshot() {
 }
 
 #[test]
+fn snapshot_takes_the_last_change_of_each_node() {
+    let (mut table, joins) = (Table::of(0), |node| alive(peer(node), None));
+    table.learn([2, 4, 6, 8].map(joins));
+    let restarted = Peer { boot: 2, ..peer(6) };
+    table.learn([
+        joins(9),
+        gone(peer(2)),
+        gone(peer(4)),
+        joins(5),
+        joins(1),
+        alive(restarted, None),
+        joins(2),
+        gone(peer(5)),
+    ]);
+    let targets = table.routes.snapshot().targets();
+    let peers: Vec<Peer> = targets.iter().map(|it| it.peer).collect();
+    assert_eq!(peers, [peer(1), peer(2), restarted, peer(8), peer(9)]);
+}
+
+#[test]
 fn offers_are_kept_while_gossip_keeps_them() {
     let mut table = Table::of(2);
     table.learn([offered(3, [Change::Capacity(200)]), alive(peer(3), None)]);
