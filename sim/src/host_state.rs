@@ -133,15 +133,12 @@ pub fn run<M: Simulated>(
 ) -> Result<Report, Failure> {
     let input = ResolvedInput::find(scenario).unwrap_or_else(|error| panic!("{error}"));
     let begin = StateFactory::with(begin);
-    let run = |seed| match input.plan(seed) {
-        Ok(plan) => run_plan(&plan, &begin),
-        Err(error) => panic!("{error}"),
-    };
+    let plan = |seed| input.plan(seed).unwrap_or_else(|error| panic!("{error}"));
     let seeds = input.seeds();
     for seed in seeds.first..seeds.last {
-        run(seed)?;
+        check_plan(&plan(seed), &begin)?;
     }
-    run(seeds.last)
+    run_plan(&plan(seeds.last), &begin, Options { timeline: true })
 }
 
 /// Runs the random plan of each of these seeds, with this state on every node.
@@ -154,13 +151,23 @@ pub fn soak<M: Simulated>(
 ) -> Result<(), Failure> {
     let begin = StateFactory::with(begin);
     for seed in seeds {
-        run_plan(&swarm::expand(seed), &begin)?;
+        check_plan(&swarm::expand(seed), &begin)?;
     }
     Ok(())
 }
 
-fn run_plan(plan: &Plan, begin: &StateFactory) -> Result<Report, Failure> {
-    let report = des::run_with(plan, begin.clone(), Options { timeline: true });
+/// Runs a plan, and again with a timeline if it fails. A timeline adds half to the time of a run.
+fn check_plan(plan: &Plan, begin: &StateFactory) -> Result<(), Failure> {
+    let Err(failure) = run_plan(plan, begin, Options::default()) else {
+        return Ok(());
+    };
+    run_plan(plan, begin, Options { timeline: true })?;
+    // The host's state machine is not deterministic.
+    Err(failure)
+}
+
+fn run_plan(plan: &Plan, begin: &StateFactory, options: Options) -> Result<Report, Failure> {
+    let report = des::run_with(plan, begin.clone(), options);
     match report.is_ok() {
         true => Ok(report),
         false => Err(Failure {
@@ -303,5 +310,41 @@ impl StateMachine for Counters {
 impl Simulated for Counters {
     fn command(random: &mut Random) -> u64 {
         random.below(9)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn failure_that_does_not_repeat_is_reported() {
+        static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+
+        #[derive(Serialize, Deserialize)]
+        struct Flaky;
+
+        impl StateMachine for Flaky {
+            type Command = u64;
+            type Reply = ();
+
+            fn apply(&mut self, _: Entry<u64>) {}
+        }
+
+        impl Simulated for Flaky {
+            fn command(random: &mut Random) -> u64 {
+                random.word()
+            }
+
+            fn check(&self) -> Result<(), String> {
+                let has_failed = HAS_FAILED.swap(true, Ordering::Relaxed);
+                has_failed.then_some(()).ok_or("only once".into())
+            }
+        }
+
+        let failure = soak(7..8, || Flaky).unwrap_err();
+        assert!(failure.to_string().contains("only once"), "{failure}");
     }
 }

@@ -50,5 +50,6 @@ fn seed_that_finds_a_bug_replays_it_exactly() {
     // Its seed, the checker, and the last events.
     println!("{found}");
     assert!(found.to_string().contains("in all accounts, not 400"));
+    assert!(!found.report().timeline.is_empty());
     assert_eq!(found.report().fingerprint, run(7).report().fingerprint);
 }
