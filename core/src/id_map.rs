@@ -101,7 +101,7 @@ impl<K: Id, V> IdMap<K, V> {
     fn page(&self, id: u64) -> Option<&Page<V>> {
         match low_index(id) {
             Some(index) => self.low.get(index),
-            None => self.high.get(&(id / 64)),
+            None => self.high_page(id),
         }
     }
 
@@ -109,8 +109,19 @@ impl<K: Id, V> IdMap<K, V> {
     fn page_mut(&mut self, id: u64) -> Option<&mut Page<V>> {
         match low_index(id) {
             Some(index) => self.low.get_mut(index),
-            None => self.high.get_mut(&(id / 64)),
+            None => self.high_page_mut(id),
         }
+    }
+
+    /// Not inlined, so that each lookup does not carry a copy of the search in a B-tree.
+    #[inline(never)]
+    fn high_page(&self, id: u64) -> Option<&Page<V>> {
+        self.high.get(&(id / 64))
+    }
+
+    #[inline(never)]
+    fn high_page_mut(&mut self, id: u64) -> Option<&mut Page<V>> {
+        self.high.get_mut(&(id / 64))
     }
 
     /// All pages with their numbers.

@@ -514,7 +514,7 @@ impl Membership {
     /// Whether a node is in the member list, in whatever state.
     #[must_use]
     pub fn knows(&self, node: NodeId) -> bool {
-        self.table.known(node).is_some()
+        self.table.contains(node)
     }
 
     /// Grows with every change of the member list: while it stays, the list need not be read again.

@@ -193,6 +193,10 @@ impl Table {
         table
     }
 
+    pub(super) fn contains(&self, node: NodeId) -> bool {
+        self.entries.contains(&node)
+    }
+
     /// What is believed of a node.
     pub(super) fn known(&self, node: NodeId) -> Option<Known> {
         self.entries.get(&node).map(|entry| entry.known(node))

@@ -228,7 +228,9 @@ impl<M: StateMachine> Replica<M> {
             return Ok(None);
         }
         let unreadable = || ReplicaError::Command { index };
-        let (mut rest, mut number, mut replies) = (data, 0, Vec::new());
+        let (mut rest, mut number) = (data, 0);
+        // Room for most replies, so that it does not grow with each of their fields.
+        let mut replies = Vec::with_capacity(64);
         while !rest.is_empty() {
             let (command, behind) = next_part(rest).ok_or_else(unreadable)?;
             let entry = Entry {

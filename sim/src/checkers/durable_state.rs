@@ -8,13 +8,26 @@ use quorate_core::id::{LogIndex, Lsn, NodeId, Term};
 use quorate_core::id_map::IdMap;
 use quorate_core::raft;
 
-/// A record that no completed sync covers.
+/// A change that no completed sync covers.
 #[derive(Clone, Debug)]
 struct Pending {
     lsn: Lsn,
     /// The node's term when it wrote the record.
     term: Term,
-    record: Record,
+    change: Change,
+}
+
+/// What a record changes in the model. An append is one change for each entry.
+#[derive(Clone, Copy, Debug)]
+enum Change {
+    Boot(u64),
+    Vote(Term, Option<NodeId>),
+    Entry(LogIndex, Term),
+    SnapshotPart {
+        index: LogIndex,
+        term: Term,
+        is_last: bool,
+    },
 }
 
 /// One disk.
@@ -30,22 +43,16 @@ struct Disk {
 }
 
 impl Disk {
-    fn apply(&mut self, record: &Record) {
-        match record {
-            Record::Boot { boot } => self.boot = *boot,
-            Record::BootstrapId(_) => {}
-            Record::Raft(raft::Record::HardState { term, vote }) => self.vote = (*term, *vote),
-            Record::Raft(raft::Record::Append { entries }) => {
-                let first = entries.first().map_or(LogIndex(1), |entry| entry.index);
-                self.log.truncate(self.slot(first));
-                self.log.extend(entries.iter().map(|entry| entry.term));
+    fn apply(&mut self, change: Change) {
+        match change {
+            Change::Boot(boot) => self.boot = boot,
+            Change::Vote(term, vote) => self.vote = (term, vote),
+            Change::Entry(index, term) => {
+                self.log.truncate(self.slot(index));
+                self.log.push(term);
             }
-            Record::Raft(raft::Record::Snapshot(part)) => {
-                if part.offset + part.bytes.len() as u64 == part.of.len {
-                    self.take(part.of.index, part.of.term);
-                }
-            }
-            Record::Raft(_) => {}
+            Change::SnapshotPart { is_last: false, .. } => {}
+            Change::SnapshotPart { index, term, .. } => self.take(index, term),
         }
     }
 
@@ -107,9 +114,23 @@ impl DurableState {
 
     /// A process in `term` has written a record.
     pub fn wrote(&mut self, node: NodeId, lsn: Lsn, term: Term, record: &Record) {
-        let record = record.clone();
-        let pending = Pending { lsn, term, record };
-        self.disk(node).pending.push_back(pending);
+        let pending = &mut self.disk(node).pending;
+        let mut push = |change| pending.push_back(Pending { lsn, term, change });
+        match record {
+            Record::Boot { boot } => push(Change::Boot(*boot)),
+            &Record::Raft(raft::Record::HardState { term, vote }) => push(Change::Vote(term, vote)),
+            Record::Raft(raft::Record::Append { entries }) => {
+                for entry in entries {
+                    push(Change::Entry(entry.index, entry.term));
+                }
+            }
+            Record::Raft(raft::Record::Snapshot(part)) => push(Change::SnapshotPart {
+                index: part.of.index,
+                term: part.of.term,
+                is_last: part.offset + part.bytes.len() as u64 == part.of.len,
+            }),
+            Record::BootstrapId(_) | Record::Raft(_) => {}
+        }
     }
 
     /// Everything up to `lsn` is durable. Returns the votes that have become durable.
@@ -118,8 +139,10 @@ impl DurableState {
         while disk.pending.front().is_some_and(|next| next.lsn <= lsn)
             && let Some(next) = disk.pending.pop_front()
         {
-            disk.apply(&next.record);
-            votes.extend(vote_of(&next.record));
+            disk.apply(next.change);
+            if let Change::Vote(term, Some(to)) = next.change {
+                votes.push((term, to));
+            }
         }
         votes
     }
@@ -172,19 +195,13 @@ impl DurableState {
         let Some(disk) = self.disks.get(&node) else {
             return false;
         };
-        let touches = |pending: &Pending| match &pending.record {
-            Record::Raft(raft::Record::Append { entries }) => {
-                let first = entries.first().map(|entry| entry.index);
-                pending.term <= term && first.is_some_and(|first| first <= index)
-            }
+        let touches = |pending: &Pending| match pending.change {
+            Change::Entry(at, _) => at <= index,
             // A snapshot of the node's own log only repeats entries that are durable.
-            Record::Raft(raft::Record::Snapshot(part)) => {
-                let (last, is_known) = (part.of.index, disk.entry(part.of.index).is_some());
-                pending.term <= term && last <= index && !is_known
-            }
-            Record::Boot { .. } | Record::BootstrapId(_) | Record::Raft(_) => false,
+            Change::SnapshotPart { index: at, .. } => at <= index && disk.entry(at).is_none(),
+            Change::Boot(_) | Change::Vote(..) => false,
         };
-        disk.pending.iter().any(touches)
+        disk.pending.iter().any(|it| it.term <= term && touches(it))
     }
 
     fn disk(&mut self, node: NodeId) -> &mut Disk {

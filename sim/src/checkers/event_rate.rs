@@ -25,9 +25,9 @@ struct Count {
 
 impl Count {
     fn add(&mut self, now: u64, count: u64) -> u64 {
-        let second = now / 1_000_000_000;
-        let window = second - second % WINDOW_SECONDS;
-        if self.window != window {
+        if now >= (self.window + WINDOW_SECONDS) * 1_000_000_000 {
+            let second = now / 1_000_000_000;
+            let window = second - second % WINDOW_SECONDS;
             *self = Count { window, count: 0 };
         }
         self.count += count;

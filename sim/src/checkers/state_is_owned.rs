@@ -10,11 +10,13 @@ use quorate_core::id::{NodeId, Peer};
 use quorate_core::id_map::IdMap;
 
 use super::Verdict;
+use crate::trace::digest;
 
 /// Every version of each owner's state, and the copies that each process held at the last check.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    written: BTreeMap<(Peer, u64), Arc<NodeState>>,
+    /// Digests, because an owner would have to copy a shared state before each write.
+    written: BTreeMap<(Peer, u64), u64>,
     held: IdMap<NodeId, Vec<(NodeId, Arc<NodeState>)>>,
 }
 
@@ -28,11 +30,10 @@ impl Checker {
     ///
     /// # Errors
     /// The owner had another state at that version before.
-    pub fn wrote(&mut self, own: &Arc<NodeState>) -> Verdict {
-        let (owner, version) = (own.owner, own.version);
-        let first = self.written.entry((owner, version));
+    pub fn wrote(&mut self, own: &NodeState) -> Verdict {
+        let (owner, version, state) = (own.owner, own.version, digest(own));
         must!(
-            first.or_insert_with(|| own.clone()) == own,
+            *self.written.entry((owner, version)).or_insert(state) == state,
             "{owner} wrote twice under version {version}"
         )
     }
@@ -59,7 +60,7 @@ impl Checker {
             }
             let (owner, version) = (state.owner, state.version);
             must!(
-                self.written.get(&(owner, version)) == Some(state),
+                self.written.get(&(owner, version)) == Some(&digest(state)),
                 "{holder} holds a state of {owner} at version {version} that it never had"
             )?;
             let before = before.filter(|(_, it)| it.owner == owner);

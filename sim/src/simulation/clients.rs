@@ -45,7 +45,9 @@ impl Simulation {
     /// The hosts that clients can use: started and not hostile.
     pub(super) fn live(&self) -> Vec<usize> {
         let is_live = |index: &usize| self.hosts[*index].is_up() && !self.is_hostile(*index);
-        (0..self.hosts.len()).filter(is_live).collect()
+        let mut live = Vec::from_iter(0..self.hosts.len());
+        live.retain(is_live);
+        live
     }
 
     pub(super) fn epoch_seen_by(&self, host: usize) -> Epoch {

@@ -64,6 +64,7 @@ impl Simulation {
     }
 
     /// Runs all evaluations that are due up to `until`, before the events at that time.
+    #[inline]
     pub fn evaluate_until(&mut self, until: u64) {
         while self.next_evaluation <= until {
             let now = self.next_evaluation;

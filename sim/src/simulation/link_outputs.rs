@@ -16,18 +16,41 @@ impl Simulation {
         &mut self,
         conn: usize,
         end: usize,
-        [before, after]: [SessionIds; 2],
+        ids: [SessionIds; 2],
         mut outputs: LinkOutputs,
     ) -> Option<()> {
         let state = self.conns[conn].as_ref()?;
         let (host, peer) = (state.ends[end].host, state.ends[1 - end].host);
-        let (boot, mut ids) = (self.hosts[host].boot, before);
-        if let Some(HostFault::AltersDelivered(alter)) = self.host_fault {
-            alter(&mut outputs.for_host);
-        }
+        let boot = self.hosts[host].boot;
         // Session outputs go first. The host must get them even if the connection is now closed, or
         // if a node input ends the process.
-        for output in outputs.for_host.drain(..) {
+        if !outputs.for_host.is_empty() {
+            self.on_host_outputs(host, peer, ids, &mut outputs.for_host);
+        }
+        for input in outputs.for_node.drain(..) {
+            if self.is_current_boot(host, boot) {
+                self.on_node_input(conn, end, input);
+            }
+        }
+        self.link_outputs = outputs;
+        if self.plan.workload.senders.is_some() {
+            self.on_session_outputs_taken(host, peer);
+        }
+        Some(())
+    }
+
+    /// Handles outputs for the host, given the ids of the session before and after them.
+    fn on_host_outputs(
+        &mut self,
+        host: usize,
+        peer: usize,
+        [mut ids, after]: [SessionIds; 2],
+        outputs: &mut Vec<LinkOutput>,
+    ) {
+        if let Some(HostFault::AltersDelivered(alter)) = self.host_fault {
+            alter(outputs);
+        }
+        for output in outputs.drain(..) {
             match output {
                 LinkOutput::Resumed | LinkOutput::Lost => {
                     ids = after;
@@ -45,14 +68,6 @@ impl Simulation {
                 }
             }
         }
-        for input in outputs.for_node.drain(..) {
-            if self.is_current_boot(host, boot) {
-                self.on_node_input(conn, end, input);
-            }
-        }
-        self.link_outputs = outputs;
-        self.on_session_outputs_taken(host, peer);
-        Some(())
     }
 
     /// Passes an input to the node, unless the connection has closed.

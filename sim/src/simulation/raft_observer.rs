@@ -5,12 +5,13 @@ use quorate_core::durable::Record;
 use quorate_core::id::{Epoch, LogIndex, NodeId, RoleName, Term};
 use quorate_core::node::Action;
 use quorate_core::notice::Notice;
-use quorate_core::raft::{self, Raft, Role};
+use quorate_core::raft::{self, Role};
 use quorate_core::wire::{Message, codec};
 
+use super::host::Host;
 use super::{EXCLUSIVE, Simulation};
 use crate::checkers::exclusive_roles_wait::Belief;
-use crate::checkers::{Checkers, Verdict, Violation, committed_is_durable};
+use crate::checkers::{Verdict, Violation, committed_is_durable};
 use crate::marks::Mark;
 use crate::plan::{RaftRole, Who};
 use crate::record::What;
@@ -49,26 +50,11 @@ impl Simulation {
     }
 
     /// Checks a step's changes to leadership, the log, the commit index and the voters.
-    pub(super) fn observe_raft(&mut self, index: usize, actions: &[Action]) -> Option<()> {
-        let host = &mut self.hosts[index];
-        let (id, process) = (host.id, host.process.as_mut()?);
-        let raft = process.node.view().raft();
-        let (mut led, mut after_leave, soft_state) = (Ok(()), Ok(()), raft.soft_state());
-        if soft_state != process.soft_state {
-            process.soft_state = soft_state;
-            self.totals.terms = self.totals.terms.max(soft_state.term.0);
-            if soft_state.role == Role::Leader {
-                self.history.elections.push((self.now, id));
-                led = self.checkers.one_leader_per_term.leads(id, soft_state.term);
-                let (has_left, checker) = (process.has_left(), &self.checkers.leavers_hand_over);
-                after_leave = checker.leads(id, has_left, raft.voters());
-            }
+    pub(super) fn observe_raft(&mut self, index: usize, actions: &[Action]) {
+        self.observe_soft_state(index);
+        for action in actions {
+            self.observe_votes_and_entries(index, action);
         }
-        let (written, voted) = check_actions(&mut self.checkers, id, raft, actions);
-        self.verify("one_leader_per_term", led);
-        self.verify("leavers_hand_over", after_leave);
-        self.verify("log_matching", written);
-        self.verify("one_vote_per_term", voted);
         let granted = self.observe_committed(index);
         self.observe_leave(index);
         self.observe_snapshot(index);
@@ -77,7 +63,7 @@ impl Simulation {
             && actions.iter().any(is_about_voters)
         {
             process.voters = process.node.view().raft().voters().clone();
-            let checkers = &mut self.checkers;
+            let (id, checkers) = (Host::id_of(index), &mut self.checkers);
             checkers
                 .core_goes_on
                 .core
@@ -87,6 +73,35 @@ impl Simulation {
         for (at, command) in granted {
             self.forget_unknown_holder(&command);
             self.observe_role(at, &command);
+        }
+    }
+
+    fn observe_soft_state(&mut self, index: usize) -> Option<()> {
+        let host = &mut self.hosts[index];
+        let (id, process) = (host.id, host.process.as_mut()?);
+        let raft = process.node.view().raft();
+        let soft_state = Some(raft.soft_state()).filter(|it| *it != process.soft_state)?;
+        process.soft_state = soft_state;
+        self.totals.terms = self.totals.terms.max(soft_state.term.0);
+        if soft_state.role == Role::Leader {
+            self.history.elections.push((self.now, id));
+            let (has_left, voters) = (process.has_left(), raft.voters().clone());
+            verify!(self: one_leader_per_term.leads(id, soft_state.term));
+            verify!(self: leavers_hand_over.leads(id, has_left, &voters));
+        }
+        Some(())
+    }
+
+    /// Checks the vote that an action sends, or the entries that it writes.
+    fn observe_votes_and_entries(&mut self, index: usize, action: &Action) -> Option<()> {
+        let id = Host::id_of(index);
+        if let Some((term, to)) = vote_sent(action) {
+            verify!(self: one_vote_per_term.voted(id, term, to));
+        }
+        for entry in entries_written(action) {
+            let before = LogIndex(entry.index.0.saturating_sub(1));
+            let before = self.hosts[index].view()?.raft().term_at(before);
+            verify!(self: log_matching.wrote(id, entry, before.unwrap_or_default()));
         }
         Some(())
     }
@@ -240,27 +255,6 @@ impl Simulation {
             _ => {}
         }
     }
-}
-
-/// The verdicts on the entries that a step wrote and on the votes that it sent.
-fn check_actions(
-    checkers: &mut Checkers,
-    id: NodeId,
-    raft: &Raft,
-    actions: &[Action],
-) -> (Verdict, Verdict) {
-    let (mut written, mut voted) = (Ok(()), Ok(()));
-    for action in actions {
-        if let Some((term, to)) = vote_sent(action) {
-            voted = voted.and(checkers.one_vote_per_term.voted(id, term, to));
-        }
-        for entry in entries_written(action) {
-            let before = LogIndex(entry.index.0.saturating_sub(1));
-            let before = raft.term_at(before).unwrap_or_default();
-            written = written.and(checkers.log_matching.wrote(id, entry, before));
-        }
-    }
-    (written, voted)
 }
 
 /// The term and candidate of the vote that an action sends, if any.

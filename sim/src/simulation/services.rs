@@ -288,9 +288,10 @@ impl Simulation {
         if let Some(process) = &mut self.hosts[index].process
             && let Some(traffic) = process.sessions.get_mut(other)
         {
-            let (now, mut body) = (process.clock.at(self.now), Vec::new());
-            codec::encode(message, &mut body);
-            let message = Outgoing::Service { body: &body };
+            let (now, body) = (process.clock.at(self.now), &mut self.scratch);
+            body.clear();
+            codec::encode(message, body);
+            let message = Outgoing::Service { body };
             let _repeated_later = traffic.session.submit(now, Priority::High, message);
         }
         self.flush(conn, end);

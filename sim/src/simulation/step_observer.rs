@@ -175,15 +175,16 @@ impl Simulation {
 
     fn observe_send(&mut self, index: usize, to: NodeId, message: &Message) -> Option<()> {
         let (id, view) = (self.hosts[index].id, self.hosts[index].view()?);
-        let (commit, durable) = (view.raft().commit(), &self.checkers.durable_state);
-        let mut waited = promises_wait::sends(durable, id, view.me().boot);
+        let (commit, last) = (view.raft().commit(), view.raft().last_index());
+        verify!(self: promises_wait::sends(&self.checkers.durable_state, id, view.me().boot));
+        let durable = &self.checkers.durable_state;
         match message {
             Message::Raft(raft::Message::VoteReply(reply)) if reply.granted => {
-                waited = waited.and(promises_wait::votes(durable, id, reply.term, to));
+                verify!(self: promises_wait::votes(durable, id, reply.term, to));
                 self.checkers.elected_by_majority.voted(id, reply.term, to);
             }
             Message::Raft(raft::Message::Vote(ask)) => {
-                waited = waited.and(promises_wait::votes(durable, id, ask.term, id));
+                verify!(self: promises_wait::votes(durable, id, ask.term, id));
                 if ask.by_transfer {
                     verify!(self: transfer_targets_hold_the_log.campaigns(id, ask.term));
                 }
@@ -191,14 +192,12 @@ impl Simulation {
             Message::Raft(raft::Message::TimeoutNow(call)) => {
                 self.marks.hit(Mark::TimeoutNowSent);
                 let checker = &mut self.checkers.transfer_targets_hold_the_log;
-                let held =
-                    checker.sent_timeout_now(durable, to, call.term, view.raft().last_index());
+                let held = checker.sent_timeout_now(durable, to, call.term, last);
                 self.verify("transfer_targets_hold_the_log", held);
             }
             Message::Raft(raft::Message::AppendReply(reply)) => {
                 if let AppendOutcome::Matched { index } = reply.outcome {
-                    waited =
-                        waited.and(promises_wait::acknowledges(durable, id, reply.term, index));
+                    verify!(self: promises_wait::acknowledges(durable, id, reply.term, index));
                 }
             }
             Message::Membership(membership::Message::Ack(ack)) => {
@@ -210,7 +209,6 @@ impl Simulation {
             Message::Raft(raft::Message::ReadIndex(_)) => self.observe_forwarded_read(index),
             _ => {}
         }
-        self.verify("promises_wait", waited);
         if let Message::Raft(message) = message {
             verify!(self: rebuilding_nodes_are_passive.sent(id, commit, message));
         }
