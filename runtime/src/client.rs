@@ -193,7 +193,7 @@ impl<S: Runtime> Client<S> {
     /// [`Error::Disconnected`].
     pub async fn send(&self, message: impl AsRef<[u8]> + Send + Sync) -> Result<(), Error> {
         let peer = self.connected().await?;
-        send_all(&self.inner.context, &peer, Priority::default(), &[message]).await
+        send_all(&peer, Priority::default(), &[message]).await
     }
 
     /// Returns the status of the connected node. Dropping the future changes nothing.

@@ -10,7 +10,6 @@ use std::task::{Context, Poll, ready};
 
 use async_channel::Receiver;
 use event_listener::EventListener;
-use futures_channel::oneshot;
 use futures_lite::{AsyncRead, AsyncWrite, Stream, StreamExt};
 use quorate_core::id::NodeId;
 use quorate_core::payload::Payload;
@@ -21,6 +20,7 @@ use crate::inbox::usage::{Charge, Usage};
 use crate::link::peer::Peer;
 use crate::link::peer::streams::StreamId;
 use crate::link::reassembly::Chunk;
+use crate::link::requests::Confirmation;
 
 /// The writing end of a stream to another host. Also implements `AsyncWrite`, whose `close` ends
 /// the stream without waiting for the reader. Dropping it before `finish` or `close` aborts the
@@ -32,8 +32,8 @@ pub struct OutgoingStream {
     id: StreamId,
     /// Wakes a blocked write when there is room.
     room: Option<EventListener>,
-    /// Once it has ended: tells whether the other host has read all of it.
-    end: Option<oneshot::Receiver<Result<(), SubmitError>>>,
+    has_ended: bool,
+    confirmation: Confirmation,
 }
 
 /// The reading end of a stream from another host. Read it piece by piece or as an `AsyncRead`.
@@ -64,19 +64,38 @@ enum Progress {
 
 impl OutgoingStream {
     /// Opens a stream of `total` bytes, 0 if that is not known.
-    pub(crate) async fn open(
+    pub(crate) fn open(
         peer: Arc<Peer>,
         priority: Priority,
         total: u64,
     ) -> Result<OutgoingStream, Error> {
-        let opened = peer.when_room(|| peer.open_stream(priority, total)).await;
-        let id = opened.map_err(|error| Error::of_submit(error, peer.node()))?;
+        let opened = peer.open_stream(priority, total);
+        let (id, confirmation) = opened.map_err(|error| Error::of_submit(error, peer.node()))?;
         Ok(OutgoingStream {
             peer,
             id,
             room: None,
-            end: None,
+            has_ended: false,
+            confirmation,
         })
+    }
+
+    /// Sends a message that is too long for one piece. The receiver reserves room for all of it.
+    pub(crate) async fn send_message(
+        peer: Arc<Peer>,
+        priority: Priority,
+        mut body: &[u8],
+    ) -> Result<(), Error> {
+        let mut stream = OutgoingStream::open(peer, priority, body.len() as u64)?;
+        while !body.is_empty() {
+            // The message may time out while it waits for room. No success can come this early.
+            let write = |cx: &mut Context<'_>| {
+                let _pending = stream.poll_confirmation(cx)?;
+                stream.poll_send(cx, body)
+            };
+            body = &body[poll_fn(write).await?..];
+        }
+        stream.finish().await
     }
 
     /// Writes all of `bytes`; waits while the reader is behind. If the future is dropped, an
@@ -101,27 +120,27 @@ impl OutgoingStream {
     /// As [`write_all`](Self::write_all): the reader may have read part of the stream, or after
     /// [`Error::Disconnected`] all of it.
     pub async fn finish(mut self) -> Result<(), Error> {
-        let target = self.peer.node();
-        let outcome = self.end()?.await;
-        let outcome = outcome.map_err(|_| Error::Disconnected { target })?;
-        outcome.map_err(|error| Error::of_submit(error, target))
+        self.end()?;
+        poll_fn(|cx| self.poll_confirmation(cx)).await
     }
 
     /// Ends the stream, if it has not ended yet.
-    fn end(&mut self) -> Result<&mut oneshot::Receiver<Result<(), SubmitError>>, Error> {
-        let end = match self.end.take() {
-            Some(end) => end,
-            None => {
-                let ended = self.peer.finish_stream(self.id);
-                ended.map_err(|error| Error::of_submit(error, self.peer.node()))?
-            }
-        };
-        Ok(self.end.insert(end))
+    fn end(&mut self) -> Result<(), Error> {
+        if !self.has_ended {
+            let ended = self.peer.end_stream(self.id, true);
+            ended.map_err(|error| Error::of_submit(error, self.peer.node()))?;
+            self.has_ended = true;
+        }
+        Ok(())
+    }
+
+    fn poll_confirmation(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        self.confirmation.poll(cx, || self.peer.now())
     }
 
     /// Queues the beginning of `bytes`.
     fn poll_send(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize, Error>> {
-        let (peer, id, has_ended) = (&self.peer, self.id, self.end.is_some());
+        let (peer, id, has_ended) = (&self.peer, self.id, self.has_ended);
         let write = || match has_ended {
             // Its number may be that of another stream by now.
             true => Err(SubmitError::NoStream),
@@ -147,7 +166,7 @@ impl AsyncWrite for OutgoingStream {
     }
 
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.end().map(drop).map_err(io::Error::from))
+        Poll::Ready(self.end().map_err(io::Error::from))
     }
 }
 
@@ -172,8 +191,8 @@ impl tokio::io::AsyncWrite for OutgoingStream {
 
 impl Drop for OutgoingStream {
     fn drop(&mut self) {
-        if self.end.is_none() {
-            let _over_already = self.peer.abort_stream(self.id);
+        if !self.has_ended {
+            let _over_already = self.peer.end_stream(self.id, false);
         }
     }
 }

@@ -32,8 +32,8 @@
 //! | [`Traffic::tick`] | the session | the peer stays without a connection |
 //! | [`Traffic::tick`] | the senders of a class | it stays full |
 //! | [`Traffic::tick`] | a request | its deadline passes |
+//! | [`Traffic::tick`] | a message | a connected peer never confirms it |
 //! | [`Traffic::on_dead`] | the requests that have left | the peer is declared dead |
-//! | `time_out` in `runtime/src/handle/traffic.rs` | a send | a connected peer never confirms it |
 //! | `supervise` in `runtime/src/link/connecting.rs` | a peer | a non-member stays away |
 //! | [`Link::tick`] | a connection | nothing arrives within `idle_timeout` |
 //! | Linux, by `TCP_USER_TIMEOUT` | a connection | TCP retransmits in vain |

@@ -97,6 +97,8 @@ pub struct Session {
     receive_streams: BTreeMap<u16, Stream<ReceiveWindow>>,
     /// Its `Traffic` has replies that wait for room, so a goodbye has to wait too.
     pub(super) has_waiting_replies: bool,
+    /// Bytes that have left since its `Traffic` last reset this count.
+    pub(super) sent_bytes: usize,
     last_goodbye: LastGoodbye,
     /// How often the retry timer has fired since the last acknowledgement.
     attempts: u32,
@@ -214,6 +216,7 @@ impl Session {
             send_streams: BTreeMap::new(),
             receive_streams: BTreeMap::new(),
             has_waiting_replies: false,
+            sent_bytes: 0,
             last_goodbye: LastGoodbye::No,
             retry_timer: Timer::stopped(),
             attempts: 0,
@@ -663,10 +666,10 @@ impl Session {
     // Streams.
 
     /// Opens a stream. `total` announces its length, 0 if unknown, so that the peer can refuse a
-    /// long one at once.
+    /// long one at once. It needs no room in the queue: `streams_max` bounds these frames.
     ///
     /// # Errors
-    /// [`SubmitError::TooManyStreams`], [`SubmitError::TooLarge`] or [`SubmitError::Full`].
+    /// [`SubmitError::TooManyStreams`] or [`SubmitError::TooLarge`].
     pub fn open_stream(
         &mut self,
         now: Time,
@@ -678,12 +681,6 @@ impl Session {
             let len = usize::try_from(total).unwrap_or(usize::MAX);
             return Err(SubmitError::TooLarge { len, max });
         }
-        let (queue, cost) = (&mut self.send_queues[priority.index()], HEADER_LEN + 8);
-        if !queue.has_room(cost, self.config.queue_bytes_max) {
-            queue.reservation.on_message_refused(cost);
-            return Err(SubmitError::Full);
-        }
-        queue.reservation.on_message_queued(cost);
         let max = self.config.streams_max.min(self.peer_limits.streams_max);
         let free = (1..=max).find(|id| !self.send_streams.contains_key(id));
         let id = free.ok_or(SubmitError::TooManyStreams { max: max.into() })?;
@@ -943,6 +940,7 @@ impl Session {
         sample: SentSample,
     ) -> Option<&[u8]> {
         let sent = self.send_queues[class].send(now, sample)?;
+        self.sent_bytes = self.sent_bytes.saturating_add(sent.bytes.len());
         let stats = self.stats.get_or_insert_default();
         stats.frames_sent += sent.frames - sent.retransmitted;
         stats.retries += sent.retransmitted;

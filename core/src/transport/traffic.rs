@@ -8,6 +8,10 @@
 //! breaks. [`Traffic::tick`] returns [`Stall::Connect`] at once and every 2 s, and A connects again
 //! each time. At 15.0 s the request ends as [`Outcome::Late`]. If nothing but a stream is open, the
 //! session ends at 16.1 s, after 3 × 2 s without a connection.
+//!
+//! Another: A sends a `Low` message at 10 s. B stays connected and acknowledges the other classes,
+//! so the session goes on, but B never confirms that message. A has little else to send, and the
+//! message ends as [`Outcome::Late`] at 24 s: see `SendTimeout`.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use alloc::sync::Arc;
@@ -17,9 +21,15 @@ use core::time::Duration;
 
 use super::replies::{Queued, Reply, WaitingReplies};
 use super::{
-    Config, Link, Lost, Outgoing, Output, PerClass, Priority, Session, Stall, SubmitError,
+    Config, Link, Lost, Outgoing, Output, PerClass, Priority, SEGMENT_BYTES, Session, Stall,
+    SubmitError,
 };
 use crate::time::Time;
+
+/// How long a message may be on its way while the session is busy: 64 MiB at 1 Mbit/s.
+const SEND_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+/// A session that sends less than this within a send timeout is idle.
+const BUSY_BYTES: usize = 2 * SEGMENT_BYTES;
 
 /// The session with one other node, and who on this host waits for what.
 #[derive(Debug)]
@@ -27,6 +37,7 @@ pub struct Traffic<W> {
     /// The owner submits directly to the session what has no waiter.
     pub session: Session,
     waiters: Waiters<W>,
+    send_timeout: SendTimeout,
     /// Set for a class that has refused the last message.
     backlogs: PerClass<Option<Backlog>>,
     /// The senders that wait for room, with the lengths of their messages.
@@ -50,7 +61,8 @@ pub enum Outcome<'a> {
     Delivered,
     /// The reply to a request.
     Reply(&'a [u8]),
-    /// The deadline of a request has passed.
+    /// The deadline of a request has passed, or the peer has not confirmed a message in time. Its
+    /// host may have either.
     Late,
     /// The peer's host does not want the rest of the stream.
     Refused,
@@ -92,6 +104,21 @@ struct Absence {
     end: Time,
 }
 
+/// Ends the messages that a connected peer never confirms. While the session is idle, a message may
+/// wait twice as long as a session waits for an acknowledgement: long enough to replace a
+/// connection. While it is busy, the message may be waiting for its turn, up to
+/// [`SEND_TIMEOUT_MAX`].
+///
+/// Time counts in ticks of `retry_interval`, so a pause of this process costs only one.
+#[derive(Debug, Default)]
+struct SendTimeout {
+    /// Set while a message may be waiting.
+    next_tick: Option<Time>,
+    ticks: u32,
+    /// The last tick at which the session had sent another [`BUSY_BYTES`].
+    busy_at: u32,
+}
+
 impl<W> Traffic<W> {
     /// No traffic yet.
     #[must_use]
@@ -99,6 +126,7 @@ impl<W> Traffic<W> {
         Traffic {
             session: Session::new(config),
             waiters: Waiters::new(),
+            send_timeout: SendTimeout::default(),
             backlogs: PerClass::default(),
             line: BTreeMap::new(),
             joined: 0,
@@ -181,8 +209,16 @@ impl<W> Traffic<W> {
     }
 
     /// `waiter` learns whether everything of a class up to `number` has arrived.
-    pub fn await_delivery(&mut self, priority: Priority, number: u64, waiter: W) {
-        self.waiters.deliveries[priority.index()].push_back((number, waiter));
+    pub fn await_delivery(&mut self, now: Time, priority: Priority, number: u64, waiter: W) {
+        let since = Some(self.start_send_timeout(now));
+        self.waiters.deliveries[priority.index()].push_back((number, Waiting { waiter, since }));
+    }
+
+    /// Returns the tick from which a message waits.
+    fn start_send_timeout(&mut self, now: Time) -> u32 {
+        let interval = self.session.config().retry_interval;
+        self.send_timeout.next_tick.get_or_insert(now + interval);
+        self.send_timeout.ticks
     }
 
     /// Queues a request. Returns its id, and the number that acknowledges it.
@@ -246,7 +282,9 @@ impl<W> Traffic<W> {
 
     fn on_reply_queued(&mut self, priority: Priority, (number, waiter): Queued<W>) -> u64 {
         if let Some(waiter) = waiter {
-            self.await_delivery(priority, number, waiter);
+            let since = None;
+            self.waiters.deliveries[priority.index()]
+                .push_back((number, Waiting { waiter, since }));
         }
         number
     }
@@ -257,13 +295,34 @@ impl<W> Traffic<W> {
         self.session.has_waiting_replies
     }
 
-    /// Ends a stream. `waiter` learns whether the peer's host has read all of it.
+    /// Opens a stream, which the owner writes with [`Session::write_stream`]. `waiter` learns
+    /// whether the peer's host has read all of it. A stream that announces its length, `total`,
+    /// carries a long message, and has the timeout of a message.
+    ///
+    /// # Errors
+    /// As [`Session::open_stream`].
+    pub fn open_stream(
+        &mut self,
+        now: Time,
+        priority: Priority,
+        total: u64,
+        waiter: W,
+    ) -> Result<u16, SubmitError> {
+        let id = self.session.open_stream(now, priority, total)?;
+        let since = (total > 0).then(|| self.start_send_timeout(now));
+        self.waiters.streams.insert(id, Waiting { waiter, since });
+        Ok(id)
+    }
+
+    /// Ends a stream. If it is not complete, the peer discards it, and its waiter is dropped.
     ///
     /// # Errors
     /// As [`Session::end_stream`].
-    pub fn finish_stream(&mut self, now: Time, id: u16, waiter: W) -> Result<(), SubmitError> {
-        self.session.end_stream(now, id, true)?;
-        self.waiters.readers.insert(id, waiter);
+    pub fn end_stream(&mut self, now: Time, id: u16, is_complete: bool) -> Result<(), SubmitError> {
+        self.session.end_stream(now, id, is_complete)?;
+        if !is_complete {
+            self.waiters.streams.remove(&id);
+        }
         Ok(())
     }
 
@@ -388,6 +447,7 @@ impl<W> Traffic<W> {
                 sink(TrafficOutput::Link(&Output::Room));
             }
         }
+        self.time_out_sends(now, sink);
         let stall = self.session.tick(now);
         if let Some(Stall::Failed(lost)) = stall {
             self.waiters.pass_on(Output::Lost(lost), sink);
@@ -414,6 +474,25 @@ impl<W> Traffic<W> {
         (is_due && is_awaited).then_some(Stall::Connect)
     }
 
+    fn time_out_sends(&mut self, now: Time, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
+        let timeout = &mut self.send_timeout;
+        if timeout.next_tick.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        timeout.ticks += 1;
+        if self.session.sent_bytes >= BUSY_BYTES {
+            (self.session.sent_bytes, timeout.busy_at) = (0, timeout.ticks);
+        }
+        let (config, ticks, busy_at) = (self.session.config(), timeout.ticks, timeout.busy_at);
+        let is_late = |since: u32| {
+            ticks - since.max(busy_at) > 2 * config.attempts
+                || config.retry_interval * (ticks - since) > SEND_TIMEOUT_MAX
+        };
+        if self.waiters.end_late(is_late, sink) {
+            self.start_send_timeout(now);
+        }
+    }
+
     /// When to call [`Traffic::tick`] next.
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
@@ -424,6 +503,9 @@ impl<W> Traffic<W> {
         }
         if let Some(absence) = &self.absence {
             include(absence.dial.min(absence.end));
+        }
+        if let Some(at) = self.send_timeout.next_tick {
+            include(at);
         }
         self.backlog_deadlines().for_each(include);
         first
@@ -458,13 +540,20 @@ struct Request<W> {
     waiter: W,
 }
 
+/// Who waits for the peer to confirm a message, a reply or a stream.
+#[derive(Debug)]
+struct Waiting<W> {
+    waiter: W,
+    /// For a message, the tick of the [`SendTimeout`] at which it was submitted.
+    since: Option<u32>,
+}
+
 /// Who waits for what in the present session.
 #[derive(Debug)]
 struct Waiters<W> {
     /// Per class, in the order of the numbers that they wait for.
-    deliveries: PerClass<VecDeque<(u64, W)>>,
-    /// By the stream that is to be read.
-    readers: BTreeMap<u16, W>,
+    deliveries: PerClass<VecDeque<(u64, Waiting<W>)>>,
+    streams: BTreeMap<u16, Waiting<W>>,
     replies: WaitingReplies<W>,
     next_request: u64,
     requests: BTreeMap<u64, Request<W>>,
@@ -475,7 +564,7 @@ impl<W> Waiters<W> {
     fn new() -> Waiters<W> {
         Waiters {
             deliveries: PerClass::default(),
-            readers: BTreeMap::new(),
+            streams: BTreeMap::new(),
             replies: WaitingReplies::new(),
             next_request: 0,
             requests: BTreeMap::new(),
@@ -495,13 +584,16 @@ impl<W> Waiters<W> {
             Output::Acked { priority, number } => {
                 let waiting = &mut self.deliveries[priority.index()];
                 while waiting.front().is_some_and(|(last, _)| last <= number) {
-                    end(waiting.pop_front().map(|it| it.1), Outcome::Delivered);
+                    end(
+                        waiting.pop_front().map(|it| it.1.waiter),
+                        Outcome::Delivered,
+                    );
                 }
             }
             Output::Reply { id, body } => end(self.take_request(*id), Outcome::Reply(body)),
-            Output::StreamRefused { stream } => end(self.readers.remove(stream), Outcome::Refused),
+            Output::StreamRefused { stream } => end(self.take_stream(*stream), Outcome::Refused),
             Output::StreamClosed { stream } => {
-                end(self.readers.remove(stream), Outcome::Delivered);
+                end(self.take_stream(*stream), Outcome::Delivered);
             }
             Output::Lost(lost) => self.lose(lost, sink),
             Output::Established(_)
@@ -519,6 +611,30 @@ impl<W> Waiters<W> {
         sink(TrafficOutput::Link(&output));
     }
 
+    /// Ends the messages that have waited since a tick that `is_late`. Returns whether others wait.
+    fn end_late(
+        &mut self,
+        is_late: impl Fn(u32) -> bool,
+        sink: &mut impl FnMut(TrafficOutput<'_, W>),
+    ) -> bool {
+        let mut others_wait = false;
+        let mut keep = |waiting: Waiting<W>| {
+            if waiting.since.is_some_and(&is_late) {
+                sink(TrafficOutput::Ended(waiting.waiter, Outcome::Late));
+                return None;
+            }
+            others_wait |= waiting.since.is_some();
+            Some(waiting)
+        };
+        for class in &mut self.deliveries {
+            let all = mem::take(class).into_iter();
+            class.extend(all.filter_map(|(number, it)| Some((number, keep(it)?))));
+        }
+        let all = mem::take(&mut self.streams).into_iter();
+        (self.streams).extend(all.filter_map(|(id, it)| Some((id, keep(it)?))));
+        others_wait
+    }
+
     /// The session is over.
     fn lose(&mut self, lost: &Lost, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
         let outcome = |priority: usize, number| {
@@ -529,11 +645,11 @@ impl<W> Waiters<W> {
             }
         };
         for (priority, waiting) in self.deliveries.iter_mut().enumerate() {
-            for (number, waiter) in mem::take(waiting) {
+            for (number, Waiting { waiter, .. }) in mem::take(waiting) {
                 sink(TrafficOutput::Ended(waiter, outcome(priority, number)));
             }
         }
-        for waiter in mem::take(&mut self.readers).into_values() {
+        for Waiting { waiter, .. } in mem::take(&mut self.streams).into_values() {
             sink(TrafficOutput::Ended(waiter, Outcome::Unknown));
         }
         for waiter in mem::replace(&mut self.replies, WaitingReplies::new()).into_waiters() {
@@ -545,6 +661,10 @@ impl<W> Waiters<W> {
             let outcome = outcome(priority.index(), number);
             sink(TrafficOutput::Ended(request.waiter, outcome));
         }
+    }
+
+    fn take_stream(&mut self, id: u16) -> Option<W> {
+        self.streams.remove(&id).map(|it| it.waiter)
     }
 
     fn take_request(&mut self, id: u64) -> Option<W> {

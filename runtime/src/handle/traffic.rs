@@ -1,6 +1,7 @@
 //! The host's own messages, requests and streams: from here to a session, past the node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +10,13 @@ use futures_lite::future::or;
 use quorate_core::id::NodeId;
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
-use quorate_core::transport::{Priority, SEGMENT_BYTES};
+use quorate_core::transport::Priority;
 
 use super::ClusterNetworkManager;
 use crate::error::Error;
 use crate::link::connecting;
 use crate::link::peer::{Call, Peer};
-use crate::link::requests::Answered;
+use crate::link::requests::{Answered, Confirmation};
 use crate::message::{Incoming, Reply};
 use crate::metrics::Metrics;
 use crate::node_context::NodeContext;
@@ -27,8 +28,6 @@ use crate::stream::OutgoingStream;
 const REACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// From a message to this node itself that found no room to its next try.
 const OWN_AGAIN: Duration = Duration::from_millis(10);
-/// How long a message may be on its way over a busy connection: 64 MiB at 1 Mbit/s.
-const SEND_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Sends a message to the host of `target`, a member of the cluster. Resolves when it is in the
@@ -55,8 +54,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// `transport.retry_interval`, in steps of a 64th of `transport.credit_bytes`: the message was
     /// not sent. [`Error::Disconnected`] when nothing was acknowledged for as long, or the other
     /// node ended the session or started anew: the message may have arrived. [`Error::Timeout`]
-    /// when the other node stays connected but does not confirm the message, for twice as long over
-    /// an idle connection or for ten minutes over a busy one: it may have arrived, too.
+    /// when the other node stays connected but does not confirm the message, for twice as long if
+    /// this host sends it little else, and otherwise for ten minutes: it may have arrived, too.
     /// [`Error::TooLarge`] when the message is longer than `transport.message_bytes_max`.
     /// [`Error::TooManyStreams`] when a long message finds all streams in use.
     pub async fn send(
@@ -100,7 +99,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return self.send_to_self(priority, messages).await;
         }
         let peer = self.connect(target, address.into()).await?;
-        send_all(&self.running()?.context, &peer, priority, messages).await
+        send_all(&peer, priority, messages).await
     }
 
     /// Sends without waiting: not for room, and not for the message to arrive.
@@ -125,7 +124,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let address = None;
         let peer =
             peer.ok_or_else(|| self.stop_reason_or(Error::Unreachable { target, address }))?;
-        let sent = peer.send_messages(priority, None, &[message]);
+        let sent = peer.send_messages(priority, &[message]);
         sent.map(drop)
             .map_err(|error| self.stop_reason_or(Error::of_submit(error, target)))
     }
@@ -182,7 +181,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return Err(Error::Unreachable { target, address });
         }
         let peer = self.connect(target, address.into()).await?;
-        OutgoingStream::open(peer, priority, 0).await
+        OutgoingStream::open(peer, priority, 0)
     }
 
     /// What this node has counted since it started; all zero before.
@@ -429,8 +428,7 @@ fn shared_dial<S: Runtime>(
 }
 
 /// Sends messages in order, and waits until the last of them has arrived.
-pub(crate) async fn send_all<S: Runtime>(
-    context: &NodeContext<S>,
+pub(crate) async fn send_all(
     peer: &Arc<Peer>,
     priority: Priority,
     messages: &[impl AsRef<[u8]> + Sync],
@@ -439,7 +437,7 @@ pub(crate) async fn send_all<S: Runtime>(
     let plain_bytes_max = peer.plain_bytes_max();
     let is_plain = |message: &_| AsRef::<[u8]>::as_ref(message).len() <= plain_bytes_max;
     let mut rest = messages;
-    let mut confirmed = None;
+    let mut confirmation = None;
     while !rest.is_empty() {
         // Once some may have arrived, no error says that nothing has happened.
         let is_first = rest.len() == messages.len();
@@ -449,77 +447,35 @@ pub(crate) async fn send_all<S: Runtime>(
         };
         let plain = rest.iter().take_while(|message| is_plain(message)).count();
         if plain == 0 {
-            let sent = send_long(peer, priority, rest[0].as_ref());
-            or(sent, time_out(context, peer)).await.map_err(in_doubt)?;
+            let sent = OutgoingStream::send_message(peer.clone(), priority, rest[0].as_ref());
+            sent.await
+                .map_err(|error| match error == (Error::StreamRefused { target }) {
+                    // The other end refuses a long message when it has no room for it.
+                    true => in_doubt(Error::PeerBusy { target }),
+                    false => in_doubt(error),
+                })?;
             rest = &rest[1..];
             continue;
         }
-        let send = || peer.send_messages(priority, None, &rest[..plain]);
+        let send = || peer.send_messages(priority, &rest[..plain]);
         let len = rest[0].as_ref().len();
         let sent = peer.when_taken(priority, len, send).await;
-        let (count, receiver) = sent.map_err(|error| in_doubt(Error::of_submit(error, target)))?;
+        let (count, last) = sent.map_err(|error| in_doubt(Error::of_submit(error, target)))?;
         rest = &rest[count..];
         // If the session ended in between, those before are lost, though these may arrive.
-        if let Some(mut earlier) = confirmed.replace(receiver)
-            && let Ok(Some(false)) | Err(_) = earlier.try_recv()
+        if confirmation
+            .replace(last)
+            .is_some_and(Confirmation::has_failed)
         {
             return Err(Error::Disconnected { target });
         }
     }
-    let Some(confirmed) = confirmed else {
+    let Some(mut confirmation) = confirmation else {
         return Ok(());
     };
-    let confirmed = async {
-        match confirmed.await {
-            Ok(true) => Ok(()),
-            // That is known of the last message only: those before it may have arrived.
-            Ok(false) if messages.len() == 1 => Err(Error::Unreachable {
-                target,
-                address: None,
-            }),
-            Ok(false) | Err(_) => Err(Error::Disconnected { target }),
-        }
-    };
-    let late = async {
-        // A timer costs more than a short message, and nearly all are confirmed before this.
-        peer.on_tick().await;
-        time_out(context, peer).await
-    };
-    or(confirmed, late).await
-}
-
-/// Fails when a send has taken too long. The timers of a session only notice a peer that
-/// acknowledges nothing, but a hostile one can acknowledge everything except this message.
-async fn time_out<S: Runtime>(context: &NodeContext<S>, peer: &Peer) -> Result<(), Error> {
-    let (runtime, config) = (&context.runtime, &context.transport);
-    let since = runtime.now();
-    loop {
-        let before = peer.link_stats().bytes_sent;
-        // Long enough to replace the connection. A pause of this process ends only one sleep.
-        for _ in 0..2 * config.attempts {
-            runtime.sleep(config.retry_interval).await;
-        }
-        let is_idle = peer.link_stats().bytes_sent < before + 2 * SEGMENT_BYTES as u64;
-        let (target, timeout) = (peer.node(), runtime.now().since(since));
-        if is_idle || timeout >= SEND_TIMEOUT {
-            return Err(Error::Timeout { target, timeout });
-        }
+    match poll_fn(|cx| confirmation.poll(cx, || peer.now())).await {
+        // That is known of the last message only: those before it may have arrived.
+        Err(Error::Unreachable { .. }) if messages.len() > 1 => Err(Error::Disconnected { target }),
+        result => result,
     }
-}
-
-/// A message too long for one piece.
-async fn send_long(peer: &Arc<Peer>, priority: Priority, body: &[u8]) -> Result<(), Error> {
-    let target = peer.node();
-    let sent = async {
-        let mut stream = OutgoingStream::open(peer.clone(), priority, body.len() as u64).await?;
-        stream.write_all(body).await?;
-        stream.finish().await
-    };
-    sent.await.map_err(|error| {
-        if error == (Error::StreamRefused { target }) {
-            // The other end refuses a long message when it has no room for it.
-            return Error::PeerBusy { target };
-        }
-        error
-    })
 }

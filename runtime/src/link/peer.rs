@@ -24,7 +24,7 @@ use quorate_core::transport::{
 
 use super::external::{External, NO_NODE};
 use super::reassembly::{Reassembly, SessionGeneration};
-use super::requests::{Answered, Waiter};
+use super::requests::{Answered, Confirmation, Waiter};
 use super::secure_link::SecureLink;
 use crate::inbox::usage::Usage;
 use crate::runtime::Clock;
@@ -46,8 +46,6 @@ pub(crate) struct Peer {
     room: Event,
     /// The session's timer runs again.
     watched: Event,
-    /// The supervisor has looked at the session, as it does while frames are unacknowledged.
-    ticked: Event,
     taken: [Taken; Priority::ALL.len()],
     taken_step: usize,
 }
@@ -153,7 +151,6 @@ impl Peer {
             writable: Event::new(),
             room: Event::new(),
             watched: Event::new(),
-            ticked: Event::new(),
             taken: Default::default(),
             taken_step: config.credit_bytes / 64,
         })
@@ -168,7 +165,7 @@ impl Peer {
         self.external.as_ref()
     }
 
-    pub(super) fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         (self.clock)()
     }
 
@@ -181,20 +178,18 @@ impl Peer {
         &self.usage
     }
 
-    /// Queues as many of the host's messages as fit. Returns their number, and a receiver that
-    /// gets `true` when the last of them is in the other host's inbox, and `false` when the last
-    /// will never arrive. An error there means that it is unknown whether they arrived.
+    /// Queues as many of the host's messages as fit. Returns their number, and the confirmation of
+    /// the last of them.
     pub(crate) fn send_messages(
         &self,
         priority: Priority,
-        deadline: Option<Time>,
         bodies: &[impl AsRef<[u8]>],
-    ) -> Result<(usize, Receiver<bool>), SubmitError> {
+    ) -> Result<(usize, Confirmation), SubmitError> {
         let now = self.now();
         let mut state = self.lock_open()?;
         let (mut count, mut last) = (0, 0);
         for body in bodies {
-            let body = body.as_ref();
+            let (body, deadline) = (body.as_ref(), None);
             let message = Outgoing::Message { body, deadline };
             match state.traffic.submit(now, priority, message) {
                 Ok(number) => last = number,
@@ -203,11 +198,10 @@ impl Peer {
             }
             count += 1;
         }
-        let (sender, confirmed) = channel();
-        let waiter = Waiter::Delivery(sender);
-        state.traffic.await_delivery(priority, last, waiter);
+        let (confirmation, waiter) = Confirmation::new(now, self.node);
+        state.traffic.await_delivery(now, priority, last, waiter);
         self.submitted(state);
-        Ok((count, confirmed))
+        Ok((count, confirmation))
     }
 
     /// Queues a request of the host; after `deadline` nobody waits for the reply.
@@ -295,10 +289,6 @@ impl Peer {
         self.writable.listen()
     }
 
-    pub(crate) fn on_tick(&self) -> EventListener {
-        self.ticked.listen()
-    }
-
     pub(super) fn on_watched(&self) -> EventListener {
         self.watched.listen()
     }
@@ -345,7 +335,6 @@ impl Peer {
             self.wake_senders();
             self.flush();
         }
-        self.ticked.notify(usize::MAX);
         stall
     }
 

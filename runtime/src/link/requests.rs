@@ -1,13 +1,16 @@
 //! The outcomes of sends: the status byte of a reply, and the waiters for each kind of outcome.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_channel::oneshot::Sender;
+use futures_channel::oneshot::{Receiver, Sender, channel};
 use quorate_core::balance::Report;
 use quorate_core::fixed::Permille;
 use quorate_core::id::NodeId;
 use quorate_core::payload::Payload;
-use quorate_core::transport::{Outcome, SubmitError};
+use quorate_core::time::Time;
+use quorate_core::transport::Outcome;
 
 use crate::error::Error;
 use crate::inbox::usage::Charge;
@@ -98,11 +101,8 @@ impl Answered {
 /// channel.
 #[derive(Debug)]
 pub(super) enum Waiter {
-    /// For all up to a message to be in the other host's inbox. Gets `false` if that last message
-    /// will never arrive.
-    Delivery(Sender<bool>),
-    /// For the other host to have read a stream.
-    Reader(Sender<Result<(), SubmitError>>),
+    /// For the other host to have all messages up to one, or to have read a stream.
+    Confirmation(Sender<Outcome<'static>>),
     Reply(Sender<Answered>),
     /// For the acknowledgement of a reply, which counts against its requester until then.
     Acknowledgement(Charge),
@@ -111,12 +111,13 @@ pub(super) enum Waiter {
 impl Waiter {
     pub(super) fn end(self, outcome: Outcome<'_>) {
         let _caller_gone = match (self, outcome) {
-            (Waiter::Delivery(waiter), Outcome::Delivered) => waiter.send(true).is_err(),
-            (Waiter::Delivery(waiter), Outcome::Undelivered) => waiter.send(false).is_err(),
-            (Waiter::Reader(waiter), Outcome::Delivered) => waiter.send(Ok(())).is_err(),
-            (Waiter::Reader(waiter), Outcome::Refused) => {
-                waiter.send(Err(SubmitError::NoStream)).is_err()
-            }
+            (Waiter::Confirmation(waiter), outcome) => match outcome {
+                Outcome::Delivered => waiter.send(Outcome::Delivered).is_err(),
+                Outcome::Refused => waiter.send(Outcome::Refused).is_err(),
+                Outcome::Late => waiter.send(Outcome::Late).is_err(),
+                Outcome::Undelivered => waiter.send(Outcome::Undelivered).is_err(),
+                Outcome::Reply(_) | Outcome::Unknown => true,
+            },
             (Waiter::Reply(waiter), outcome) => match outcome {
                 Outcome::Reply(body) => waiter.send(Answered::from_body(body)).is_err(),
                 Outcome::Late => waiter.send(Answered::Late).is_err(),
@@ -124,8 +125,57 @@ impl Waiter {
                 Outcome::Delivered | Outcome::Refused | Outcome::Unknown => true,
             },
             (Waiter::Acknowledgement(charge), _) => return drop(charge),
-            (Waiter::Delivery(_) | Waiter::Reader(_), _) => true,
         };
+    }
+}
+
+/// Tells a sender whether the other host has its message, or has read its stream.
+#[derive(Debug)]
+pub(crate) struct Confirmation {
+    target: NodeId,
+    sent_at: Time,
+    outcome: Receiver<Outcome<'static>>,
+}
+
+impl Confirmation {
+    /// A confirmation for what is sent now, and the waiter that completes it.
+    pub(super) fn new(now: Time, target: NodeId) -> (Confirmation, Waiter) {
+        let (sender, outcome) = channel();
+        let confirmation = Confirmation {
+            target,
+            sent_at: now,
+            outcome,
+        };
+        (confirmation, Waiter::Confirmation(sender))
+    }
+
+    /// Polls for the result. `now` is asked only to report a timeout.
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: impl FnOnce() -> Time,
+    ) -> Poll<Result<(), Error>> {
+        let target = self.target;
+        Poll::Ready(match ready!(Pin::new(&mut self.outcome).poll(cx)) {
+            Ok(Outcome::Delivered) => Ok(()),
+            Ok(Outcome::Refused) => Err(Error::StreamRefused { target }),
+            Ok(Outcome::Late) => Err(Error::Timeout {
+                target,
+                timeout: now().since(self.sent_at),
+            }),
+            Ok(Outcome::Undelivered) => Err(Error::Unreachable {
+                target,
+                address: None,
+            }),
+            Ok(Outcome::Reply(_) | Outcome::Unknown) | Err(_) => {
+                Err(Error::Disconnected { target })
+            }
+        })
+    }
+
+    /// Whether the send has ended without a confirmation.
+    pub(crate) fn has_failed(mut self) -> bool {
+        !matches!(self.outcome.try_recv(), Ok(None | Some(Outcome::Delivered)))
     }
 }
 

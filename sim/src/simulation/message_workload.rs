@@ -234,7 +234,7 @@ impl Simulation {
         context.endpoint.waiting.push_back(QueuedSend {
             id,
             choice,
-            since: now,
+            place: None,
             sender,
         });
     }

@@ -70,9 +70,6 @@ pub(crate) enum SessionOutput {
         stream: u16,
         is_complete: bool,
     },
-    Refused {
-        stream: u16,
-    },
     /// The host may have more to send now.
     Room,
 }
@@ -161,8 +158,9 @@ impl LinkOutputs {
                 stream,
                 is_complete,
             },
-            Output::StreamRefused { stream } => SessionOutput::Refused { stream },
-            Output::StreamClosed { .. } | Output::Room => SessionOutput::Room,
+            Output::StreamRefused { .. } | Output::StreamClosed { .. } | Output::Room => {
+                SessionOutput::Room
+            }
         };
         for_host.push(LinkOutput::SessionOutput(session_output));
     }

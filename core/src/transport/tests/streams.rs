@@ -275,14 +275,11 @@ impl Bottleneck {
         a.session.waiting_bytes(Priority::Low)
     }
 
-    /// Opens another stream, as soon as there is room.
     fn open(&mut self) -> u16 {
-        loop {
-            match self.a.session.open_stream(NOW, Priority::Low, 64 << 20) {
-                Ok(stream) => return stream,
-                Err(_) => self.advance(),
-            };
-        }
+        self.a
+            .session
+            .open_stream(NOW, Priority::Low, 64 << 20)
+            .unwrap()
     }
 
     fn write_until_full(&mut self, stream: u16) -> usize {
@@ -308,13 +305,10 @@ fn busy_stream_leaves_room_for_a_waiting_message() {
 }
 
 #[test]
-fn busy_stream_leaves_room_to_open_another() {
+fn stream_opens_although_another_has_filled_the_queue() {
     let mut path = Bottleneck::new();
-    let is_open = (0..3).any(|_| {
-        path.advance();
-        path.a.session.open_stream(NOW, Priority::Low, 0).is_ok()
-    });
-    assert!(is_open);
+    assert!(!path.send(1000));
+    assert_eq!(path.a.session.open_stream(NOW, Priority::Low, 0), Ok(2));
 }
 
 #[test]

@@ -3,9 +3,10 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::super::frame::{Header, Kind};
 use super::super::{
     Link, Outcome, Outgoing, Priority, Reply, Stall, SubmitError, Traffic, TrafficOutput,
-    WAITING_REPLY_BYTES_MAX,
+    VersionRange, WAITING_REPLY_BYTES_MAX,
 };
 use super::harness::{End, Event, NOW, config, exchange, hello, pair};
 use crate::time::Time;
@@ -89,7 +90,7 @@ impl Host {
         let message = Outgoing::Message { body, deadline };
         let number = self.traffic.submit(NOW, Priority::Normal, message).unwrap();
         self.traffic
-            .await_delivery(Priority::Normal, number, waiter);
+            .await_delivery(NOW, Priority::Normal, number, waiter);
     }
 
     /// Whether the class `Low` takes a message of `len` bytes.
@@ -175,9 +176,9 @@ fn each_waiter_learns_how_its_send_ended() {
     a.request(3, NOW + ms(400));
     for waiter in [4, 5] {
         let traffic = &mut a.traffic;
-        let stream = traffic.session.open_stream(NOW, Priority::Low, 0).unwrap();
+        let stream = traffic.open_stream(NOW, Priority::Low, 0, waiter).unwrap();
         traffic.session.write_stream(NOW, stream, b"s").unwrap();
-        traffic.finish_stream(NOW, stream, waiter).unwrap();
+        traffic.end_stream(NOW, stream, true).unwrap();
     }
     a.other.consumes = false;
     let events = a.exchange();
@@ -204,7 +205,101 @@ fn each_waiter_learns_how_its_send_ended() {
     assert_eq!(a.traffic.deadline(), Some(NOW + ms(400)));
     assert_eq!((a.tick(399), a.ended.len()), (None, 4));
     assert_eq!((a.tick(400), a.ended[4]), (None, (3, "late")));
-    assert_eq!(a.traffic.deadline(), None);
+    assert_eq!(a.tick(2_000), None, "the send timeout finds nobody waiting");
+    assert_eq!((a.traffic.deadline(), a.ended.len()), (None, 5));
+}
+
+/// A long message (1) and a stream (2) that the peer acknowledges, and never reads.
+fn host_with_unread_streams() -> Host {
+    let mut a = Host::new();
+    a.other.consumes = false;
+    for (waiter, total) in [(1, 1), (2, 0)] {
+        let traffic = &mut a.traffic;
+        let id = traffic
+            .open_stream(NOW, Priority::Low, total, waiter)
+            .unwrap();
+        traffic.session.write_stream(NOW, id, b"s").unwrap();
+        traffic.end_stream(NOW, id, true).unwrap();
+    }
+    a.exchange();
+    a
+}
+
+/// Ticks at each deadline until a send ends, and returns the second at which it does.
+fn run_until_a_send_ends(a: &mut Host, mut between_ticks: impl FnMut(&mut Host)) -> u64 {
+    loop {
+        between_ticks(a);
+        let at = a.traffic.deadline().unwrap().since(NOW).as_secs();
+        assert_eq!(a.tick(at * 1000), None);
+        if !a.ended.is_empty() {
+            return at;
+        }
+    }
+}
+
+#[test]
+fn long_message_times_out_in_an_idle_session_and_a_stream_does_not() {
+    let mut a = host_with_unread_streams();
+    assert_eq!(run_until_a_send_ends(&mut a, |_| {}), 14);
+    assert_eq!(
+        (&a.ended[..], a.traffic.deadline()),
+        (&[(1, "late")][..], None)
+    );
+}
+
+#[test]
+fn message_waits_ten_minutes_in_a_busy_session() {
+    let mut a = host_with_unread_streams();
+    let send_bulk = |a: &mut Host| {
+        let bulk = Outgoing::Service { body: &[0; 10_000] };
+        a.traffic.session.submit(NOW, Priority::High, bulk).unwrap();
+        a.exchange();
+    };
+    assert_eq!(run_until_a_send_ends(&mut a, send_bulk), 602);
+}
+
+#[test]
+fn pause_of_the_sender_does_not_time_a_message_out() {
+    let mut a = host_with_unread_streams();
+    a.tick(3_600_000);
+    assert_eq!(run_until_a_send_ends(&mut a, |_| {}), 3_612);
+}
+
+#[test]
+fn message_times_out_when_the_peer_acknowledges_only_other_classes() {
+    let mut a = Host::new();
+    a.receive_requests(1);
+    a.send(1);
+    assert_eq!(a.reply(0, 1), Ok(false));
+    // As far as the retry timer knows, the session makes progress.
+    let withhold_acks = |a: &mut Host| {
+        let now = a.traffic.deadline().unwrap();
+        let ping = Outgoing::Service { body: b"ping" };
+        let (traffic, link) = (&mut a.traffic, &mut a.link);
+        let number = traffic.session.submit(now, Priority::High, ping).unwrap();
+        link.transmit(now, &mut traffic.session, &mut Vec::new(), |_| {});
+        let ack = Header {
+            class: Priority::High,
+            number,
+            ..Header::new(VersionRange::OURS.max, Kind::Ack)
+        };
+        traffic.receive(now, link, &ack.encode(0), &mut note(&mut a.ended));
+    };
+    assert_eq!(run_until_a_send_ends(&mut a, withhold_acks), 14);
+    assert_eq!(
+        a.ended,
+        [(1, "late")],
+        "the reply counts against its quota until it is acknowledged"
+    );
+}
+
+#[test]
+fn aborted_stream_is_not_reported_as_delivered() {
+    let mut a = Host::new();
+    let id = a.traffic.open_stream(NOW, Priority::Low, 0, 1).unwrap();
+    a.traffic.end_stream(NOW, id, false).unwrap();
+    a.exchange();
+    assert_eq!((a.traffic.session.active_streams(), a.ended.len()), (0, 0));
 }
 
 #[test]

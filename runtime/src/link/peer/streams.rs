@@ -3,11 +3,10 @@
 use std::fmt;
 
 use async_channel::Receiver;
-use futures_channel::oneshot;
 use quorate_core::transport::{Priority, SubmitError};
 
 use super::super::reassembly::{Chunk, SessionGeneration};
-use super::super::requests::Waiter;
+use super::super::requests::Confirmation;
 use super::Peer;
 
 /// Names a stream, among those that were opened in its direction.
@@ -19,20 +18,19 @@ pub(crate) struct StreamId {
 }
 
 impl Peer {
-    /// Opens a stream.
+    /// Opens a stream of `total` bytes, 0 if that is not known.
     pub(crate) fn open_stream(
         &self,
         priority: Priority,
         total: u64,
-    ) -> Result<StreamId, SubmitError> {
+    ) -> Result<(StreamId, Confirmation), SubmitError> {
+        let now = self.now();
+        let (confirmation, waiter) = Confirmation::new(now, self.node);
         let mut state = self.lock_open()?;
-        let number = state
-            .traffic
-            .session
-            .open_stream(self.now(), priority, total)?;
+        let number = state.traffic.open_stream(now, priority, total, waiter)?;
         let generation = state.reassembly.generation;
         self.submitted(state);
-        Ok(StreamId { generation, number })
+        Ok((StreamId { generation, number }, confirmation))
     }
 
     /// Queues the beginning of `bytes`.
@@ -49,26 +47,14 @@ impl Peer {
         Ok(taken)
     }
 
-    /// Ends a stream; tells when the other host has read all of it, or has refused it.
-    pub(crate) fn finish_stream(
+    /// Ends a stream, or aborts it if it is not complete.
+    pub(crate) fn end_stream(
         &self,
         stream: StreamId,
-    ) -> Result<oneshot::Receiver<Result<(), SubmitError>>, SubmitError> {
-        let mut state = self.lock_of(stream.generation)?;
-        let now = self.now();
-        let (sender, outcome) = oneshot::channel();
-        let waiter = Waiter::Reader(sender);
-        state.traffic.finish_stream(now, stream.number, waiter)?;
-        self.submitted(state);
-        Ok(outcome)
-    }
-
-    /// Aborts a stream.
-    pub(crate) fn abort_stream(&self, stream: StreamId) -> Result<(), SubmitError> {
-        let mut state = self.lock_of(stream.generation)?;
-        let now = self.now();
-        let session = &mut state.traffic.session;
-        session.end_stream(now, stream.number, false)?;
+        is_complete: bool,
+    ) -> Result<(), SubmitError> {
+        let (now, mut state) = (self.now(), self.lock_of(stream.generation)?);
+        state.traffic.end_stream(now, stream.number, is_complete)?;
         self.submitted(state);
         Ok(())
     }

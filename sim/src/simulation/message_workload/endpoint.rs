@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::seed::Random;
-use quorate_core::transport::Priority;
+use quorate_core::transport::{Place, Priority};
 
 use crate::sends::Choice;
 
@@ -70,7 +70,8 @@ pub(super) struct Endpoint {
 pub(super) struct QueuedSend {
     pub(super) id: u64,
     pub(super) choice: Choice,
-    pub(super) since: u64,
+    /// Its place in line, once it has found no room.
+    pub(super) place: Option<Place>,
     /// The index of its sender.
     pub(super) sender: usize,
 }

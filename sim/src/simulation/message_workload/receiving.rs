@@ -54,7 +54,6 @@ impl EndpointContext<'_> {
                 stream,
                 is_complete,
             } => self.on_ended(network_link, stream, is_complete),
-            SessionOutput::Refused { stream } => self.on_refused(stream),
             SessionOutput::Room => self.endpoint.is_send_due = true,
         }
     }

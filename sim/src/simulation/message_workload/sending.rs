@@ -4,15 +4,13 @@ use std::mem;
 
 use quorate_core::transport::{Outgoing as Frame, Priority, Reply, SubmitError};
 
-use super::endpoint::{Outgoing, QueuedSend, Waiter};
+use super::endpoint::{Outgoing, Waiter};
 use super::{EndpointContext, class_of};
 use crate::checkers::arrives_once::Written;
 use crate::checkers::sends_end::Outcome;
-use crate::sends::{self, Kind};
+use crate::sends::{self, Choice, Kind};
 use std::time::Duration;
 
-/// A new stream waits this long for queue space.
-const ROOM_NS: u64 = 10_000_000_000;
 /// The deadlines of requests.
 const DEADLINE_NS: std::ops::RangeInclusive<u64> = 300_000_000..=6_000_000_000;
 /// A stream is written in chunks of this size.
@@ -27,41 +25,36 @@ impl EndpointContext<'_> {
         self.write_streams();
     }
 
-    /// Submits waiting sends, in order within each class. Streams have an order of their own.
+    /// Submits waiting sends. Those that find no room wait in line.
     fn send_waiting(&mut self) {
-        let mut is_full = [false; Priority::ALL.len() + 1];
-        for queued_send in mem::take(&mut self.endpoint.waiting) {
-            let is_stream = matches!(queued_send.choice.kind, Kind::Stream | Kind::Long);
-            let queue = match is_stream {
-                true => Priority::ALL.len(),
-                false => queued_send.choice.class.index(),
-            };
-            let submitted = match is_full[queue] {
-                true => Err(SubmitError::Full),
-                false => self.submit(&queued_send),
-            };
-            let has_time = match is_stream {
-                true => self.now < queued_send.since + ROOM_NS,
-                false => !self.traffic.is_stuck(queued_send.choice.class),
-            };
-            if submitted == Err(SubmitError::Full) && has_time {
-                is_full[queue] = true;
-                self.endpoint.waiting.push_back(queued_send);
-                continue;
+        for mut send in mem::take(&mut self.endpoint.waiting) {
+            if !matches!(send.choice.kind, Kind::Stream | Kind::Long) {
+                send.choice.len = send.choice.len.min(self.traffic.session.plain_bytes_max());
             }
-            self.senders[queued_send.sender].waiting -= 1;
+            let submitted = self.submit(send.id, send.choice);
+            if submitted == Err(SubmitError::Full) {
+                let join = || self.traffic.join_line(send.choice.class, send.choice.len);
+                let place = *send.place.get_or_insert_with(join);
+                if !self.traffic.has_waited_in_vain(place) {
+                    self.endpoint.waiting.push_back(send);
+                    continue;
+                }
+            }
+            if let Some(place) = send.place {
+                // The later ones in line are tried next anyway.
+                self.traffic.leave_line(place);
+            }
+            self.senders[send.sender].waiting -= 1;
             if let Err(error) = submitted {
-                self.end(queued_send.id, outcome(error));
+                self.end(send.id, outcome(error));
             }
         }
     }
 
-    fn submit(&mut self, queued_send: &QueuedSend) -> Result<(), SubmitError> {
-        let QueuedSend { id, choice, .. } = *queued_send;
+    fn submit(&mut self, id: u64, choice: Choice) -> Result<(), SubmitError> {
         match choice.kind {
             Kind::Message | Kind::Broadcast => {
-                let len = choice.len.min(self.traffic.session.plain_bytes_max());
-                let body = &sends::body(id, len);
+                let body = &sends::body(id, choice.len);
                 let deadline = None;
                 let number = self.submit_frame(choice.class, Frame::Message { body, deadline })?;
                 let direction = self.direction();
@@ -71,8 +64,7 @@ impl EndpointContext<'_> {
                 self.await_delivery(number, Waiter::Sender(id));
             }
             Kind::Request => {
-                let len = choice.len.min(self.traffic.session.plain_bytes_max());
-                let body = &sends::body(id, len);
+                let body = &sends::body(id, choice.len);
                 let left = self.random.within(DEADLINE_NS);
                 let deadline = self.local + Duration::from_nanos(left);
                 let waiter = Waiter::Sender(id);
@@ -87,23 +79,15 @@ impl EndpointContext<'_> {
                     self.end(id, Outcome::Cancelled);
                 }
             }
-            Kind::Stream | Kind::Long => self.open(id, queued_send)?,
+            Kind::Stream | Kind::Long => self.open(id, choice)?,
         }
         Ok(())
     }
 
-    fn open(&mut self, id: u64, queued_send: &QueuedSend) -> Result<(), SubmitError> {
-        let choice = queued_send.choice;
-        let len = choice.len;
-        let total = if choice.kind == Kind::Long {
-            len as u64
-        } else {
-            0
-        };
-        let stream = self
-            .traffic
-            .session
-            .open_stream(self.local, choice.class, total)?;
+    fn open(&mut self, id: u64, choice: Choice) -> Result<(), SubmitError> {
+        let (len, waiter) = (choice.len, Waiter::Sender(id));
+        let total = if choice.kind == Kind::Long { len } else { 0 };
+        let stream = (self.traffic).open_stream(self.local, choice.class, total as u64, waiter)?;
         let written = Written { id, len };
         let direction = self.direction();
         let checker = &mut self.checkers.arrives_once;
@@ -147,7 +131,8 @@ impl EndpointContext<'_> {
 
     fn await_delivery(&mut self, number: u64, waiter: Waiter) {
         let (Waiter::Sender(id) | Waiter::Checkers(id)) = waiter;
-        self.traffic.await_delivery(class_of(id), number, waiter);
+        self.traffic
+            .await_delivery(self.local, class_of(id), number, waiter);
     }
 
     fn send_replies(&mut self) {
@@ -193,28 +178,17 @@ impl EndpointContext<'_> {
             let before = self.traffic.session.waiting_bytes(class);
             match self.traffic.session.write_stream(self.local, stream, piece) {
                 Ok(taken) => outgoing.written += taken,
-                Err(SubmitError::Full) => return true,
-                Err(error) => {
-                    self.end(id, outcome(error));
-                    return false;
-                }
+                // The outcome of a stream that is over is on its way to `ended`.
+                Err(_) => return true,
             }
             self.check_room(class, before, false);
         }
-        let ended = match outgoing.gives_up_at {
-            None => (self.traffic).finish_stream(self.local, stream, Waiter::Sender(id)),
-            Some(_) => {
-                self.end(id, Outcome::Cancelled);
-                self.traffic
-                    .session
-                    .end_stream(self.local, stream, false)
-                    .map(drop)
-            }
-        };
-        if let Err(error) = ended {
-            self.end(id, outcome(error));
+        let is_complete = outgoing.gives_up_at.is_none();
+        let ended = self.traffic.end_stream(self.local, stream, is_complete);
+        if ended.is_ok() && !is_complete {
+            self.end(id, Outcome::Cancelled);
         }
-        false
+        ended.is_err()
     }
 
     /// Reports an outcome to the checkers, and ends the send if its sender waits for this.
@@ -225,27 +199,22 @@ impl EndpointContext<'_> {
         } else if outcome == Outcome::Undelivered {
             verify!(self: arrives_once.undelivered(id));
         }
+        let mut streams = self.endpoint.outgoing.iter();
+        if let Some((&stream, _)) = streams.find(|(_, it)| it.id == id) {
+            self.endpoint.outgoing.remove(&stream);
+            let _over_already = self.traffic.end_stream(self.local, stream, false);
+        }
         if let Waiter::Sender(id) = waiter {
             self.end(id, outcome);
         }
     }
 
-    /// Ends a stream that the other end has refused.
-    pub(super) fn on_refused(&mut self, stream: u16) {
-        if let Some(outgoing) = self.endpoint.outgoing.remove(&stream) {
-            let _over_already = self.traffic.session.end_stream(self.local, stream, false);
-            self.end(outgoing.id, Outcome::Refused);
-        }
-    }
-
-    /// Drops the streams and replies of a lost session. Their outcome is unknown.
+    /// Drops the incoming streams and the replies of a lost session.
     pub(super) fn on_session_lost(&mut self) {
         let endpoint = &mut *self.endpoint;
-        let outgoing = mem::take(&mut endpoint.outgoing).into_values();
-        let mut lost: Vec<u64> = outgoing.map(|it| it.id).collect();
         endpoint.incoming.clear();
         // Requests of the session that is over get no reply in the next one.
-        lost.extend(mem::take(&mut endpoint.replies).into_iter().map(|it| it.0));
+        let lost = mem::take(&mut endpoint.replies);
         for (_, request) in endpoint
             .inboxes
             .iter_mut()
@@ -253,7 +222,7 @@ impl EndpointContext<'_> {
         {
             *request = None;
         }
-        for id in lost {
+        for (id, ..) in lost {
             self.end(id, Outcome::Unknown);
         }
         self.checkers.arrives_once.lost(self.network_link);
