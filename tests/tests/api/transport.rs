@@ -21,7 +21,10 @@ use quorate_tokio::runtime::TokioRuntime;
 
 /// `len` bytes of a repeating pattern.
 fn text(len: usize) -> Vec<u8> {
-    (0..len).map(|at| (at % 251) as u8).collect()
+    // Byte by byte, an unoptimized build needs seconds for the longest message.
+    let mut text = Vec::from_iter(0..251).repeat(len.div_ceil(251));
+    text.truncate(len);
+    text
 }
 
 async fn messages_arrive_in_order_whatever_their_length<S: Runtime, T: Runtime>() {
