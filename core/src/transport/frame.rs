@@ -125,15 +125,23 @@ impl Header {
     }
 
     /// The bytes of a header whose body has `len` bytes.
+    #[inline]
     pub(super) fn encode(self, len: usize) -> [u8; HEADER_LEN] {
         let class = self.class as u8 | if self.more { 0x80 } else { 0 };
         let len = u16::try_from(len).unwrap_or(u16::MAX);
-        let mut bytes = [0; HEADER_LEN];
-        bytes[..4].copy_from_slice(&[self.version, self.kind as u8, class, self.code]);
-        bytes[4..6].copy_from_slice(&len.to_le_bytes());
-        bytes[6..8].copy_from_slice(&self.stream.to_le_bytes());
-        bytes[8..].copy_from_slice(&self.number.to_le_bytes());
-        bytes
+        let ([l0, l1], [s0, s1]) = (len.to_le_bytes(), self.stream.to_le_bytes());
+        let fields = [
+            self.version,
+            self.kind as u8,
+            class,
+            self.code,
+            l0,
+            l1,
+            s0,
+            s1,
+        ];
+        // As one number it takes two stores, instead of one for each field.
+        (u128::from(u64::from_le_bytes(fields)) | u128::from(self.number) << 64).to_le_bytes()
     }
 
     /// Appends a frame whose body the codec writes.

@@ -152,6 +152,7 @@ impl SendQueue {
 
     /// Splits a message into frames and queues them. `prefix` precedes the body. Returns the number
     /// of the last frame.
+    #[inline]
     pub(super) fn push_message(
         &mut self,
         now: Time,
@@ -172,40 +173,43 @@ impl SendQueue {
     }
 
     /// Queues one frame and returns its number.
+    #[inline]
     pub(super) fn push(&mut self, now: Time, header: Header, prefix: &[u8], body: &[u8]) -> u64 {
         let len = prefix.len() + body.len();
         debug_assert!(len <= BODY_BYTES_MAX, "push_message splits longer bodies");
         let size = HEADER_LEN + len;
-        // A segment that was sent before stays as it was.
-        let fits = |segment: &Segment| {
-            segment.bytes.len() + size <= SEGMENT_BYTES && segment.last > self.sent
-        };
-        if !self.waiting.back().is_some_and(fits) {
-            // Where a segment waits already, more frames are likely to follow.
-            let is_first = self.waiting.is_empty();
-            let capacity = if is_first { size } else { SEGMENT_BYTES };
-            self.waiting.push_back(Segment {
-                bytes: Vec::with_capacity(capacity),
-                frames: 0,
-                last: 0,
-                queued_at: now,
-                sample: None,
-            });
-        }
         self.queued += 1;
         self.waiting_bytes += size;
         let number = self.queued;
-        if let Some(segment) = self.waiting.back_mut() {
-            let header = Header { number, ..header };
-            segment.bytes.extend_from_slice(&header.encode(len));
-            if !prefix.is_empty() {
-                segment.bytes.extend_from_slice(prefix);
-            }
-            segment.bytes.extend_from_slice(body);
-            segment.frames += 1;
-            segment.last = number;
+        let segment = match self.waiting.back_mut() {
+            // A segment that was sent before stays as it was.
+            Some(last) if last.bytes.len() + size <= SEGMENT_BYTES && last.last > self.sent => last,
+            Some(_) | None => self.begin_segment(now, size),
+        };
+        let header = Header { number, ..header };
+        segment.bytes.extend_from_slice(&header.encode(len));
+        if !prefix.is_empty() {
+            segment.bytes.extend_from_slice(prefix);
         }
+        segment.bytes.extend_from_slice(body);
+        segment.frames += 1;
+        segment.last = number;
         number
+    }
+
+    /// Adds an empty segment for a frame of `size` bytes.
+    fn begin_segment(&mut self, now: Time, size: usize) -> &mut Segment {
+        // Where a segment waits already, more frames are likely to follow.
+        let ahead = self.waiting.len();
+        let capacity = if ahead == 0 { size } else { SEGMENT_BYTES };
+        self.waiting.push_back(Segment {
+            bytes: Vec::with_capacity(capacity),
+            frames: 0,
+            last: 0,
+            queued_at: now,
+            sample: None,
+        });
+        &mut self.waiting[ahead]
     }
 
     /// The size of the next segment.

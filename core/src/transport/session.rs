@@ -423,6 +423,7 @@ impl Session {
     ///
     /// # Errors
     /// [`SubmitError`]: nothing was queued.
+    #[inline]
     pub fn submit(
         &mut self,
         now: Time,
@@ -434,6 +435,7 @@ impl Session {
 
     /// As [`submit`](Self::submit), but a message that is shorter than one of `waiting_len` bytes
     /// leaves room for that one, in the queue and in the peer's window.
+    #[inline]
     pub(super) fn submit_behind(
         &mut self,
         now: Time,
@@ -497,6 +499,7 @@ impl Session {
     }
 
     /// A numbered frame of the peer.
+    #[inline]
     pub(super) fn on_numbered(
         &mut self,
         now: Time,
@@ -534,6 +537,7 @@ impl Session {
         taken
     }
 
+    #[inline]
     fn on_message(
         &mut self,
         frame: &Frame<'_>,
@@ -974,6 +978,7 @@ impl Session {
 
     // Retrying and giving up.
 
+    #[inline]
     fn start_retry_timer(&mut self, now: Time) {
         if !self.retry_timer.is_set() {
             self.retry_timer.set(now + self.config.retry_interval);
@@ -1139,6 +1144,7 @@ impl Session {
         self.stats.as_deref().copied().unwrap_or_default()
     }
 
+    #[inline]
     fn counters(&mut self) -> &mut SessionStats {
         self.stats.get_or_insert_default()
     }
@@ -1146,7 +1152,10 @@ impl Session {
 
 /// The bytes of a message with the headers of its frames.
 fn cost_of(len: usize) -> usize {
-    len + len.div_ceil(BODY_BYTES_MAX).max(1) * HEADER_LEN
+    match len {
+        ..=BODY_BYTES_MAX => len + HEADER_LEN,
+        _ => len + len.div_ceil(BODY_BYTES_MAX) * HEADER_LEN,
+    }
 }
 
 /// Whether the receiver's host limits messages of this kind. The requester has room for a reply,

@@ -211,7 +211,7 @@ impl<W> Traffic<W> {
     /// `waiter` learns whether everything of a class up to `number` has arrived.
     pub fn await_delivery(&mut self, now: Time, priority: Priority, number: u64, waiter: W) {
         let since = Some(self.start_send_timeout(now));
-        self.waiters.deliveries[priority.index()].push_back((number, Waiting { waiter, since }));
+        self.waiters.deliveries[priority.index()].push_back((number, Awaited { waiter, since }));
     }
 
     /// Returns the tick from which a message waits.
@@ -284,7 +284,7 @@ impl<W> Traffic<W> {
         if let Some(waiter) = waiter {
             let since = None;
             self.waiters.deliveries[priority.index()]
-                .push_back((number, Waiting { waiter, since }));
+                .push_back((number, Awaited { waiter, since }));
         }
         number
     }
@@ -310,7 +310,7 @@ impl<W> Traffic<W> {
     ) -> Result<u16, SubmitError> {
         let id = self.session.open_stream(now, priority, total)?;
         let since = (total > 0).then(|| self.start_send_timeout(now));
-        self.waiters.streams.insert(id, Waiting { waiter, since });
+        self.waiters.streams.insert(id, Awaited { waiter, since });
         Ok(id)
     }
 
@@ -542,7 +542,7 @@ struct Request<W> {
 
 /// Who waits for the peer to confirm a message, a reply or a stream.
 #[derive(Debug)]
-struct Waiting<W> {
+struct Awaited<W> {
     waiter: W,
     /// For a message, the tick of the [`SendTimeout`] at which it was submitted.
     since: Option<u32>,
@@ -552,8 +552,8 @@ struct Waiting<W> {
 #[derive(Debug)]
 struct Waiters<W> {
     /// Per class, in the order of the numbers that they wait for.
-    deliveries: PerClass<VecDeque<(u64, Waiting<W>)>>,
-    streams: BTreeMap<u16, Waiting<W>>,
+    deliveries: PerClass<VecDeque<(u64, Awaited<W>)>>,
+    streams: BTreeMap<u16, Awaited<W>>,
     replies: WaitingReplies<W>,
     next_request: u64,
     requests: BTreeMap<u64, Request<W>>,
@@ -575,12 +575,20 @@ impl<W> Waiters<W> {
     /// Reports the sends that an output ends, and then the output itself.
     #[inline]
     fn pass_on(&mut self, output: Output<'_>, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
+        // Most outputs are these two, and only this short path is inlined.
+        if !matches!(output, Output::Message { .. } | Output::Node { .. }) {
+            self.end_sends(&output, sink);
+        }
+        sink(TrafficOutput::Link(&output));
+    }
+
+    fn end_sends(&mut self, output: &Output<'_>, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
         let mut end = |waiter: Option<W>, outcome| {
             if let Some(waiter) = waiter {
                 sink(TrafficOutput::Ended(waiter, outcome));
             }
         };
-        match &output {
+        match output {
             Output::Acked { priority, number } => {
                 let waiting = &mut self.deliveries[priority.index()];
                 while waiting.front().is_some_and(|(last, _)| last <= number) {
@@ -608,7 +616,6 @@ impl<W> Waiters<W> {
             | Output::Room
             | Output::Closed(_) => {}
         }
-        sink(TrafficOutput::Link(&output));
     }
 
     /// Ends the messages that have waited since a tick that `is_late`. Returns whether others wait.
@@ -618,7 +625,7 @@ impl<W> Waiters<W> {
         sink: &mut impl FnMut(TrafficOutput<'_, W>),
     ) -> bool {
         let mut others_wait = false;
-        let mut keep = |waiting: Waiting<W>| {
+        let mut keep = |waiting: Awaited<W>| {
             if waiting.since.is_some_and(&is_late) {
                 sink(TrafficOutput::Ended(waiting.waiter, Outcome::Late));
                 return None;
@@ -645,11 +652,11 @@ impl<W> Waiters<W> {
             }
         };
         for (priority, waiting) in self.deliveries.iter_mut().enumerate() {
-            for (number, Waiting { waiter, .. }) in mem::take(waiting) {
+            for (number, Awaited { waiter, .. }) in mem::take(waiting) {
                 sink(TrafficOutput::Ended(waiter, outcome(priority, number)));
             }
         }
-        for Waiting { waiter, .. } in mem::take(&mut self.streams).into_values() {
+        for Awaited { waiter, .. } in mem::take(&mut self.streams).into_values() {
             sink(TrafficOutput::Ended(waiter, Outcome::Unknown));
         }
         for waiter in mem::replace(&mut self.replies, WaitingReplies::new()).into_waiters() {
