@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate_core::balance::{Holders, InFlight, Report, Request, Routes, Snapshot, Target, Viewpoint};
+use quorate_core::balance::{
+    Holders, InFlight, Report, Request, Routes, Snapshot, Target, Viewpoint,
+};
 use quorate_core::control::Strategy;
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::time::Time;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Connection, Endpoint, RecvStream, ServerConfig};
+use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::oneshot;
 
 use super::super::certificates::{Certificates, name};
@@ -65,14 +66,19 @@ async fn take(stream: &mut RecvStream, len: usize, mut each: impl FnMut(&[u8])) 
     }
 }
 
-/// One stream of framed messages.
+/// One stream of framed messages, in writes of 64 KiB like those of the bare rustls baseline. quinn
+/// keeps each write apart and searches through them for each packet, so a write for each message
+/// would measure that search.
 pub fn one_way(certificates: &Certificates, len: usize, count: u64) {
     let sending = async |connection: Connection| {
-        let mut stream = connection.open_uni().await.expect("a stream");
+        let stream = connection.open_uni().await.expect("a stream");
+        let mut buffered = BufWriter::with_capacity(64 * 1024, stream);
         let frame = vec![7; HEADER + len];
         for _ in 0..count {
-            stream.write_all(&frame).await.expect("it goes");
+            buffered.write_all(&frame).await.expect("it goes");
         }
+        buffered.flush().await.expect("it goes");
+        let mut stream = buffered.into_inner();
         stream.finish().expect("it ends");
         stream.stopped().await.expect("all arrived");
     };
