@@ -44,9 +44,9 @@ fn role(name: &str) -> RoleName {
 }
 
 /// Changes a fact at its owner, and returns the notification.
-type Fact = Box<dyn FnOnce(&mut Owners) -> Input>;
+type Update = Box<dyn FnOnce(&mut Owners) -> Input>;
 
-fn listed(member: Member) -> Fact {
+fn listed(member: Member) -> Update {
     Box::new(|owners| {
         let node = member.node;
         owners.membership.set_member(member);
@@ -54,16 +54,16 @@ fn listed(member: Member) -> Fact {
     })
 }
 
-fn alive(peer: Peer, zone: Option<Zone>) -> Fact {
+fn alive(peer: Peer, zone: Option<Zone>) -> Update {
     let member = member(peer, State::Alive);
     listed(Member { zone, ..member })
 }
 
-fn gone(peer: Peer) -> Fact {
+fn gone(peer: Peer) -> Update {
     listed(member(peer, State::Dead))
 }
 
-fn suspicion(peer: Peer, is_suspected: bool) -> Fact {
+fn suspicion(peer: Peer, is_suspected: bool) -> Update {
     Box::new(move |owners| {
         let mut member = owners.membership.member(peer.node).unwrap();
         member.state = match is_suspected {
@@ -74,7 +74,7 @@ fn suspicion(peer: Peer, is_suspected: bool) -> Fact {
     })
 }
 
-fn published(peer: Peer, offer: Option<Offer>) -> Fact {
+fn published(peer: Peer, offer: Option<Offer>) -> Update {
     Box::new(move |owners| {
         let value = offer.map(|offer| offer.encode().unwrap());
         owners.gossip.set_state(peer, OFFER_KEY, value);
@@ -82,7 +82,7 @@ fn published(peer: Peer, offer: Option<Offer>) -> Fact {
     })
 }
 
-fn offered(node: u64, changes: impl IntoIterator<Item = Change>) -> Fact {
+fn offered(node: u64, changes: impl IntoIterator<Item = Change>) -> Update {
     offered_from(node, None, changes)
 }
 
@@ -90,7 +90,7 @@ fn offered_from(
     node: u64,
     datacenter: Option<Zone>,
     changes: impl IntoIterator<Item = Change>,
-) -> Fact {
+) -> Update {
     let mut offer = Offer {
         datacenter,
         ..Offer::default()
@@ -99,7 +99,7 @@ fn offered_from(
     published(peer(node), Some(offer))
 }
 
-fn drain(peer: Peer, is_drained: bool) -> Fact {
+fn drain(peer: Peer, is_drained: bool) -> Update {
     Box::new(move |owners| {
         let command = match is_drained {
             true => PlacementCommand::Drain { peer },
@@ -118,11 +118,11 @@ fn has(owner: Option<&str>, names: &[&str]) -> Change {
     }
 }
 
-fn granted(name: &str, node: u64, epoch: u64) -> Fact {
+fn granted(name: &str, node: u64, epoch: u64) -> Update {
     held(name, Some(peer(node)), epoch)
 }
 
-fn held(name: &str, holder: Option<Peer>, epoch: u64) -> Fact {
+fn held(name: &str, holder: Option<Peer>, epoch: u64) -> Update {
     let role = role(name);
     Box::new(move |owners| {
         let expected = owners.state.role(&role).unwrap_or_default().epoch;
@@ -161,7 +161,7 @@ impl Table {
         table
     }
 
-    fn learn(&mut self, changes: impl IntoIterator<Item = Fact>) {
+    fn learn(&mut self, changes: impl IntoIterator<Item = Update>) {
         for change in changes {
             let input = change(&mut self.owners);
             self.balance.step(input, &self.owners.cluster());

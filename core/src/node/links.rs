@@ -146,12 +146,12 @@ impl Active {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Route {
     address: Option<SocketAddr>,
-    traffic: Option<Box<Traffic>>,
+    connections: Option<Box<Connections>>,
 }
 
 /// The connections to one node, and when to dial it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Traffic {
+struct Connections {
     active: Option<Active>,
     spare: Option<Active>,
     /// The node is no longer a member: the route goes with its last connection.
@@ -164,11 +164,11 @@ struct Traffic {
 
 impl Route {
     fn active(&self) -> Option<Active> {
-        self.traffic.as_ref()?.active
+        self.connections.as_ref()?.active
     }
 
-    fn traffic(&mut self) -> &mut Traffic {
-        self.traffic.get_or_insert_default()
+    fn connections(&mut self) -> &mut Connections {
+        self.connections.get_or_insert_default()
     }
 }
 
@@ -228,8 +228,8 @@ impl Links {
             Input::Known { node, address } => {
                 let route = self.route(node);
                 route.address = Some(address);
-                if let Some(traffic) = &mut route.traffic {
-                    traffic.is_gone = false;
+                if let Some(connections) = &mut route.connections {
+                    connections.is_gone = false;
                 }
                 if let Some(knew_all) = self.dialing.get_mut(&address) {
                     *knew_all = false;
@@ -297,8 +297,11 @@ impl Links {
     }
 
     fn connections(&self, node: NodeId) -> impl Iterator<Item = Active> {
-        let traffic = self.routes.get(&node).and_then(|it| it.traffic.as_ref());
-        let both = traffic.into_iter().flat_map(|it| [it.spare, it.active]);
+        let connections = self
+            .routes
+            .get(&node)
+            .and_then(|it| it.connections.as_ref());
+        let both = connections.into_iter().flat_map(|it| [it.spare, it.active]);
         both.flatten()
     }
 
@@ -328,7 +331,7 @@ impl Links {
         }
         self.nodes.insert(link, peer.node);
         let me = self.me;
-        let route = self.route(peer.node).traffic();
+        let route = self.route(peer.node).connections();
         let old = route.active;
         let settled = old.map_or(Settled::KeepNew, |old| settle(me, new, old));
         match settled {
@@ -346,7 +349,7 @@ impl Links {
         }
         // The hosts' messages take the new connection.
         self.end_detour(peer.node, out);
-        let route = self.route(peer.node).traffic();
+        let route = self.route(peer.node).connections();
         // A direct connection is the better spare.
         let is_worse = |old: &Active| {
             old.relay.is_some() && route.spare.is_some_and(|spare| spare.relay.is_none())
@@ -400,7 +403,7 @@ impl Links {
     fn on_detour(&mut self, new: Active, out: &mut Vec<Output>) {
         let (node, link) = (new.peer.node, new.link);
         self.end_detour(node, out);
-        let spare = &mut self.route(node).traffic().spare;
+        let spare = &mut self.route(node).connections().spare;
         if spare.is_some() {
             // It is not settled yet which direct connection stays.
             out.push(Output::Hangup { link });
@@ -413,7 +416,7 @@ impl Links {
     }
 
     fn end_detour(&mut self, node: NodeId, out: &mut Vec<Output>) {
-        let spare = &mut self.route(node).traffic().spare;
+        let spare = &mut self.route(node).connections().spare;
         if let Some(detour) = spare.take_if(|spare| spare.is_detour()) {
             self.detours.remove(&detour.link);
             out.push(Output::Hangup { link: detour.link });
@@ -429,15 +432,16 @@ impl Links {
         let was_direct = !has_direct && self.direct.remove(&node).is_some();
         let was_detour = self.detours.remove(&link);
         let route = self.routes.get_mut(&node);
-        let Some((address, Some(traffic))) = route.map(|it| (it.address, &mut it.traffic)) else {
+        let Some((address, Some(connections))) = route.map(|it| (it.address, &mut it.connections))
+        else {
             return;
         };
-        let was_spare = traffic.spare.take_if(|it| it.link == link).is_some();
-        let ended = traffic.active.take_if(|it| it.link == link);
+        let was_spare = connections.spare.take_if(|it| it.link == link).is_some();
+        let ended = connections.active.take_if(|it| it.link == link);
         if ended.is_some() {
-            traffic.active = traffic.spare.take();
+            connections.active = connections.spare.take();
         }
-        let next = traffic.active;
+        let next = connections.active;
         let detour = next.filter(|it| ended.is_some() && it.is_detour());
         let is_last =
             |it: &Active| detour.is_some() || next.is_none_or(|next| next.peer != it.peer);
@@ -465,8 +469,11 @@ impl Links {
 
     /// Drops the route to a former member once no connection with it is left.
     fn remove_if_gone(&mut self, node: NodeId) {
-        let traffic = self.routes.get(&node).and_then(|it| it.traffic.as_ref());
-        let is_unused = traffic.is_some_and(|it| it.is_gone && it.active.is_none());
+        let connections = self
+            .routes
+            .get(&node)
+            .and_then(|it| it.connections.as_ref());
+        let is_unused = connections.is_some_and(|it| it.is_gone && it.active.is_none());
         if is_unused && !self.keep.contains(&node) {
             self.routes.remove(&node);
             self.outboxes.remove(&node);
@@ -489,7 +496,7 @@ impl Links {
             if is_refused && knew_all == Some(true) {
                 out.push(Output::Refused { node });
             }
-            let route = route.traffic();
+            let route = route.connections();
             route.backoff = (route.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
             route.dial_after = now + random.span(route.backoff / 2, route.backoff);
             let Some(outbox) = self.outboxes.get_mut(&node) else {
@@ -531,7 +538,7 @@ impl Links {
     fn on_gone(&mut self, node: NodeId) {
         self.outboxes.remove(&node);
         if let Some(route) = self.routes.get_mut(&node) {
-            route.traffic().is_gone = true;
+            route.connections().is_gone = true;
         }
         self.remove_if_gone(node);
     }
@@ -568,8 +575,8 @@ impl Links {
             return;
         };
         let Some(address) = route.address else { return };
-        let traffic = route.traffic.as_ref();
-        let may = traffic.is_none_or(|it| it.active.is_none() && now >= it.dial_after);
+        let connections = route.connections.as_ref();
+        let may = connections.is_none_or(|it| it.active.is_none() && now >= it.dial_after);
         let wanted = may && address != self.my_address;
         if wanted && self.begins_dial(address) {
             out.push(Output::Dial {
