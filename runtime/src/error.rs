@@ -257,10 +257,10 @@ pub enum Error {
         /// The node that refused the stream.
         target: NodeId,
     },
-    /// The target did not reply in time.
-    #[error("{target} did not reply within {timeout:?}")]
+    /// The target did not reply to a request, or confirm a message, in time.
+    #[error("{target} did not answer within {timeout:?}")]
     Timeout {
-        /// The node that did not reply.
+        /// The node that did not answer.
         target: NodeId,
         /// How long the call waited.
         timeout: Duration,

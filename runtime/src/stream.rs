@@ -88,7 +88,7 @@ impl OutgoingStream {
     ) -> Result<(), Error> {
         let mut stream = OutgoingStream::open(peer, priority, body.len() as u64)?;
         while !body.is_empty() {
-            // The message may time out while it waits for room. No success can come this early.
+            // The message may time out while it waits for room. It cannot succeed before its end.
             let write = |cx: &mut Context<'_>| {
                 let _pending = stream.poll_confirmation(cx)?;
                 stream.poll_send(cx, body)

@@ -4,9 +4,10 @@
 //! its socket. [`Session`] is what two processes send each other and outlives connections, as a
 //! QUIC connection outlives network paths: sequence numbers, acknowledgements, retransmission, flow
 //! control, streams. [`Traffic`] is the session with those who wait for what was sent in it, and
-//! decides when to connect again. `runtime` and the simulator step the same three.
+//! decides when to connect again. Their *owner*, `runtime` or the simulator, steps the same three.
 //!
-//! For a message of a host that is not so long that it goes over a stream:
+//! A message longer than [`Session::plain_bytes_max`] goes over a stream of its own
+//! ([`Traffic::open_stream`]). For any other message of a host:
 //!
 //! | question | answer |
 //! |---|---|

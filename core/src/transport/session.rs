@@ -145,6 +145,8 @@ struct Stream<W> {
     /// The sender announced its length, and the receiver's host sets aside memory for all of it.
     is_announced: bool,
     is_ended: bool,
+    /// At the sender, the number of its last frame so far.
+    last_frame: u64,
     is_refused: bool,
 }
 
@@ -155,6 +157,7 @@ impl<W> Stream<W> {
             window,
             is_announced,
             is_ended: false,
+            last_frame: 0,
             is_refused: false,
         }
     }
@@ -759,9 +762,6 @@ impl Session {
 
     fn push_data(&mut self, now: Time, id: u16, class: Priority, flag: u8, body: &[u8]) -> u64 {
         let cost = HEADER_LEN + body.len();
-        if let Some(stream) = self.send_streams.get_mut(&id) {
-            stream.window.on_sent(cost);
-        }
         if mutant!(StreamsShareCredit) {
             self.send_windows[class.index()].on_sent(cost);
         }
@@ -772,6 +772,10 @@ impl Session {
             ..Header::new(self.version, Kind::Data)
         };
         let number = self.send_queues[class.index()].push(now, header, &[], body);
+        if let Some(stream) = self.send_streams.get_mut(&id) {
+            stream.window.on_sent(cost);
+            stream.last_frame = number;
+        }
         self.start_retry_timer(now);
         number
     }
@@ -912,13 +916,15 @@ impl Session {
         } else {
             let stream = self.send_streams.get_mut(&id);
             let stream = stream.ok_or(LinkFault::ImpossibleCredit)?;
+            // An id that was free before its frames have left would let them pile up.
+            let has_left = stream.last_frame <= self.send_queues[stream.class.index()].sent();
             match code {
                 0 => stream.window.on_limit(limit)?,
                 REFUSED if !stream.is_refused => {
                     stream.is_refused = true;
                     sink(Output::StreamRefused { stream: id });
                 }
-                CLOSED if stream.is_ended => drop(self.send_streams.remove(&id)),
+                CLOSED if stream.is_ended && has_left => drop(self.send_streams.remove(&id)),
                 _ => return Err(LinkFault::ImpossibleCredit),
             }
             if code == CLOSED {

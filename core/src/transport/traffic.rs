@@ -2,7 +2,7 @@
 //! and when to connect again.
 //!
 //! The owner says with a `W` who waits: `runtime` with a channel, the simulator with a number. Each
-//! waiter learns exactly once how its send ended, as an [`Outcome`].
+//! waiter learns exactly once how its send ended, as an [`Outcome`], unless the owner cancels it.
 //!
 //! An example: A sends a request at 10.0 s, with a deadline of 5 s. At 10.1 s the only connection
 //! breaks. [`Traffic::tick`] returns [`Stall::Connect`] at once and every 2 s, and A connects again
@@ -28,8 +28,9 @@ use crate::time::Time;
 
 /// How long a message may be on its way while the session is busy: 64 MiB at 1 Mbit/s.
 const SEND_TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// A session that sends less than this within a send timeout is idle.
-const BUSY_BYTES: usize = 2 * SEGMENT_BYTES;
+/// A session that sends less than this in a `retry_interval` is idle. Where frames wait for a slow
+/// path, they leave in full segments.
+const BUSY_BYTES: usize = SEGMENT_BYTES / 2;
 
 /// The session with one other node, and who on this host waits for what.
 #[derive(Debug)]
@@ -61,8 +62,8 @@ pub enum Outcome<'a> {
     Delivered,
     /// The reply to a request.
     Reply(&'a [u8]),
-    /// The deadline of a request has passed, or the peer has not confirmed a message in time. Its
-    /// host may have either.
+    /// The deadline of a request has passed, or the peer has not confirmed a message in time.
+    /// The peer's host may have it, or may still get it.
     Late,
     /// The peer's host does not want the rest of the stream.
     Refused,
@@ -109,14 +110,14 @@ struct Absence {
 /// connection. While it is busy, the message may be waiting for its turn, up to
 /// [`SEND_TIMEOUT_MAX`].
 ///
-/// Time counts in ticks of `retry_interval`, so a pause of this process costs only one.
+/// Time counts in rounds of `retry_interval`, so a pause of this process costs only one.
 #[derive(Debug, Default)]
 struct SendTimeout {
     /// Set while a message may be waiting.
-    next_tick: Option<Time>,
-    ticks: u32,
-    /// The last tick at which the session had sent another [`BUSY_BYTES`].
-    busy_at: u32,
+    round_end: Option<Time>,
+    round: u64,
+    /// The round after the last one in which the session was busy.
+    idle_since: u64,
 }
 
 impl<W> Traffic<W> {
@@ -214,11 +215,11 @@ impl<W> Traffic<W> {
         self.waiters.deliveries[priority.index()].push_back((number, Awaited { waiter, since }));
     }
 
-    /// Returns the tick from which a message waits.
-    fn start_send_timeout(&mut self, now: Time) -> u32 {
+    /// Returns the round in which a message begins to wait.
+    fn start_send_timeout(&mut self, now: Time) -> u64 {
         let interval = self.session.config().retry_interval;
-        self.send_timeout.next_tick.get_or_insert(now + interval);
-        self.send_timeout.ticks
+        self.send_timeout.round_end.get_or_insert(now + interval);
+        self.send_timeout.round
     }
 
     /// Queues a request. Returns its id, and the number that acknowledges it.
@@ -476,17 +477,19 @@ impl<W> Traffic<W> {
 
     fn time_out_sends(&mut self, now: Time, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
         let timeout = &mut self.send_timeout;
-        if timeout.next_tick.take_if(|at| *at <= now).is_none() {
+        if timeout.round_end.take_if(|at| *at <= now).is_none() {
             return;
         }
-        timeout.ticks += 1;
-        if self.session.sent_bytes >= BUSY_BYTES {
-            (self.session.sent_bytes, timeout.busy_at) = (0, timeout.ticks);
+        timeout.round += 1;
+        if mem::take(&mut self.session.sent_bytes) >= BUSY_BYTES {
+            timeout.idle_since = timeout.round;
         }
-        let (config, ticks, busy_at) = (self.session.config(), timeout.ticks, timeout.busy_at);
-        let is_late = |since: u32| {
-            ticks - since.max(busy_at) > 2 * config.attempts
-                || config.retry_interval * (ticks - since) > SEND_TIMEOUT_MAX
+        let config = self.session.config();
+        let has_waited = |since| timeout.round - since > 2 * u64::from(config.attempts);
+        let rounds_max = SEND_TIMEOUT_MAX.as_nanos() / config.retry_interval.as_nanos().max(1);
+        let is_late = |since| {
+            let is_overdue = u128::from(timeout.round - since) > rounds_max;
+            has_waited(since) && (has_waited(timeout.idle_since) || is_overdue)
         };
         if self.waiters.end_late(is_late, sink) {
             self.start_send_timeout(now);
@@ -504,7 +507,7 @@ impl<W> Traffic<W> {
         if let Some(absence) = &self.absence {
             include(absence.dial.min(absence.end));
         }
-        if let Some(at) = self.send_timeout.next_tick {
+        if let Some(at) = self.send_timeout.round_end {
             include(at);
         }
         self.backlog_deadlines().for_each(include);
@@ -544,8 +547,8 @@ struct Request<W> {
 #[derive(Debug)]
 struct Awaited<W> {
     waiter: W,
-    /// For a message, the tick of the [`SendTimeout`] at which it was submitted.
-    since: Option<u32>,
+    /// For a message, the round of the [`SendTimeout`] in which it began.
+    since: Option<u64>,
 }
 
 /// Who waits for what in the present session.
@@ -618,10 +621,10 @@ impl<W> Waiters<W> {
         }
     }
 
-    /// Ends the messages that have waited since a tick that `is_late`. Returns whether others wait.
+    /// Ends the messages whose first round `is_late`. Returns whether others wait.
     fn end_late(
         &mut self,
-        is_late: impl Fn(u32) -> bool,
+        is_late: impl Fn(u64) -> bool,
         sink: &mut impl FnMut(TrafficOutput<'_, W>),
     ) -> bool {
         let mut others_wait = false;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_lite::future::or;
+use futures_lite::future::{or, poll_once};
 use quorate_core::id::NodeId;
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
@@ -438,6 +438,15 @@ pub(crate) async fn send_all(
     let is_plain = |message: &_| AsRef::<[u8]>::as_ref(message).len() <= plain_bytes_max;
     let mut rest = messages;
     let mut confirmation = None;
+    let confirmed = |mut confirmation: Confirmation| async move {
+        match poll_fn(|cx| confirmation.poll(cx, || peer.now())).await {
+            // That is known of one message only: others may have arrived.
+            Err(Error::Unreachable { .. }) if messages.len() > 1 => {
+                Err(Error::Disconnected { target })
+            }
+            result => result,
+        }
+    };
     while !rest.is_empty() {
         // Once some may have arrived, no error says that nothing has happened.
         let is_first = rest.len() == messages.len();
@@ -463,19 +472,14 @@ pub(crate) async fn send_all(
         let (count, last) = sent.map_err(|error| in_doubt(Error::of_submit(error, target)))?;
         rest = &rest[count..];
         // If the session ended in between, those before are lost, though these may arrive.
-        if confirmation
-            .replace(last)
-            .is_some_and(Confirmation::has_failed)
+        if let Some(earlier) = confirmation.replace(last)
+            && let Some(Err(error)) = poll_once(confirmed(earlier)).await
         {
-            return Err(Error::Disconnected { target });
+            return Err(error);
         }
     }
-    let Some(mut confirmation) = confirmation else {
-        return Ok(());
-    };
-    match poll_fn(|cx| confirmation.poll(cx, || peer.now())).await {
-        // That is known of the last message only: those before it may have arrived.
-        Err(Error::Unreachable { .. }) if messages.len() > 1 => Err(Error::Disconnected { target }),
-        result => result,
+    match confirmation {
+        Some(last) => confirmed(last).await,
+        None => Ok(()),
     }
 }

@@ -172,11 +172,6 @@ impl Confirmation {
             }
         })
     }
-
-    /// Whether the send has ended without a confirmation.
-    pub(crate) fn has_failed(mut self) -> bool {
-        !matches!(self.outcome.try_recv(), Ok(None | Some(Outcome::Delivered)))
-    }
 }
 
 #[cfg(test)]

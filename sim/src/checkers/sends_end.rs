@@ -51,6 +51,17 @@ impl From<transport::Outcome<'_>> for Outcome {
     }
 }
 
+/// The timeout of a send has ended a message. It must not hide one that is stuck.
+///
+/// # Errors
+/// The network has been well for a while, and simulated hosts confirm what they receive.
+pub fn timed_out(id: u64, is_network_stable: bool) -> Verdict {
+    must!(
+        !is_network_stable,
+        "send {id} times out although the network is well"
+    )
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Open {
     sender: Peer,
@@ -128,6 +139,12 @@ mod tests {
         assert_eq!(checker.ended(1, Outcome::Unknown), Ok(()));
         assert_eq!(checker.check(BOUND_NS * 2, 10), Ok(()));
         assert!(checker.ended(1, Outcome::Delivered).is_err());
+    }
+
+    #[test]
+    fn timeout_of_a_message_is_accepted_only_under_faults() {
+        assert_eq!(timed_out(1, false), Ok(()));
+        assert!(timed_out(1, true).is_err());
     }
 
     #[test]

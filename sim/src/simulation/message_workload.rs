@@ -83,8 +83,6 @@ impl EndpointContext<'_> {
             self.marks.hit(Mark::SendUnknown);
         } else if outcome == Outcome::Full {
             self.marks.hit(Mark::SendFoundNoRoom);
-        } else if outcome == Outcome::Late {
-            self.marks.hit(Mark::RequestLate);
         }
         self.large.remove(&id);
         self.checkers.arrives_once.settled(id);
@@ -325,6 +323,11 @@ impl Simulation {
         waiter: Waiter,
         outcome: Outcome,
     ) {
+        if let (Waiter::Sender(id), Outcome::Late) = (waiter, outcome) {
+            verify!(self: sends_end::timed_out(id, self.is_network_stable()));
+        } else if let (Waiter::Requester(_), Outcome::Late) = (waiter, outcome) {
+            self.marks.hit(Mark::RequestLate);
+        }
         self.at_endpoint(host, to, |context| context.ended(waiter, outcome));
     }
 

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::super::frame::{Header, Kind};
 use super::super::{
-    Link, Outcome, Outgoing, Priority, Reply, Stall, SubmitError, Traffic, TrafficOutput,
+    Config, Link, Outcome, Outgoing, Priority, Reply, Stall, SubmitError, Traffic, TrafficOutput,
     VersionRange, WAITING_REPLY_BYTES_MAX,
 };
 use super::harness::{End, Event, NOW, config, exchange, hello, pair};
@@ -256,6 +256,55 @@ fn message_waits_ten_minutes_in_a_busy_session() {
         a.exchange();
     };
     assert_eq!(run_until_a_send_ends(&mut a, send_bulk), 602);
+}
+
+#[test]
+fn trickle_of_short_messages_does_not_count_as_busy() {
+    let mut a = host_with_unread_streams();
+    let send_little = |a: &mut Host| {
+        let little = Outgoing::Service { body: &[0; 5_000] };
+        a.traffic
+            .session
+            .submit(NOW, Priority::High, little)
+            .unwrap();
+        a.exchange();
+    };
+    assert_eq!(run_until_a_send_ends(&mut a, send_little), 14);
+}
+
+#[test]
+fn message_outlasts_the_retries_of_a_patient_session() {
+    let mut traffic = Traffic::new(Config {
+        retry_interval: ms(10_000),
+        attempts: 100,
+        ..config()
+    });
+    traffic.open_stream(NOW, Priority::Low, 1, 1).unwrap();
+    let mut ended = Ended::new();
+    while let Some(at) = traffic.deadline().filter(|_| ended.is_empty()) {
+        traffic.tick(at, &mut note(&mut ended));
+    }
+    assert_eq!(
+        ended,
+        [(1, "unknown")],
+        "after 1000 s, and not late after 600"
+    );
+}
+
+#[test]
+fn peer_cannot_close_a_stream_whose_frames_have_not_left() {
+    let mut a = Host::new();
+    let id = a.traffic.open_stream(NOW, Priority::Low, 0, 1).unwrap();
+    a.traffic.end_stream(NOW, id, true).unwrap();
+    let closed = Header {
+        code: 0x80,
+        stream: id,
+        number: 1,
+        ..Header::new(VersionRange::OURS.max, Kind::Credit)
+    };
+    let frame = [&closed.encode(8)[..], &[0; 8]].concat();
+    (a.traffic).receive(NOW, &mut a.link, &frame, &mut note(&mut a.ended));
+    assert_eq!(a.ended, [(1, "unknown")]);
 }
 
 #[test]

@@ -79,10 +79,20 @@ pub(super) struct QueuedSend {
 /// Who waits for the end of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Waiter {
-    /// The sender.
+    /// The sender of a message, a reply or a stream.
     Sender(u64),
+    /// The sender of a request.
+    Requester(u64),
     /// The checkers alone: a request has arrived, and its sender waits for the reply.
     Checkers(u64),
+}
+
+impl Waiter {
+    /// The id of the send.
+    pub(super) fn id(self) -> u64 {
+        let (Waiter::Sender(id) | Waiter::Requester(id) | Waiter::Checkers(id)) = self;
+        id
+    }
 }
 
 /// A stream that is being written.

@@ -67,7 +67,7 @@ impl EndpointContext<'_> {
                 let body = &sends::body(id, choice.len);
                 let left = self.random.within(DEADLINE_NS);
                 let deadline = self.local + Duration::from_nanos(left);
-                let waiter = Waiter::Sender(id);
+                let waiter = Waiter::Requester(id);
                 let before = self.traffic.session.waiting_bytes(choice.class);
                 let (request, number) =
                     (self.traffic).request(self.local, choice.class, deadline, body, waiter)?;
@@ -130,7 +130,7 @@ impl EndpointContext<'_> {
     }
 
     fn await_delivery(&mut self, number: u64, waiter: Waiter) {
-        let (Waiter::Sender(id) | Waiter::Checkers(id)) = waiter;
+        let id = waiter.id();
         self.traffic
             .await_delivery(self.local, class_of(id), number, waiter);
     }
@@ -193,7 +193,7 @@ impl EndpointContext<'_> {
 
     /// Reports an outcome to the checkers, and ends the send if its sender waits for this.
     pub(super) fn ended(&mut self, waiter: Waiter, outcome: Outcome) {
-        let (Waiter::Sender(id) | Waiter::Checkers(id)) = waiter;
+        let id = waiter.id();
         if outcome == Outcome::Delivered {
             verify!(self: arrives_once.acknowledged(id));
         } else if outcome == Outcome::Undelivered {
@@ -204,7 +204,7 @@ impl EndpointContext<'_> {
             self.endpoint.outgoing.remove(&stream);
             let _over_already = self.traffic.end_stream(self.local, stream, false);
         }
-        if let Waiter::Sender(id) = waiter {
+        if waiter != Waiter::Checkers(id) {
             self.end(id, outcome);
         }
     }
