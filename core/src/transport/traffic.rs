@@ -159,6 +159,7 @@ impl<W> Traffic<W> {
         outgoing: Outgoing<'_>,
     ) -> Result<u64, SubmitError> {
         let first = self.in_line(priority).next();
+        let is_line_empty = first.is_none();
         let first = first.filter(|_| !self.is_stuck(priority));
         let waiting_len = first.map_or(0, |(_, len)| *len);
         let submitted = (self.session).submit_behind(now, priority, outgoing, waiting_len);
@@ -167,10 +168,11 @@ impl<W> Traffic<W> {
             Ok(_) => self.backlogs[class] = None,
             Err(SubmitError::Full) => {
                 // A stream keeps the queue full while the peer takes everything. It leaves the next
-                // room to a message that waits.
+                // room to a message that waits. An empty line may have been empty for hours.
                 let streamed = self.session.stream_frames(priority);
                 let has_credit = self.session.has_credit(priority);
-                if self.backlogs[class].is_none_or(|it| has_credit && it.streamed != streamed) {
+                let is_stale = |it: Backlog| is_line_empty || it.streamed != streamed;
+                if self.backlogs[class].is_none_or(|it| has_credit && is_stale(it)) {
                     let until = Some(now + self.give_up_after());
                     self.backlogs[class] = Some(Backlog { until, streamed });
                 }

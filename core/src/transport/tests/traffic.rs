@@ -478,6 +478,17 @@ fn senders_to_a_class_that_stays_full_give_up() {
 }
 
 #[test]
+fn sender_waits_behind_a_long_reply_although_the_class_was_stuck_earlier() {
+    let mut a = Host::with_full_window();
+    a.tick(6000);
+    assert!(!a.offer(1000) && a.traffic.is_stuck(Priority::Low));
+    a.other.consume_all();
+    a.receive_requests(1);
+    assert_eq!(a.reply(0, 100_000), Ok(false));
+    assert!(!a.offer(1000) && !a.traffic.is_stuck(Priority::Low));
+}
+
+#[test]
 fn class_that_a_stream_keeps_full_is_not_stuck() {
     let mut a = Host::new();
     let (body, deadline) = (&[0; 15_000][..], None);
