@@ -74,6 +74,9 @@ const WINDOW_HALVES: PerClass<Option<u64>> = [None, Some(4), Some(3), Some(2)];
 const GOODBYE_BYTES_MAX: usize = (1 + Priority::ALL.len()) * HEADER_LEN;
 /// The longest pause that a peer's keep-alive can add to the idle timeout.
 const EXTRA_PAUSE_MAX: Duration = Duration::from_secs(600);
+/// How old the reading of our clock may be by which the peer converts a deadline. Clocks that
+/// differ by 100 ppm drift apart by 6 ms in this time.
+const CLOCK_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// One connection. See the [module](super) for an example.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -92,6 +95,8 @@ pub struct Link {
     window: CongestionWindow,
     /// The session ids in the last resume that we sent: ours, and the peer's as we knew it.
     resume_sent: Option<(u64, u64)>,
+    /// Our clock in that resume.
+    resume_sent_at: Time,
     is_admitted: bool,
     /// The peer's last resume, if that came before the peer was admitted.
     early_resume: Option<Resume>,
@@ -158,6 +163,7 @@ impl Link {
             datagrams: PerClass::default(),
             window: CongestionWindow::default(),
             resume_sent: None,
+            resume_sent_at: now,
             is_admitted: false,
             early_resume: None,
             has_received_resume: false,
@@ -454,8 +460,9 @@ impl Link {
         session: &mut Session,
         record: &mut Vec<u8>,
     ) {
-        if self.is_resume_due(session) {
-            self.resume_sent = Some(session.ids());
+        let is_clock_old = now.since(self.resume_sent_at) >= CLOCK_AGE_MAX;
+        if self.is_resume_due(session) || is_clock_old && self.next_segment(session).is_some() {
+            (self.resume_sent, self.resume_sent_at) = (Some(session.ids()), now);
             Header::new(version, Kind::Resume).write_frame(&session.resume(now), record);
         }
         if self.has_acks_due(session) {

@@ -211,6 +211,19 @@ fn deadlines_are_converted_to_the_clock_of_the_receiver() {
 }
 
 #[test]
+fn deadlines_stay_right_while_the_clocks_drift_apart() {
+    let (mut a, mut b) = pair();
+    // Six hours later, the receiver's clock has gained two seconds.
+    (a.now, b.now) = (Time::from_millis(21_600_000), Time::from_millis(21_602_000));
+    let (id, body, deadline) = (1, &b""[..], Some(Time::from_millis(21_601_000)));
+    let request = Outgoing::Request { id, body, deadline };
+    a.session.submit(a.now, Priority::High, request).unwrap();
+    let (_, at_b) = exchange(&mut a, &mut b);
+    let there = Some(Time::from_millis(21_603_000));
+    assert_eq!(at_b, [Event::Request(1, there, vec![])]);
+}
+
+#[test]
 fn keepalive_follows_silence_and_idle_timeout_closes() {
     let (mut a, _) = pair();
     let keepalive = Header::new(1, Kind::Keepalive).encode(0).to_vec();
