@@ -86,15 +86,24 @@ impl OutgoingStream {
         priority: Priority,
         mut body: &[u8],
     ) -> Result<(), Error> {
-        let mut stream = OutgoingStream::open(peer, priority, body.len() as u64)?;
+        let (target, address) = (peer.node(), None);
+        // The receiver delivers nothing before the end of the stream.
+        let not_sent = |error| match error {
+            Error::Disconnected { .. } => Error::Unreachable { target, address },
+            Error::Timeout { .. } => Error::Backlog { target },
+            other => other,
+        };
+        let opened = OutgoingStream::open(peer, priority, body.len() as u64);
+        let mut stream = opened.map_err(not_sent)?;
         while !body.is_empty() {
             // The message may time out while it waits for room. It cannot succeed before its end.
             let write = |cx: &mut Context<'_>| {
                 let _pending = stream.poll_confirmation(cx)?;
                 stream.poll_send(cx, body)
             };
-            body = &body[poll_fn(write).await?..];
+            body = &body[poll_fn(write).await.map_err(not_sent)?..];
         }
+        stream.end().map_err(not_sent)?;
         stream.finish().await
     }
 

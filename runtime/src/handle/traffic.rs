@@ -51,8 +51,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// ended and the message has certainly not arrived.
     /// [`Error::PeerBusy`] when a long message found no room there. [`Error::Backlog`] when the
     /// other host has made no room for it within `transport.attempts` times
-    /// `transport.retry_interval`, in steps of a 64th of `transport.credit_bytes`: the message was
-    /// not sent. [`Error::Disconnected`] when nothing was acknowledged for as long, or the other
+    /// `transport.retry_interval`, in steps of a 64th of `transport.credit_bytes`, or none for the
+    /// rest of a long message: it does not arrive.
+    /// [`Error::Disconnected`] when nothing was acknowledged for as long, or the other
     /// node ended the session or started anew: the message may have arrived. [`Error::Timeout`]
     /// when the other node stays connected but does not confirm the message, for twice as long if
     /// this host sends it little else, and otherwise for ten minutes: it may have arrived, too.

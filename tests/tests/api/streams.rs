@@ -152,6 +152,18 @@ async fn finish_fails_when_the_reader_is_gone<S: Runtime, T: Runtime>() {
     pair.a.shutdown().await;
 }
 
+async fn long_message_that_has_not_ended_is_certainly_not_delivered<S: Runtime, T: Runtime>() {
+    let pair = Pair::<S, T>::new().await;
+    assert_eq!(pair.send(MessagePriority::Low, vec![1]).await, Ok(()));
+    // Polled once, it queues no more than its window of 4 MiB.
+    let mut sending = Box::pin(pair.a.send(B, vec![0; 16 << 20]));
+    assert_eq!(futures_lite::future::poll_once(&mut sending).await, None);
+    pair.a.shutdown().await;
+    let sent = with_timeout(&S::default(), "the end", sending).await;
+    assert!(!sent.expect_err("it has no end").may_have_happened());
+    pair.b.shutdown().await;
+}
+
 async fn stale_writer_does_not_write_to_another_stream<S: Runtime, T: Runtime>() {
     let mut pair = Pair::<S, T>::new().await;
     let mut stale = Vec::new();
@@ -259,6 +271,7 @@ quorate_tests::on_all_runtime_pairs! {
     stream_is_finished_when_it_is_read,
     empty_stream_is_finished_only_when_it_is_read,
     finish_fails_when_the_reader_is_gone,
+    long_message_that_has_not_ended_is_certainly_not_delivered,
     stale_writer_does_not_write_to_another_stream,
     stale_reader_does_not_refuse_another_stream,
     stale_reply_does_not_answer_another_request,
