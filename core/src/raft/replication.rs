@@ -615,6 +615,10 @@ impl Raft {
         if self.leader == Some(node) && node != self.me {
             self.expedite_election(now, Cause::LeaderDown, 0);
             self.drop_unconfirmed_reads(Unconfirmed::ConnectionLost);
+            // A voter forgets its leader when it campaigns. A learner would name it for ever.
+            if dead && self.state.role() == Role::Learner {
+                self.become_follower(now, self.term, None, Cause::LeaderDown);
+            }
         }
     }
 }

@@ -179,3 +179,15 @@ fn idle_learner_is_probed_before_it_becomes_a_voter() {
     add(&mut raft, 1250);
     assert!(raft.voters().is_joint());
 }
+
+#[test]
+fn learner_forgets_a_dead_leader_until_it_hears_from_one() {
+    let mut raft = machine(4, Recovered::default());
+    receive(&mut raft, 10, 1, append(1, (0, 0), 0, &[1]));
+    for (dead, leader) in [(false, Some(n(1))), (true, None)] {
+        do_step(&mut raft, 20, Input::PeerDown { node: n(1), dead });
+        assert_eq!(raft.soft_state().leader, leader);
+    }
+    receive(&mut raft, 30, 1, append(1, (1, 1), 1, &[]));
+    assert_eq!(raft.soft_state().leader, Some(n(1)));
+}
