@@ -362,6 +362,20 @@ impl Simulation {
     pub(super) fn hang_up(&mut self, host: usize, link: LinkId) -> Option<()> {
         self.push_for(host, self.now, ProcessDue::HungUp { link });
         let (conn, end) = self.end_of(host, link)?;
+        self.say_goodbye(conn, end)
+    }
+
+    /// Closes the connections of a process that stops. Its peers learn what it has not taken.
+    pub(super) fn say_last_goodbyes(&mut self, host: usize) -> Option<()> {
+        let process = self.hosts[host].process.as_mut()?;
+        process.sessions.stop();
+        for (conn, end) in process.open_links.clone() {
+            self.say_goodbye(conn, end);
+        }
+        Some(())
+    }
+
+    fn say_goodbye(&mut self, conn: usize, end: usize) -> Option<()> {
         let state = self.conns[conn].as_mut()?;
         let own = state.ends.get_mut(end).filter(|end| end.open)?;
         own.link.close();

@@ -194,6 +194,9 @@ impl Simulation {
         let Some(pending_crash) = self.hosts[host].pending_crash.take() else {
             return;
         };
+        if (self.hosts[host].process.as_ref()).is_some_and(|it| it.stop_reason.is_some()) {
+            self.say_last_goodbyes(host);
+        }
         let Some(process) = self.hosts[host].process.take() else {
             return;
         };

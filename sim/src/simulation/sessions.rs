@@ -203,6 +203,11 @@ impl Sessions {
         self.by_host.iter().filter_map(|it| it.traffic.as_deref())
     }
 
+    pub(super) fn stop(&mut self) {
+        let all = self.by_host.iter_mut().filter_map(|it| it.traffic.as_mut());
+        all.for_each(|traffic| traffic.session.stop());
+    }
+
     /// The sessions whose deadline has come, each with the host at its other end.
     fn due(&mut self, now: Time) -> impl Iterator<Item = (usize, &mut Traffic<Waiter>)> {
         let all = self.by_host.iter_mut().enumerate();
