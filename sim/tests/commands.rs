@@ -401,6 +401,19 @@ fn join_is_valid_whether_a_drawn_fault_of_its_node_comes_before_or_after_it() {
 }
 
 #[test]
+fn timeline_says_why_a_question_gets_no_answer() {
+    let scenario =
+        "nodes 3\nat 2s crash n1 n2 n3\nat 3s ask n1 status; ask leader status\nend at 4s";
+    let out = printed(scenario, &[]);
+    for line in [
+        "ask n1 status (refused: the process does not run)\n",
+        "(there is no such node now)\n",
+    ] {
+        assert!(out.contains(line), "{line}{out}");
+    }
+}
+
+#[test]
 fn timeline_says_that_a_fault_comes_before_its_node_has_started() {
     let scenario = "nodes 4\nvoters 3\nabsent n4\n\
                     at 1s pause n4; crash n4 torn; flip bit on n4; clock n4 jump 1s; leave n4\n\

@@ -122,9 +122,9 @@ settings! {
         /// Time without sending after which a keep-alive leaves.
         keepalive_interval: Duration = secs(1); ms(10) => secs(600);
         /// While nothing but keep-alives leaves, the pause between them doubles up to this. Each
-        /// announces the next pause to the peer. The default, `keepalive_interval`, keeps the pause
-        /// constant. 30 s saves a cluster of more than 64 nodes most of its idle traffic, but a
-        /// connection that breaks silently is noticed later by as much.
+        /// announces the next pause to the peer. It is at least `keepalive_interval`, which keeps
+        /// the pause constant. 30 s saves a cluster of more than 64 nodes most of its idle traffic,
+        /// but a connection that breaks silently is noticed later by as much.
         keepalive_interval_max: Duration = secs(1); ms(10) => secs(600);
         /// Time without receiving after which the connection counts as half-open and closes. On
         /// Linux it also closes when TCP has retransmitted in vain for a quarter of this.

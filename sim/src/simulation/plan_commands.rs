@@ -39,10 +39,6 @@ pub(super) struct CommandResult {
 
 impl Simulation {
     pub(super) fn ask(&mut self, index: usize, question: &NodeCommand, fault: usize) {
-        if self.hosts[index].process.is_none() {
-            let answer = Err("the process does not run".to_string());
-            return self.record_result(fault, answer);
-        }
         if let Some(why) = self.refusal_of_host(index, question) {
             return self.record_result(fault, Err(why));
         }
@@ -64,11 +60,13 @@ impl Simulation {
     /// Why the runtime would refuse a command before its node gets it. Like `switch_over`, it does
     /// not move an exclusive role on which another node may still act; the holder hands it over.
     pub(super) fn refusal_of_host(&self, index: usize, question: &NodeCommand) -> Option<String> {
+        let Some(view) = self.hosts[index].view() else {
+            return Some("the process does not run".to_string());
+        };
         let NodeCommand::Grant(role, _, named) = question else {
             return None;
         };
-        let (role, view) = (self.role_of(role), self.hosts[index].view()?);
-        let state = view.control().state();
+        let (role, state) = (self.role_of(role), view.control().state());
         let known = state.role(&role).unwrap_or_default();
         let may_work = known.holder.is_some_and(|holder| holder != view.me())
             || state.placement().expired.contains_key(&role)

@@ -85,6 +85,7 @@ impl Simulation {
                 let refusal = self.refusal_of_host(host, question);
                 refusal.map(|why| format!("refused: {why}"))
             }
+            (Fault::Ask(..), []) => Some("there is no such node now".to_string()),
             _ => None,
         };
         let struck = What::FaultInjected {
