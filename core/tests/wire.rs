@@ -9,17 +9,18 @@
 #[path = "wire/samples.rs"]
 mod samples;
 
+use std::any::type_name;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use quorate_core::control::{Command, PlacementCommand};
+use quorate_core::control::{self, Command, PlacementCommand, SnapshotItem};
 use quorate_core::id::{BootstrapId, ClusterId, Epoch, Generation, NodeId, Peer, Ticket};
-use quorate_core::node;
 use quorate_core::payload::Payload;
 use quorate_core::sessions::{self, Ask, Holder, Request, SessionId};
 use quorate_core::time::Time;
 use quorate_core::transport::{Hello, Link, LogOrigin, Outgoing, Priority, Session, VersionRange};
 use quorate_core::wire::{DecodeError, MESSAGES, Message, codec};
+use quorate_core::{durable, node, raft};
 use serde::de::{self, DeserializeOwned, Visitor};
 use serde::{Deserializer, Serialize};
 
@@ -92,7 +93,8 @@ fn every_message_has_a_sample() {
     let samples = messages();
     for (code, name) in MESSAGES {
         let has_sample = samples.iter().any(|(_, sampled, _)| sampled == code);
-        assert!(has_sample, "add a sample of {name} to wire/samples.rs");
+        let advice = "and send it only under a new feature level";
+        assert!(has_sample, "add {name} to wire/samples.rs, {advice}");
     }
 }
 
@@ -122,11 +124,17 @@ impl<'de> Deserializer<'de> for &mut VariantNames {
     }
 }
 
+/// The variants of the enum `T`, in the order of their encoding.
+fn variants<T: DeserializeOwned>() -> &'static [&'static str] {
+    let mut names = VariantNames(&[]);
+    let is_enum = T::deserialize(&mut names).is_err() && !names.0.is_empty();
+    assert!(is_enum, "{} names no variants", type_name::<T>());
+    names.0
+}
+
 /// The variants of the enum `T` that none of `samples` has.
 fn unsampled<T: Serialize + DeserializeOwned>(samples: &[&T]) -> Vec<String> {
-    let (mut names, of) = (VariantNames(&[]), std::any::type_name::<T>());
-    let is_enum = T::deserialize(&mut names).is_err() && !names.0.is_empty();
-    assert!(is_enum, "{of} names no variants");
+    let (names, of) = (variants::<T>(), type_name::<T>());
     let has_sample = |position: u32| {
         samples.iter().any(|sample| {
             let mut bytes = Vec::new();
@@ -134,7 +142,7 @@ fn unsampled<T: Serialize + DeserializeOwned>(samples: &[&T]) -> Vec<String> {
             bytes.starts_with(&position.to_le_bytes())
         })
     };
-    let missing = (0..).zip(names.0).filter(|(at, _)| !has_sample(*at));
+    let missing = (0..).zip(names).filter(|(at, _)| !has_sample(*at));
     missing.map(|(_, name)| format!("{of}::{name}")).collect()
 }
 
@@ -162,16 +170,53 @@ fn every_command_of_the_log_has_a_sample() {
     check_inner_enum!(Command::Placement(it) => it);
     check_inner_enum!(Command::Placement(PlacementCommand::CreateRole(it)) => &it.placement);
     check_inner_enum!(Command::Placement(PlacementCommand::EndRestart { end, .. }) => end);
-    assert!(missing.is_empty(), "add to wire/samples.rs: {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "add {missing:#?} to wire/samples.rs. Refuse a new command below a new feature level, in \
+         `Node::refusal` and in `Node::on_command`"
+    );
+}
+
+/// Disks, recordings and remote clients encode these by position, too.
+#[test]
+fn variants_keep_their_positions() {
+    let of_host = "add a sample to recording/event.rs, and give the host a method";
+    let on_disk = "write it only under a new feature level";
+    let enums = [
+        ("control::Effect", variants::<control::Effect>(), on_disk),
+        ("control::Refused", variants::<control::Refused>(), on_disk),
+        ("control::SnapshotItem", variants::<SnapshotItem>(), on_disk),
+        ("durable::Record", variants::<durable::Record>(), on_disk),
+        ("raft::Record", variants::<raft::Record>(), on_disk),
+        ("node::Command", variants::<node::Command>(), of_host),
+        ("node::Answer", variants::<node::Answer>(), "test it"),
+        ("node::Refusal", variants::<node::Refusal>(), "test it"),
+    ];
+    let frozen = include_str!("wire/variants.txt");
+    for (name, variants, advice) in enums {
+        let line = format!("{name}: {}", variants.join(" "));
+        assert!(
+            frozen.lines().any(|it| it == line),
+            "wire/variants.txt has another order than\n{line}\nA new variant goes last; {advice}"
+        );
+    }
 }
 
 #[test]
-fn protocol_page_lists_every_message() {
+fn protocol_page_lists_every_message_and_command() {
     let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/protocol.md");
     let page = std::fs::read_to_string(page).unwrap();
     for (code, name) in MESSAGES {
         let row = format!("| {code:#04x} | {name} |");
         assert!(page.contains(&row), "no row begins with {row}");
+    }
+    let (_, log) = page.split_once("## The control log").unwrap();
+    let cells = log.lines().filter_map(|row| row.split('|').nth(1));
+    let listed: Vec<&str> = cells
+        .flat_map(|it| it.split([' ', ',', '(', ')']))
+        .collect();
+    for name in [variants::<Command>(), variants::<PlacementCommand>()].concat() {
+        assert!(listed.contains(&name), "no row begins with {name}");
     }
 }
 

@@ -262,6 +262,7 @@ impl Command {
         {
             *expected = Epoch(0);
         }
+        debug_assert_eq!(command.epoch(), Epoch(0), "leave the epoch out above");
         codec::digest(&(2_u8, command))
     }
 

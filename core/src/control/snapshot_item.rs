@@ -62,28 +62,44 @@ pub enum SnapshotItem {
 impl State {
     /// All it holds, in an order that depends on nothing else.
     pub fn items(&self) -> impl Iterator<Item = SnapshotItem> + '_ {
-        let level = (self.level > Level::FIRST).then_some(SnapshotItem::Level(self.level));
-        let generation = Some(self.generation).filter(|it| *it > Generation::default());
-        let clients = self.clients.iter();
+        // Without `..`, so that the compiler asks for the item of a new field.
+        let State {
+            applied: _,
+            roles,
+            registers,
+            clients,
+            removed,
+            machines,
+            level,
+            bootstrap_id,
+            generation,
+            strategy,
+            transactions,
+            buckets,
+            placement,
+        } = self;
+        let level = (*level > Level::FIRST).then_some(SnapshotItem::Level(*level));
+        let generation = Some(*generation).filter(|it| *it > Generation::default());
+        let clients = clients.iter();
         let clients = clients.map(|(client, last)| SnapshotItem::Client(client, last.clone()));
-        let placement = Some(&self.placement).filter(|it| ***it != PlacementState::default());
-        let forgotten = Some(self.transactions.forgotten).filter(|it| *it > Epoch::default());
-        let coordinators = &self.transactions.coordinators;
+        let placement = Some(placement).filter(|it| ***it != PlacementState::default());
+        let forgotten = Some(transactions.forgotten).filter(|it| *it > Epoch::default());
+        let coordinators = &transactions.coordinators;
         level
             .into_iter()
             .chain(generation.map(SnapshotItem::Generation))
-            .chain(items_of(&self.roles, SnapshotItem::Role))
-            .chain(items_of(&self.registers, SnapshotItem::Register))
+            .chain(items_of(roles, SnapshotItem::Role))
+            .chain(items_of(registers, SnapshotItem::Register))
             .chain(clients.filter(|_| !mutant!(SnapshotForgetsClients)))
-            .chain(items_of(&self.removed, SnapshotItem::Removed))
-            .chain(self.machines.iter().cloned().map(SnapshotItem::Machine))
-            .chain(self.strategy.map(SnapshotItem::Strategy))
+            .chain(items_of(removed, SnapshotItem::Removed))
+            .chain(machines.iter().cloned().map(SnapshotItem::Machine))
+            .chain(strategy.map(SnapshotItem::Strategy))
             .chain(placement.cloned().map(SnapshotItem::Placement))
             .chain(forgotten.map(SnapshotItem::ForgottenCoordinator))
             .chain(items_of(coordinators, SnapshotItem::Coordinator))
-            .chain(self.buckets.is_started.then_some(SnapshotItem::Sessions))
-            .chain(items_of(&self.buckets.placed, SnapshotItem::Bucket))
-            .chain(self.bootstrap_id.map(SnapshotItem::BootstrapId))
+            .chain(buckets.is_started.then_some(SnapshotItem::Sessions))
+            .chain(items_of(&buckets.placed, SnapshotItem::Bucket))
+            .chain(bootstrap_id.map(SnapshotItem::BootstrapId))
     }
 
     /// A state that has applied the log up to `applied` and holds nothing yet.
