@@ -50,7 +50,7 @@ pub struct Cluster<'a> {
     /// entry that began a running rolling restart. Only the leader knows them.
     pub behind: BTreeSet<NodeId>,
     /// When other nodes last asked this leader whether they still hold their roles.
-    pub asked: Option<&'a BTreeMap<NodeId, Time>>,
+    pub lease_requests: Option<&'a BTreeMap<NodeId, Time>>,
     /// Who is to leave the cluster.
     pub leaving: &'a BTreeSet<NodeId>,
 }
@@ -87,7 +87,7 @@ impl<'a> Cluster<'a> {
             has_quorum: raft.has_quorum(now),
             voters: raft.voters(),
             behind,
-            asked: raft.last_reads(),
+            lease_requests: raft.last_reads(),
             leaving: raft.leaving(),
         }
     }
@@ -162,7 +162,7 @@ pub(crate) mod testing {
         pub(crate) is_leading: bool,
         pub(crate) voters: Voters,
         pub(crate) behind: BTreeSet<NodeId>,
-        pub(crate) asked: BTreeMap<NodeId, Time>,
+        pub(crate) lease_requests: BTreeMap<NodeId, Time>,
         pub(crate) leaving: BTreeSet<NodeId>,
     }
 
@@ -179,7 +179,7 @@ pub(crate) mod testing {
                 is_leading: false,
                 voters: Voters::of([me.node].into()),
                 behind: BTreeSet::new(),
-                asked: BTreeMap::new(),
+                lease_requests: BTreeMap::new(),
                 leaving: BTreeSet::new(),
             }
         }
@@ -196,7 +196,7 @@ pub(crate) mod testing {
                 has_quorum: true,
                 voters: &self.voters,
                 behind: self.behind.clone(),
-                asked: Some(&self.asked),
+                lease_requests: Some(&self.lease_requests),
                 leaving: &self.leaving,
             }
         }

@@ -114,7 +114,7 @@ pub enum RaiseRefused {
     #[error("the leader's build knows {0}")]
     Unknown(LevelRange),
     /// This leader has not been connected to a voter yet, and does not know what its build knows.
-    #[error("{0} votes and was not connected yet: start it, or take its vote")]
+    #[error("{0} votes and was not connected yet: start it, or demote it")]
     Unconnected(NodeId),
     /// A voter or a live member does not know it.
     #[error("the build of {node} knows {knows}: upgrade it, or remove it from the cluster")]

@@ -295,7 +295,7 @@ fn command_too_large_for_an_append_does_not_block_writes() {
     cluster.run_for(100);
     let (request, command) = (None, control::Command::Barrier);
     let ticket = cluster.command(LEARNER, Command::Propose { request, command });
-    assert_eq!(outcome(&mut cluster, ticket), Ok(Effect::Passed));
+    assert_eq!(outcome(&mut cluster, ticket), Ok(Effect::NoOp));
 }
 
 #[test]

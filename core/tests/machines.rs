@@ -67,7 +67,7 @@ fn join(cluster: &mut Cluster, node: u64) {
 fn repeated_request_reaches_the_machines_once() {
     let mut cluster = formed_cluster();
     let first = propose(&mut cluster, 1, 1, command(vec![1], None));
-    assert_eq!(first.1, Ok(Effect::Ordered));
+    assert_eq!(first.1, Ok(Effect::MachineCommandCommitted));
     let second = propose(&mut cluster, 2, 2, command(vec![2], None));
     let repeated = propose(&mut cluster, 3, 2, command(vec![2], None));
     assert_eq!(repeated, second, "the entry of the first try");
@@ -100,7 +100,7 @@ fn command_under_an_old_epoch_reaches_no_machine() {
     let (_, refused) = propose(&mut cluster, 1, 1, stale);
     assert!(matches!(refused, Err(Refused::StaleEpoch { current, .. }) if current == held));
     let (_, done) = propose(&mut cluster, 1, 2, command(vec![2], guard(held)));
-    assert_eq!(done, Ok(Effect::Ordered));
+    assert_eq!(done, Ok(Effect::MachineCommandCommitted));
     assert_eq!(applied_by(&cluster, 1), [2]);
 }
 
@@ -110,7 +110,7 @@ fn log_is_kept_until_the_machines_are_saved_and_a_restart_restores_them() {
     for request in 1..=7 {
         let data = vec![u8::try_from(request).expect("small"); 900_000];
         let (_, done) = propose(&mut cluster, 1, request, command(data, None));
-        assert_eq!(done, Ok(Effect::Ordered));
+        assert_eq!(done, Ok(Effect::MachineCommandCommitted));
     }
     let saves = |cluster: &Cluster, node| {
         let work = cluster.machine_work.iter().rev();

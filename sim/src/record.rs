@@ -60,7 +60,7 @@ pub enum What {
     },
     /// A process was started.
     Started {
-        /// Its boot, counted from 1.
+        /// Its boot.
         boot: u64,
         /// What the node starts from.
         start: Box<Start>,

@@ -328,7 +328,7 @@ pub enum Effect {
         version: u64,
     },
     /// The barrier was applied, or the cluster is bootstrapped or recovered.
-    Passed,
+    NoOp,
     /// The voters are changed, and the change is over.
     VotersChanged,
     /// The node is removed, by this entry or by an earlier one.
@@ -344,7 +344,7 @@ pub enum Effect {
     LevelRaised,
     /// The state machine of the host has the command, or gets it, on every node. What it replies is
     /// not part of the log.
-    Ordered,
+    MachineCommandCommitted,
     /// Requests are distributed in this way from this entry on.
     StrategySet,
     /// The result of a [`Command::Transactions`].
@@ -392,7 +392,7 @@ pub enum Refused {
     Voters(ChangeRefused),
     /// The node to remove votes, and the voters change only by hand here: change them first.
     #[error(
-        "the node votes, and `voter_management.target` is 0: first take its vote with ChangeVoters"
+        "the node votes, and `voter_management.target` is 0: first demote it with ChangeVoters"
     )]
     RemovesVoter,
     /// A node that is to vote is removed: admit it first.
@@ -431,7 +431,7 @@ pub enum Refused {
     NoSuchRestart,
     /// `Bootstrap` or `Recover` was proposed to a running cluster.
     #[error("a running cluster cannot be bootstrapped or recovered: stop its nodes first")]
-    Running,
+    ClusterIsRunning,
 }
 
 fn fmt_stale_epoch(

@@ -122,7 +122,7 @@ pub enum Input {
     Received {
         /// Known from the certificate of the connection.
         from: NodeId,
-        /// Not retransmitted by the transport, so any of them may be lost.
+        /// Decoded, but not validated yet.
         message: Message,
     },
     /// Who leads, as far as is known.
@@ -154,7 +154,7 @@ pub enum Output {
     Send {
         /// The node picks the connection to it, or dials.
         to: NodeId,
-        /// Not retransmitted by the transport, so any of them may be lost.
+        /// The transport does not retransmit it.
         message: Message,
     },
     /// Answer a proposal of this node.
@@ -566,11 +566,13 @@ impl Control {
                 let held = state.role(&role);
                 out.extend(held.map(|state| Output::RoleChanged { role, state }));
             }
-            (Effect::Ordered, Command::Machine(command)) => out.push(Output::Machine {
-                index,
-                client: envelope.client,
-                command: command.clone(),
-            }),
+            (Effect::MachineCommandCommitted, Command::Machine(command)) => {
+                out.push(Output::Machine {
+                    index,
+                    client: envelope.client,
+                    command: command.clone(),
+                })
+            }
             (Effect::PlacementChanged, _) | (_, Command::Recover { .. }) => {
                 out.push(Output::PlacementChanged);
             }
@@ -780,7 +782,7 @@ mod tests {
     fn passed(index: u64) -> ProposalResult {
         ProposalResult::Applied {
             index: LogIndex(index),
-            outcome: Ok(Effect::Passed),
+            outcome: Ok(Effect::NoOp),
         }
     }
 
@@ -891,7 +893,7 @@ mod tests {
             request: RequestId(1),
             epoch: Epoch(0),
             index: LogIndex(3),
-            outcome: Ok(Effect::Passed),
+            outcome: Ok(Effect::NoOp),
         };
         let message = Message::Answer(answer);
         let answered = [Output::Send { to: OTHER, message }];
@@ -997,7 +999,7 @@ mod tests {
                 request: RequestId(1),
                 epoch: Epoch(0),
                 index: LogIndex(3),
-                outcome: Ok(Effect::Passed),
+                outcome: Ok(Effect::NoOp),
             }),
         };
         step(&mut control, 0, propose(1, 1));
@@ -1295,7 +1297,7 @@ mod tests {
             role,
             state: granted,
         };
-        let outcome = Ok(Effect::Passed);
+        let outcome = Ok(Effect::NoOp);
         let result = ProposalResult::Applied {
             index: LogIndex(2),
             outcome,

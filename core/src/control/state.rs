@@ -317,7 +317,7 @@ impl State {
                 value,
             } => self.write(role, *epoch, key, value),
             Command::ChangeVoters(_) | Command::ForceVoters(_) => Ok(Effect::VotersChanged),
-            Command::Barrier => Ok(Effect::Passed),
+            Command::Barrier => Ok(Effect::NoOp),
             Command::RemoveNode { node } => self.remove(index, *node),
             Command::AdmitNode { node } => {
                 self.removed.remove(node);
@@ -335,16 +335,16 @@ impl State {
                 effect.map(Effect::Transactions)
             }
             Command::Sessions(command) => Ok(Effect::Sessions(self.buckets.apply(epoch, command))),
-            Command::Bootstrap { .. } if index != LogIndex(1) => Err(Refused::Running),
+            Command::Bootstrap { .. } if index != LogIndex(1) => Err(Refused::ClusterIsRunning),
             Command::Bootstrap { id, level } => {
                 self.bootstrap_id = Some(*id);
                 // `raise` refuses the first level, which is in force from the start.
-                Ok(self.raise(*level).unwrap_or(Effect::Passed))
+                Ok(self.raise(*level).unwrap_or(Effect::NoOp))
             }
             Command::Recover { generation } => {
                 self.generation = self.generation.max(*generation);
                 self.placement.end_maintenance();
-                Ok(Effect::Passed)
+                Ok(Effect::NoOp)
             }
         }
     }
@@ -408,7 +408,7 @@ impl State {
             }
             self.machines.insert(command.machine.clone());
         }
-        Ok(Effect::Ordered)
+        Ok(Effect::MachineCommandCommitted)
     }
 
     fn remove(&mut self, index: LogIndex, node: NodeId) -> Outcome {

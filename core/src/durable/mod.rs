@@ -1,5 +1,4 @@
-//! Everything a node makes durable, as one ordered stream of records, and the fold that recovers
-//! it.
+//! Everything a node makes durable, as one ordered stream of records, and its recovery.
 
 pub mod backup;
 pub mod contents;
@@ -21,9 +20,9 @@ use snapshot_encoding::SnapshotError;
 /// A durable record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Record {
-    /// The node started for the `boot`-th time.
+    /// The node has started.
     Boot {
-        /// Counted from 1.
+        /// Higher than all its earlier boots.
         boot: u64,
     },
     /// A change of Raft's term, vote, log or snapshot.

@@ -120,7 +120,7 @@ pub enum Input {
     Received {
         /// The authenticated sender.
         from: NodeId,
-        /// Not retransmitted by the transport, so any of them may be lost.
+        /// Decoded, but not validated yet.
         message: Message,
     },
 }
@@ -132,7 +132,7 @@ pub enum Output {
     Send {
         /// The node picks the connection to it, or dials.
         to: NodeId,
-        /// Not retransmitted by the transport, so any of them may be lost.
+        /// The transport does not retransmit it.
         message: Message,
     },
     /// What can be read changed.

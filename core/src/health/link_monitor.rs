@@ -218,7 +218,7 @@ impl LinkMonitor {
         (link.is_connected, link.measured_at) = (true, now);
     }
 
-    /// The last connection is gone. What was measured is kept: it may come back.
+    /// The direct connection is gone. What was measured is kept: it may come back.
     pub(super) fn on_down(&mut self, node: NodeId) {
         if let Some(link) = self.links.get_mut(&node) {
             (link.is_connected, link.probed_at) = (false, None);

@@ -177,7 +177,7 @@ pub enum Output {
         node: NodeId,
     },
     /// Close the connection with a member that another one forwards.
-    LeaveRelay(NodeId),
+    CloseRelayed(NodeId),
     /// Measure the round trip to a member.
     Probe(NodeId),
     /// The partition status changed, and held.
@@ -214,7 +214,7 @@ metrics! {
         partition_heals: Counter in Topology,
         /// Changes of this node's list of unreachable members.
         unreachable_lists_published: Counter in Topology,
-        /// Lists of unreachable members that could not be read.
+        /// Lists of unreachable members, or tables of links, that could not be read.
         unreachable_lists_malformed: Counter in Topology,
         /// Times another member began to forward what hosts send: that was faster, or the only way.
         route_optimizations: Counter in Health,
@@ -337,7 +337,7 @@ impl Health {
             Input::Up(node) => self.on_up(cx, node),
             Input::Detour { node, relay } => self.on_detour(cx, node, relay),
             Input::Down { node, was_direct } => self.on_down(cx, node, was_direct),
-            Input::Draining(node) => self.leave_relay(cx, node, true),
+            Input::Draining(node) => self.close_relayed(cx, node, true),
             Input::DialFailed(address) => self.on_dial_failed(cx, address),
             Input::Published { owner, list } => self.on_list(owner, list.as_deref()),
             Input::LinksPublished { owner, links } => self.on_links(cx, owner, links.as_deref()),
@@ -465,7 +465,7 @@ impl Health {
     fn on_gone(&mut self, cx: &mut Context, node: NodeId, left: bool) {
         self.is_changed = true;
         self.stop_missing(node);
-        self.leave_relay(cx, node, false);
+        self.close_relayed(cx, node, false);
         let asked = &mut self.relays_asked;
         asked.retain(|(to, relay)| *to != node && *relay != node);
         if left {
@@ -477,7 +477,7 @@ impl Health {
                 .and(self.monitor.relay(node));
             // The same process may join again, and would still be behind its detour.
             if relay.is_none() && cx.cluster.is_direct(node) && self.monitor.relay(node).is_some() {
-                cx.out.push(Output::LeaveRelay(node));
+                cx.out.push(Output::CloseRelayed(node));
                 self.set_relay(cx, node, None);
             }
             match cx.cluster.membership.live_address(node) {
@@ -531,7 +531,7 @@ impl Health {
     fn on_down(&mut self, cx: &mut Context, node: NodeId, was_direct: bool) {
         if was_direct {
             self.monitor.on_down(node);
-            self.leave_relay(cx, node, false);
+            self.close_relayed(cx, node, false);
         } else {
             self.set_relay(cx, node, None);
         }
@@ -648,9 +648,9 @@ impl Health {
 
     /// Closes the connections through a relay; with `has_direct` only those to members that have a
     /// direct connection too.
-    fn leave_relay(&self, cx: &mut Context, relay: NodeId, has_direct: bool) {
+    fn close_relayed(&self, cx: &mut Context, relay: NodeId, has_direct: bool) {
         let relayed = self.monitor.relayed_by(relay, has_direct);
-        cx.out.extend(relayed.map(Output::LeaveRelay));
+        cx.out.extend(relayed.map(Output::CloseRelayed));
     }
 
     // ---- What other members publish ----
@@ -784,7 +784,7 @@ impl Health {
         let paths: Vec<PeerPath> = self.monitor.paths(cx.cluster).collect();
         for (node, relay) in self.routes.check(self.me, &paths, &self.links) {
             let detour = relay.map(|relay| dial_through(node, relay, true));
-            cx.out.push(detour.unwrap_or(Output::LeaveRelay(node)));
+            cx.out.push(detour.unwrap_or(Output::CloseRelayed(node)));
         }
     }
 

@@ -103,7 +103,7 @@ impl Scenario {
                 Output::PublishLinks(links) => self.links.push(links),
                 Output::Link(link) => self.changed.push((link.node, link.state)),
                 Output::Route { node, relay } => self.routes.push((node, relay)),
-                Output::LeaveRelay(node) => self.left.push(node),
+                Output::CloseRelayed(node) => self.left.push(node),
             }
         }
     }

@@ -157,7 +157,7 @@ pub enum Input {
     Received {
         /// The authenticated sender.
         from: NodeId,
-        /// Not retransmitted by the transport, so any of them may be lost.
+        /// Decoded, but not validated yet.
         message: Message,
     },
     /// A connection is up. The side that dialled opens a full exchange, and so does a joining node
@@ -227,7 +227,7 @@ pub enum Output {
     Send {
         /// The node picks the connection to it, or dials.
         to: NodeId,
-        /// Not retransmitted by the transport, so any of them may be lost.
+        /// The transport does not retransmit it.
         message: Message,
     },
     /// Connect to an address where no member is known yet.

@@ -89,7 +89,7 @@ impl Node {
     /// Whether a node may take part in more than membership: it is in the member list, or the log
     /// names it as voter. All connections with removed nodes are closed.
     pub(super) fn is_admitted(&self, node: NodeId) -> bool {
-        self.membership.knows(node) || self.raft.names_voter(node)
+        self.membership.knows(node) || self.raft.is_voter_in_log(node)
     }
 
     /// The entry that removed a node, if one did.
@@ -225,7 +225,7 @@ impl Node {
         actions: &mut Vec<Action>,
     ) {
         let is_later = info.applied > self.control.state().applied();
-        if !is_later || !self.raft.names_voter(from) || self.raft.has_quorum(now) {
+        if !is_later || !self.raft.is_voter_in_log(from) || self.raft.has_quorum(now) {
             return;
         }
         for &node in &info.voters {

@@ -128,7 +128,7 @@ impl Node {
         if self.halted.is_some() {
             return;
         }
-        // The top of the stack is the next piece: what a piece leads to goes on top, reversed.
+        // Follow-up work goes on the stack in reverse, so that it runs next and in order.
         let mut stack = core::mem::take(&mut self.buffers.stack);
         first(self, &mut stack, actions);
         stack.reverse();

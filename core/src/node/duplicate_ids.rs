@@ -140,7 +140,7 @@ impl Node {
     }
 
     /// True when the message came over a held connection, and waits with it.
-    pub(super) fn is_kept(&mut self, link: LinkId, message: &Message) -> bool {
+    pub(super) fn buffer_if_held(&mut self, link: LinkId, message: &Message) -> bool {
         let Some(duplicate) = self.duplicate_ids.over(link) else {
             return false;
         };

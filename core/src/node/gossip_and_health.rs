@@ -1,5 +1,6 @@
-//! Connects gossip, health and the host: gossip carries the lists of unreachable members under a
-//! reserved key, health judges them, and the host writes and reads all other keys.
+//! Connects gossip, health and the host. Under reserved keys, gossip carries what a node tells
+//! health (unreachable members, links), balance (its offer) and placement (a stalled disk). The
+//! host writes and reads all other keys.
 
 use alloc::vec::Vec;
 
@@ -80,7 +81,9 @@ impl Node {
                     });
                 }
             }
-            Output::LeaveRelay(node) => next.push(Work::Links(links::Input::LeaveRelay { node })),
+            Output::CloseRelayed(node) => {
+                next.push(Work::Links(links::Input::CloseRelayed { node }))
+            }
             Output::Probe(node) => next.push(Work::Membership(membership::Input::Measure { node })),
             Output::Status(status) => actions.push(Action::Notify(Notice::Partition(status))),
             Output::Link(link) => actions.push(Action::Notify(Notice::Link(link))),

@@ -84,7 +84,7 @@ pub(super) enum Input {
     /// Dial this address, whichever node is there.
     Dial { address: SocketAddr },
     /// Close the connection with a node that another one forwards.
-    LeaveRelay { node: NodeId },
+    CloseRelayed { node: NodeId },
     /// A message for a node.
     Send { to: NodeId, message: Message },
 }
@@ -238,7 +238,7 @@ impl Links {
             }
             Input::Gone { node } => self.on_gone(node),
             Input::Rejected { by } => self.route(by).address = None,
-            Input::LeaveRelay { node } => {
+            Input::CloseRelayed { node } => {
                 let relayed = self.connections(node).filter(|it| it.relay.is_some());
                 out.extend(relayed.map(|it| Output::Hangup { link: it.link }));
             }
@@ -783,7 +783,7 @@ mod tests {
         let out = step(&mut links, 2, detour(3, 4));
         assert_eq!(out, [hangup, taken(None), taken(Some(4))], "a better one");
         assert_eq!(step(&mut links, 3, Input::Down { link: LinkId(2) }), []);
-        let out = step(&mut links, 4, Input::LeaveRelay { node });
+        let out = step(&mut links, 4, Input::CloseRelayed { node });
         assert_eq!(hung_up(&out), [3]);
         let out = step(&mut links, 4, Input::Down { link: LinkId(3) });
         assert_eq!(out, [taken(None)]);

@@ -294,7 +294,7 @@ impl Node {
         }
         let (me, state) = (self.me.node, self.control.state());
         let is_allowed = by == me
-            || self.raft.names_voter(by)
+            || self.raft.is_voter_in_log(by)
             || control::may_use(by, envelope.client) && control::may_propose(by, command, state);
         if !is_allowed {
             return Some(Refused::NeedsVoter { leader: me });
@@ -329,7 +329,7 @@ impl Node {
                 (is_by_hand && votes).then_some(Refused::RemovesVoter)
             }
             Command::RaiseLevel { to } => self.judge_raise(*to).map(Refused::Level),
-            Command::Bootstrap { .. } | Command::Recover { .. } => Some(Refused::Running),
+            Command::Bootstrap { .. } | Command::Recover { .. } => Some(Refused::ClusterIsRunning),
             Command::GrantRole { .. }
             | Command::ReleaseRole { .. }
             | Command::Write { .. }

@@ -252,7 +252,7 @@ pub struct Node {
     recorded_bootstrap_id: Option<BootstrapId>,
     /// While this node is rebuilding: when it requests its demotion next; `None` while an answer is
     /// pending.
-    asks_at: Option<Time>,
+    next_demotion_request: Option<Time>,
     /// Why the node has halted.
     halted: Option<Incompatible>,
     /// The result of `find_other_deadline`, which most steps do not change. `None` during a step
@@ -432,7 +432,7 @@ impl Node {
         message: Message,
         actions: &mut Vec<Action>,
     ) {
-        if self.is_kept(link, &message) {
+        if self.buffer_if_held(link, &message) {
             return;
         }
         // The sender is known from the connection, never from the message.

@@ -17,7 +17,7 @@ const AGAIN: Duration = Duration::from_millis(500);
 impl Node {
     /// A leader is known: proposes the demotion, unless that is pending.
     pub(super) fn demote_self(&mut self, now: Time, token: u64) -> Option<Work> {
-        self.asks_at.take_if(|at| *at <= now)?;
+        self.next_demotion_request.take_if(|at| *at <= now)?;
         Some(Work::from(control::Input::Propose {
             ticket: Ticket::REBUILD,
             request: Some(control::demotion_request(self.me.node, token)),
@@ -36,7 +36,7 @@ impl Node {
         {
             return Some(Work::Raft(raft::Input::Demoted { at: *index }));
         }
-        self.asks_at = Some(now + AGAIN);
+        self.next_demotion_request = Some(now + AGAIN);
         None
     }
 }

@@ -104,7 +104,7 @@ impl Node {
             batch: Batch::default(),
             proposed: Proposed::default(),
             buffers: Buffers::default(),
-            asks_at: Some(Time::ZERO),
+            next_demotion_request: Some(Time::ZERO),
             other_deadline: None,
             halted: config.levels.incompatibility_with(level),
             config,

@@ -1,15 +1,18 @@
 //! Placement: the leader keeps roles, votes and sessions on healthy nodes, and restarts
 //! nodes one by one.
 //!
-//! All of it is placed by the same rules. Only the Raft leader proposes, and only once it has
-//! applied an entry of its own term: then its view of roles and voters is at least as new as
-//! anything acknowledged before. Gossip is a hint: that a node is dead costs it a role or a vote
-//! only by an entry of the log.
+//! All of it is placed by the same rules. Only the Raft leader places anything, and only once it
+//! has applied an entry of its own term: then its view of roles and voters is at least as new as
+//! anything acknowledged before. Failure detection is a hint: a dead node loses a role or a vote
+//! only through an entry of the log.
+//!
+//! Every node also renews the lease on its roles (`lease`), and advises its host whether to go on
+//! in a partition ([`split`]).
 //!
 //! Who is alive, who votes, who is removed and who holds a role is read from its owner, through
-//! [`Cluster`]. Placement itself remembers only what it has proposed, since when voters are
-//! gone, and who died while there was no leader. So one notification, [`Input::Changed`], serves
-//! all changes but a death.
+//! [`Cluster`]. Placement keeps its pending proposals, its timers, who died while there was no
+//! leader, and what it last reported. So one notification, [`Input::Changed`], serves all changes
+//! but a death.
 //!
 //! Example: n1 leads, n2 holds "primary", and n2 dies. Membership marks it as dead and placement is
 //! notified. It grants "primary" to n3 at once, and lets a learner vote in n2's place after 30 s.

@@ -1,8 +1,8 @@
 //! Rolling restart: the leader gives each node its turn, when the cluster can spare it.
 //!
 //! The plan is in the log, so any leader goes on with it. A node whose turn has come hands over
-//! leadership and roles, answers the requests it has, and restarts. Its next one comes when it is
-//! back as a new boot and has been well for `verify`. The leader is the last.
+//! leadership and roles, answers the requests it has, and restarts. The next node's turn begins
+//! once this one is back and has stayed healthy for `verify`. The leader is the last.
 //!
 //! Example: n1 leads n2 to n5, all of them vote, and n4 is down. Without n2 three voters are well
 //! and a majority of five is three. That spares nobody further, so the leader waits for n4, and

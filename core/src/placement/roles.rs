@@ -11,13 +11,11 @@
 //!   leader declared dead while it may have been cut off itself (see `outage`).
 //! * I3: no role is placed on a witness, which holds nothing to serve it with. While one leads,
 //!   a role of the leader stays where it is; one that a host puts on a witness moves off it.
-//! * I4: an exclusive role is first taken from its holder by an entry of its own. It is granted
-//!   again when the holder or another voter has released it, since the holder has stopped for
-//!   certain, or when its lease and a tenth are over, from when it last asked this leader whether
-//!   it still holds the role. An earlier leader has confirmed nothing that was asked after this one
-//!   was elected. A holder counts its lease from before it asked, so it has stopped by then,
-//!   whatever it has received. One that does not ask has stopped too, and loses the role even if it
-//!   seems to be alive.
+//! * I4: the leader first revokes an exclusive role, by an entry of its own. It grants the role
+//!   again after a release by the holder or another voter, or 1.1 leases after the holder's last
+//!   request for a renewal. The holder counts its lease from before that request, so it has stopped
+//!   by then. A new leader begins to count after its election, because no earlier leader has
+//!   confirmed a later request. A holder that does not renew loses the role even if it is alive.
 //!
 //! Example of a choice: n2, n3 and n4 report positions 90, 90 and 70, and n3 has priority 5. The
 //! role goes to n3: n4 lacks data, and n2 has the default priority of 1.
@@ -199,7 +197,7 @@ impl Roles {
     fn lease_start(&mut self, role: &RoleName, holder: Option<Peer>, review: &Review) -> Time {
         let Review { now, cluster, .. } = *review;
         let began = |holder: Option<Peer>, at_least: Time| {
-            let asked = holder.and_then(|it| cluster.asked?.get(&it.node).copied());
+            let asked = holder.and_then(|it| cluster.lease_requests?.get(&it.node).copied());
             asked.map_or(at_least, |asked| asked.max(at_least))
         };
         let since = match self.leases.get(role).copied() {

@@ -817,7 +817,7 @@ mod exclusive {
         assert_eq!(step(&mut fixture, 1, leading), []);
         fixture
             .owners
-            .asked
+            .lease_requests
             .insert(NodeId(2), Time::from_millis(10));
         let mut silent = fixture.clone();
         assert_eq!(step(&mut fixture, 12, gone(peer(2, 1))), [expire(&role, 5)]);
@@ -826,7 +826,7 @@ mod exclusive {
         let mut expired = fixture.clone();
         fixture
             .owners
-            .asked
+            .lease_requests
             .insert(NodeId(2), Time::from_millis(30));
         assert_eq!(step(&mut fixture, 3_309, tick), [], "it may still act");
         let grant = [Command::GrantRole {

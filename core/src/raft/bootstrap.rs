@@ -10,7 +10,7 @@
 //! 1. All start for the first time. Both others answer each node that they know its id; it writes
 //!    [`Record::Bootstrapped`] with all three ids, and votes from then on: the cluster is there.
 //! 2. n3 loses its disk and comes back with a new log, id 5. n1 and n2 know it as 9. So n3 had a
-//!    log that may have promised something: a leader takes its old vote, and n3 learns again.
+//!    log that may have promised something: a leader demotes it, and n3 learns again.
 //!
 //! * I1. A node bootstraps only when every other initial voter has answered that it knows the id of
 //!   its log. A node that answers so was not bootstrapped when that log began: it either is new
@@ -46,7 +46,7 @@ pub enum Waiting {
     InitialVoters(BTreeSet<NodeId>),
     /// `voters` does not name this node, and it has reached no cluster that it could join.
     Cluster,
-    /// Its log is new and the cluster counts on an earlier one: a leader must take its old vote,
+    /// Its log is new and the cluster counts on an earlier one: a leader must demote it,
     /// which needs a majority of the voters without this node.
     Leader,
     /// The same, and the configuration does not let that happen by itself.
@@ -73,7 +73,7 @@ impl fmt::Display for Waiting {
                  it bootstraps none",
             ),
             Waiting::Leader => f.write_str(
-                "waits for a leader to take its old vote, since its log is new and the cluster \
+                "waits for a leader to demote it, since its log is new and the cluster \
                  counts on an earlier one: a majority of the voters must run without it",
             ),
             Waiting::Consent => f.write_str(
@@ -438,7 +438,7 @@ impl Raft {
             return false;
         }
         let is_old = term < self.term || self.is_second_leader(from, term) || from == self.me;
-        if is_old || !self.obeys(now, from, term) {
+        if is_old || !self.is_eligible(now, from, term) {
             return true;
         }
         self.on_leader_contact(now, from, term);

@@ -79,18 +79,18 @@ impl Raft {
         if self.may_campaign() {
             let (config, random) = (&self.config, &mut self.random);
             let drawn = random.span(config.election_timeout_min, config.election_timeout_max);
-            let timeout = self.stretched(now, drawn) + self.election_delay();
+            let timeout = self.extended(now, drawn) + self.election_delay();
             self.election.set(self.quiet_since + timeout);
         }
     }
 
     /// An election timeout as the measured delays demand it.
-    pub(super) fn stretched(&self, now: Time, timeout: Duration) -> Duration {
-        self.jitter.stretch(now, timeout, &self.config)
+    pub(super) fn extended(&self, now: Time, timeout: Duration) -> Duration {
+        self.jitter.extend(now, timeout, &self.config)
     }
 
     pub(super) fn on_election_timeout(&mut self, now: Time) {
-        let least = self.stretched(now, self.config.election_timeout_min);
+        let least = self.extended(now, self.config.election_timeout_min);
         let is_early = now.since(self.quiet_since) < least;
         if is_early && self.expedited_by.is_none() && !self.voters.is_only(self.me) {
             // Delays have grown since the timeout was drawn, perhaps with this very tick.
@@ -104,7 +104,7 @@ impl Raft {
             RaftState::Candidate(votes) if !votes.is_granted_by(self.me) => {
                 // The candidate's own vote is not durable yet. The vote of a new term would only
                 // queue after it.
-                let again = self.stretched(now, self.config.election_timeout_max);
+                let again = self.extended(now, self.config.election_timeout_max);
                 return self.election.set(now + again);
             }
             RaftState::PreCandidate(_) | RaftState::Candidate(_) => {
@@ -124,7 +124,7 @@ impl Raft {
             && !self.has_leader_contact(now)
             && !self.withholds_votes(now)
             && self.log.is_no_newer_than(ask.last_term, ask.last_index)
-            && self.obeys(now, from, ask.term);
+            && self.is_eligible(now, from, ask.term);
         if granted && let RaftState::PreCandidate(votes) = &mut self.state {
             // Of two pre-candidates one gives way. It sees the other's request before its answer.
             let log_end = (self.log.last_index(), self.log.last_term());
@@ -169,7 +169,7 @@ impl Raft {
         let withholds = self.withholds_votes(now) && !ask.by_transfer;
         let keeps_term = has_leader && !ask.by_transfer || withholds;
         let counts = ask.term == self.term || ask.term > self.term && !keeps_term;
-        let counts = counts && self.obeys(now, from, ask.term);
+        let counts = counts && self.is_eligible(now, from, ask.term);
         if ask.term > self.term && counts {
             self.adopt_term(now, ask.term);
         }
@@ -219,7 +219,7 @@ impl Raft {
             && self.leader.is_none()
             && let Some(took) = self.jitter.since_campaign(now, term)
             // A vote that took less came too late because of a rival, not because it is slow.
-            && took >= self.stretched(now, self.config.election_timeout_min)
+            && took >= self.extended(now, self.config.election_timeout_min)
         {
             self.jitter.on_delay(now, took);
         }
@@ -635,7 +635,7 @@ impl Jitter {
     }
 
     /// How long to wait instead of `timeout`, which lies within the configured bounds.
-    pub(super) fn stretch(&self, now: Time, timeout: Duration, config: &Config) -> Duration {
+    pub(super) fn extend(&self, now: Time, timeout: Duration, config: &Config) -> Duration {
         if !self.extends_timeouts(now, config) {
             return timeout;
         }

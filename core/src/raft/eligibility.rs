@@ -2,7 +2,7 @@
 //!
 //! Any node of the cluster can send entries and ask for votes. If that were enough, one message of
 //! a hostile node would end all elections (with a term of 2^64 - 1), or commit its entries. So a
-//! node obeys voters only. Its log says who votes, but the log may be old.
+//! node accepts voters only. Its log says who votes, but the log may be old.
 //!
 //! An example: n1, n2 and n3 vote. While n3 is down n4 and n5 become voters, then n1 and n2 fail.
 //!
@@ -12,9 +12,10 @@
 //!    that n3 knows is entry 12, so n5 can tell.
 //! 3. n4 asks again after its next election timeout, and n3 votes for it.
 //!
-//! * I1. A node obeys voters that its own log names, changes included that may still be undone.
-//! * I2. It obeys another node if a voter that its log names says that this node votes, or if more
-//!   than half of the connected nodes do. The node itself is not asked: one liar is never enough.
+//! * I1. A node accepts voters that its own log names, changes included that may still be undone.
+//! * I2. It accepts another node if a voter that its log names says that this node votes, or if
+//!   more than half of the connected nodes do. The node itself is not asked: one liar is never
+//!   enough.
 //! * I3. A node whose log is older than the last change that the own log knows cannot tell, and one
 //!   without a log neither: they do not count.
 //! * I4. An empty log trusts the node through which its host joined like a voter. Where nobody can
@@ -73,7 +74,7 @@ struct PendingQuery {
 impl Raft {
     /// Whether this node follows or elects another one in that term. If it does not know, it asks
     /// others, at most once in an election timeout, and knows when the next message comes.
-    pub(super) fn obeys(&mut self, now: Time, node: NodeId, term: Term) -> bool {
+    pub(super) fn is_eligible(&mut self, now: Time, node: NodeId, term: Term) -> bool {
         self.end_rejection_if_voter(node);
         let is_accepted = self.leader == Some(node) && self.term == term;
         if is_accepted || self.is_trusted(node) || self.is_confirmed(node) {
@@ -89,14 +90,14 @@ impl Raft {
 
     /// Whether a node votes as far as the own log tells, changes included that may be undone.
     #[must_use]
-    pub fn names_voter(&self, node: NodeId) -> bool {
+    pub fn is_voter_in_log(&self, node: NodeId) -> bool {
         self.log.may_vote(node, self.commit)
     }
 
     /// Whether the word of one node is enough.
     fn is_trusted(&self, node: NodeId) -> bool {
         let is_new = self.log.last_index() == LogIndex(0);
-        self.names_voter(node) || is_new && self.eligibility.introducer == Some(node)
+        self.is_voter_in_log(node) || is_new && self.eligibility.introducer == Some(node)
     }
 
     /// Whether others say that a node votes (I2, I4, I7).
@@ -118,7 +119,7 @@ impl Raft {
         let mut others: Vec<NodeId> = others.filter(|it| *it != node).collect();
         if others.len() > ASKED_MAX {
             self.random.shuffle(&mut others);
-            others.sort_by_key(|it| !self.names_voter(*it));
+            others.sort_by_key(|it| !self.is_voter_in_log(*it));
             others.truncate(ASKED_MAX);
         }
         let pending = PendingQuery {
@@ -140,7 +141,7 @@ impl Raft {
     pub(super) fn on_voter_query(&mut self, from: NodeId, query: VoterQuery) {
         let message = Message::VoterInfo(VoterInfo {
             node: query.node,
-            has_vote: self.names_voter(query.node),
+            has_vote: self.is_voter_in_log(query.node),
             last_index: self.log.last_index(),
         });
         self.send(from, message);
@@ -166,7 +167,7 @@ impl Raft {
     }
 
     pub(super) fn on_rejected_by(&mut self, node: NodeId) {
-        self.eligibility.is_rejected |= node != self.me && self.names_voter(node);
+        self.eligibility.is_rejected |= node != self.me && self.is_voter_in_log(node);
     }
 
     /// Whether a voter has rejected this node, and no voter has admitted it since (I7).
@@ -177,7 +178,7 @@ impl Raft {
 
     /// A voter that sends Raft messages to this node has admitted it again.
     fn end_rejection_if_voter(&mut self, from: NodeId) {
-        if self.eligibility.is_rejected && from != self.me && self.names_voter(from) {
+        if self.eligibility.is_rejected && from != self.me && self.is_voter_in_log(from) {
             self.eligibility.is_rejected = false;
         }
     }
@@ -203,7 +204,7 @@ impl Raft {
 
     /// A node is in a later term, as its answer says. A voter's term is taken (I6).
     pub(super) fn on_later_term(&mut self, now: Time, from: NodeId, term: Term) {
-        if self.names_voter(from) {
+        if self.is_voter_in_log(from) {
             return self.adopt_term(now, term);
         }
         if !self.is_leader() {

@@ -2,7 +2,7 @@
 //! §9.6, §6.2).
 //!
 //! The machine never sees the disk. What it writes goes out as [`Output::Persist`], what depends on
-//! the writes as [`Output::Promise`]; the composition holds a promise until everything persisted
+//! the writes as [`Output::Promise`]; the node holds a promise until everything persisted
 //! before it is durable. A promise to itself comes back as a message: so its own vote and its own
 //! acknowledgement count exactly when they are durable.
 //!
@@ -288,7 +288,7 @@ pub enum Output {
     Send {
         /// The node picks the connection to it, or dials.
         to: NodeId,
-        /// Not retransmitted by the transport, so any of them may be lost.
+        /// The transport does not retransmit it.
         message: Message,
     },
     /// Send once everything persisted so far is durable. Also to itself: its own vote, its own
@@ -412,9 +412,9 @@ pub struct Raft {
     /// Bytes of the entries that were committed since the last snapshot.
     bytes_since_snapshot: usize,
     /// A snapshot is asked for and not there yet.
-    is_due: bool,
+    is_snapshot_pending: bool,
     /// The last snapshot that was due was too large.
-    was_refused: bool,
+    was_snapshot_too_large: bool,
     commit: LogIndex,
     /// The commit index of the leader, as it said last.
     leader_commit: LogIndex,
@@ -433,7 +433,7 @@ pub struct Raft {
     expedited_by: Option<Cause>,
     /// Measured delays, which extend all election timeouts.
     jitter: Jitter,
-    /// The connected nodes: the leader replicates to them, voters or not.
+    /// Nodes that have connected and not died since: the leader replicates to them, voters or not.
     reachable: IdSet<NodeId>,
     /// Other known nodes: the leader connects to them one by one.
     unconnected: IdSet<NodeId>,
@@ -535,8 +535,8 @@ impl Raft {
             snapshot: recovered.snapshot,
             assembly: None,
             bytes_since_snapshot: 0,
-            is_due: false,
-            was_refused: false,
+            is_snapshot_pending: false,
+            was_snapshot_too_large: false,
             commit,
             leader_commit: LogIndex(0),
             uncommitted_bytes: 0,
@@ -584,7 +584,9 @@ impl Raft {
             Input::Received { from, message } => self.on_message(now, from, message),
             Input::TakeSnapshot => self.on_take_snapshot(),
             Input::Compact { index, state } => self.on_compact(index, state),
-            Input::SnapshotRefused => (self.is_due, self.was_refused) = (false, true),
+            Input::SnapshotRefused => {
+                (self.is_snapshot_pending, self.was_snapshot_too_large) = (false, true)
+            }
             Input::Install {
                 from,
                 round,
@@ -679,7 +681,7 @@ impl Raft {
         let RaftState::Leader(state) = &self.state else {
             return false;
         };
-        let timeout = self.stretched(now, self.config.election_timeout_max);
+        let timeout = self.extended(now, self.config.election_timeout_max);
         node == self.me
             || state.followers.get(&node).is_some_and(|it| {
                 !it.is_catching_up() && it.matched >= index && it.is_reachable(now, timeout)
@@ -742,7 +744,7 @@ impl Raft {
     /// 20 a learner that is cut off says no after 2.3 s.
     #[must_use]
     pub fn has_quorum(&self, now: Time) -> bool {
-        let mut timeout = self.stretched(now, self.config.election_timeout_max);
+        let mut timeout = self.extended(now, self.config.election_timeout_max);
         let last_contact = match &self.state {
             RaftState::Leader(state) => {
                 return state.quorum_end(now, self.me, &self.voters, timeout) > Some(now);

@@ -70,7 +70,7 @@ pub enum Notice {
         /// Bytes of it.
         bytes: u64,
     },
-    /// The disk of this node was lost: it asks the cluster to take its old vote, and takes no part
+    /// The disk of this node was lost: it asks the cluster to demote it, and takes no part
     /// before that.
     Rebuilding {
         /// Who leads.
@@ -79,7 +79,7 @@ pub enum Notice {
     /// This node, whose disk was lost, has been rebuilt: it may vote again if the log makes it a
     /// voter.
     Rebuilt {
-        /// The entry that took its old vote.
+        /// The entry that demoted it.
         at: LogIndex,
     },
     /// All initial voters run and none has seen a cluster: this node takes part from now on.

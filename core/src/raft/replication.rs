@@ -501,12 +501,12 @@ impl Raft {
         let configured = self.config.election_timeout_max;
         // An election would only delay the waiting entries, since nobody can win without this node.
         let is_needed = self.commit < self.log.last_index() && !self.has_live_majority_of_others();
-        let stretched = match is_needed {
+        let extended = match is_needed {
             true => QUORUM_TIMEOUT_MAX,
-            false => self.stretched(now, configured).min(QUORUM_TIMEOUT_MAX),
+            false => self.extended(now, configured).min(QUORUM_TIMEOUT_MAX),
         };
         // After the last answer, a heartbeat interval can pass before the leader asks again.
-        let timeout = stretched.max(configured + self.config.heartbeat_interval);
+        let timeout = extended.max(configured + self.config.heartbeat_interval);
         let RaftState::Leader(state) = &mut self.state else {
             return;
         };
@@ -690,7 +690,7 @@ impl Raft {
         if append.term < self.term {
             return self.reject_old_leader(from);
         }
-        if !self.obeys(now, from, append.term) {
+        if !self.is_eligible(now, from, append.term) {
             return;
         }
         self.on_leader_contact(now, from, append.term);

@@ -204,7 +204,11 @@ impl Raft {
     pub(super) fn needs_snapshot(&mut self) -> bool {
         let last = self.snapshot.as_ref().map_or(0, |it| it.state().len());
         let least = self.config.snapshot_bytes.max(last);
-        let least = least.max(if self.was_refused { REFUSED_BYTES } else { 0 });
+        let least = least.max(if self.was_snapshot_too_large {
+            REFUSED_BYTES
+        } else {
+            0
+        });
         let eighths = usize::try_from(self.me.0.wrapping_sub(1) % 8).unwrap_or(0);
         let is_long = self.bytes_since_snapshot >= least.saturating_add(least / 8 * eighths);
         is_long && self.begin_snapshot()
@@ -225,9 +229,9 @@ impl Raft {
 
     /// Whether a snapshot is due from now on: none is yet, and the voters do not change.
     fn begin_snapshot(&mut self) -> bool {
-        let is_due = !self.is_due && !self.log.voters_at(self.commit).1.is_joint();
+        let is_due = !self.is_snapshot_pending && !self.log.voters_at(self.commit).1.is_joint();
         if is_due {
-            self.is_due = true;
+            self.is_snapshot_pending = true;
             self.bytes_since_snapshot = 0;
         }
         is_due
@@ -235,7 +239,7 @@ impl Raft {
 
     /// Makes a snapshot of the state as of `index`, and compacts the log.
     pub(super) fn on_compact(&mut self, index: LogIndex, state: Payload) {
-        (self.is_due, self.was_refused) = (false, false);
+        (self.is_snapshot_pending, self.was_snapshot_too_large) = (false, false);
         let last = self.snapshot_index();
         let term = self.log.term_at(index).filter(|_| index <= self.commit);
         let (Some(term), true) = (term, index > last) else {
@@ -303,7 +307,7 @@ impl Raft {
         let Some(empty) = Assembly::of(&part.of).filter(|_| part.of.term <= term) else {
             return self.fault(from, PeerFault::WrongSnapshot);
         };
-        if !self.obeys(now, from, term) {
+        if !self.is_eligible(now, from, term) {
             return;
         }
         self.on_leader_contact(now, from, term);
@@ -351,8 +355,8 @@ impl Raft {
         self.log = Log::after(snapshot.meta(), Vec::new());
         self.commit = index;
         self.answer_pending_reads();
-        (self.bytes_since_snapshot, self.is_due) = (0, false);
-        self.was_refused = false;
+        (self.bytes_since_snapshot, self.is_snapshot_pending) = (0, false);
+        self.was_snapshot_too_large = false;
         self.persist_snapshot(&snapshot);
         self.snapshot = Some(snapshot);
         self.conclude_rebuild(now);

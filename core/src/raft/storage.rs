@@ -1,4 +1,4 @@
-//! The durable records, and what survives a restart: their fold.
+//! Raft's durable records, and the state that is recovered from them.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -38,7 +38,7 @@ pub enum Record {
         is_last: bool,
     },
     /// The disk is new, and what this node promised is forgotten: it must not vote before the
-    /// cluster has taken its vote.
+    /// cluster has demoted it.
     Rebuild {
         /// Tells this loss from any other.
         token: u64,

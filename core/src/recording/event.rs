@@ -240,7 +240,7 @@ mod tests {
             request: RequestId(2),
             epoch: Epoch(0),
             index: LogIndex(3),
-            outcome: Ok(control::Effect::Passed),
+            outcome: Ok(control::Effect::NoOp),
         };
         let spread = membership::Gossip {
             updates: vec![update],

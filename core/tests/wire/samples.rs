@@ -501,7 +501,7 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("granted", Ok(Effect::Granted { epoch: Epoch(18) })),
         ("released", Ok(Effect::Released { epoch: Epoch(19) })),
         ("written", Ok(Effect::Written { version: 4 })),
-        ("passed", Ok(Effect::Passed)),
+        ("passed", Ok(Effect::NoOp)),
         ("stale-epoch", Err(stale)),
         ("unknown-role", Err(Refused::UnknownRole)),
         ("out-of-bounds", Err(Refused::OutOfBounds)),
@@ -514,7 +514,7 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("removes-voter", Err(Refused::RemovesVoter)),
         ("backlog", Err(Refused::Backlog)),
         ("level-raised", Ok(Effect::LevelRaised)),
-        ("ordered", Ok(Effect::Ordered)),
+        ("ordered", Ok(Effect::MachineCommandCommitted)),
         ("strategy-set", Ok(Effect::StrategySet)),
         (
             "level-unsupported",

@@ -81,7 +81,7 @@ impl Checker {
                 "{node} has lost its disk and takes part while its old vote counts"
             )),
             Some(at) if is_vote && commit < at => Err(format!(
-                "{node} votes before its new log holds entry {at}, which took its old vote"
+                "{node} votes before its new log holds entry {at}, which demoted it"
             )),
             Some(_) => Ok(()),
         }

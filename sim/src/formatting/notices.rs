@@ -251,13 +251,12 @@ fn of_raft_notice(notice: &raft::Notice) -> Change {
             format!("installs the snapshot of {index}, {bytes} bytes"),
             format!("{from} does not keep the log before it"),
         ),
-        raft::Notice::Rebuilding { leader } => change(
-            format!("asks {leader} to take its old vote"),
-            "its disk was lost",
-        ),
+        raft::Notice::Rebuilding { leader } => {
+            change(format!("asks {leader} to demote it"), "its disk was lost")
+        }
         raft::Notice::Rebuilt { at } => change(
             "is rebuilt, and may vote again",
-            format!("entry {at} took its old vote"),
+            format!("entry {at} demoted it"),
         ),
         raft::Notice::Bootstrapped => change(
             "bootstraps the cluster",

@@ -90,7 +90,7 @@ impl Simulation {
             }
             Ok(Answer::Applied {
                 index,
-                outcome: Ok(Effect::Ordered),
+                outcome: Ok(Effect::MachineCommandCommitted),
             }) => {
                 self.on_acknowledged(host, &asked, index);
                 self.check_reply(host, index);

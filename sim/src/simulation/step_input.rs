@@ -119,7 +119,7 @@ impl Simulation {
             let own = raft.soft_state();
             // A leader whose removal is committed is obeyed only until the end of its term.
             let is_later = matches!(input, StepInput::Append { term, .. } if term > own.term);
-            own.leader == Some(from) && !is_later || raft.names_voter(from)
+            own.leader == Some(from) && !is_later || raft.is_voter_in_log(from)
         };
         let is_replication = matches!(input, StepInput::Append { .. } | StepInput::AppendReply(_));
         match is_replication && !self.hosts[index].view().is_some_and(is_obeyed) {

@@ -6,7 +6,7 @@ use alloc::string::ToString;
 use super::super::*;
 use super::cluster::Cluster;
 use super::helpers::{MS, append, do_step, machine, n, pre_vote, receive, vote};
-use super::rebuild::take_vote;
+use super::rebuild::demote;
 use super::replication::others;
 use crate::time::Time;
 
@@ -104,7 +104,7 @@ fn voter_with_an_empty_disk_is_rebuilt_and_votes_again() {
     cluster.run(20 * MS);
     assert_eq!(cluster.raft(lost).waiting(), Some(Waiting::Leader));
     assert_eq!(cluster.nodes[&lost].demotions_needed.first(), Some(&77));
-    take_vote(&mut cluster, leader, lost);
+    demote(&mut cluster, leader, lost);
     cluster.run(50 * MS);
     assert!(
         cluster.has_committed(lost, 1),
@@ -147,7 +147,7 @@ fn initial_voter_joins_though_another_is_lost_for_good() {
     );
     cluster.run(3_000 * MS);
     assert!(!cluster.nodes[&n(5)].demotions_needed.is_empty());
-    take_vote(&mut cluster, leader, n(5));
+    demote(&mut cluster, leader, n(5));
     cluster.run(100 * MS);
     let last = |node| cluster.raft(node).last_index();
     assert_eq!(last(n(5)), last(leader));
@@ -167,7 +167,7 @@ fn learner_joins_without_reporting_a_lost_disk() {
     }
     cluster.run(10 * MS);
     assert!(!cluster.nodes[&learner].demotions_needed.is_empty());
-    take_vote(&mut cluster, leader, learner);
+    demote(&mut cluster, leader, learner);
     cluster.run(50 * MS);
     assert_eq!(
         cluster.raft(learner).last_index(),

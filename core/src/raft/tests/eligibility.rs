@@ -218,7 +218,7 @@ fn voter_that_missed_a_change_helps_the_new_voters_to_elect_a_leader() {
     cluster.crash(leader, 0);
     cluster.crash(other, 0);
     cluster.restart(away);
-    assert!(!cluster.raft(away).names_voter(n(4)));
+    assert!(!cluster.raft(away).is_voter_in_log(n(4)));
     cluster.run(2_000 * MS);
     let elected = cluster.leader().expect("three of five voters run");
     assert!(

@@ -8,20 +8,20 @@ fn at(millis: u64) -> Time {
 }
 
 /// What delays make of the configured timeouts, in milliseconds.
-fn stretched(jitter: &Jitter, now: u64, timeouts: (u64, u64)) -> (u128, u128) {
+fn extended(jitter: &Jitter, now: u64, timeouts: (u64, u64)) -> (u128, u128) {
     let [least, most] = [timeouts.0, timeouts.1].map(Duration::from_millis);
     let config = Config {
         election_timeout_min: least,
         election_timeout_max: most,
         ..config()
     };
-    let of = |timeout| jitter.stretch(at(now), timeout, &config).as_millis();
+    let of = |timeout| jitter.extend(at(now), timeout, &config).as_millis();
     (of(least), of(most))
 }
 
 #[test]
 fn timeouts_are_at_least_four_delays_and_at_most_one_and_a_half_seconds() {
-    // (longest delay, configured, stretched)
+    // (longest delay, configured, extended)
     let table = [
         (0, (150, 300), (150, 300)),
         (37, (150, 300), (150, 300)),
@@ -36,7 +36,7 @@ fn timeouts_are_at_least_four_delays_and_at_most_one_and_a_half_seconds() {
     for (delay, configured, expected) in table {
         let mut jitter = Jitter::default();
         jitter.on_delay(at(1), Duration::from_millis(delay));
-        let found = stretched(&jitter, 1, configured);
+        let found = extended(&jitter, 1, configured);
         assert_eq!(found, expected, "{delay} ms on {configured:?}");
     }
 }
@@ -44,7 +44,7 @@ fn timeouts_are_at_least_four_delays_and_at_most_one_and_a_half_seconds() {
 #[test]
 fn a_delay_is_forgotten_after_five_to_ten_seconds() {
     let mut jitter = Jitter::default();
-    let least = |jitter: &Jitter, now| stretched(jitter, now, (150, 300)).0;
+    let least = |jitter: &Jitter, now| extended(jitter, now, (150, 300)).0;
     jitter.on_delay(at(4_000), Duration::from_millis(250));
     assert_eq!(least(&jitter, 9_999), 750);
     assert_eq!(least(&jitter, 10_000), 150, "nothing came since");
@@ -61,7 +61,7 @@ fn only_delays_within_a_term_count() {
     let mut jitter = Jitter::default();
     let mut timeout_after = |term, now| {
         jitter.on_contact(Term(term), at(now), 50 * MS);
-        stretched(&jitter, now, (150, 300))
+        extended(&jitter, now, (150, 300))
     };
     timeout_after(1, 0);
     assert_eq!(timeout_after(2, 400), (150, 300));
@@ -139,7 +139,7 @@ fn late_vote_extends_timeouts_only_while_nobody_leads() {
             receive(&mut raft, 1060, 3, append(2, (0, 0), 0, &[]));
         }
         receive(&mut raft, arrives, 2, vote_reply(1, true));
-        let found = stretched(&raft.jitter, arrives, (150, 300)).0;
+        let found = extended(&raft.jitter, arrives, (150, 300)).0;
         assert_eq!(found, least, "at {arrives} ms, {has_leader}");
     }
 }

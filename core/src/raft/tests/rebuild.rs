@@ -21,7 +21,7 @@ fn lost() -> Raft {
     machine(3, past)
 }
 
-pub(super) fn take_vote(cluster: &mut Cluster, leader: NodeId, node: NodeId) {
+pub(super) fn demote(cluster: &mut Cluster, leader: NodeId, node: NodeId) {
     let (add, remove) = (BTreeSet::new(), BTreeSet::from([node]));
     let (change, data) = (VoterChange { add, remove }, data(1000));
     cluster.step(leader, Input::Change { change, data });
@@ -106,7 +106,7 @@ fn rebuilding_node_waits_until_a_current_leader_commits_its_demotion() {
     assert!(granted.contains(&Output::Promise { to: n(2), message }));
 }
 
-/// The leader's last snapshot may be older than the entry that took the vote, and stay so for long.
+/// The leader's last snapshot may be older than the entry that demoted it, and stay so for long.
 #[test]
 fn older_snapshot_of_the_leader_also_proves_the_demotion() {
     let mut raft = lost();
@@ -205,7 +205,7 @@ fn voter_with_a_lost_log_elects_nobody() {
     cluster.expect_commit(8, 3_000 * MS);
     assert_eq!(cluster.leader(), Some(leader), "only it holds the entry");
     assert_eq!(cluster.nodes[&loser].demotions_needed.first(), Some(&77));
-    take_vote(&mut cluster, leader, loser);
+    demote(&mut cluster, leader, loser);
     cluster.run(2_000 * MS);
     let rebuilt = cluster.raft(loser);
     assert!(!rebuilt.is_rebuilding());
@@ -233,7 +233,7 @@ fn rebuild_survives_restarts_and_ends_once() {
     cluster.restart(loser);
     cluster.run(200 * MS);
     assert!(cluster.raft(loser).is_rebuilding());
-    take_vote(&mut cluster, leader, loser);
+    demote(&mut cluster, leader, loser);
     cluster.run(1_000 * MS);
     cluster.crash(loser, 0);
     cluster.restart(loser);

@@ -53,7 +53,7 @@ pub(crate) struct Voters {
     /// Make a member a voter, such as n4.
     #[arg(long, value_name = "NODE", value_parser = node)]
     add: Vec<NodeId>,
-    /// Take the vote of a member.
+    /// Demote a voter to a learner.
     #[arg(long, value_name = "NODE", value_parser = node)]
     remove: Vec<NodeId>,
 }
