@@ -90,7 +90,8 @@ pub struct Place(Priority, u64);
 /// A class is full.
 #[derive(Clone, Copy, Debug)]
 struct Backlog {
-    /// Senders wait until then. `None` once they have given up, and others do not begin to wait.
+    /// Senders wait until then. `None` once they have given up. Others do not begin to wait then,
+    /// unless the line is empty and the peer has given credit.
     until: Option<Time>,
     /// `Session::stream_frames` when the wait began.
     streamed: u64,

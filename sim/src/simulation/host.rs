@@ -35,6 +35,8 @@ pub(super) struct Process {
     pub(super) is_leaving: bool,
     /// Set if the process exits on its own rather than crashing.
     pub(super) stop_reason: Option<&'static str>,
+    /// Its node has halted, so nothing more leaves, not even a goodbye.
+    pub(super) has_halted: bool,
     /// The time of the queued wake-up for the node's deadline, or `NEVER`.
     pub(super) armed: u64,
     /// Connection and end of each link, by the link's number.

@@ -44,6 +44,9 @@ impl Simulation {
     pub(super) fn on_incompatible(&mut self, index: usize) -> bool {
         self.marks.hit(Mark::OldBuildStopped);
         self.stop(index, "its build is too old for the cluster", Some(UPGRADE));
+        if let Some(process) = &mut self.hosts[index].process {
+            process.has_halted = true;
+        }
         true
     }
 

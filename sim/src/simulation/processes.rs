@@ -84,6 +84,7 @@ impl Simulation {
             started: false,
             is_leaving: false,
             stop_reason: None,
+            has_halted: false,
             armed: NEVER,
             links: Vec::new(),
             open_links: BTreeSet::new(),
@@ -194,7 +195,8 @@ impl Simulation {
         let Some(pending_crash) = self.hosts[host].pending_crash.take() else {
             return;
         };
-        if (self.hosts[host].process.as_ref()).is_some_and(|it| it.stop_reason.is_some()) {
+        let process = self.hosts[host].process.as_ref();
+        if process.is_some_and(|it| it.stop_reason.is_some() && !it.has_halted) {
             self.say_last_goodbyes(host);
         }
         let Some(process) = self.hosts[host].process.take() else {
