@@ -11,13 +11,11 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
-      # .ci/run skips a check, and passes, if it cannot get one of these two.
+      # .ci/run skips a check, and passes, if it cannot get this.
       - name: Install the oldest supported Rust
         run: |
           msrv=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install --profile minimal --no-self-update "$msrv"
-      - name: Install protoc
-        run: sudo apt-get update -qq && sudo apt-get install -qq -y protobuf-compiler
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/run
 
