@@ -173,6 +173,19 @@ fn rolling_restart_takes_no_voter_down_while_another_acknowledges_nothing() {
 }
 
 #[test]
+fn rolling_restart_stops_at_a_learner_whose_disk_stalls() {
+    let all = notices(
+        "nodes 4\nvoters 3\nconfig voter_management.target 3\nat 2s disk n4 stall for 20s\n\
+         at 5s ask leader rolling-restart\nend at 10s",
+    );
+    let is_end = |(_, notice): &(u64, Notice)| format!("{notice:?}").contains("NotBack");
+    let is_turn = |(_, notice): &(u64, Notice)| {
+        matches!(notice, Notice::Placement(placement::Notice::Drained { .. }))
+    };
+    assert!(all.iter().any(is_end) && !all.iter().any(is_turn));
+}
+
+#[test]
 fn node_that_joins_a_lone_witness_gets_its_vote() {
     let all = notices(
         "nodes 3\nvoters 2\nconfig bootstrap agreed\nconfig witness true on n2\n\

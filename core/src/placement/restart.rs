@@ -15,7 +15,7 @@
 use core::time::Duration;
 
 use super::voters::has_left;
-use super::{RETRY, Review};
+use super::{RETRY, Review, is_stalled};
 use crate::cluster::Cluster;
 use crate::control::{Command, PlacementCommand, RestartEnd, RestartPlan};
 use crate::id::{LogIndex, NodeId, Peer};
@@ -124,12 +124,13 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     })
 }
 
-/// Whether a node is a member that nobody suspects and that follows the log, if it votes.
+/// Whether a node is a member that nobody suspects, whose disk does not stall, and that follows the
+/// log, if it votes.
 fn is_well(node: NodeId, cluster: &Cluster<'_>) -> bool {
     let placement = cluster.state.placement();
     let is_alive = |member: Member| {
         let is_alive = member.state == State::Alive || node == cluster.me.node;
-        is_alive && !placement.is_draining(member.peer())
+        is_alive && !placement.is_draining(member.peer()) && !is_stalled(cluster, member.peer())
     };
     !cluster.behind.contains(&node) && cluster.membership.member(node).is_some_and(is_alive)
 }
