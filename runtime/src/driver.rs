@@ -16,7 +16,7 @@ use async_channel::{Receiver, Sender};
 use futures_lite::future::{or, yield_now};
 use quorate_core::control::{self, Refused};
 use quorate_core::durable::segments::Writer;
-use quorate_core::id::{LinkId, Lsn, NodeId, Peer, Ticket};
+use quorate_core::id::{LinkId, Lsn, NodeId, Peer, Term, Ticket};
 use quorate_core::membership::MemberEvent;
 use quorate_core::node::{Action, Answer, Arrival, Command, Event, Node, Refusal};
 use quorate_core::notice::Notice;
@@ -119,6 +119,8 @@ pub(crate) struct Driver<S: Runtime> {
     /// Why the node has halted.
     halted: Option<String>,
     log: NoticeLog,
+    /// The term and the leader that subscribers were told last.
+    leadership: Option<(Term, Option<NodeId>)>,
 }
 
 impl<S: Runtime> Driver<S> {
@@ -139,6 +141,7 @@ impl<S: Runtime> Driver<S> {
             view_due: Time::ZERO,
             halted: None,
             log: NoticeLog::default(),
+            leadership: None,
         }
     }
 
@@ -516,6 +519,13 @@ impl<S: Runtime> Driver<S> {
             && let Some(peer) = context.directory.get(dead.node)
         {
             peer.on_dead(dead.boot);
+        }
+        if let Notice::Leadership(state) = notice {
+            let leadership = Some((state.term, state.leader));
+            if std::mem::replace(&mut self.leadership, leadership) == leadership {
+                // Only this node's role has changed.
+                return;
+            }
         }
         if let Some(event) = event::of_notice(notice) {
             context.event_bus.publish(context.runtime.now(), event);

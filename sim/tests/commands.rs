@@ -401,6 +401,17 @@ fn join_is_valid_whether_a_drawn_fault_of_its_node_comes_before_or_after_it() {
 }
 
 #[test]
+fn status_of_a_learner_names_no_leader_that_has_stepped_down() {
+    let scenario = "nodes 4\nvoters 3\nconfig voter_management.target 3\n\
+                    at 2s transfer leadership to n1\nat 3s ask n4 status\n\
+                    at 4s crash n2 n3\nat 9s ask n4 status\nend at 10s";
+    let out = printed(scenario, &[]);
+    let leaders = out.lines().filter_map(|line| line.split_once("led by "));
+    let leaders: Vec<&str> = leaders.map(|(_, rest)| &rest[..2]).collect();
+    assert_eq!(leaders, ["n1", "no"], "{out}");
+}
+
+#[test]
 fn timeline_says_why_a_question_gets_no_answer() {
     let scenario =
         "nodes 3\nat 2s crash n1 n2 n3\nat 3s ask n1 status; ask leader status\nend at 4s";

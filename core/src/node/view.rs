@@ -167,13 +167,15 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;
-        let soft_state = raft.soft_state();
+        let (soft_state, has_quorum) = (raft.soft_state(), raft.has_quorum(self.node.now));
+        // A learner has no election timeout that would make it forget a silent leader.
+        let is_heard = has_quorum || soft_state.role != Role::Learner;
         Status {
             me: self.node.me,
             term: soft_state.term,
             role: soft_state.role,
-            leader: soft_state.leader,
-            has_quorum: raft.has_quorum(self.node.now),
+            leader: soft_state.leader.filter(|_| is_heard),
+            has_quorum,
             voters: raft.voters().clone(),
             commit: raft.known_commit(),
             applied: self.node.control.state().applied(),

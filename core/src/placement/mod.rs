@@ -182,7 +182,7 @@ metrics! {
         rolling_restarts: Counter in Failover,
     }
     fields {
-        /// How long each failover took, from the last sign of the old leader.
+        /// How long each failover took, from the last sign of the old leader. Only voters count it.
         failover_gaps: Histogram,
     }
 }
@@ -315,7 +315,9 @@ impl Placer {
         let failover = self.timeline.review(now, cluster.leader, are_granted);
         if let Some(failover) = failover {
             self.stats.failover_events += 1;
-            self.stats.failover_gaps.add(failover.granted, 1);
+            if cluster.voters.contains(cluster.me.node) {
+                self.stats.failover_gaps.add(failover.granted, 1);
+            }
             out.push(Output::Notify(Notice::FailedOver(failover)));
         }
     }

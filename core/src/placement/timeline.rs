@@ -11,7 +11,8 @@ use crate::id::NodeId;
 use crate::time::Time;
 
 /// How leadership went from one node to another, as this node saw it. All spans begin when this
-/// node last heard from the old leader.
+/// node last heard from the old leader. On a learner that can be a second before the leader failed,
+/// because learners get few heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Failover {

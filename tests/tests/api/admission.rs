@@ -9,6 +9,7 @@ use quorate_runtime::control::Refused;
 use quorate_runtime::core::raft;
 use quorate_runtime::core::time::Time;
 use quorate_runtime::core::transport::{Hello, Link, Outgoing, Session, VersionRange};
+use quorate_runtime::core::voters::VoterChange;
 use quorate_runtime::core::wire::Message;
 use quorate_runtime::id::{ClientId, ClusterId, LogIndex, RequestId, Term};
 use quorate_runtime::runtime::Runtime;
@@ -155,6 +156,28 @@ async fn leader_reports_a_member_that_proposes_what_only_voters_may<S: Runtime>(
     for manager in [third, second, first] {
         manager.shutdown().await;
     }
+}
+
+async fn promotion_of_a_learner_is_no_change_of_the_leader<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (_, [voter, learner, _other]) = three::<S>(&TestCluster::new(directory.path())).await;
+    // The read passes the driver, so the event of the first leader is out.
+    learner.read("key").await.expect("it runs");
+    let mut events = learner.subscribe_to_events();
+    let promote = || control::Command::ChangeVoters(VoterChange::add(learner.me().node));
+    let promoted = async {
+        while !voter
+            .propose(promote())
+            .await
+            .is_ok_and(|it| it.outcome.is_ok())
+        {}
+    };
+    with_timeout(&S::default(), "the promotion", promoted).await;
+    event::<S, _>(&mut events, "the new voters", |event| {
+        assert!(!matches!(event, ClusterEvent::LeaderChanged { .. }));
+        matches!(event, ClusterEvent::VotersChanged(voters) if !voters.is_joint()).then_some(())
+    })
+    .await;
 }
 
 /// n3 has a valid certificate, but does not join.
@@ -379,6 +402,7 @@ async fn duplicate_node_id_is_rejected<S: Runtime>() {
 }
 
 on_both_runtimes!(
+    promotion_of_a_learner_is_no_change_of_the_leader,
     leader_reports_a_member_that_proposes_what_only_voters_may,
     node_that_has_not_joined_is_not_obeyed,
 );

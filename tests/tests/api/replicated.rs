@@ -1487,7 +1487,7 @@ async fn node_without_a_quorum_begins_no_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_passes_a_removed_node_that_names_a_former_leader() {
+async fn client_passes_a_removed_node_whose_last_leader_is_gone() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let (one, first) = node::<TokioRuntime>(&test_cluster, 1, &[]).await;
@@ -1499,8 +1499,9 @@ async fn client_passes_a_removed_node_that_names_a_former_leader() {
         latest(catalog).await;
     }
     let addresses = [&four, &one, &two, &three].map(|it| it.local_addr().expect("it listens"));
+    let former = wait_for_status(&four, |it| it.leader).await;
     one.remove_node(NodeId(4)).await.expect("decided");
-    let former = wait_for_status(&four, |it| it.leader.filter(|_| !it.has_quorum)).await;
+    wait_for_status(&four, |it| (!it.has_quorum).then_some(())).await;
     let place = usize::try_from(former.0 - 1).expect("a voter");
     [&one, &two, &three][place].shutdown().await;
 
