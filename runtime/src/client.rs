@@ -50,12 +50,18 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// It is connected to one node at a time, the first of its addresses that answers. When the
 /// connection breaks, calls under way fail, and the next call connects again. Clones share the
 /// connection; it ends with the last of them.
+///
+/// If the identity comes from [`Identity::load`] and was not restricted in code, each new
+/// connection uses the files as they are then, so a renewed certificate needs no restart.
 pub struct Client<S: Runtime> {
     inner: Arc<Inner<S>>,
 }
 
 struct Inner<S: Runtime> {
     context: Arc<NodeContext<S>>,
+    /// The addresses that the host has named.
+    configured: Arc<[SocketAddr]>,
+    /// Those and the addresses of leaders, in the order in which to try them.
     addresses: Vec<SocketAddr>,
     /// The connection attempt that all calls share. A node starts a new session for each
     /// connection, so a client must not open two.
@@ -124,7 +130,8 @@ impl<S: Runtime> Client<S> {
         let mut config = Config::lan(cluster.clone(), NodeId(1), ([127, 0, 0, 1], 1).into());
         config.transport = transport.clone();
         config.validate()?;
-        let client = Client::new(S::default(), settings, cluster, addresses, transport);
+        let (runtime, configured) = (S::default(), addresses.as_slice().into());
+        let client = Client::new(runtime, settings, cluster, configured, addresses, transport);
         client.connected().await?;
         Ok(client)
     }
@@ -133,6 +140,7 @@ impl<S: Runtime> Client<S> {
         runtime: S,
         settings: Settings,
         cluster: ClusterId,
+        configured: Arc<[SocketAddr]>,
         addresses: Vec<SocketAddr>,
         transport: TransportConfig,
     ) -> Self {
@@ -164,6 +172,7 @@ impl<S: Runtime> Client<S> {
             .spawn(register_connections(context.clone(), driver_events));
         let inner = Inner {
             context,
+            configured,
             addresses,
             connecting: SingleFlight::new(),
         };
@@ -350,19 +359,22 @@ impl<S: Runtime> Client<S> {
     /// Returns a client that tries the leader first, if one is known, and then this client's
     /// addresses.
     pub(crate) async fn near_leader(&self) -> Self {
-        let found = async {
-            let (status, members) = (self.status().await?, self.members().await?);
-            // A learner that is cut off or removed goes on naming its last leader.
-            let is_other = |leader: &NodeId| status.has_quorum && *leader != status.me.node;
-            let leader = status.leader.filter(is_other);
-            let leader = members.iter().find(|it| Some(it.node) == leader);
-            Ok::<_, Error>(leader.map(|leader| leader.address))
-        };
-        let Ok(Some(leader)) = found.await else {
+        let asked = async { Ok::<_, Error>((self.status().await?, self.members().await?)) };
+        let Ok((status, members)) = asked.await else {
             return self.clone();
         };
+        let leader = status.leader.filter(|leader| *leader != status.me.node);
+        let Some(leader) = members.iter().find(|it| Some(it.node) == leader) else {
+            return self.clone();
+        };
+        // Former leaders may have moved, and each dead address costs a timeout.
+        let is_current = |address: &SocketAddr| {
+            let mut live = members.iter().filter(|it| it.state.is_live());
+            self.inner.configured.contains(address) || live.any(|it| it.address == *address)
+        };
+        let leader = leader.address;
         let others = self.inner.addresses.iter().copied();
-        let others = others.filter(|address| *address != leader);
+        let others = others.filter(|address| *address != leader && is_current(address));
         let addresses = [leader].into_iter().chain(others);
         self.with_addresses(addresses.collect())
     }
@@ -388,6 +400,7 @@ impl<S: Runtime> Client<S> {
             runtime,
             context.access.settings(),
             cluster,
+            self.inner.configured.clone(),
             addresses,
             transport,
         )
@@ -455,6 +468,9 @@ async fn connect<S: Runtime>(
     if let Some(peer) = context.directory.any_connected() {
         return Ok(peer);
     }
+    if let Err(error) = reload_identity(context).await {
+        tracing::warn!(%error, "cannot reload the client's identity: the last one stays");
+    }
     let mut tried = Vec::new();
     for &address in addresses {
         let mut events = context.event_bus.subscribe();
@@ -481,6 +497,24 @@ async fn connect<S: Runtime>(
         tried.push((address, refusal));
     }
     Err(Error::NotConnected { tried })
+}
+
+/// Loads the files of the identity again, if they have changed.
+async fn reload_identity<S: Runtime>(context: &NodeContext<S>) -> Result<(), String> {
+    let known = context.access.settings();
+    let Some(source) = known.source.clone() else {
+        return Ok(());
+    };
+    let load = move || match source.has_changed()? {
+        true => Identity::load(&source.directory).map(Some),
+        false => Ok(None),
+    };
+    let loaded = context.runtime.blocking(load).await.unwrap_or(Ok(None));
+    if let Some(identity) = loaded.map_err(|error| error.to_string())? {
+        let renewed = known.renewed(&identity);
+        *context.access.settings_mut() = renewed.map_err(|error| error.to_string())?;
+    }
+    Ok(())
 }
 
 /// Registers connections as they open and close, until the client is dropped.

@@ -18,6 +18,7 @@ use quorate_runtime::{
 use quorate_tests::cluster::{
     CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
+use quorate_tests::proxy::Proxy;
 use quorate_tokio::{Certificate, TokioRuntime};
 
 use crate::refusals::refused;
@@ -370,7 +371,32 @@ async fn allow_only_in_code_does_not_widen_the_file<S: Runtime>() {
     node.shutdown().await;
 }
 
+async fn client_connects_again_with_its_renewed_certificate<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<S>(1, 1).await;
+    let home = directory.path().join("client");
+    let write = |holder: &str| {
+        let names = [format!("{holder}.{CLUSTER}.quorate")];
+        let certificates = cluster.authority.certificates_for(&names);
+        certificates.write(&home).expect("room");
+    };
+    write("client-old");
+    let proxy = Proxy::to(node.local_addr().expect("it listens"));
+    let identity = Identity::load(&home).expect("valid");
+    let client = Client::<S>::connect(&identity, [proxy.address()]).await;
+    let client = client.expect("its certificate is good");
+    write("client-new");
+    assert_eq!(proxy.cut(), 1);
+    let sent = async { while client.send("hello").await.is_err() {} };
+    with_timeout(&S::default(), "a new connection", sent).await;
+    let message = node.messages().next().await.expect("it runs");
+    assert_eq!(message.client.expect("no node").to_string(), "client-new");
+    node.shutdown().await;
+}
+
 on_both_runtimes!(
+    client_connects_again_with_its_renewed_certificate,
     restored_right_to_send_reaches_a_connected_client,
     allow_only_in_code_does_not_widen_the_file,
     client_validates_and_uses_its_transport_config,
