@@ -211,7 +211,8 @@ impl<S: Runtime> RoleHandle<S> {
     ///
     /// # Errors
     /// [`Error::Unreachable`] when `to` is not a live member. [`Error::NotDecided`] when the role
-    /// moved in the meantime; [`Error::Refused`] when the leadership transfer fails, or the role
+    /// moved in the meantime, or this node does not vote.
+    /// [`Error::Refused`] when the leadership transfer fails, or the role
     /// does not follow the leader within `control.proposal_timeout`. [`Error::Exclusive`] when the
     /// role is exclusive and any node holds it, this one included: the holder may still be working.
     /// See [`HeldRole::hand_over`] and [`confirm_stopped`](Self::confirm_stopped). Without a
@@ -402,7 +403,7 @@ impl<S: Runtime> HeldRole<S> {
     }
 
     /// Hands the role to a live member and returns the new epoch. Call it after all work for the
-    /// role has ended.
+    /// role has ended. Only a voter can do this; on a learner it fails, and releases the role.
     ///
     /// This node loses the role as soon as it proposes the move. If that fails, or the future is
     /// dropped, the node [releases](Self::release) the role in the background, so it may go to
