@@ -88,7 +88,7 @@ impl OutgoingStream {
     ) -> Result<(), Error> {
         let (target, address) = (peer.node(), None);
         // The receiver delivers nothing before the end of the stream.
-        #[allow(clippy::wildcard_enum_match_arm)] // The others say so already.
+        #[allow(clippy::wildcard_enum_match_arm)] // The caller maps a refusal.
         let not_sent = |error| match error {
             Error::Disconnected { .. } => Error::Unreachable { target, address },
             Error::Timeout { .. } => Error::Backlog { target },

@@ -616,7 +616,7 @@ impl Raft {
             self.expedite_election(now, Cause::LeaderDown, 0);
             self.drop_unconfirmed_reads(Unconfirmed::ConnectionLost);
             // A voter forgets its leader when it campaigns. A learner would name it for ever. The
-            // death may be false, so it keeps a leader that its log would not make it accept again.
+            // death may be false, and only a voter in the log is certain to be accepted again.
             if dead && self.state.role() == Role::Learner && self.is_voter_in_log(node) {
                 self.become_follower(now, self.term, None, Cause::LeaderDown);
             }

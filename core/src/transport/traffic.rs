@@ -169,7 +169,8 @@ impl<W> Traffic<W> {
             Ok(_) => self.backlogs[class] = None,
             Err(SubmitError::Full) => {
                 // A stream keeps the queue full while the peer takes everything. It leaves the next
-                // room to a message that waits. An empty line may have been empty for hours.
+                // room to a message that waits. With nobody in line, the timer is from an earlier
+                // refusal, perhaps hours ago.
                 let streamed = self.session.stream_frames(priority);
                 let has_credit = self.session.has_credit(priority);
                 let is_stale = |it: Backlog| is_line_empty || it.streamed != streamed;

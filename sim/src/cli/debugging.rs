@@ -231,7 +231,7 @@ fn shrink_plan(plan: &Plan, config: shrink::ShrinkConfig, output: &Path, json: b
     let Some(shrunk) = shrink::shrink(plan, config) else {
         return Err(Failure::from(format!(
             "{} violates nothing and meets its expectations under seed {}; there is nothing to \
-             shrink. `--seed` takes another",
+             shrink. Try another `--seed`",
             plan.name, plan.seed
         )));
     };
