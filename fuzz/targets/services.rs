@@ -157,6 +157,7 @@ impl Simulation {
             expected: current.unwrap_or_default(),
             owner: peer(owner),
             backup: Some(peer(backup)).filter(|it| *it != peer(owner)),
+            target: None,
         };
         let buckets = vec![placement];
         self.decide(Command::Sessions(SessionCommand::Place { buckets }));

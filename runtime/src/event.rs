@@ -98,7 +98,7 @@ pub enum ClusterEvent {
     /// A failover finished: a new leader holds the roles placed on the leader. Reports how long
     /// each step took.
     FailedOver(Failover),
-    /// This node took over sessions from a node that is gone or handed them over.
+    /// This node took over sessions from a node that is gone, drains, or owns more than its share.
     SessionsMigrated {
         /// The number of sessions taken over.
         count: u64,

@@ -175,6 +175,8 @@ marks! {
     SessionReplyRepeated => "session-reply-repeated",
     /// A session was lost with both nodes that held it.
     SessionLost => "session-lost",
+    /// An owner had copied buckets of sessions to the nodes that the leader spreads them to.
+    SessionsSpread => "sessions-spread",
 }
 
 /// The situations that occurred.

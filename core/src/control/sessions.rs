@@ -8,10 +8,13 @@
 //! owner and n3 the backup. n2 has held its copy since entry 40, so it goes on with it; n3 begins
 //! with nothing at 55. n1, should it still live, writes under epoch 40, and n2 refuses that.
 //!
+//! n1 restarts and holds nothing, so the leader spreads the buckets. Entry 70 makes n1 the target
+//! of bucket 7. n2 copies the sessions to n1, while n3 stays the backup. Then n2 proposes entry 71,
+//! which makes n1 the backup. If the target is the backup already, the two change places instead.
+//!
 //! * I1: a bucket changes only under its epoch in force; its next epoch is that of the entry.
-//! * I2: owner and backup are two nodes.
-//! * I3: a node that was neither owner nor backup for a while starts with an empty bucket; `since`
-//!   shows that.
+//! * I2: owner and backup are two nodes. The target is the backup or a third node.
+//! * I3: a node that was no replica for a while starts with an empty bucket; `since` shows that.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -44,20 +47,52 @@ pub struct Bucket {
     pub owner: Replica,
     /// The backup, which copies each session and takes over when the owner is gone.
     pub backup: Option<Replica>,
+    /// Where the bucket is moving. Once the target has every session, it becomes the backup, or the
+    /// owner if it is the backup already.
+    pub target: Option<Replica>,
 }
 
 impl Bucket {
-    /// The replica of a process, if it is the owner or the backup.
+    /// The replica of a process, if it is the owner, the backup or the target.
     #[must_use]
     pub fn replica(&self, peer: Peer) -> Option<Replica> {
         self.replicas().find(|it| it.peer == peer)
     }
 
-    /// The owner, then the backup.
+    /// The replicas that get copies from the owner: the backup, and a target that is a third node.
+    pub fn followers(&self) -> impl Iterator<Item = Replica> + use<> {
+        self.backup.into_iter().chain(self.next_backup())
+    }
+
+    /// The target, unless it is the backup already.
+    fn next_backup(&self) -> Option<Replica> {
+        self.target.filter(|it| Some(*it) != self.backup)
+    }
+
+    /// The owner, the backup and the target, in the order of [`Held`].
     fn replicas(&self) -> impl Iterator<Item = Replica> {
-        [self.owner].into_iter().chain(self.backup)
+        let others = self.backup.into_iter().chain(self.target);
+        [self.owner].into_iter().chain(others)
     }
 }
+
+/// Whether these processes can be the owner, the backup and the target of one bucket (I2).
+fn are_apart(owner: Peer, backup: Option<Peer>, target: Option<Peer>) -> bool {
+    let Some(backup) = backup else {
+        return target.is_none();
+    };
+    let is_third = |it: Peer| it.node != owner.node && it.node != backup.node;
+    backup.node != owner.node && target.is_none_or(|it| it == backup || is_third(it))
+}
+
+/// How many buckets a process holds, by its part in them.
+pub type Held = [usize; 3];
+/// The index of the buckets that it owns in [`Held`].
+pub const AS_OWNER: usize = 0;
+/// The index of those that it is the backup of.
+pub const AS_BACKUP: usize = 1;
+/// The index of those that move to it.
+pub const AS_TARGET: usize = 2;
 
 /// Where a bucket is to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -70,6 +105,8 @@ pub struct Placement {
     pub owner: Peer,
     /// The new backup, if there is a node for it.
     pub backup: Option<Peer>,
+    /// Where the bucket is to move. Every placement cancels an earlier move.
+    pub target: Option<Peer>,
 }
 
 /// A command of the log that places buckets.
@@ -82,10 +119,10 @@ pub enum SessionCommand {
         /// Their new owners and backups.
         buckets: Vec<Placement>,
     },
-    /// The owner of these buckets, at most [`PLACED_MAX`], hands them over: it changes places with
-    /// the backup, which holds every session.
+    /// The owner of these buckets, at most [`PLACED_MAX`], has copied every session. A target that
+    /// is a third node replaces the backup. Otherwise the owner changes places with the backup.
     Switchover {
-        /// The present owner, which becomes the backup.
+        /// The present owner.
         from: Peer,
         /// The buckets and their epochs.
         buckets: Vec<(u16, Epoch)>,
@@ -98,8 +135,7 @@ impl SessionCommand {
             SessionCommand::Start => true,
             SessionCommand::Place { buckets } => {
                 let is_possible = |it: &Placement| {
-                    let is_elsewhere = |backup: Peer| backup.node != it.owner.node;
-                    it.bucket < BUCKETS && it.backup.is_none_or(is_elsewhere)
+                    it.bucket < BUCKETS && are_apart(it.owner, it.backup, it.target)
                 };
                 buckets.len() <= PLACED_MAX && buckets.iter().all(is_possible)
             }
@@ -126,8 +162,8 @@ pub enum SessionEffect {
 pub struct Buckets {
     pub(super) is_started: bool,
     pub(super) placed: BTreeMap<u16, Bucket>,
-    /// How many each process holds, as owner and as backup.
-    holders: BTreeMap<Peer, [usize; 2]>,
+    /// How many each process holds.
+    holders: BTreeMap<Peer, Held>,
 }
 
 impl Buckets {
@@ -149,9 +185,9 @@ impl Buckets {
         &self.placed
     }
 
-    /// How many each process holds, as owner and as backup.
+    /// How many each process holds.
     #[must_use]
-    pub fn holders(&self) -> &BTreeMap<Peer, [usize; 2]> {
+    pub fn holders(&self) -> &BTreeMap<Peer, Held> {
         &self.holders
     }
 
@@ -163,7 +199,7 @@ impl Buckets {
         for (part, replica) in before.iter().flat_map(Bucket::replicas).enumerate() {
             if let Some(held) = self.holders.get_mut(&replica.peer) {
                 held[part] -= 1;
-                if *held == [0, 0] {
+                if *held == Held::default() {
                     self.holders.remove(&replica.peer);
                 }
             }
@@ -201,13 +237,16 @@ impl Buckets {
             return false;
         }
         let replica = |peer| {
+            // The copy of a cancelled move may be incomplete.
             let held = before.and_then(|it| it.replica(peer));
+            let held = held.filter(|it| Some(*it) != before.and_then(Bucket::next_backup));
             held.unwrap_or(Replica { peer, since: epoch })
         };
         let bucket = Bucket {
             epoch,
             owner: replica(placement.owner),
             backup: placement.backup.map(replica),
+            target: placement.target.map(replica),
         };
         self.insert(placement.bucket, bucket);
         true
@@ -218,7 +257,10 @@ impl Buckets {
             && (bucket.epoch, bucket.owner.peer) == (expected, from)
             && let Some(backup) = &mut bucket.backup
         {
-            core::mem::swap(&mut bucket.owner, backup);
+            match bucket.target.take() {
+                Some(target) if target != *backup => *backup = target,
+                Some(_) | None => core::mem::swap(&mut bucket.owner, backup),
+            }
             self.insert(number, Bucket { epoch, ..bucket });
             return true;
         }
@@ -228,7 +270,8 @@ impl Buckets {
     /// Adds a bucket of a snapshot. False if it cannot belong there.
     pub(super) fn add(&mut self, number: u16, bucket: Bucket, applied: Epoch) -> bool {
         let is_next = self.placed.keys().next_back() < Some(&number);
-        let is_apart = bucket.backup.map(|it| it.peer.node) != Some(bucket.owner.peer.node);
+        let [backup, target] = [bucket.backup, bucket.target].map(|it| Some(it?.peer));
+        let is_apart = are_apart(bucket.owner.peer, backup, target);
         self.insert(number, bucket);
         is_next && is_apart && number < BUCKETS && bucket.epoch <= applied
     }
@@ -247,11 +290,16 @@ mod tests {
     }
 
     fn place(bucket: u16, expected: u64, owner: u64, backup: u64) -> SessionCommand {
+        place_moving(bucket, expected, [owner, backup], None)
+    }
+
+    fn place_moving(bucket: u16, expected: u64, pair: [u64; 2], to: Option<u64>) -> SessionCommand {
         let placement = Placement {
             bucket,
             expected: Epoch(expected),
-            owner: peer(owner),
-            backup: Some(peer(backup)),
+            owner: peer(pair[0]),
+            backup: Some(peer(pair[1])),
+            target: to.map(peer),
         };
         let buckets = vec![placement];
         SessionCommand::Place { buckets }
@@ -300,7 +348,28 @@ mod tests {
     }
 
     #[test]
+    fn target_keeps_its_copy_only_if_the_owner_ends_the_move() {
+        let mut buckets = Buckets::default();
+        buckets.apply(Epoch(40), &place(7, 0, 1, 2));
+        buckets.apply(Epoch(41), &place_moving(7, 40, [1, 2], Some(3)));
+        let mut cancelled = buckets.clone();
+        cancelled.apply(Epoch(42), &place(7, 41, 2, 3));
+        assert_eq!(cancelled.get(7).unwrap().backup, Some(replica(3, 42)));
+        let (from, moved) = (peer(1), vec![(7, Epoch(41))]);
+        let switchover = SessionCommand::Switchover {
+            from,
+            buckets: moved,
+        };
+        buckets.apply(Epoch(42), &switchover);
+        let replicas: Vec<_> = buckets.get(7).unwrap().replicas().collect();
+        assert_eq!(replicas, [replica(1, 40), replica(3, 41)]);
+        assert_eq!(buckets.holders().len(), 2);
+    }
+
+    #[test]
     fn impossible_placements_are_refused() {
+        let to_owner = place_moving(7, 0, [1, 2], Some(1));
+        assert_eq!(to_owner.check(), Err(Refused::OutOfBounds));
         assert_eq!(place(7, 0, 1, 1).check(), Err(Refused::OutOfBounds));
         assert_eq!(place(BUCKETS, 0, 1, 2).check(), Err(Refused::OutOfBounds));
         assert_eq!(place(7, 0, 1, 2).check(), Ok(()));

@@ -1,35 +1,55 @@
 //! Placement of sessions: each bucket has an owner and a backup, and gets another one when one of
-//! them is gone.
+//! them is gone. While all is well, the leader spreads the buckets evenly.
 //!
 //! Example: n1 dies. It owned 205 of the 1024 buckets and was the backup of 205 others. The leader
 //! makes the backup of each of the first the owner, and gives all 410 a new backup. That takes two
 //! entries, since one changes at most 256 buckets.
 //!
-//! * I1: a living owner keeps its buckets. One that drains hands them over by itself; the leader
-//!   gives a drained node nothing, and its copies to others.
+//! n1 restarts. After 10 s without a change the leader names n1 as the target of 205 buckets, and
+//! their owners make it the backup. After 10 s more it does so again, and they make n1 the owner.
+//!
+//! * I1: the leader takes no bucket from a living owner. The owner hands it over by itself, when it
+//!   drains or the bucket has a target. A drained node gets nothing, and its copies go to others.
 //! * I2: an owner that the leader does not know may live: a leader that has just started knows
 //!   nobody yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
 //!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
 //! * I4: a node that does not follow the log gets a bucket only if no other node can. As a backup
 //!   it keeps its buckets, and becomes their owner when that one drains or dies.
+//! * I5: buckets move only while all their holders are well, because saves may wait for a target.
+//!   The leader cancels all moves at the first trouble, and when none has ended for [`CALM`].
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::{NEW_LEADER_GRACE, RETRY, Review, is_stalled};
-use crate::control::sessions::{BUCKETS, Bucket, Buckets, PLACED_MAX, Placement};
+use crate::control::sessions::{
+    AS_BACKUP, AS_OWNER, AS_TARGET, BUCKETS, Bucket, Buckets, Held, PLACED_MAX, Placement,
+};
 use crate::control::{Command, SessionCommand};
 use crate::fingerprint::scramble;
 use crate::id::{Epoch, NodeId, Peer};
 use crate::membership::{Member, State};
-use crate::time::Time;
+use crate::time::{Time, Timer, Wake};
+
+/// Buckets are spread when they and the members have not changed for this long.
+const CALM: Duration = Duration::from_secs(10);
+/// After moves got stuck, the next ones wait for this long.
+const AFTER_STUCK: Duration = Duration::from_secs(60);
 
 /// What the leader has proposed about the buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct SessionPlacement {
     /// The first bucket of the last proposal, as it was, and since when that is under way.
     proposed: Option<(Time, u16, Epoch)>,
+    /// What each member held at the last review; empty if buckets could not move then.
+    held: BTreeMap<Peer, Held>,
+    /// Fires when `held` has not changed for [`CALM`]. Then moves begin, or stuck ones are
+    /// cancelled.
+    calm: Timer,
+    /// No move begins before this time.
+    resumes_at: Time,
 }
 
 impl SessionPlacement {
@@ -60,13 +80,32 @@ impl SessionPlacement {
         let lags = |it: &Peer| is_stalled(cluster, *it) || review.is_behind(it.node);
         plan.lagging = members.values().map(Member::peer).filter(lags).collect();
         let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
-        let buckets = plan.placements(buckets);
-        self.proposed = buckets.first().map(|it| (now, it.bucket, it.expected));
+        let may_move = placement.running_restart().is_none() && plan.are_holders_well();
+        let held = may_move.then(|| plan.held_by_all()).unwrap_or_default();
+        if held != self.held {
+            self.held = held;
+            self.calm.set(self.resumes_at.max(now + CALM));
+        }
+        let is_due = self.calm.fire(now);
+        if is_due && self.held.values().any(|held| held[AS_TARGET] > 0) {
+            self.resumes_at = now + AFTER_STUCK;
+        }
+        plan.cancels_moves = is_due || !may_move;
+        let mut placements = plan.placements(buckets);
+        if placements.is_empty() && may_move && is_due {
+            placements = plan.moves(buckets);
+        }
+        self.proposed = placements.first().map(|it| (now, it.bucket, it.expected));
         if self.proposed.is_some() {
+            // If the proposal is lost, no change will start the timer.
+            self.calm.set(self.resumes_at.max(now + CALM));
             review.again_at(now + RETRY);
+            let buckets = placements;
             review.propose(Command::Sessions(SessionCommand::Place { buckets }));
         } else if is_waiting {
             review.again_at(grace_end);
+        } else if let Some(due) = self.calm.deadline(Wake::Placement) {
+            review.again_at(due.at);
         }
     }
 }
@@ -76,11 +115,13 @@ struct Plan<'a> {
     members: &'a BTreeMap<NodeId, Member>,
     /// Unknown holders count as gone (I2), and dead ones are not waited for (I3).
     is_grace_over: bool,
-    /// Buckets per process, as owner and as backup.
-    held: BTreeMap<Peer, [usize; 2]>,
+    /// Buckets per process, with those that this plan has given it so far.
+    held: BTreeMap<Peer, Held>,
     draining: BTreeSet<Peer>,
     /// Those that do not follow the log, and so would not learn of a new bucket (I4).
     lagging: BTreeSet<Peer>,
+    /// Buckets that have a target lose it (I5).
+    cancels_moves: bool,
 }
 
 impl<'a> Plan<'a> {
@@ -91,6 +132,7 @@ impl<'a> Plan<'a> {
             held: buckets.holders().clone(),
             draining: BTreeSet::new(),
             lagging: BTreeSet::new(),
+            cancels_moves: false,
         }
     }
 
@@ -105,12 +147,27 @@ impl<'a> Plan<'a> {
         self.held.keys().any(|peer| self.is_dead(*peer))
     }
 
-    fn placements(mut self, buckets: &Buckets) -> Vec<Placement> {
+    /// Whether every holder is alive, follows the log and does not drain.
+    fn are_holders_well(&self) -> bool {
+        self.held.keys().all(|peer| {
+            let member = self.members.get(&peer.node);
+            member.is_some_and(|it| it.peer() == *peer && self.is_well(it))
+        })
+    }
+
+    /// What the members that are well hold, even if it is nothing.
+    fn held_by_all(&self) -> BTreeMap<Peer, Held> {
+        let well = self.members.values().filter(|it| self.is_well(it));
+        well.map(|it| (it.peer(), self.held(it.peer()))).collect()
+    }
+
+    /// The buckets that need another owner or backup, or whose move is cancelled.
+    fn placements(&mut self, buckets: &Buckets) -> Vec<Placement> {
         if self.is_settled() {
             return Vec::new();
         }
-        let moves = (0..BUCKETS).filter_map(|number| self.place(number, buckets.get(number)));
-        moves.take(PLACED_MAX).collect()
+        let placed = (0..BUCKETS).filter_map(|number| self.place(number, buckets.get(number)));
+        placed.take(PLACED_MAX).collect()
     }
 
     /// Whether every bucket stays as it is, as nearly always.
@@ -119,10 +176,12 @@ impl<'a> Plan<'a> {
             let held = self.held.values().map(|held| held[part]);
             held.sum::<usize>() == usize::from(BUCKETS)
         };
-        let keeps = |(peer, held): (&Peer, &[usize; 2])| {
-            self.stays(*peer) && (held[1] == 0 || !self.draining.contains(peer))
+        let keeps = |(peer, held): (&Peer, &Held)| {
+            self.stays(*peer)
+                && (held[AS_BACKUP] == 0 || !self.draining.contains(peer))
+                && (held[AS_TARGET] == 0 || !self.cancels_moves)
         };
-        is_whole(0) && is_whole(1) && self.held.iter().all(keeps)
+        is_whole(AS_OWNER) && is_whole(AS_BACKUP) && self.held.iter().all(keeps)
     }
 
     /// Where a bucket goes, if it does not stay as it is.
@@ -131,7 +190,8 @@ impl<'a> Plan<'a> {
         let backup = bucket.and_then(|it| it.backup).map(|it| it.peer);
         let backup = backup.filter(|it| self.stays(*it));
         if owner.is_some() && backup.is_some_and(|it| !self.draining.contains(&it)) {
-            return None;
+            let cancelled = bucket.filter(|it| it.target.is_some() && self.cancels_moves);
+            return cancelled.map(|it| with_target(number, it, None));
         }
         let is_owned = owner.is_some();
         let kept = owner.or(backup);
@@ -141,21 +201,58 @@ impl<'a> Plan<'a> {
         if kept.is_none() && !self.is_grace_over && bucket.is_some_and(may_come_back) {
             return None;
         }
-        let owner = kept.or_else(|| self.candidate(number, 0, None))?;
-        let backup = self.candidate(number, 1, Some(owner));
+        let owner = kept.or_else(|| self.candidate(number, AS_OWNER, None))?;
+        let backup = self.candidate(number, AS_BACKUP, Some(owner));
         if is_owned && backup.is_none() && bucket.is_some_and(|it| it.backup.is_none()) {
             return None;
         }
-        self.held.entry(owner).or_default()[0] += usize::from(!is_owned);
+        self.held.entry(owner).or_default()[AS_OWNER] += usize::from(!is_owned);
         if let Some(backup) = backup {
-            self.held.entry(backup).or_default()[1] += 1;
+            self.held.entry(backup).or_default()[AS_BACKUP] += 1;
         }
         Some(Placement {
             bucket: number,
             expected: bucket.map_or(Epoch(0), |it| it.epoch),
             owner,
             backup,
+            target: None,
         })
+    }
+
+    /// The moves that spread the buckets more evenly.
+    fn moves(&mut self, buckets: &Buckets) -> Vec<Placement> {
+        let moves = buckets.all().iter().filter_map(|(&number, bucket)| {
+            let target = self.target(number, bucket)?;
+            Some(with_target(number, bucket, Some(target)))
+        });
+        moves.take(PLACED_MAX).collect()
+    }
+
+    /// The backup, if it owns fewer buckets than the owner. Otherwise a better backup, if there is
+    /// one. A difference of one bucket is left alone, so the moves come to an end.
+    fn target(&mut self, number: u16, bucket: &Bucket) -> Option<Peer> {
+        let (owner, backup) = (bucket.owner.peer, bucket.backup?.peer);
+        if self.held(backup)[AS_OWNER] + 1 < self.held(owner)[AS_OWNER] {
+            self.transfer(AS_OWNER, owner, backup);
+            self.transfer(AS_BACKUP, backup, owner);
+            return Some(backup);
+        }
+        let other = self.candidate(number, AS_BACKUP, Some(owner))?;
+        let cost = |peer, more| (self.is_near(owner, peer), self.held(peer)[AS_BACKUP] + more);
+        (cost(other, 1) < cost(backup, 0)).then(|| {
+            self.transfer(AS_BACKUP, backup, other);
+            other
+        })
+    }
+
+    /// Counts one bucket for another process.
+    fn transfer(&mut self, part: usize, from: Peer, to: Peer) {
+        self.held.entry(from).or_default()[part] -= 1;
+        self.held.entry(to).or_default()[part] += 1;
+    }
+
+    fn held(&self, peer: Peer) -> Held {
+        self.held.get(&peer).copied().unwrap_or_default()
     }
 
     /// Whether a process keeps what it holds.
@@ -177,21 +274,43 @@ impl<'a> Plan<'a> {
     /// if there is one. Equals are drawn by the bucket, so that the buckets of a dead node go to
     /// all.
     fn candidate(&self, number: u16, part: usize, beside: Option<Peer>) -> Option<Peer> {
-        let zone_of = |peer: Peer| self.members.get(&peer.node).and_then(|it| it.zone.as_ref());
-        let near = beside.and_then(zone_of);
-        let is_fit = |member: &&Member| {
-            let is_other = beside.is_none_or(|peer| peer.node != member.node);
-            let is_draining = self.draining.contains(&member.peer());
-            is_other && !is_draining && !member.is_witness && member.state == State::Alive
+        let is_other = |member: &&Member| beside.is_none_or(|peer| peer.node != member.node);
+        let cost = |peer: &Peer| {
+            let is_near = beside.is_some_and(|owner| self.is_near(owner, *peer));
+            let draw = scramble(scramble(peer.node.0) ^ u64::from(number));
+            let held = self.held(*peer)[part];
+            (self.lagging.contains(peer), is_near, held, draw)
         };
-        let cost = |member: &&Member| {
-            let is_near = near.is_some() && member.zone.as_ref() == near;
-            let held = self.held.get(&member.peer()).map_or(0, |held| held[part]);
-            let draw = scramble(scramble(member.node.0) ^ u64::from(number));
-            (self.lagging.contains(&member.peer()), is_near, held, draw)
-        };
-        let fit = self.members.values().filter(is_fit);
-        fit.min_by_key(cost).map(Member::peer)
+        let fit = self.members.values().filter(|it| self.is_fit(it));
+        fit.filter(is_other).map(Member::peer).min_by_key(cost)
+    }
+
+    /// Whether a member may get buckets.
+    fn is_fit(&self, member: &Member) -> bool {
+        let is_draining = self.draining.contains(&member.peer());
+        member.state == State::Alive && !member.is_witness && !is_draining
+    }
+
+    /// Whether it also follows the log.
+    fn is_well(&self, member: &Member) -> bool {
+        self.is_fit(member) && !self.lagging.contains(&member.peer())
+    }
+
+    /// Whether two members are in the same zone.
+    fn is_near(&self, one: Peer, other: Peer) -> bool {
+        let zone_of = |peer: Peer| self.members.get(&peer.node)?.zone.as_ref();
+        zone_of(one).is_some_and(|zone| zone_of(other) == Some(zone))
+    }
+}
+
+/// A bucket with the same owner and backup.
+fn with_target(number: u16, bucket: &Bucket, target: Option<Peer>) -> Placement {
+    Placement {
+        bucket: number,
+        expected: bucket.epoch,
+        owner: bucket.owner.peer,
+        backup: bucket.backup.map(|it| it.peer),
+        target,
     }
 }
 
@@ -335,13 +454,61 @@ mod tests {
         assert_eq!(backups, [(2, 1024)].into());
     }
 
+    /// Ends every move as its owner would, until there is none; how many rounds that took.
+    fn spread(state: &mut ControlState, members: &BTreeMap<NodeId, Member>) -> usize {
+        for rounds in 0..100 {
+            let buckets = Plan::new(members, state.buckets(), true).moves(state.buckets());
+            if buckets.is_empty() {
+                return rounds;
+            }
+            apply(state, SessionCommand::Place { buckets });
+            for (number, bucket) in state.buckets().changed_at(Epoch(state.applied().0)) {
+                let (from, buckets) = (bucket.owner.peer, [(number, bucket.epoch)].into());
+                apply(state, SessionCommand::Switchover { from, buckets });
+            }
+        }
+        panic!("the moves do not end");
+    }
+
+    #[test]
+    fn nodes_that_join_get_their_share_of_the_buckets() {
+        let cases: [(&[u64], &[u64]); 4] = [
+            (&[1], &[1, 3, 5]),
+            (&[1, 3, 5, 7], &[1, 3, 5, 7, 9]),
+            (&[1, 3], &[1, 2, 3, 4]),
+            (&[1, 2, 3], &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]),
+        ];
+        for (before, after) in cases {
+            let mut state = ControlState::default();
+            settle(&mut state, &members(before, &[]));
+            settle(&mut state, &members(after, &[]));
+            let rounds = spread(&mut state, &members(after, &[]));
+            let share = usize::from(BUCKETS) / after.len();
+            let holders = state.buckets().holders();
+            let mut counts = holders
+                .values()
+                .flat_map(|it| [it[AS_OWNER], it[AS_BACKUP]]);
+            let is_even = counts.all(|count| count.abs_diff(share) <= 2);
+            assert!(is_even && rounds <= 12, "{rounds} rounds: {holders:?}");
+        }
+    }
+
+    #[test]
+    fn spreading_moves_backups_to_a_zone_that_has_returned() {
+        let mut state = ControlState::default();
+        settle(&mut state, &members(&[1, 3], &[]));
+        spread(&mut state, &members(&[1, 2, 3], &[]));
+        let held = state.buckets().holders()[&members(&[2], &[])[&NodeId(2)].peer()];
+        assert_eq!(held[AS_OWNER] + held[AS_BACKUP], usize::from(BUCKETS));
+    }
+
     #[test]
     fn unknown_owner_is_given_time_to_appear() {
         let mut state = ControlState::default();
         settle(&mut state, &members(&[1, 2], &[]));
         let known = members(&[2, 3], &[]);
         let buckets = state.buckets();
-        let plan = Plan::new(&known, buckets, false);
+        let mut plan = Plan::new(&known, buckets, false);
         assert!(plan.has_unknown_holder());
         assert_eq!(plan.placements(buckets), []);
         assert_eq!(state.applied(), LogIndex(4));

@@ -1098,6 +1098,7 @@ fn sessions_of_a_dead_node_and_a_rolling_restart_wait_for_the_end_of_a_pause() {
         expected: Epoch(0),
         owner: peer(2, 1),
         backup: Some(peer(1, 1)),
+        target: None,
     };
     let buckets = [bucket].into();
     fixture
@@ -1157,6 +1158,44 @@ fn buckets_go_to_a_voter_that_is_behind_only_if_there_is_no_other() {
 }
 
 #[test]
+fn buckets_move_after_ten_calm_seconds_and_no_longer_than_their_target_is_well() {
+    use crate::control::SessionCommand;
+
+    // Applies what the leader proposes, and counts the buckets that have a target then.
+    let moving = |fixture: &mut Fixture, mut proposed: Vec<Command>, millis| {
+        while let Some(command) = proposed.pop() {
+            let index = fixture.owners.state.applied().0 + 1;
+            fixture.owners.apply(index, command);
+            proposed = step(fixture, millis, tick);
+        }
+        let buckets = fixture.owners.state.buckets().all().values();
+        buckets.filter(|it| it.target.is_some()).count()
+    };
+    let moving_at = |fixture: &mut Fixture, millis| {
+        let proposed = step(fixture, millis, tick);
+        moving(fixture, proposed, millis)
+    };
+    let mut fixture = Fixture::new(&[1], 0, Vec::new());
+    step(&mut fixture, 0, alive(peer(2, 1)));
+    step(&mut fixture, 0, leading);
+    let start = Command::Sessions(SessionCommand::Start);
+    assert_eq!(moving(&mut fixture, [start].into(), 0), 0);
+    assert_eq!(moving_at(&mut fixture, 10_000), 0, "they are spread evenly");
+    assert_eq!(fixture.deadline(), None);
+
+    step(&mut fixture, 20_000, alive(peer(3, 1)));
+    assert_eq!(moving_at(&mut fixture, 29_999), 0);
+    assert_eq!(moving_at(&mut fixture, 30_000), 256);
+    let mut died = fixture.clone();
+    let proposed = step(&mut died, 30_001, gone(peer(3, 1)));
+    assert_eq!(moving(&mut died, proposed, 30_001), 0);
+    assert_eq!(moving_at(&mut fixture, 39_999), 256);
+    assert_eq!(moving_at(&mut fixture, 40_000), 0, "no move has ended");
+    assert_eq!(moving_at(&mut fixture, 99_999), 0);
+    assert_eq!(moving_at(&mut fixture, 100_000), 256, "another attempt");
+}
+
+#[test]
 fn new_leader_gives_the_dead_replicas_of_a_bucket_time_to_come_back() {
     use crate::control::{SessionCommand, sessions};
 
@@ -1170,6 +1209,7 @@ fn new_leader_gives_the_dead_replicas_of_a_bucket_time_to_come_back() {
         expected: Epoch(0),
         owner: peer(if bucket == 0 { 2 } else { 1 }, 1),
         backup: Some(peer(if bucket == 0 { 3 } else { 4 }, 1)),
+        target: None,
     };
     let all: Vec<_> = (0..sessions::BUCKETS).map(placement).collect();
     for (index, buckets) in (2..).zip(all.chunks(sessions::PLACED_MAX)) {

@@ -15,6 +15,9 @@
 //! 2. n1 dies before the reply is out. The client connects to n4, which resumes `s` and becomes its
 //!    holder. The client repeats request 7, n4 finds that it is done, and repeats "12".
 //! 3. n2 dies. The leader makes n3 the owner, which holds a copy of everything that was ever saved.
+//! 4. n2 returns, and the leader makes it the target of the bucket. n3 copies all sessions to it,
+//!    and each change to both n2 and the backup. When n2 has them all, n3 proposes the switchover.
+//!    Only from then on do its answers wait for n2, which is the backup once the log has decided.
 //!
 //! * I1: owner and backup both hold every change that was confirmed as saved, unless no other node
 //!   lives.
@@ -43,7 +46,7 @@ use serde::{Deserialize, Serialize};
 
 use self::store::Store;
 use crate::control::SessionCommand;
-use crate::control::sessions::{Bucket, PLACED_MAX};
+use crate::control::sessions::{Bucket, PLACED_MAX, Replica};
 use crate::id::{Epoch, NodeId, Peer, Ticket};
 use crate::payload::Payload;
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
@@ -58,6 +61,8 @@ pub const IDLE: Duration = Duration::from_secs(3600);
 pub const ASKS_MAX: usize = 32 * 1024;
 /// A request without an answer is first sent again after this long.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// A request that finds a node not ready is first sent again after this long.
+const NOT_OWNER_AGAIN: Duration = Duration::from_millis(20);
 /// A copy that the backup does not confirm is first sent again after this long.
 const COPY_AGAIN: Duration = Duration::from_millis(100);
 /// The longest pause before a request or a copy is sent again.
@@ -74,6 +79,8 @@ const UNCONFIRMED_MAX: usize = 256;
 const FREEZE: Duration = Duration::from_millis(500);
 /// The log decides a handover within this time. Until then every answer waits for the backup.
 const AFTER_SWITCHOVER: Duration = Duration::from_secs(30);
+/// Buckets that reach their targets within this time share one entry of the log.
+const SWITCH_BATCH: Duration = Duration::from_millis(20);
 /// How often idle sessions are looked for.
 const SWEEP: Duration = Duration::from_secs(60);
 
@@ -233,7 +240,7 @@ pub struct Status {
     pub buckets: usize,
     /// Those of them that have no backup, and so cannot be handed over.
     pub without_backup: usize,
-    /// Buckets that it keeps copies of, for others.
+    /// Buckets that it keeps copies of for others, as their backup or target.
     pub backups: usize,
     /// Sessions in the buckets that it answers for.
     pub sessions: usize,
@@ -249,16 +256,31 @@ pub struct Status {
 /// The node that sent a request, and the request's number there.
 type Asker = (NodeId, Ticket);
 
-/// The last change of a session, which the backup does not have yet.
+/// The last change of a session, which the backup or the target does not have yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Copying {
     stamp: Stamp,
     /// When that change was first sent under the current placement.
     sent_at: Time,
-    /// All changes that the backup has not confirmed.
+    /// All changes that are not confirmed.
     changes: Vec<Stamp>,
-    /// Answers, each with the change that the backup must confirm first.
+    /// The last change that each of them has confirmed.
+    confirmed: BTreeMap<Replica, Stamp>,
+    /// Answers, each with the change that must be confirmed first.
     waiting: Vec<(Stamp, Asker, Answer)>,
+}
+
+impl Copying {
+    /// The last change that all these replicas have.
+    fn confirmed_by(&self, replicas: impl IntoIterator<Item = Replica>) -> Stamp {
+        let stamp = |replica| self.confirmed.get(&replica).copied().unwrap_or_default();
+        replicas.into_iter().map(stamp).min().unwrap_or(self.stamp)
+    }
+
+    /// Whether they all have the last change.
+    fn is_at(&self, replicas: impl IntoIterator<Item = Replica>) -> bool {
+        self.confirmed_by(replicas) >= self.stamp
+    }
 }
 
 /// The sessions of one node: those that it answers for, those it keeps copies of, and the requests
@@ -278,7 +300,7 @@ pub struct Sessions {
     copies: BTreeMap<SessionId, Copying>,
     copy_again: Timers<SessionId>,
     /// Copies for a new backup that wait for their turn.
-    queue: VecDeque<SessionId>,
+    queue: BTreeSet<SessionId>,
     /// Those that have had their turn and are not confirmed. Copies of fresh changes do not count:
     /// under load they would take all turns.
     dequeued: BTreeSet<SessionId>,
@@ -292,6 +314,11 @@ pub struct Sessions {
     frozen_at: Option<Time>,
     /// When the host last asked for a handover.
     switchover_at: Option<Time>,
+    /// The buckets whose targets have caught up. The log may end their moves at any moment, so
+    /// every answer waits for the backup and the target.
+    switching: BTreeSet<u16>,
+    /// When to propose their switchover.
+    switch: Timer,
     sweep: Timer,
     migrated: u64,
     /// Messages of this node to itself.
@@ -311,7 +338,7 @@ impl Sessions {
             propose_start_at: Time::ZERO,
             copies: BTreeMap::new(),
             copy_again: Timers::default(),
-            queue: VecDeque::new(),
+            queue: BTreeSet::new(),
             dequeued: BTreeSet::new(),
             copying_since: Time::ZERO,
             copied: 0,
@@ -319,6 +346,8 @@ impl Sessions {
             frozen: Timer::stopped(),
             frozen_at: None,
             switchover_at: None,
+            switching: BTreeSet::new(),
+            switch: Timer::stopped(),
             sweep: Timer::stopped(),
             migrated: 0,
             loopback: VecDeque::new(),
@@ -355,8 +384,8 @@ impl Sessions {
     pub fn deadline(&self) -> Option<Deadline> {
         let why = Wake::Session;
         let again = Deadline::earliest(self.ask_again.deadline(why), self.copy_again.deadline(why));
-        let own = Deadline::earliest(self.frozen.deadline(why), self.sweep.deadline(why));
-        Deadline::earliest(again, own)
+        let own = [&self.frozen, &self.switch, &self.sweep].map(|it| it.deadline(why));
+        own.into_iter().fold(again, Deadline::earliest)
     }
 
     /// The owner and the backup of a bucket, as far as the log is applied here.
@@ -369,8 +398,13 @@ impl Sessions {
     #[must_use]
     pub fn status(&self, now: Time) -> Status {
         let stores = self.owned().filter_map(|(number, _)| self.held.get(number));
-        let backups = self.buckets.values().filter_map(|it| it.backup);
-        let uncopied = self.copies.len();
+        let backups = self.buckets.values().flat_map(Bucket::followers);
+        let moving = self.owned().filter(|(_, it)| it.target.is_some());
+        let only_for_target = moving.map(|(number, bucket)| {
+            let all = self.copies.range(SessionId::all_of(*number));
+            all.filter(|(_, it)| it.is_at(bucket.backup)).count()
+        });
+        let uncopied = self.copies.len() - only_for_target.sum::<usize>();
         let per_copy = now.since(self.copying_since).checked_div(self.copied);
         let remaining = u32::try_from(uncopied).unwrap_or(u32::MAX);
         let alone = || self.owned().filter(|(_, it)| it.backup.is_none());
@@ -397,6 +431,9 @@ impl Sessions {
             self.repeat_copy(now, session, out);
         }
         self.frozen.fire(now);
+        if self.switch.fire(now) {
+            self.propose_switchover(self.switching.iter().copied(), out);
+        }
         if self.sweep.fire(now) {
             self.end_idle(now, out);
         }
@@ -405,16 +442,14 @@ impl Sessions {
     fn on_message(&mut self, now: Time, from: NodeId, message: Message, out: &mut Vec<Output>) {
         match message {
             Message::Ask { number, since, ask } => {
-                let bucket = self.bucket(ask.session.bucket());
                 // A node speaks only for the clients that are connected to it.
-                if ask.holder.peer.node == from && bucket.is_some_and(|it| it.owner.since == since)
-                {
-                    self.on_ask(now, (from, number), ask, out);
+                if ask.holder.peer.node == from {
+                    self.on_ask(now, (from, number), since, ask, out);
                 }
             }
             Message::Answer { number, answer } => {
                 if self.is_expected(from, number, &answer) {
-                    self.on_answer(number, answer, out);
+                    self.on_answer(now, number, answer, out);
                 }
             }
             Message::Copy {
@@ -424,8 +459,7 @@ impl Sessions {
                 record,
             } => {
                 // If the log names this pair here only later, the owner sends the copy again.
-                let pair = self.pair(session, epoch);
-                if pair.is_some_and(|(owner, backup)| owner.node == from && backup == self.me)
+                if self.follower(session, epoch, from, self.me.node).is_some()
                     && self.store(session).accept_copy(now, session, stamp, record)
                 {
                     let copied = Message::Copied {
@@ -441,9 +475,8 @@ impl Sessions {
                 session,
                 stamp,
             } => {
-                let pair = self.pair(session, epoch);
-                if pair.is_some_and(|(owner, backup)| owner == self.me && backup.node == from) {
-                    self.on_copied(now, session, stamp, out);
+                if let Some(by) = self.follower(session, epoch, self.me.node, from) {
+                    self.on_copied(now, session, by, stamp, out);
                 }
             }
         }
@@ -484,9 +517,14 @@ impl Sessions {
         })
     }
 
-    fn on_answer(&mut self, ticket: Ticket, answer: Answer, out: &mut Vec<Output>) {
-        // A request to the wrong node is repeated when the log names another owner, or by timer.
-        if answer != Answer::NotOwner && self.asks.remove(&ticket).is_some() {
+    fn on_answer(&mut self, now: Time, ticket: Ticket, answer: Answer, out: &mut Vec<Output>) {
+        if answer == Answer::NotOwner {
+            // One of the two has not applied the placement yet.
+            if let Some((_, since)) = self.asks.get(&ticket) {
+                self.ask_again
+                    .set(ticket, backoff(now, *since, NOT_OWNER_AGAIN));
+            }
+        } else if self.asks.remove(&ticket).is_some() {
             self.ask_again.stop(&ticket);
             out.push(Output::Reply { ticket, answer });
         }
@@ -494,25 +532,35 @@ impl Sessions {
 
     // The owner of a bucket.
 
-    fn on_ask(&mut self, now: Time, asker: Asker, ask: Ask, out: &mut Vec<Output>) {
+    fn on_ask(&mut self, now: Time, asker: Asker, since: Epoch, ask: Ask, out: &mut Vec<Output>) {
         let (session, number) = (ask.session, ask.session.bucket());
         let copies = self.copies.range(SessionId::all_of(number));
         let unconfirmed = copies.map(|(_, it)| it.changes.len() + it.waiting.len());
         if unconfirmed.sum::<usize>() >= UNCONFIRMED_MAX {
             return;
         }
-        let Some(bucket) = self.own_bucket(session).filter(|_| !self.frozen.is_set()) else {
+        let bucket = self
+            .own_bucket(session)
+            .filter(|it| it.owner.since == since);
+        let Some(bucket) = bucket.filter(|_| !self.frozen.is_set()) else {
             return self.send_answer(asker, Answer::NotOwner, out);
         };
         let may_lag = matches!(ask.request, Request::Save { may_lag: true, .. })
             && self.changes_at_risk(number) < LAG_MAX
+            && !self.switching.contains(&number)
             && self
                 .switchover_at
                 .is_none_or(|at| now >= at + AFTER_SWITCHOVER);
         let stamp = self.next_stamp(bucket);
         let (answer, is_changed) = self.store(session).execute(now, stamp, &ask);
-        self.changes += u64::from(is_changed);
-        if is_changed && bucket.backup.is_some() {
+        // A refusal changes nothing that the backup must know of. A repeated request may: this
+        // node keeps the unconfirmed changes of an earlier time as the owner.
+        let is_refused = matches!(answer, Answer::Moved | Answer::Full);
+        let copying = self.copies.get(&session);
+        let is_under_way = copying.is_some_and(|it| !it.is_at(bucket.backup));
+        let needs_copy = is_changed || !is_refused && !is_under_way;
+        self.changes += u64::from(needs_copy);
+        if needs_copy && bucket.backup.is_some() {
             let copying = self.copies.entry(session).or_default();
             copying.stamp = stamp;
             copying.changes.push(stamp);
@@ -521,13 +569,12 @@ impl Sessions {
         if !self.sweep.is_set() {
             self.sweep.set(now + SWEEP);
         }
-        // A refusal changes nothing that the backup must know of.
-        let waits = !may_lag && !matches!(answer, Answer::Moved | Answer::Full);
-        let waits = waits && !mutant!(SavesWithoutBackup);
+        let waits = !may_lag && !is_refused && !mutant!(SavesWithoutBackup);
         if waits && let Some(copying) = self.copies.get_mut(&session) {
             // A repeated request gets one answer, the latest.
             copying.waiting.retain(|(_, other, _)| *other != asker);
             copying.waiting.push((copying.stamp, asker, answer));
+            self.settle_copy(now, session, out);
         } else {
             self.send_answer(asker, answer, out);
         }
@@ -540,19 +587,19 @@ impl Sessions {
         }
     }
 
-    /// Changes of a bucket that its backup has not confirmed.
+    /// Changes of a bucket that its backup or its target has not confirmed.
     fn changes_at_risk(&self, bucket: u16) -> usize {
         let all = self.copies.range(SessionId::all_of(bucket));
         all.map(|(_, copying)| copying.changes.len().max(1)).sum()
     }
 
-    /// Sessions of a bucket whose last change its backup has not confirmed.
+    /// Sessions of a bucket whose last change its backup or its target has not confirmed.
     fn uncopied(&self, bucket: u16) -> impl Iterator<Item = SessionId> {
         let all = self.copies.range(SessionId::all_of(bucket));
         all.map(|(session, _)| *session)
     }
 
-    /// Sends the last change of a session to the backup.
+    /// Sends the last change of a session to the replicas that lack it.
     fn send_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
         if let Some(copying) = self.copies.get_mut(&session) {
             copying.sent_at = now;
@@ -563,26 +610,29 @@ impl Sessions {
     /// The same, without starting the backoff anew.
     fn repeat_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
         if let Some(bucket) = self.own_bucket(session)
-            && let Some(backup) = bucket.backup
             && let Some(copying) = self.copies.get(&session)
         {
             let store = self.held.get(&session.bucket());
-            let message = Message::Copy {
-                epoch: bucket.epoch,
-                session,
-                stamp: copying.stamp,
-                record: store.and_then(|it| Some(it.records.get(&session)?.record.clone())),
-            };
+            let record = store.and_then(|it| Some(&it.records.get(&session)?.record));
+            for follower in bucket.followers().filter(|it| !copying.is_at([*it])) {
+                let message = Message::Copy {
+                    epoch: bucket.epoch,
+                    session,
+                    stamp: copying.stamp,
+                    record: record.cloned(),
+                };
+                let to = follower.peer.node;
+                out.push(Output::Send { to, message });
+            }
             let again_at = backoff(now, copying.sent_at, COPY_AGAIN);
             self.copy_again.set(session, again_at);
-            self.send(backup.peer.node, message, out);
         }
     }
 
     /// Sends queued copies until [`COPIES_MAX`] of them are in flight.
     fn send_queued(&mut self, now: Time, out: &mut Vec<Output>) {
         while self.dequeued.len() < COPIES_MAX
-            && let Some(session) = self.queue.pop_front()
+            && let Some(session) = self.queue.pop_first()
         {
             if self.copies.contains_key(&session) && self.copy_again.moment(&session).is_none() {
                 self.dequeued.insert(session);
@@ -591,27 +641,66 @@ impl Sessions {
         }
     }
 
-    /// The backup has confirmed the changes of a session up to `stamp`.
-    fn on_copied(&mut self, now: Time, session: SessionId, stamp: Stamp, out: &mut Vec<Output>) {
+    /// The backup or the target has confirmed the changes of a session up to `stamp`.
+    fn on_copied(
+        &mut self,
+        now: Time,
+        session: SessionId,
+        by: Replica,
+        stamp: Stamp,
+        out: &mut Vec<Output>,
+    ) {
         let Some(copying) = self.copies.get_mut(&session) else {
             return;
         };
-        let ready = copying.waiting.extract_if(.., |(at, ..)| *at <= stamp);
-        let ready: Vec<_> = ready.collect();
-        copying.changes.retain(|it| *it > stamp);
+        let confirmed = copying.confirmed.entry(by).or_default();
+        *confirmed = stamp.max(*confirmed);
         self.dequeued.remove(&session);
-        if copying.stamp <= stamp {
-            self.copies.remove(&session);
-            self.copy_again.stop(&session);
+        self.settle_copy(now, session, out);
+        self.send_queued(now, out);
+        if self.frozen.is_set() && self.copies.is_empty() {
+            self.switch_over(out);
+        }
+    }
+
+    /// Sends the answers whose changes are confirmed, and forgets a copy that all replicas have.
+    fn settle_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
+        let (number, bucket) = (session.bucket(), self.own_bucket(session));
+        let Some((bucket, copying)) = bucket.zip(self.copies.get_mut(&session)) else {
+            return;
+        };
+        let by_all = copying.confirmed_by(bucket.followers());
+        let saved = match self.switching.contains(&number) {
+            true => by_all,
+            false => copying.confirmed_by(bucket.backup),
+        };
+        let ready = copying.waiting.extract_if(.., |(at, ..)| *at <= saved);
+        let ready: Vec<_> = ready.collect();
+        // Changes count toward `UNCONFIRMED_MAX`. Those of a stored session need not count for a
+        // slow target, since the bucket bounds them.
+        let store = self.held.get(&number);
+        let is_stored = store.is_some_and(|it| it.records.contains_key(&session));
+        let done = if is_stored { saved } else { by_all };
+        copying.changes.retain(|it| *it > done);
+        let is_follower = |replica: &Replica| bucket.followers().any(|it| it == *replica);
+        copying.confirmed.retain(|replica, _| is_follower(replica));
+        if copying.stamp <= by_all {
+            self.forget_copy(session);
             self.copied = self.copied.saturating_add(1);
         }
         for (_, asker, answer) in ready {
             self.send_answer(asker, answer, out);
         }
-        self.send_queued(now, out);
-        if self.frozen.is_set() && self.copies.is_empty() {
-            self.switch_over(out);
+        let has_caught_up = bucket.target.is_some() && self.uncopied(number).next().is_none();
+        if has_caught_up && self.switching.insert(number) && !self.switch.is_set() {
+            self.switch.set(now + SWITCH_BATCH);
         }
+    }
+
+    fn forget_copy(&mut self, session: SessionId) -> Option<Copying> {
+        self.copy_again.stop(&session);
+        self.dequeued.remove(&session);
+        self.copies.remove(&session)
     }
 
     /// The node answers nothing while the log decides. To keep that freeze short, it begins only
@@ -630,11 +719,14 @@ impl Sessions {
 
     /// Proposes to hand over all buckets whose backup has everything.
     fn switch_over(&self, out: &mut Vec<Output>) {
-        let is_copied = |number| self.uncopied(number).next().is_none();
-        let ready = self
-            .owned()
-            .filter(|(number, it)| it.backup.is_some() && is_copied(**number));
-        let ready: Vec<(u16, Epoch)> = ready.map(|(number, it)| (*number, it.epoch)).collect();
+        let is_copied = |number: &u16| self.uncopied(*number).next().is_none();
+        let ready = self.owned().filter(|(_, it)| it.backup.is_some());
+        self.propose_switchover(ready.map(|(number, _)| *number).filter(is_copied), out);
+    }
+
+    fn propose_switchover(&self, numbers: impl Iterator<Item = u16>, out: &mut Vec<Output>) {
+        let ready = numbers.filter_map(|number| Some((number, self.bucket(number)?.epoch)));
+        let ready: Vec<(u16, Epoch)> = ready.collect();
         for chunk in ready.chunks(PLACED_MAX) {
             let (from, buckets) = (self.me, chunk.to_vec());
             out.push(Output::Propose(SessionCommand::Switchover {
@@ -680,8 +772,12 @@ impl Sessions {
             }
         }
         self.send_queued(now, out);
+        let is_kept = |number: &u16| self.buckets[number].owner.peer == self.me;
         if self.owned().next().is_none() {
             self.frozen.stop();
+        } else if self.frozen.is_set() && self.copies.is_empty() && changed.iter().any(is_kept) {
+            // The new epoch has voided the proposal to hand that bucket over.
+            self.switch_over(out);
         }
         let mut affected = Vec::new();
         for (ticket, (ask, since)) in &mut self.asks {
@@ -696,13 +792,13 @@ impl Sessions {
         }
         for (ticket, may_be_lost) in affected {
             match may_be_lost {
-                true => self.on_answer(ticket, Answer::Lost, out),
+                true => self.on_answer(now, ticket, Answer::Lost, out),
                 false => self.send_ask(now, ticket, out),
             }
         }
     }
 
-    /// A bucket has another owner or backup.
+    /// A bucket has another owner, backup or target.
     fn on_bucket_changed(
         &mut self,
         now: Time,
@@ -725,40 +821,61 @@ impl Sessions {
                 self.sweep.set(now + SWEEP);
             }
         }
-        let uncopied: Vec<SessionId> = self.uncopied(number).collect();
-        let Some(backup) = bucket.backup.filter(|_| is_owner) else {
-            for session in uncopied {
-                self.copy_again.stop(&session);
-                self.dequeued.remove(&session);
-                let copying = self.copies.remove(&session).unwrap_or_default();
-                for (_, asker, answer) in copying.waiting {
-                    let answer = if is_owner { answer } else { Answer::NotOwner };
-                    self.send_answer(asker, answer, out);
+        self.switching.remove(&number);
+        let mut uncopied: Vec<SessionId> = self.uncopied(number).collect();
+        if before.is_some_and(|it| it.owner != bucket.owner) {
+            for session in uncopied.drain(..) {
+                for (_, asker, _) in self.forget_copy(session).unwrap_or_default().waiting {
+                    self.send_answer(asker, Answer::NotOwner, out);
                 }
             }
-            return;
-        };
-        let store = self.held.entry(number).or_default();
-        // A new backup needs all sessions.
-        if backup.since == bucket.epoch {
-            if self.copies.is_empty() {
-                (self.copying_since, self.copied) = (now, 0);
-            }
-            for (session, stored) in &store.records {
-                let copying = self.copies.entry(*session).or_default();
-                copying.stamp = copying.stamp.max(stored.stamp);
-                self.queue.push_back(*session);
-            }
         }
-        // Answers may wait for those that were under way, so they skip the queue.
+        if is_owner {
+            self.queue_copies(now, number, before, bucket);
+        }
         for session in uncopied {
-            let is_awaited = self
-                .copies
-                .get(&session)
-                .is_some_and(|it| !it.waiting.is_empty());
+            self.settle_copy(now, session, out);
+            // Answers may wait for copies that were under way, so they skip the queue.
+            let copying = self.copies.get(&session);
+            let is_awaited = copying.is_some_and(|it| !it.waiting.is_empty());
             if is_awaited || self.copy_again.moment(&session).is_some() {
                 self.send_copy(now, session, out);
             }
+        }
+    }
+
+    /// Queues all sessions of a bucket for a replica that it did not have `before`.
+    fn queue_copies(&mut self, now: Time, number: u16, before: Option<Bucket>, bucket: Bucket) {
+        let is_known = |it: &Replica| before.and_then(|old| old.replica(it.peer)) == Some(*it);
+        let mut stamps = Vec::new();
+        if !bucket.followers().all(|it| is_known(&it)) {
+            let all = self
+                .held
+                .get(&number)
+                .into_iter()
+                .flat_map(|it| &it.records);
+            stamps.extend(all.map(|(session, stored)| (*session, stored.stamp)));
+        }
+        if self.copies.is_empty() {
+            (self.copying_since, self.copied) = (now, 0);
+        }
+        for (session, stamp) in stamps {
+            let copying = self.copies.entry(session).or_insert_with(|| Copying {
+                confirmed: (bucket.followers().filter(is_known))
+                    .map(|it| (it, stamp))
+                    .collect(),
+                ..Copying::default()
+            });
+            copying.stamp = copying.stamp.max(stamp);
+            self.queue.insert(session);
+        }
+        if bucket.target.is_some() {
+            // Even an empty bucket moves only after the target has confirmed a copy under this
+            // epoch. So the owner copies the bucket's first id, which need not be a session.
+            let first = *SessionId::all_of(number).start();
+            self.copies.entry(first).or_default().stamp = self.next_stamp(bucket);
+            self.changes += 1;
+            self.queue.insert(first);
         }
     }
 
@@ -776,13 +893,22 @@ impl Sessions {
         (bucket.owner.peer == self.me).then_some(*bucket)
     }
 
-    /// The owner and the backup of a session, if `epoch` is in force (I2).
-    fn pair(&self, session: SessionId, epoch: Epoch) -> Option<(Peer, Peer)> {
+    /// The replica on `node`, if it gets the copies of a session from `owner` and `epoch` is in
+    /// force (I2). One of the two is this node, which must be named in its present boot.
+    fn follower(
+        &self,
+        session: SessionId,
+        epoch: Epoch,
+        owner: NodeId,
+        node: NodeId,
+    ) -> Option<Replica> {
         let bucket = self.bucket(session.bucket())?;
-        (bucket.epoch == epoch).then_some((bucket.owner.peer, bucket.backup?.peer))
+        let is_in_force = bucket.epoch == epoch && bucket.replica(self.me).is_some();
+        let follower = bucket.followers().find(|it| it.peer.node == node);
+        follower.filter(|_| is_in_force && bucket.owner.peer.node == owner)
     }
 
-    /// Where a session is stored. This node must be the owner or the backup of its bucket.
+    /// Where a session is stored. This node must be a replica of its bucket.
     fn store(&mut self, session: SessionId) -> &mut Store {
         self.held.entry(session.bucket()).or_default()
     }

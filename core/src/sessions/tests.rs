@@ -73,12 +73,17 @@ impl Cluster {
 
     /// The log places bucket 0, and all that are not cut learn it.
     fn place(&mut self, owner: u64, backup: Option<u64>) {
+        self.place_moving(owner, backup, None);
+    }
+
+    fn place_moving(&mut self, owner: u64, backup: Option<u64>, target: Option<u64>) {
         let bucket = self.log.buckets().get(0);
         let placement = Placement {
             bucket: 0,
             expected: bucket.map_or(Epoch(0), |it| it.epoch),
             owner: peer(owner),
             backup: backup.map(peer),
+            target: target.map(peer),
         };
         let buckets = vec![placement];
         self.apply(SessionCommand::Place { buckets });
@@ -631,7 +636,7 @@ fn request_is_resent_with_backoff_that_starts_anew_for_another_owner() {
     cluster.learn(2);
     cluster.run();
     assert_eq!(cluster.answers.get(&saved), None);
-    cluster.tick(500);
+    cluster.tick(20);
     assert_eq!(cluster.answers.get(&saved), Some(&Answer::Saved));
 }
 
@@ -661,6 +666,7 @@ fn busy_cluster(quiet: usize) -> Cluster {
             expected: Epoch(0),
             owner: peer(1),
             backup: Some(peer(3)),
+            target: None,
         }];
         cluster.apply(SessionCommand::Place { buckets });
         (0..100).for_each(|_| open_at_first_node(&mut cluster, bucket));
@@ -708,4 +714,128 @@ fn session_without_a_backup_is_uncopied() {
     cluster.held(3, holder(3, 1), Request::Open);
     cluster.place(1, None);
     assert_eq!(cluster.nodes[&1].status(cluster.now).uncopied, 1);
+}
+
+#[test]
+fn target_that_does_not_answer_delays_no_save_and_gets_no_bucket() {
+    let mut cluster = Cluster::new();
+    cluster.cut.insert(4);
+    cluster.place_moving(1, Some(2), Some(4));
+    cluster.tick(100);
+    cluster.held(3, holder(3, 1), Request::Open);
+    for sequence in 1..=2 * UNCONFIRMED_MAX as u64 {
+        let answer = cluster.answer_to(3, holder(3, 1), save(sequence, "5"));
+        assert_eq!(answer, Answer::Saved);
+    }
+    cluster.tick(100);
+    assert_eq!(cluster.proposed, []);
+    assert_eq!(cluster.nodes[&1].status(cluster.now).uncopied, 0);
+    cluster.place(1, Some(2));
+    assert!(cluster.nodes[&1].copies.is_empty(), "the move is cancelled");
+}
+
+#[test]
+fn saves_wait_for_the_target_once_the_switchover_is_proposed() {
+    let mut cluster = Cluster::new();
+    cluster.held(3, holder(3, 1), Request::Open);
+    cluster.place_moving(1, Some(2), Some(4));
+    cluster.run();
+    cluster.tick(20);
+    let switchover = cluster.proposed.pop().expect("n4 has everything");
+    cluster.cut.insert(4);
+    let saved = cluster.ask(3, holder(3, 1), save(1, "5"));
+    assert_eq!(cluster.answers.get(&saved), None);
+    cluster.cut.clear();
+    cluster.apply(switchover);
+    cluster.run();
+    assert_eq!(cluster.answers.get(&saved), Some(&Answer::Saved));
+    assert!(!cluster.nodes[&2].held.contains_key(&0), "it is replaced");
+}
+
+/// n1 does a save whose copy is lost, and hands the bucket over. It gets the bucket back before
+/// the request is repeated.
+#[test]
+fn repeated_save_is_copied_if_only_a_former_owner_has_done_it() {
+    let mut cluster = Cluster::new();
+    cluster.held(3, holder(3, 1), Request::Open);
+    cluster.cut.insert(2);
+    let saved = cluster.ask(3, holder(3, 1), save(1, "5"));
+    cluster.cut = [3].into();
+    cluster.place(2, Some(1));
+    cluster.place(1, Some(2));
+    cluster.run();
+    cluster.cut.clear();
+    cluster.tick(500);
+    assert_eq!(cluster.answers[&saved], Answer::Saved);
+    let at_backup = &cluster.nodes[&2].held[&0].records[&SESSION];
+    assert_eq!(at_backup.record.sequence, 1);
+}
+
+/// Messages are lost, nodes learn of the log late, and moves begin, end and are cancelled at any
+/// moment. The owner and the backup that the log names must each survive the death of the other.
+#[test]
+fn owner_and_backup_have_every_saved_change_while_a_bucket_moves() {
+    let (mut moves, mut saves) = (0, 0);
+    for seed in 0..50 {
+        let random = &mut Seed::from_number(seed).stream(Stream::Workload);
+        let mut cluster = Cluster::new();
+        // The last save that each session has asked for, and its ticket. The first opens it.
+        let mut asked: [Option<(u64, u64)>; 4] = [None; 4];
+        let mut saved = [None; 4];
+        for _ in 0..3000 {
+            let bucket = *cluster.log.buckets().get(0).unwrap();
+            let [owner, backup] = [bucket.owner, bucket.backup.unwrap()];
+            cluster.cut = (1..=4).filter(|_| random.chance(300)).collect();
+            let (node, nth) = (random.within(1..=4), random.index(4));
+            match random.within(0..=99) {
+                0 if node != owner.peer.node.0 => {
+                    let target = Some(node).filter(|_| random.chance(800));
+                    cluster.place_moving(owner.peer.node.0, Some(backup.peer.node.0), target);
+                }
+                1..=9 if !cluster.proposed.is_empty() => {
+                    let switchover = cluster.proposed.remove(0);
+                    cluster.apply(switchover);
+                    moves += u32::from(cluster.log.buckets().get(0) != Some(&bucket));
+                }
+                10..=14 => cluster.learn(node),
+                35 if seed % 2 == 0 => cluster.step(node, Input::Switchover),
+                15..=29 => {
+                    cluster.now = cluster.now + Duration::from_millis(30);
+                    cluster.step(node, Input::Tick);
+                }
+                30..=34 if asked[nth].is_none() => {
+                    let sequence = saved[nth].map_or(0, |last| last + 1);
+                    let request = [Request::Open, save(sequence, "x")];
+                    let request = request[usize::from(sequence > 0)].clone();
+                    cluster.next += 1;
+                    asked[nth] = Some((sequence, cluster.next));
+                    let session = SessionId(nth as u128);
+                    cluster.step(3, ask_input(cluster.next, session, holder(3, 1), request));
+                }
+                _ => {
+                    let next = cluster.messages.pop_front().filter(|_| random.chance(950));
+                    if let Some((from, to, message)) = next {
+                        cluster.step(to.0, Input::Received { from, message });
+                    }
+                }
+            }
+            let bucket = *cluster.log.buckets().get(0).unwrap();
+            for nth in 0..4 {
+                let answered = asked[nth].take_if(|it| cluster.answers.contains_key(&it.1));
+                if let Some((sequence, ticket)) = answered {
+                    let is_lost = cluster.answers[&ticket] == Answer::Lost;
+                    assert!(!is_lost || sequence == 0, "seed {seed}");
+                    saved[nth] = Some(sequence).filter(|_| !is_lost);
+                    saves += 1;
+                }
+                for replica in [bucket.owner, bucket.backup.unwrap()] {
+                    let store = cluster.nodes[&replica.peer.node.0].held.get(&0);
+                    let stored = store.and_then(|it| it.records.get(&SessionId(nth as u128)));
+                    let sequence = stored.map(|it| it.record.sequence);
+                    assert!(sequence >= saved[nth], "seed {seed}: {replica:?}");
+                }
+            }
+        }
+    }
+    assert!(moves > 100 && saves > 1000, "{moves} moves, {saves} saves");
 }

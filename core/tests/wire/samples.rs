@@ -427,6 +427,10 @@ fn service_commands() -> Vec<(&'static str, Command)> {
             node: NodeId(4),
             boot,
         }),
+        target: Some(Peer {
+            node: NodeId(5),
+            boot,
+        }),
     };
     let sessions = [
         ("sessions-start", SessionCommand::Start),

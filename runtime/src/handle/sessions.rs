@@ -148,8 +148,8 @@ impl<S: Runtime> Sessions<S> {
     /// Moves the sessions that this node owns (stores) to other nodes, in preparation for a stop.
     /// [`Session`] values held on this node keep working. `progress` is called with the status
     /// before each round. A node that [drains](ClusterNetworkManager::drain) does this
-    /// automatically. Without a drain, this node stays the backup of the sessions and can get them
-    /// back. So use `drain` to stop several nodes.
+    /// automatically. Without a drain, this node stays the backup of the sessions, and begins to
+    /// get them back after 10 s. So use `drain` unless this node alone stops, and at once.
     ///
     /// It waits until nearly all sessions are copied, which
     /// [`Status::copied_in`](sessions::Status::copied_in) estimates, and then delays changes to

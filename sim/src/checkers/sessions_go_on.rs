@@ -177,6 +177,7 @@ mod tests {
             epoch: Epoch(9),
             owner: replica(1, 4),
             backup: Some(replica(2, 9)),
+            target: None,
         };
         checker.saved(0, &bucket);
         assert!(checker.lost(0, replica(1, 4)).is_err());

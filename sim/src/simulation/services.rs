@@ -532,7 +532,7 @@ impl Simulation {
             // The node that a session runs on may end it, also after it has turned hostile.
             let is_honest = is_honest(holder.peer)
                 && is_honest(bucket.owner.peer)
-                && bucket.backup.is_none_or(|backup| is_honest(backup.peer));
+                && bucket.followers().all(|it| is_honest(it.peer));
             let session = KnownSession {
                 id,
                 holder: *holder,
@@ -589,6 +589,9 @@ impl Simulation {
                     self.send_service(index, Host::index_of(to), &message);
                 }
                 sessions::Output::Propose(command) => {
+                    if let control::SessionCommand::Switchover { .. } = command {
+                        self.marks.hit(Mark::SessionsSpread);
+                    }
                     self.propose_for(index, control::Command::Sessions(command));
                 }
                 sessions::Output::Reply { ticket, answer } => {

@@ -290,6 +290,48 @@ async fn drain_fails_when_the_node_stops_with_sessions<S: Runtime>() {
 }
 
 #[tokio::test]
+async fn node_that_joins_gets_buckets_and_no_save_fails() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let all = three::<TokioRuntime>(&cluster).await;
+    let mut sessions = Vec::new();
+    for _ in 0..60 {
+        sessions.push(open(&all[0]).await);
+    }
+    let joined = cluster.node::<TokioRuntime>(4, 3).build().await;
+    let joined = joined.expect("a node");
+    joined.start().await.expect("it starts");
+    let join = joined.join_cluster(Vec::from_iter(all[0].local_addr()));
+    join.await.expect("a member answered");
+    // Only one session changes, so the others must be copied.
+    let (mut busy, mut done) = (open(&all[0]).await, 0);
+    let status = || joined.sessions().status().expect("it runs");
+    let is_backup = || status().backups >= 200;
+    let is_owner = || status().migrated > 0;
+    for has_happened in [&is_backup as &(dyn Fn() -> bool + Sync), &is_owner] {
+        let saves = async {
+            while !has_happened() {
+                done += 1;
+                save(&mut busy, done).await.expect("it is saved");
+                TokioRuntime::default()
+                    .sleep(Duration::from_millis(5))
+                    .await;
+            }
+        };
+        with_timeout(&TokioRuntime::default(), "spread", saves).await;
+    }
+    all[1].shutdown().await;
+    for session in &sessions {
+        resume(&all[2], session.id()).await.expect("none is lost");
+    }
+    let busy = resume(&all[2], busy.id()).await.expect("it goes on");
+    assert_eq!(busy.turn(done + 1), Turn::New);
+    for manager in [&all[0], &all[2], &joined] {
+        manager.shutdown().await;
+    }
+}
+
+#[tokio::test]
 async fn each_boot_resumes_as_another_holder_during_its_start() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());

@@ -611,6 +611,7 @@ fn buckets(random: &mut Random, it: &Knowledge) -> Command {
                 expected: it.session.epoch,
                 owner: it.me,
                 backup: None,
+                target: None,
             }],
         },
     })
