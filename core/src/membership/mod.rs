@@ -559,6 +559,11 @@ impl Membership {
         if !message.updates().is_empty() {
             self.stats.gossip_messages_received += 1;
         }
+        if self.is_alone(now) {
+            // No suspect has had a chance to refute. Otherwise two nodes that return together
+            // would confirm each other's old suspicions, and declare healthy members dead at once.
+            self.suspicions.postpone(now, false);
+        }
         self.flap_damping
             .on_contact(now, self.config.probe_interval);
         if self.is_running() {

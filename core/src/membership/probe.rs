@@ -367,11 +367,15 @@ impl Membership {
 
     /// How long a part of a probe takes: longer in bad health, unless this node is alone.
     fn pace(&self, now: Time, span: Duration) -> Duration {
-        let is_alone = self.flap_damping.silence(now) > self.config.probe_interval * ALONE_AFTER;
-        match is_alone {
+        match self.is_alone(now) {
             true => span,
             false => self.health.stretch(span),
         }
+    }
+
+    /// Whether this node has received nothing for [`ALONE_AFTER`] probe periods.
+    pub(super) fn is_alone(&self, now: Time) -> bool {
+        self.flap_damping.silence(now) > self.config.probe_interval * ALONE_AFTER
     }
 
     fn refused_in_urgent(&self, now: Time) -> Option<NodeId> {

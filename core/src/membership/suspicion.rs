@@ -16,10 +16,14 @@
 //! node 1 would have probed again after 250 ms, and believed node 5 after 500 ms.
 //!
 //! Invariants: I1 a member is suspect in the table exactly when a suspicion is held here. I2 a
-//! confirmation counts once. I3 the timeout only shrinks, except that it grows with the local
-//! health score, that a node which was paused for a whole probe period restarts each timeout once,
-//! because the missing answers may lie in its own inbox, and that it begins again when the suspect
-//! has answered. When this node's own probe fails, a new timeout replaces it if that ends sooner.
+//! confirmation counts once. I3 the timeout only shrinks, with these exceptions:
+//!
+//! * It grows with the local health score.
+//! * It begins again when the suspect has answered.
+//! * It begins again once when this node was paused, since the answer may lie in its inbox, or was
+//!   cut off, since the suspect has not got the accusation.
+//!
+//! When this node's own probe fails, a new timeout replaces the running one if it ends sooner.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;

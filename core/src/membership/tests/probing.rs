@@ -296,3 +296,20 @@ fn failed_probe_ends_a_long_suspicion_as_soon_as_it_would_end_a_new_one() {
     }
     assert_eq!(machine.table.state(NodeId(2)), Some(State::Dead));
 }
+
+/// Both were cut off, so the accusation of neither has reached the suspect.
+#[test]
+fn suspect_can_refute_when_two_accusers_return_together() {
+    let mut machine = knowing(&[2, 3, 4]);
+    let back = Time(0) + SECOND * 25;
+    play(&mut machine, back);
+    let suspect = machine.members().find(|it| it.state == State::Suspect);
+    let suspect = suspect.expect("a probe has failed").node;
+    let other = if suspect == NodeId(2) { 3 } else { 2 };
+    let mut suspicion = update(suspect.0, 1, State::Suspect);
+    suspicion.evidence = Some(Evidence::of(NodeId(other)));
+    step(&mut machine, back, gossip(other, [suspicion].into()));
+    let pinged = play(&mut machine, back + SECOND);
+    assert_eq!(machine.table.state(suspect), Some(State::Suspect));
+    assert!(pinged.iter().any(|(_, to, _)| *to == suspect.0));
+}
