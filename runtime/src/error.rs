@@ -475,6 +475,10 @@ impl Error {
             SubmitError::TooManyStreams { max } => Error::TooManyStreams { target, max },
             SubmitError::NoStream => Error::StreamRefused { target },
             SubmitError::Closed => Error::Disconnected { target },
+            SubmitError::NoConnection => Error::Unreachable {
+                target,
+                address: None,
+            },
         }
     }
 }

@@ -29,6 +29,8 @@ pub enum SubmitError {
     NoStream,
     /// The connection is closed.
     Closed,
+    /// There is no connection, and none will be made for this session.
+    NoConnection,
 }
 
 /// Why a connection ended.

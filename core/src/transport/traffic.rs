@@ -376,6 +376,12 @@ impl<W> Traffic<W> {
         self.address
     }
 
+    /// Whether there is an admitted connection.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.connections > 0
+    }
+
     /// A connection was admitted. Its other end listens at `address`.
     pub fn on_connected(&mut self, now: Time, address: SocketAddr) {
         self.connections += 1;

@@ -79,6 +79,8 @@ pub(crate) struct PeerState {
     pub(super) has_room: bool,
     /// The node has ended, so nothing is accepted.
     is_over: bool,
+    /// Set at a client, which does not redial. It accepts nothing between two connections.
+    needs_connection: bool,
 }
 
 /// Whom to wake once the lock is released.
@@ -139,6 +141,7 @@ impl Peer {
             watched: None,
             has_room: false,
             is_over: false,
+            needs_connection: false,
         };
         Arc::new(Peer {
             node,
@@ -297,11 +300,14 @@ impl Peer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the state, or fails if the node has ended.
+    /// Locks the state, or fails if the node has ended or no connection will come.
     fn lock_open(&self) -> Result<MutexGuard<'_, PeerState>, SubmitError> {
         let state = self.lock();
         if state.is_over {
             return Err(SubmitError::Closed);
+        }
+        if state.needs_connection && !state.traffic.is_connected() {
+            return Err(SubmitError::NoConnection);
         }
         Ok(state)
     }
@@ -346,9 +352,11 @@ impl Peer {
         state.traffic.on_dead(boot, sink);
     }
 
-    /// Ends the session, and fails everything that waits in it.
+    /// A client's connection has ended. Ends the session, and fails everything that waits in it or
+    /// for room in it.
     pub(super) fn give_up(&self) {
         let mut state = self.lock();
+        state.needs_connection = true;
         state.give_up();
         drop(state);
         self.wake_senders();

@@ -395,7 +395,35 @@ async fn client_connects_again_with_its_renewed_certificate<S: Runtime>() {
     node.shutdown().await;
 }
 
+async fn client_that_waits_for_room_fails_with_its_connection<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<S>(1, 1).await;
+    let proxy = Proxy::to(node.local_addr().expect("it listens"));
+    // No timer ends the send before the test does.
+    let transport = TransportConfig {
+        retry_interval: Duration::from_secs(600),
+        ..TransportConfig::LAN
+    };
+    let identity = identity(&cluster, "client-billing");
+    let client = Client::<S>::connect_with(&identity, [proxy.address()], transport).await;
+    let client = client.expect("its certificate is good");
+    // The host reads nothing, and its window holds three of these.
+    let message = vec![0; 1 << 20];
+    for _ in 0..3 {
+        assert_eq!(client.send(&message).await, Ok(()));
+    }
+    let mut waiting = Box::pin(client.send(&message));
+    assert_eq!(poll_once(&mut waiting).await, None);
+    assert_eq!(proxy.cut(), 1);
+    let sent = with_timeout(&S::default(), "the end", waiting).await;
+    assert!(matches!(sent, Err(Error::Unreachable { .. })), "{sent:?}");
+    assert_eq!(client.send("again").await, Ok(()));
+    node.shutdown().await;
+}
+
 on_both_runtimes!(
+    client_that_waits_for_room_fails_with_its_connection,
     client_connects_again_with_its_renewed_certificate,
     restored_right_to_send_reaches_a_connected_client,
     allow_only_in_code_does_not_widen_the_file,

@@ -237,6 +237,6 @@ fn outcome(error: SubmitError) -> Outcome {
         SubmitError::Full | SubmitError::TooLarge { .. } => Outcome::Full,
         SubmitError::TooManyStreams { .. } => Outcome::TooManyStreams,
         SubmitError::NoStream => Outcome::Refused,
-        SubmitError::Closed => Outcome::Unreachable,
+        SubmitError::Closed | SubmitError::NoConnection => Outcome::Unreachable,
     }
 }
