@@ -20,8 +20,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 
-use async_channel::{Receiver, Sender, TrySendError};
 use event_listener::{Event, EventListener};
+use futures_lite::stream::unfold;
 use futures_lite::{Stream, StreamExt};
 use quorate_core::transport::{Config, Priority};
 
@@ -55,20 +55,18 @@ impl Clone for Messages {
 #[derive(Debug)]
 struct Receivers {
     queue: Arc<Queue>,
-    streams: Receiver<IncomingStream>,
 }
 
 /// Drops the unread messages: no receiver is left, and they keep their senders alive.
 impl Drop for Receivers {
     fn drop(&mut self) {
-        self.streams.close();
-        while self.streams.try_recv().is_ok() {}
         let mut held = self.queue.lock();
         held.is_closed = true;
         let unread = (take(&mut held.messages), take(&mut held.runs));
+        let unaccepted = take(&mut held.streams);
         drop(held);
-        // Requests are refused now, which takes the locks of their senders.
-        drop(unread);
+        // Requests and streams are refused now, which takes the locks of their senders.
+        drop((unread, unaccepted));
     }
 }
 
@@ -76,7 +74,6 @@ impl Drop for Receivers {
 #[derive(Clone, Debug)]
 pub(crate) struct Inbox {
     queue: Arc<Queue>,
-    opened: Sender<IncomingStream>,
     serving: Arc<Serving>,
 }
 
@@ -91,6 +88,8 @@ struct Queue {
     arrived: Event,
     /// Wakes all streams: one that is polled no more would keep the message from the others.
     streams_arrived: Event,
+    /// Wakes all that wait for an [`IncomingStream`].
+    opened: Event,
 }
 
 #[derive(Debug, Default)]
@@ -98,6 +97,8 @@ struct Held {
     messages: VecDeque<Incoming>,
     /// Whose credit the messages use. The runs cover all messages, in order.
     runs: VecDeque<Run>,
+    /// The streams that the host has not accepted.
+    streams: VecDeque<IncomingStream>,
     /// Of senders that are connected or have messages here.
     usages: BTreeMap<Holder, Weak<Usage>>,
     /// Of this node itself.
@@ -208,13 +209,27 @@ impl Queue {
         Ok(Some(count))
     }
 
+    /// Takes the first stream. An error means that none will come.
+    fn pop_stream(&self) -> Result<Option<IncomingStream>, ()> {
+        let mut held = self.lock();
+        let Some(stream) = held.streams.pop_front() else {
+            return if held.is_closed { Err(()) } else { Ok(None) };
+        };
+        stream.usage().streams.fetch_sub(1, Ordering::Relaxed);
+        Ok(Some(stream))
+    }
+
     /// Waits until `look` returns a value. Returns `None` when nothing more will arrive.
-    async fn wait<T>(&self, mut look: impl FnMut(&Queue) -> Result<Option<T>, ()>) -> Option<T> {
+    async fn wait<T>(
+        &self,
+        event: &Event,
+        mut look: impl FnMut(&Queue) -> Result<Option<T>, ()>,
+    ) -> Option<T> {
         loop {
             if let Some(found) = look(self).ok()? {
                 return Some(found);
             }
-            let arrived = self.arrived.listen();
+            let arrived = event.listen();
             if let Some(found) = look(self).ok()? {
                 return Some(found);
             }
@@ -227,7 +242,8 @@ impl Messages {
     /// Waits for the next message or request. Returns `None` once the node has stopped and the
     /// queue is empty. If the future is dropped, no message is lost.
     pub async fn next(&self) -> Option<Incoming> {
-        self.all.queue.wait(Queue::pop).await
+        let queue = &self.all.queue;
+        queue.wait(&queue.arrived, Queue::pop).await
     }
 
     /// Waits for messages, appends up to `limit` of them to `buffer`, and returns how many. Returns
@@ -238,7 +254,8 @@ impl Messages {
             return 0;
         }
         let look = |queue: &Queue| queue.pop_many(buffer, limit);
-        self.all.queue.wait(look).await.unwrap_or(0)
+        let queue = &self.all.queue;
+        queue.wait(&queue.arrived, look).await.unwrap_or(0)
     }
 
     /// Returns the next message if one is queued, without waiting.
@@ -256,11 +273,11 @@ impl Messages {
     /// Yields the streams that other hosts open, until the node is stopped. Each goes to one
     /// receiver.
     pub fn streams(&self) -> impl Stream<Item = IncomingStream> + Send + Sync + Unpin + use<> {
-        let all = self.all.clone();
-        Box::pin(all.streams.clone()).inspect(move |stream| {
-            let _open_while_polled = &all;
-            stream.usage().streams.fetch_sub(1, Ordering::Relaxed);
-        })
+        let next = |all: Arc<Receivers>| async move {
+            let stream = all.queue.wait(&all.queue.opened, Queue::pop_stream).await?;
+            Some((stream, all))
+        };
+        Box::pin(unfold(self.all.clone(), next).fuse())
     }
 }
 
@@ -284,20 +301,19 @@ impl Stream for Messages {
 }
 
 pub(crate) fn inbox(config: &Config) -> (Inbox, Messages) {
-    let (opened, streams) = async_channel::bounded(STREAMS_MAX);
     let queue = Arc::new(Queue {
         room: SharedRoom::new(config.message_bytes_max.saturating_mul(SHARED_MESSAGES)),
         config: config.clone(),
         held: Mutex::default(),
         arrived: Event::new(),
         streams_arrived: Event::new(),
+        opened: Event::new(),
     });
     let inbox = Inbox {
         queue: queue.clone(),
-        opened,
         serving: Arc::default(),
     };
-    let all = Arc::new(Receivers { queue, streams });
+    let all = Arc::new(Receivers { queue });
     (inbox, Messages { all, arrived: None })
 }
 
@@ -368,23 +384,29 @@ impl Inbox {
 
     /// Hands a stream to the host; false when too many wait.
     pub(crate) fn put_stream(&self, stream: IncomingStream) -> bool {
-        let usage = stream.usage().clone();
-        let own = usage.streams.fetch_add(1, Ordering::Relaxed) + 1;
-        let is_fair = own < STREAMS_MAX.saturating_sub(self.opened.len());
-        let refused = if is_fair {
-            self.opened
-                .try_send(stream)
-                .map_err(TrySendError::into_inner)
-        } else {
-            Err(stream)
-        };
-        match refused {
-            Ok(()) => true,
-            Err(stream) => {
-                usage.streams.fetch_sub(1, Ordering::Relaxed);
-                // It is refused by the caller, who holds the peer's lock.
+        let (mut held, own) = (self.queue.lock(), &stream.usage().streams);
+        let free = STREAMS_MAX.saturating_sub(held.streams.len());
+        if held.is_closed || own.load(Ordering::Relaxed) + 1 >= free {
+            // It is refused by the caller, who holds the peer's lock.
+            stream.forget();
+            return false;
+        }
+        own.fetch_add(1, Ordering::Relaxed);
+        held.streams.push_back(stream);
+        drop(held);
+        self.queue.opened.notify(usize::MAX);
+        true
+    }
+
+    /// Drops some of the streams that the host has not accepted, without notifying their writers.
+    pub(crate) fn discard_streams(&self, is_discarded: impl Fn(&IncomingStream) -> bool) {
+        let mut held = self.queue.lock();
+        for stream in take(&mut held.streams) {
+            if is_discarded(&stream) {
+                stream.usage().streams.fetch_sub(1, Ordering::Relaxed);
                 stream.forget();
-                false
+            } else {
+                held.streams.push_back(stream);
             }
         }
     }
@@ -403,7 +425,7 @@ impl Inbox {
         self.queue.lock().is_closed = true;
         self.queue.arrived.notify(usize::MAX);
         self.queue.streams_arrived.notify(usize::MAX);
-        self.opened.close();
+        self.queue.opened.notify(usize::MAX);
     }
 }
 

@@ -19,7 +19,7 @@ use crate::error::{Error, StreamAborted};
 use crate::inbox::usage::{Charge, Usage};
 use crate::link::peer::Peer;
 use crate::link::peer::streams::StreamId;
-use crate::link::reassembly::Chunk;
+use crate::link::reassembly::{Chunk, SessionGeneration};
 use crate::link::requests::Confirmation;
 
 /// The writing end of a stream to another host. Also implements `AsyncWrite`, whose `close` ends
@@ -273,6 +273,11 @@ impl IncomingStream {
     /// The memory that this node uses for the writer's messages.
     pub(crate) fn usage(&self) -> &Arc<Usage> {
         self.peer.usage()
+    }
+
+    /// Whether `peer` opened it in a session before the present one.
+    pub(crate) fn is_left_over(&self, peer: &Peer, present: SessionGeneration) -> bool {
+        self.from == peer.node() && self.id.generation != present
     }
 
     /// Drops the stream without notifying its writer.

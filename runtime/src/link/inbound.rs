@@ -102,7 +102,7 @@ impl PeerState {
             self.reassembly.partial = Some(Charge::new(peer.usage(), Quota::Parts, partial));
         }
         let brings_any = partial > 0 || !received.delivered.is_empty();
-        if brings_any && peer.usage().is_exhausted() {
+        if brings_any && is_exhausted(peer, inbox, &self.reassembly) {
             // Nothing of it is acknowledged: the senders learn that it is lost.
             self.give_up();
             self.has_room = true;
@@ -135,6 +135,15 @@ impl PeerState {
                 self.give_up();
             }
         }
+    }
+}
+
+/// Whether a sender is over its quota. The unaccepted streams of its ended sessions give way first:
+/// no writer has been told that they were read.
+fn is_exhausted(peer: &Peer, inbox: &Inbox, reassembly: &Reassembly) -> bool {
+    peer.usage().is_exhausted() && {
+        inbox.discard_streams(|stream| stream.is_left_over(peer, reassembly.generation));
+        peer.usage().is_exhausted()
     }
 }
 
@@ -322,7 +331,7 @@ impl InboundContext<'_> {
     }
 
     fn open_stream(&self, number: u16, priority: Priority) -> Option<InboundStream> {
-        if self.peer.usage().is_exhausted() {
+        if is_exhausted(self.peer, self.inbox, self.reassembly) {
             return None;
         }
         let generation = self.reassembly.generation;

@@ -265,7 +265,35 @@ async fn stale_reply_does_not_answer_another_request<S: Runtime, T: Runtime>() {
     pair.end().await;
 }
 
+async fn unaccepted_streams_of_ended_sessions_give_way<S: Runtime, T: Runtime>() {
+    // The quota is 1 MiB, and each session leaves 240 KB.
+    let mut pair = Pair::<S, T>::adjusted(|config| {
+        config.transport.credit_bytes = 64 * 1024;
+        config.transport.message_bytes_max = 32 * 1024;
+        config.transport.streams_max = 4;
+        config.raft.bytes_per_append_max = 16 * 1024;
+    })
+    .await;
+    for boot in 0..6 {
+        let mut open = Vec::new();
+        for _ in 0..4 {
+            let mut writing = pair.open().await.expect("open");
+            writing.write_all(&vec![boot; 60_000]).await.expect("room");
+            open.push(writing);
+        }
+        // This message has the same priority, so it arrives after those bytes.
+        assert_eq!(pair.send(MessagePriority::Low, vec![boot]).await, Ok(()));
+        assert_eq!(pair.next().await, [boot]);
+        pair.restart_a().await;
+    }
+    // The fifth session needed the room of those before it. Its own streams stay.
+    let first = incoming(&pair).await.next().await;
+    assert_eq!(first.expect("a piece").expect("bytes")[0], 4);
+    pair.end().await;
+}
+
 quorate_tests::on_all_runtime_pairs! {
+    unaccepted_streams_of_ended_sessions_give_way,
     long_message_without_room_is_reported_as_not_delivered,
     message_refused_in_one_read_is_not_reported_as_delivered,
     stream_is_finished_when_it_is_read,
