@@ -29,7 +29,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
-use super::dispatch::{Work, send_over};
+use super::dispatch::Work;
 use super::{Action, Answer, Node, Refusal, links};
 use crate::control::{self, AdmissionInfo, AdmissionQuery, Envelope};
 use crate::health;
@@ -192,7 +192,7 @@ impl Node {
         for voter in self.raft.voters().iter() {
             if let Some(link) = self.links.active(voter) {
                 let query = control::Message::AdmissionQuery(AdmissionQuery { applied });
-                actions.push(send_over(link, voter, Message::Control(query)));
+                actions.push(Action::send(link, voter, Message::Control(query)));
             }
         }
     }
@@ -212,7 +212,7 @@ impl Node {
             let voters = self.raft.voters().iter();
             let voters = voters.filter(|it| !removed.contains_key(it)).collect();
             let info = control::Message::AdmissionInfo(AdmissionInfo { applied, voters });
-            actions.push(send_over(link, from, Message::Control(info)));
+            actions.push(Action::send(link, from, Message::Control(info)));
         }
     }
 
@@ -306,7 +306,7 @@ impl Node {
         // Beside the connection in use there may be a spare one.
         while let Some(link) = self.links.active(node) {
             let rejected = membership::Message::JoinRejected(JoinRejected { reason });
-            actions.push(send_over(link, node, Message::Membership(rejected)));
+            actions.push(Action::send(link, node, Message::Membership(rejected)));
             self.close_link(now, link, actions);
         }
     }

@@ -13,7 +13,7 @@ use core::time::Duration;
 use super::{Action, Answer, Leave, Node, Refusal, links, log};
 use crate::control;
 use crate::durable::Record;
-use crate::id::{LinkId, LogIndex, NodeId, Ticket};
+use crate::id::{LogIndex, NodeId, Ticket};
 use crate::membership::{JoinOutcome, Member};
 use crate::notice::Notice;
 use crate::time::Time;
@@ -236,7 +236,7 @@ impl Node {
         actions: &mut Vec<Action>,
     ) {
         match self.links.active(to) {
-            Some(link) => actions.push(send_over(link, to, message)),
+            Some(link) => actions.push(Action::send(link, to, message)),
             None => next.push(send(to, message)),
         }
     }
@@ -522,12 +522,9 @@ impl Node {
 
     fn on_links(&self, output: links::Output, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
         match output {
-            links::Output::Up {
-                peer,
-                address,
-                dialed,
-                relay,
-            } => {
+            links::Output::Up(arrival) => {
+                let (peer, address, dialed) = (arrival.peer, arrival.address, arrival.dialed);
+                let relay = arrival.relay.map(|it| it.node);
                 actions.push(Action::Notify(Notice::LinkUp { peer, address }));
                 let up = membership::Input::LinkUp {
                     peer,
@@ -576,25 +573,8 @@ impl Node {
             links::Output::Alias { node, address } => {
                 next.push(Work::Membership(membership::Input::Alias { node, address }));
             }
-            links::Output::Dial { address, expected } => {
-                actions.push(Action::Dial { address, expected });
-            }
-            links::Output::Hangup { link } => actions.push(Action::Hangup { link }),
-            links::Output::Send { link, to, message } => actions.push(send_over(link, to, message)),
-            links::Output::Dropped { to, messages } => {
-                actions.push(Action::Notify(Notice::OutboxDropped { to, messages }));
-            }
+            links::Output::Act(action) => actions.push(action),
         }
-    }
-}
-
-/// Sends over this very connection.
-pub(super) fn send_over(link: LinkId, to: NodeId, message: Message) -> Action {
-    Action::Send {
-        link,
-        to,
-        priority: message.priority(),
-        message,
     }
 }
 

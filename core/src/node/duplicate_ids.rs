@@ -18,7 +18,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
-use super::dispatch::{Work, send_over};
+use super::dispatch::Work;
 use super::{Action, Arrival, Event, Node, OUTBOX_MAX, links};
 use crate::id::{LinkId, NodeId};
 use crate::membership::{self, JoinRejected, Reason};
@@ -67,8 +67,7 @@ impl DuplicateIds {
     /// and then the one that the lower id dialled, as everywhere ([`links`]).
     fn settle(&mut self, me: NodeId, new: Arrival) -> Option<Arrival> {
         let duplicate = self.waiting.get_mut(&new.peer.node)?;
-        let dialer = |it: Arrival| if it.dialed { me } else { it.peer.node };
-        let rank = |it: Arrival| (it.relay.is_some(), dialer(it));
+        let rank = |it: Arrival| (it.relay.is_some(), it.dialer(me));
         let old = duplicate.arrival;
         if new.process == old.process && rank(new) < rank(old) {
             duplicate.arrival = new;
@@ -226,7 +225,7 @@ impl Node {
     ) {
         let rejected = membership::Message::JoinRejected(JoinRejected { reason });
         let message = Message::Membership(rejected);
-        actions.push(send_over(arrival.link, arrival.peer.node, message));
+        actions.push(Action::send(arrival.link, arrival.peer.node, message));
         self.hang_up(now, arrival, actions);
     }
 

@@ -27,9 +27,11 @@ use core::cmp::Ordering;
 use core::net::SocketAddr;
 use core::time::Duration;
 
+use super::Action;
 use crate::health::Relay;
 use crate::id::{LinkId, NodeId, Peer};
 use crate::id_map::{IdMap, IdSet};
+use crate::notice::Notice;
 use crate::seed::Random;
 use crate::time::Time;
 use crate::wire::Message;
@@ -59,6 +61,17 @@ pub struct Arrival {
     pub dialed: bool,
     /// Who forwards its bytes, if anybody does.
     pub relay: Option<Relay>,
+}
+
+impl Arrival {
+    /// The end that dialled.
+    pub(super) fn dialer(&self, me: NodeId) -> NodeId {
+        if self.dialed { me } else { self.peer.node }
+    }
+
+    fn is_detour(&self) -> bool {
+        self.relay.is_some_and(|relay| relay.is_detour)
+    }
 }
 
 /// The inputs of the connection table.
@@ -93,12 +106,7 @@ pub(super) enum Input {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Output {
     /// A node became reachable.
-    Up {
-        peer: Peer,
-        address: SocketAddr,
-        dialed: bool,
-        relay: Option<NodeId>,
-    },
+    Up(Arrival),
     /// The last connection to a node is gone.
     Down { peer: Peer, was_direct: bool },
     /// The direct connection to a node is gone, and one through a relay is in use already.
@@ -107,39 +115,10 @@ pub(super) enum Output {
     Refused { node: NodeId },
     /// The messages of the hosts start or stop taking a detour to a node.
     Detour { node: NodeId, relay: Option<NodeId> },
-    /// Connect.
-    Dial {
-        address: SocketAddr,
-        expected: Option<NodeId>,
-    },
     /// A node answers at another address, too; the connection with it stays as it is.
     Alias { node: NodeId, address: SocketAddr },
-    /// Close.
-    Hangup { link: LinkId },
-    /// Send over this connection.
-    Send {
-        link: LinkId,
-        to: NodeId,
-        message: Message,
-    },
-    /// Messages were given up.
-    Dropped { to: NodeId, messages: usize },
-}
-
-/// A connection in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Active {
-    link: LinkId,
-    peer: Peer,
-    process: u64,
-    dialer: NodeId,
-    relay: Option<Relay>,
-}
-
-impl Active {
-    fn is_detour(&self) -> bool {
-        self.relay.is_some_and(|relay| relay.is_detour)
-    }
+    /// Dial, hang up, send or notify: the node passes it on as it is.
+    Act(Action),
 }
 
 /// The route to one node. In a large cluster most routes were never used.
@@ -152,8 +131,8 @@ struct Route {
 /// The connections to one node, and when to dial it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Connections {
-    active: Option<Active>,
-    spare: Option<Active>,
+    active: Option<Arrival>,
+    spare: Option<Arrival>,
     /// The node is no longer a member: the route goes with its last connection.
     is_gone: bool,
     backoff: Duration,
@@ -163,7 +142,7 @@ struct Connections {
 }
 
 impl Route {
-    fn active(&self) -> Option<Active> {
+    fn active(&self) -> Option<Arrival> {
         self.connections.as_ref()?.active
     }
 
@@ -240,14 +219,11 @@ impl Links {
             Input::Rejected { by } => self.route(by).address = None,
             Input::CloseRelayed { node } => {
                 let relayed = self.connections(node).filter(|it| it.relay.is_some());
-                out.extend(relayed.map(|it| Output::Hangup { link: it.link }));
+                out.extend(relayed.map(|it| hang_up(it.link)));
             }
             Input::Dial { address } => {
                 if address != self.my_address && self.begins_dial(address) {
-                    out.push(Output::Dial {
-                        address,
-                        expected: None,
-                    });
+                    out.push(dial(address, None));
                 }
             }
             Input::Send { to, message } => self.on_send(now, to, message, out),
@@ -296,7 +272,7 @@ impl Links {
         waiting.filter(|(_, messages)| *messages > 0)
     }
 
-    fn connections(&self, node: NodeId) -> impl Iterator<Item = Active> {
+    fn connections(&self, node: NodeId) -> impl Iterator<Item = Arrival> {
         let connections = self
             .routes
             .get(&node)
@@ -309,23 +285,9 @@ impl Links {
         self.routes.get_or_insert_with(node, Route::default)
     }
 
-    fn on_up(&mut self, now: Time, arrival: Arrival, out: &mut Vec<Output>) {
-        let Arrival {
-            link,
-            peer,
-            process,
-            address,
-            dialed,
-            relay,
-        } = arrival;
-        let new = Active {
-            link,
-            peer,
-            process,
-            dialer: if dialed { self.me } else { peer.node },
-            relay,
-        };
-        let dialed = new.dialer == self.me;
+    fn on_up(&mut self, now: Time, new: Arrival, out: &mut Vec<Output>) {
+        let (link, peer, address) = (new.link, new.peer, new.address);
+        let (dialed, relay) = (new.dialed, new.relay);
         if dialed && relay.is_none() {
             self.dialing.remove(&address);
         }
@@ -336,7 +298,7 @@ impl Links {
         let settled = old.map_or(Settled::KeepNew, |old| settle(me, new, old));
         match settled {
             Settled::KeepOld => {
-                out.push(Output::Hangup { link });
+                out.push(hang_up(link));
                 let has_other_name = self.route(peer.node).address != Some(address);
                 if dialed && relay.is_none() && has_other_name {
                     let node = peer.node;
@@ -351,7 +313,7 @@ impl Links {
         self.end_detour(peer.node, out);
         let route = self.route(peer.node).connections();
         // A direct connection is the better spare.
-        let is_worse = |old: &Active| {
+        let is_worse = |old: &Arrival| {
             old.relay.is_some() && route.spare.is_some_and(|spare| spare.relay.is_none())
         };
         let spare = old.filter(|old| settled == Settled::KeepBoth && !is_worse(old));
@@ -359,7 +321,7 @@ impl Links {
             Some(spare) => route.spare.replace(spare),
             None => old,
         };
-        out.extend(replaced.map(|it| Output::Hangup { link: it.link }));
+        out.extend(replaced.map(|it| hang_up(it.link)));
         route.active = Some(new);
         route.backoff = Duration::ZERO;
         route.dial_after = now;
@@ -377,36 +339,27 @@ impl Links {
         // Of two crossing dials each end may have seen the other's first, as the one who was
         // called. One of them must still act as the caller, on the connection that stays. Messages
         // on the closed one may be lost, so both ends report `Up` and repeat their first messages.
-        let has_crossed = relay.is_none() && old.is_some_and(|old| old.dialer != new.dialer);
+        let has_crossed = relay.is_none() && old.is_some_and(|old| old.dialed != dialed);
         if old.is_none() || dialed || has_crossed || was_relayed {
-            out.push(Output::Up {
-                peer,
-                address,
-                dialed,
-                relay: relay.map(|relay| relay.node),
-            });
+            out.push(Output::Up(new));
         }
         let outbox = self.outboxes.remove(&peer.node).unwrap_or_default();
         self.route(peer.node).address = Some(address);
         let fresh = outbox
             .into_iter()
             .filter(|(since, _)| now.since(*since) < OUTBOX_AGE);
-        let sends = fresh.map(|(_, message)| Output::Send {
-            link,
-            to: peer.node,
-            message,
-        });
+        let sends = fresh.map(|(_, message)| Output::Act(Action::send(link, peer.node, message)));
         out.extend(sends);
     }
 
     /// A connection beside the direct one, for the messages of the hosts.
-    fn on_detour(&mut self, new: Active, out: &mut Vec<Output>) {
+    fn on_detour(&mut self, new: Arrival, out: &mut Vec<Output>) {
         let (node, link) = (new.peer.node, new.link);
         self.end_detour(node, out);
         let spare = &mut self.route(node).connections().spare;
         if spare.is_some() {
             // It is not settled yet which direct connection stays.
-            out.push(Output::Hangup { link });
+            out.push(hang_up(link));
             return;
         }
         *spare = Some(new);
@@ -419,7 +372,7 @@ impl Links {
         let spare = &mut self.route(node).connections().spare;
         if let Some(detour) = spare.take_if(|spare| spare.is_detour()) {
             self.detours.remove(&detour.link);
-            out.push(Output::Hangup { link: detour.link });
+            out.push(hang_up(detour.link));
             out.push(Output::Detour { node, relay: None });
         }
     }
@@ -444,8 +397,8 @@ impl Links {
         let next = connections.active;
         let detour = next.filter(|it| ended.is_some() && it.is_detour());
         let is_last =
-            |it: &Active| detour.is_some() || next.is_none_or(|next| next.peer != it.peer);
-        if let Some(Active { peer, .. }) = ended.filter(is_last) {
+            |it: &Arrival| detour.is_some() || next.is_none_or(|next| next.peer != it.peer);
+        if let Some(Arrival { peer, .. }) = ended.filter(is_last) {
             out.push(Output::Down { peer, was_direct });
         } else if was_direct && let Some(Relay { node: relay, .. }) = next.and_then(|it| it.relay) {
             out.push(Output::Relayed { node, relay });
@@ -457,12 +410,7 @@ impl Links {
         // The direct connection is gone, so the node's own messages use the detour too.
         if let (Some(detour), Some(address)) = (detour, address) {
             self.detours.remove(&detour.link);
-            out.push(Output::Up {
-                peer: detour.peer,
-                address,
-                dialed: detour.dialer == self.me,
-                relay: detour.relay.map(|relay| relay.node),
-            });
+            out.push(Output::Up(Arrival { address, ..detour }));
         }
         self.remove_if_gone(node);
     }
@@ -506,7 +454,8 @@ impl Links {
             outbox.retain(|(since, _)| now.since(*since) < OUTBOX_AGE);
             let messages = before - outbox.len();
             if messages > 0 {
-                out.push(Output::Dropped { to: node, messages });
+                let dropped = Notice::OutboxDropped { to: node, messages };
+                out.push(Output::Act(Action::Notify(dropped)));
             }
         }
     }
@@ -548,11 +497,7 @@ impl Links {
             return;
         };
         if let Some(active) = route.active() {
-            out.push(Output::Send {
-                link: active.link,
-                to,
-                message,
-            });
+            out.push(Output::Act(Action::send(active.link, to, message)));
             return;
         }
         let outbox = self.outboxes.get_or_insert_with(to, VecDeque::new);
@@ -579,10 +524,7 @@ impl Links {
         let may = connections.is_none_or(|it| it.active.is_none() && now >= it.dial_after);
         let wanted = may && address != self.my_address;
         if wanted && self.begins_dial(address) {
-            out.push(Output::Dial {
-                address,
-                expected: Some(node),
-            });
+            out.push(dial(address, Some(node)));
         }
     }
 }
@@ -597,19 +539,27 @@ enum Settled {
     Detour,
 }
 
-fn settle(me: NodeId, new: Active, old: Active) -> Settled {
+fn settle(me: NodeId, new: Arrival, old: Arrival) -> Settled {
     match (new.relay, old.relay) {
         (None, Some(_)) => Settled::KeepNew,
         (Some(relay), None) if relay.is_detour => Settled::Detour,
-        (Some(_), None) if new.dialer == me => Settled::KeepOld,
+        (Some(_), None) if new.dialed => Settled::KeepOld,
         (Some(_), None) => Settled::KeepBoth,
-        (Some(_), Some(_)) | (None, None) => match new.dialer.cmp(&old.dialer) {
+        (Some(_), Some(_)) | (None, None) => match new.dialer(me).cmp(&old.dialer(me)) {
             Ordering::Less => Settled::KeepNew,
             Ordering::Greater => Settled::KeepOld,
-            Ordering::Equal if new.dialer == me => Settled::KeepOld,
+            Ordering::Equal if new.dialed => Settled::KeepOld,
             Ordering::Equal => Settled::KeepBoth,
         },
     }
+}
+
+fn hang_up(link: LinkId) -> Output {
+    Output::Act(Action::Hangup { link })
+}
+
+fn dial(address: SocketAddr, expected: Option<NodeId>) -> Output {
+    Output::Act(Action::Dial { address, expected })
 }
 
 #[cfg(test)]
@@ -669,21 +619,15 @@ mod tests {
     }
 
     fn is_up(out: &[Output]) -> bool {
-        out.iter().any(|output| matches!(output, Output::Up { .. }))
+        out.iter().any(|output| matches!(output, Output::Up(_)))
     }
 
     fn hung_up(out: &[Output]) -> Vec<u64> {
-        let link = |output: &Output| match output {
-            Output::Hangup { link } => Some(link.0),
-            Output::Up { .. }
-            | Output::Down { .. }
-            | Output::Refused { .. }
-            | Output::Detour { .. }
-            | Output::Alias { .. }
-            | Output::Dial { .. }
-            | Output::Send { .. }
-            | Output::Relayed { .. }
-            | Output::Dropped { .. } => None,
+        let link = |output: &Output| {
+            let Output::Act(Action::Hangup { link }) = output else {
+                return None;
+            };
+            Some(link.0)
         };
         out.iter().filter_map(link).collect()
     }
@@ -721,8 +665,7 @@ mod tests {
                 for link in [first, 3 - first] {
                     let dialed = link == me;
                     let out = step(&mut links, 0, up(link, 3 - me, 1, dialed));
-                    let is_dialed =
-                        |output: &Output| matches!(output, Output::Up { dialed: true, .. });
+                    let is_dialed = |output: &Output| matches!(output, Output::Up(it) if it.dialed);
                     if out.iter().any(is_dialed) && link == 1 {
                         calls.push((me, link));
                     }
@@ -779,7 +722,7 @@ mod tests {
         step(&mut links, 0, up(1, 2, 1, true));
         assert_eq!(step(&mut links, 1, detour(2, 3)), [taken(Some(3))]);
         assert_eq!(links.active(node), Some(LinkId(1)), "for the nodes");
-        let hangup = Output::Hangup { link: LinkId(2) };
+        let hangup = hang_up(LinkId(2));
         let out = step(&mut links, 2, detour(3, 4));
         assert_eq!(out, [hangup, taken(None), taken(Some(4))], "a better one");
         assert_eq!(step(&mut links, 3, Input::Down { link: LinkId(2) }), []);
@@ -845,7 +788,7 @@ mod tests {
         let mut links = links(2);
         step(&mut links, 0, up(1, 1, 1, false));
         let crossing = step(&mut links, 1, up(2, 1, 1, true));
-        assert_eq!(crossing, [Output::Hangup { link: LinkId(2) }]);
+        assert_eq!(crossing, [hang_up(LinkId(2))]);
         let mut arriving = up(3, 1, 1, true);
         if let Input::Up(Arrival { address: at, .. }) = &mut arriving {
             *at = address(9);
@@ -875,10 +818,7 @@ mod tests {
                 address: address(3),
             },
         );
-        let dial = Output::Dial {
-            address: address(3),
-            expected: Some(NodeId(3)),
-        };
+        let dial = dial(address(3), Some(NodeId(3)));
         assert_eq!(step(&mut links, 0, send(3, 1)), [dial]);
         for probe in 2..100 {
             assert_eq!(step(&mut links, 900, send(3, probe)), []);
@@ -890,11 +830,7 @@ mod tests {
             "the fact and the newest messages"
         );
         let link = LinkId(1);
-        let last = Output::Send {
-            link,
-            to: NodeId(3),
-            message: message(99),
-        };
+        let last = Output::Act(Action::send(link, NodeId(3), message(99)));
         assert_eq!(out.last(), Some(&last));
     }
 
@@ -905,7 +841,7 @@ mod tests {
             address: address(node),
         };
         let dialed = |out: &[Output]| {
-            let is_dial = |it: &&Output| matches!(it, Output::Dial { .. });
+            let is_dial = |it: &&Output| matches!(it, Output::Act(Action::Dial { .. }));
             out.iter().filter(is_dial).count()
         };
         let (mut learner, mut voter) = (links(500), links(3));
@@ -940,7 +876,10 @@ mod tests {
             step(&mut links, 0, Input::Down { link });
         }
         let out = step(&mut links, 0, known(6));
-        assert!(matches!(out[..], [Output::Dial { .. }]), "{out:?}");
+        assert!(
+            matches!(out[..], [Output::Act(Action::Dial { .. })]),
+            "{out:?}"
+        );
     }
 
     #[test]

@@ -190,6 +190,18 @@ pub enum Action {
     Halt(Incompatible),
 }
 
+impl Action {
+    /// Sends over this very connection.
+    fn send(link: LinkId, to: NodeId, message: Message) -> Action {
+        Action::Send {
+            link,
+            to,
+            priority: message.priority(),
+            message,
+        }
+    }
+}
+
 /// The deadline of a subsystem, and the tick that it gets then.
 type Timed = (fn(&Node) -> Option<Deadline>, fn() -> Work);
 
