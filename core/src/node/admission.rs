@@ -98,14 +98,7 @@ impl Node {
     }
 
     /// Dial a node until it is a member. The answer comes then, except a refusal that is sure.
-    pub(super) fn on_add_node(
-        &mut self,
-        now: Time,
-        ticket: Ticket,
-        node: NodeId,
-        address: SocketAddr,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_add_node(&mut self, ticket: Ticket, node: NodeId, address: SocketAddr) {
         let member = self.membership.member(node);
         // The removal comes first: a removed voter is a live member until it has lost its vote.
         let answer = if let Some(at) = self.control.state().removed().get(&node) {
@@ -119,39 +112,33 @@ impl Node {
         } else {
             self.admission.adding.insert(node, (ticket, address));
             let timeout = self.config.membership.join_timeout;
-            self.admission.timeouts.set(node, now + timeout);
+            self.admission.timeouts.set(node, self.now + timeout);
             // Membership does not dial a connected address, and only a dial shows a wrong node.
-            self.dispatch(now, Work::Links(links::Input::Dial { address }), actions);
+            self.dispatch(Work::Links(links::Input::Dial { address }));
             let seek = membership::Input::Seek { address };
-            return self.dispatch(now, Work::Membership(seek), actions);
+            return self.dispatch(Work::Membership(seek));
         };
-        actions.push(Action::Reply { ticket, answer });
+        self.reply(ticket, answer);
     }
 
     /// Lets the host talk with a node; one that has not joined yet has to wait until then.
-    pub(super) fn admit(&self, node: NodeId, actions: &mut Vec<Action>) {
+    pub(super) fn admit(&mut self, node: NodeId) {
         if self.is_admitted(node) {
             let links = self.links.all_of(node);
-            actions.extend(links.map(|link| Action::Admit { link }));
+            self.out.extend(links.map(|link| Action::Admit { link }));
         }
     }
 
     /// A member joined: perhaps the one that was to be added.
-    pub(super) fn on_added(&mut self, member: &Member, actions: &mut Vec<Action>) {
-        self.admit(member.node, actions);
+    pub(super) fn on_added(&mut self, member: &Member) {
+        self.admit(member.node);
         if let Some((ticket, _)) = self.admission.take(member.node) {
-            let answer = Ok(Answer::Added(member.clone()));
-            actions.push(Action::Reply { ticket, answer });
+            self.reply(ticket, Ok(Answer::Added(member.clone())));
         }
     }
 
     /// A node answered at an address: perhaps not the one that was to be added there.
-    pub(super) fn on_answered_dial(
-        &mut self,
-        address: SocketAddr,
-        found: NodeId,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_answered_dial(&mut self, address: SocketAddr, found: NodeId) {
         let adding = self.admission.adding.iter();
         let misplaced: Vec<NodeId> = adding
             .filter(|(node, (_, at))| *at == address && **node != found)
@@ -164,46 +151,40 @@ impl Node {
                     expected,
                     found,
                 });
-                actions.push(Action::Reply { ticket, answer });
+                self.reply(ticket, answer);
             }
         }
     }
 
     /// Answers additions that timed out; the node keeps dialling the address.
-    pub(super) fn on_adding_timer(&mut self, now: Time, actions: &mut Vec<Action>) {
-        while let Some(node) = self.admission.timeouts.fire(now) {
+    pub(super) fn on_adding_timer(&mut self) {
+        while let Some(node) = self.admission.timeouts.fire(self.now) {
             if let Some((ticket, address)) = self.admission.adding.remove(&node) {
                 let seeds = Vec::from([address]);
-                let answer = Err(Refusal::NobodyAnswered { seeds });
-                actions.push(Action::Reply { ticket, answer });
+                self.reply(ticket, Err(Refusal::NobodyAnswered { seeds }));
             }
         }
     }
 
     /// Without a leader, asks the voters whether this node rejects one of them by mistake. It needs
     /// no timer: membership has the node ticked in every probe interval.
-    pub(super) fn ask_about_admissions(&mut self, now: Time, actions: &mut Vec<Action>) {
-        let is_due = !self.admission.removed.is_empty() && now >= self.admission.next_query;
-        if !is_due || self.raft.has_quorum(now) {
+    pub(super) fn ask_about_admissions(&mut self) {
+        let is_due = !self.admission.removed.is_empty() && self.now >= self.admission.next_query;
+        if !is_due || self.raft.has_quorum(self.now) {
             return;
         }
-        self.admission.next_query = now + self.config.membership.probe_interval;
+        self.admission.next_query = self.now + self.config.membership.probe_interval;
         let applied = self.control.state().applied();
         for voter in self.raft.voters().iter() {
             if let Some(link) = self.links.active(voter) {
                 let query = control::Message::AdmissionQuery(AdmissionQuery { applied });
-                actions.push(Action::send(link, voter, Message::Control(query)));
+                self.out
+                    .push(Action::send(link, voter, Message::Control(query)));
             }
         }
     }
 
-    pub(super) fn on_admission_query(
-        &self,
-        link: LinkId,
-        from: NodeId,
-        query: AdmissionQuery,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_admission_query(&mut self, link: LinkId, from: NodeId, query: AdmissionQuery) {
         let (applied, removed) = (
             self.control.state().applied(),
             self.control.state().removed(),
@@ -212,20 +193,15 @@ impl Node {
             let voters = self.raft.voters().iter();
             let voters = voters.filter(|it| !removed.contains_key(it)).collect();
             let info = control::Message::AdmissionInfo(AdmissionInfo { applied, voters });
-            actions.push(Action::send(link, from, Message::Control(info)));
+            self.out
+                .push(Action::send(link, from, Message::Control(info)));
         }
     }
 
     /// Accepts the nodes that are not removed in a voter's later state (I3).
-    pub(super) fn on_admission_info(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        info: &AdmissionInfo,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_admission_info(&mut self, from: NodeId, info: &AdmissionInfo) {
         let is_later = info.applied > self.control.state().applied();
-        if !is_later || !self.raft.is_voter_in_log(from) || self.raft.has_quorum(now) {
+        if !is_later || !self.raft.is_voter_in_log(from) || self.raft.has_quorum(self.now) {
             return;
         }
         for &node in &info.voters {
@@ -233,11 +209,11 @@ impl Node {
                 self.admission.undone.insert(node, at);
             }
         }
-        self.dispatch(now, Work::UpdateRemoved, actions);
+        self.dispatch(Work::UpdateRemoved);
     }
 
     /// The removed nodes or the voters have changed: updates the rejected nodes (I1).
-    pub(super) fn update_removed(&mut self, now: Time, actions: &mut Vec<Action>) {
+    pub(super) fn update_removed(&mut self) {
         let (removed, voters) = (self.control.state().removed(), self.raft.voters());
         let undone = &mut self.admission.undone;
         undone.retain(|node, at| removed.get(node) == Some(at));
@@ -267,12 +243,12 @@ impl Node {
         let old = core::mem::replace(&mut self.admission.removed, removed);
         let all: BTreeSet<NodeId> = self.admission.removed.keys().copied().collect();
         let removed = membership::Input::Removed(all);
-        self.dispatch(now, Work::Membership(removed), actions);
+        self.dispatch(Work::Membership(removed));
         for (node, at) in self.admission.removed.clone() {
             if !old.contains_key(&node) {
-                actions.push(Action::Notify(Notice::Removed { node, at }));
-                self.reject_member(now, node, Reason::Removed { at }, actions);
-                self.dispatch(now, Work::Health(health::Input::Removed(node)), actions);
+                self.notify(Notice::Removed { node, at });
+                self.reject_member(node, Reason::Removed { at });
+                self.dispatch(Work::Health(health::Input::Removed(node)));
             }
         }
     }
@@ -296,18 +272,13 @@ impl Node {
     }
 
     /// Sends a node the reason, and closes the connection.
-    pub(super) fn reject_member(
-        &mut self,
-        now: Time,
-        node: NodeId,
-        reason: Reason,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn reject_member(&mut self, node: NodeId, reason: Reason) {
         // Beside the connection in use there may be a spare one.
         while let Some(link) = self.links.active(node) {
             let rejected = membership::Message::JoinRejected(JoinRejected { reason });
-            actions.push(Action::send(link, node, Message::Membership(rejected)));
-            self.close_link(now, link, actions);
+            self.out
+                .push(Action::send(link, node, Message::Membership(rejected)));
+            self.close_link(link);
         }
     }
 }

@@ -16,7 +16,6 @@ use crate::durable::Record;
 use crate::id::{LogIndex, NodeId, Ticket};
 use crate::membership::{JoinOutcome, Member};
 use crate::notice::Notice;
-use crate::time::Time;
 use crate::wire::Message;
 use crate::{balance, gossip, health, membership, placement, raft};
 
@@ -89,65 +88,50 @@ pub(super) struct Buffers {
 
 impl Node {
     /// Handles `work` and everything it leads to.
-    pub(super) fn dispatch(&mut self, now: Time, work: Work, actions: &mut Vec<Action>) {
-        self.dispatch_after(now, actions, |node, next, actions| {
-            node.handle(now, work, next, actions);
+    pub(super) fn dispatch(&mut self, work: Work) {
+        self.dispatch_after(|node, next| {
+            node.handle(work, next);
         });
     }
 
     /// The same for an input of control.
-    pub(super) fn dispatch_control(
-        &mut self,
-        now: Time,
-        input: control::Input,
-        actions: &mut Vec<Action>,
-    ) {
-        self.dispatch_after(now, actions, |node, next, actions| {
-            node.step_control(now, input, next, actions);
+    pub(super) fn dispatch_control(&mut self, input: control::Input) {
+        self.dispatch_after(|node, next| {
+            node.step_control(input, next);
         });
     }
 
     /// The same for an input of Raft.
-    pub(super) fn dispatch_raft(
-        &mut self,
-        now: Time,
-        input: raft::Input,
-        actions: &mut Vec<Action>,
-    ) {
-        self.dispatch_after(now, actions, |node, next, actions| {
-            node.step_raft(now, input, next, actions);
+    pub(super) fn dispatch_raft(&mut self, input: raft::Input) {
+        self.dispatch_after(|node, next| {
+            node.step_raft(input, next);
         });
     }
 
-    fn dispatch_after(
-        &mut self,
-        now: Time,
-        actions: &mut Vec<Action>,
-        first: impl FnOnce(&mut Node, &mut Vec<Work>, &mut Vec<Action>),
-    ) {
+    fn dispatch_after(&mut self, first: impl FnOnce(&mut Node, &mut Vec<Work>)) {
         if self.halted.is_some() {
             return;
         }
         // Follow-up work goes on the stack in reverse, so that it runs next and in order.
         let mut stack = core::mem::take(&mut self.buffers.stack);
-        first(self, &mut stack, actions);
+        first(self, &mut stack);
         stack.reverse();
         while let Some(work) = stack.pop() {
             if self.halted.is_some() {
                 return;
             }
             let below = stack.len();
-            self.handle(now, work, &mut stack, actions);
+            self.handle(work, &mut stack);
             stack[below..].reverse();
         }
         self.buffers.stack = stack;
         if let Some(snapshot) = self.balance.take_snapshot() {
-            actions.push(Action::PublishRoutes(snapshot));
+            self.out.push(Action::PublishRoutes(snapshot));
         }
     }
 
     /// Appends to `next` what `work` leads to.
-    fn handle(&mut self, now: Time, work: Work, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
+    fn handle(&mut self, work: Work, next: &mut Vec<Work>) {
         if !matches!(
             work,
             Work::Raft(_) | Work::Links(_) | Work::Apply { .. } | Work::Release
@@ -158,100 +142,90 @@ impl Node {
             Work::Membership(input) => {
                 let mut out = Vec::new();
                 let boot = self.membership.incarnation().boot();
-                self.membership.step(now, input, &mut out);
-                self.record_boot_after(boot, actions);
+                self.membership.step(self.now, input, &mut out);
+                self.record_boot_after(boot);
                 for output in out {
-                    self.on_membership(output, next, actions);
+                    self.on_membership(output, next);
                 }
             }
             Work::MemberEvent(event) => self.on_member_event(event, next),
             Work::Gossip(input) => {
                 let mut out = Vec::new();
-                self.gossip.step(now, input, &self.membership, &mut out);
+                self.gossip
+                    .step(self.now, input, &self.membership, &mut out);
                 for output in out {
-                    Node::on_gossip(output, next, actions);
+                    self.on_gossip(output, next);
                 }
             }
             Work::Health(input) => {
                 let mut out = Vec::new();
-                self.health.step(now, input, &cluster!(self), &mut out);
+                self.health.step(self.now, input, &cluster!(self), &mut out);
                 for output in out {
-                    self.on_health(now, output, next, actions);
+                    self.on_health(output, next);
                 }
             }
-            Work::Raft(input) => self.step_raft(now, input, next, actions),
-            Work::Control(input) => self.step_control(now, *input, next, actions),
+            Work::Raft(input) => self.step_raft(input, next),
+            Work::Control(input) => self.step_control(*input, next),
             Work::Placement(input) => {
                 let mut out = Vec::new();
-                self.placement.step(now, input, &cluster!(self), &mut out);
+                self.placement
+                    .step(self.now, input, &cluster!(self), &mut out);
                 for output in out {
-                    self.on_placement(output, next, actions);
+                    self.on_placement(output, next);
                 }
             }
             Work::Balance(input) => self.balance.step(input, &cluster!(self)),
             Work::Links(input) => {
                 let mut out = core::mem::take(&mut self.buffers.links);
-                self.links.step(now, input, &mut out);
+                self.links.step(self.now, input, &mut out);
                 for output in out.drain(..) {
-                    self.on_links(output, next, actions);
+                    self.on_links(output, next);
                 }
                 self.buffers.links = out;
             }
-            Work::Read { ticket, index } => self.on_readable(ticket, index, next, actions),
-            Work::Apply { up_to } => self.apply(now, up_to, next, actions),
-            Work::Compact { index } => self.on_compact(index, next, actions),
-            Work::Release => self.on_release(now, next, actions),
-            Work::UpdateRemoved => self.update_removed(now, actions),
-            Work::RejectMember { node, reason } => self.reject_member(now, node, reason, actions),
+            Work::Read { ticket, index } => self.on_readable(ticket, index, next),
+            Work::Apply { up_to } => self.apply(up_to, next),
+            Work::Compact { index } => self.on_compact(index, next),
+            Work::Release => self.on_release(next),
+            Work::UpdateRemoved => self.update_removed(),
+            Work::RejectMember { node, reason } => self.reject_member(node, reason),
         }
     }
 
-    fn step_raft(
-        &mut self,
-        now: Time,
-        input: raft::Input,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    fn step_raft(&mut self, input: raft::Input, next: &mut Vec<Work>) {
         if let Some(at) = self.raft.last_contact() {
             self.placement.on_leader_contact(at);
         }
         let mut out = core::mem::take(&mut self.buffers.raft);
-        self.raft.step(now, input, &mut out);
+        self.raft.step(self.now, input, &mut out);
         let earlier = next.len();
         for output in out.drain(..) {
             let is_next = next.len() == earlier && self.halted.is_none();
-            self.on_raft(now, output, is_next, next, actions);
+            self.on_raft(output, is_next, next);
         }
         self.buffers.raft = out;
     }
 
     /// Sends over the connection in use. Without one, `links` dials and keeps the message.
     #[inline]
-    fn send_now(
-        &self,
-        to: NodeId,
-        message: Message,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    fn send_now(&mut self, to: NodeId, message: Message, next: &mut Vec<Work>) {
         match self.links.active(to) {
-            Some(link) => actions.push(Action::send(link, to, message)),
+            Some(link) => self.out.push(Action::send(link, to, message)),
             None => next.push(send(to, message)),
         }
     }
 
-    fn on_release(&mut self, now: Time, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
+    fn on_release(&mut self, next: &mut Vec<Work>) {
         let earlier = next.len();
         while let Some(held) = self.gate.release() {
             match held {
-                Held::Start => self.on_started(now, next, actions),
+                Held::Start => self.on_started(next),
                 // A promise to oneself comes back as a message, now that it is durable.
                 Held::Promise { to, message } if to == self.me.node => {
                     next.push(Work::Raft(raft::Input::Received { from: to, message }));
                 }
                 Held::Promise { to, message } if next.len() == earlier => {
-                    self.send_now(to, Message::Raft(message), next, actions);
+                    self.send_now(to, Message::Raft(message), next);
                 }
                 Held::Promise { to, message } => next.push(send(to, Message::Raft(message))),
             }
@@ -259,41 +233,37 @@ impl Node {
     }
 
     /// The record of this boot is durable, so the node may send.
-    fn on_started(&mut self, now: Time, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
+    fn on_started(&mut self, next: &mut Vec<Work>) {
         self.started = true;
         self.other_deadline = None;
         let incarnation = self.membership.incarnation();
-        actions.push(Action::Notify(Notice::Started { incarnation }));
+        self.notify(Notice::Started { incarnation });
         // The offer is spread from the start only if the configuration says anything about it.
         if let Some(datacenter) = self.config.datacenters.first() {
             let offer = balance::Offer {
                 datacenter: Some(datacenter.clone()),
                 ..balance::Offer::default()
             };
-            self.publish(now, balance::OFFER_KEY, offer.encode().ok(), next, actions);
+            self.publish(balance::OFFER_KEY, offer.encode().ok(), next);
         }
         let state = self.control.state();
         let placed: Vec<_> = state.buckets().all().clone().into_iter().collect();
-        if !placed.is_empty() {
-            actions.push(Action::Notify(Notice::SessionsPlaced(placed)));
-        }
         let coordinators: Vec<_> = state.transactions().coordinators().collect();
+        let level = state.level();
+        if !placed.is_empty() {
+            self.notify(Notice::SessionsPlaced(placed));
+        }
         if !coordinators.is_empty() {
-            actions.push(Action::Notify(Notice::Coordinators(coordinators)));
+            self.notify(Notice::Coordinators(coordinators));
         }
         // A snapshot may have removed nodes.
         next.push(Work::UpdateRemoved);
-        next.push(Work::Membership(membership::Input::Level(state.level())));
+        next.push(Work::Membership(membership::Input::Level(level)));
         next.push(Work::Membership(membership::Input::Started));
         next.push(Work::Gossip(gossip::Input::Started));
     }
 
-    fn on_membership(
-        &mut self,
-        output: membership::Output,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    fn on_membership(&mut self, output: membership::Output, next: &mut Vec<Work>) {
         match output {
             membership::Output::Send { to, message } => {
                 next.push(send(to, Message::Membership(message)));
@@ -302,15 +272,15 @@ impl Node {
                 next.push(Work::Links(links::Input::Dial { address }));
             }
             membership::Output::MemberEvent(event) => {
-                actions.push(Action::Notify(Notice::Member(event.clone())));
+                self.notify(Notice::Member(event.clone()));
                 if let membership::MemberEvent::Joined(member) = &event {
-                    self.on_added(member, actions);
+                    self.on_added(member);
                 }
                 next.push(Work::MemberEvent(event));
             }
-            membership::Output::View(view) => actions.push(Action::Notify(Notice::View(view))),
+            membership::Output::View(view) => self.notify(Notice::View(view)),
             membership::Output::Incompatible { node, incompatible } => {
-                actions.push(Action::Notify(Notice::Incompatible { node, incompatible }));
+                self.notify(Notice::Incompatible { node, incompatible });
                 let reason = membership::Reason::Level(incompatible);
                 next.push(Work::RejectMember { node, reason });
             }
@@ -330,12 +300,11 @@ impl Node {
                     JoinOutcome::NobodyAnswered => Err(Refusal::NobodyAnswered { seeds }),
                     JoinOutcome::Rejected(reason) => Err(Refusal::JoinRejected(reason)),
                 };
-                actions.push(Action::Reply { ticket, answer });
+                self.reply(ticket, answer);
             }
             membership::Output::LeaveDone => {
                 if let Some(Leave { ticket, .. }) = self.leaving.take() {
-                    let answer = Ok(Answer::Left);
-                    actions.push(Action::Reply { ticket, answer });
+                    self.reply(ticket, Ok(Answer::Left));
                 }
             }
             membership::Output::RoundTrip { node, took } => {
@@ -344,20 +313,15 @@ impl Node {
                 next.push(Work::Health(health::Input::RoundTrip { node, took }));
             }
             membership::Output::Note(notice @ membership::Notice::PeerFault { .. }) => {
-                self.report(Notice::Membership(notice), Duration::ZERO, actions);
+                self.report(Notice::Membership(notice), Duration::ZERO);
             }
             membership::Output::Note(notice) => {
-                actions.push(Action::Notify(Notice::Membership(notice)));
+                self.notify(Notice::Membership(notice));
             }
         }
     }
 
-    fn on_placement(
-        &self,
-        output: placement::Output,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    fn on_placement(&mut self, output: placement::Output, next: &mut Vec<Work>) {
         match output {
             placement::Output::Propose(command) => {
                 next.push(control::Input::InternalProposal(command).into());
@@ -386,7 +350,7 @@ impl Node {
                 next.push(Work::Balance(balance::Input::Node(node)));
             }
             placement::Output::Notify(notice) => {
-                actions.push(Action::Notify(Notice::Placement(notice)));
+                self.notify(Notice::Placement(notice));
             }
         }
     }
@@ -427,21 +391,14 @@ impl Node {
     }
 
     /// `is_next`: no earlier output has left work or halted the node, so a message leaves at once.
-    fn on_raft(
-        &mut self,
-        now: Time,
-        output: raft::Output,
-        is_next: bool,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    fn on_raft(&mut self, output: raft::Output, is_next: bool, next: &mut Vec<Work>) {
         let may_leave = |to| is_next && to != self.me.node && self.gate.is_open();
         match output {
             raft::Output::Send { to, message } if is_next => {
-                self.send_now(to, Message::Raft(message), next, actions);
+                self.send_now(to, Message::Raft(message), next);
             }
             raft::Output::Promise { to, message } if may_leave(to) => {
-                self.send_now(to, Message::Raft(message), next, actions);
+                self.send_now(to, Message::Raft(message), next);
             }
             raft::Output::Send { to, message } => next.push(send(to, Message::Raft(message))),
             raft::Output::Promise { to, message } => {
@@ -462,7 +419,7 @@ impl Node {
             }
             raft::Output::Persist(record) => {
                 let (lsn, record) = (self.gate.write(), Record::Raft(record));
-                actions.push(Action::Persist { lsn, record });
+                self.out.push(Action::Persist { lsn, record });
             }
             raft::Output::Committed { up_to } => next.push(Work::Apply { up_to }),
             raft::Output::SnapshotDue { index } => next.push(Work::Compact { index }),
@@ -470,7 +427,7 @@ impl Node {
                 from,
                 round,
                 snapshot,
-            } => self.on_assembled(from, round, snapshot, next, actions),
+            } => self.on_assembled(from, round, snapshot, next),
             raft::Output::Rejected { data, why } => {
                 let envelope = self.proposed.take_rejected(&data);
                 next.extend(envelope.map(|it| log::rejected(it, why).into()));
@@ -478,7 +435,7 @@ impl Node {
             // Not before what was committed in the same step is applied.
             raft::Output::Readable { ticket, index } => next.push(Work::Read { ticket, index }),
             raft::Output::ReadRefused { ticket, why } => {
-                self.deny_read(ticket, why, next, actions);
+                self.deny_read(ticket, why, next);
             }
             raft::Output::ChangeRefused { data, why } => {
                 if let Some(envelope) = self.proposed.take_rejected(&data) {
@@ -489,7 +446,7 @@ impl Node {
             }
             raft::Output::Voters(voters) => {
                 let all: BTreeSet<NodeId> = voters.iter().collect();
-                actions.push(Action::Notify(Notice::Voters(voters)));
+                self.notify(Notice::Voters(voters));
                 next.push(Work::Links(links::Input::Keep(all)));
                 next.push(Work::Placement(placement::Input::Changed));
                 next.push(Work::UpdateRemoved);
@@ -497,16 +454,15 @@ impl Node {
             raft::Output::LeavingChanged => {
                 next.push(Work::Placement(placement::Input::Changed));
             }
-            raft::Output::DemotionNeeded { token } => next.extend(self.demote_self(now, token)),
+            raft::Output::DemotionNeeded { token } => next.extend(self.demote_self(token)),
             raft::Output::Transferred(outcome) => {
                 if let Some(ticket) = self.transferring.take() {
                     let answer = outcome.map(|to| Answer::Transferred { to });
-                    let answer = answer.map_err(Refusal::Transfer);
-                    actions.push(Action::Reply { ticket, answer });
+                    self.reply(ticket, answer.map_err(Refusal::Transfer));
                 }
             }
             raft::Output::Changed(soft_state) => {
-                actions.push(Action::Notify(Notice::Leadership(soft_state)));
+                self.notify(Notice::Leadership(soft_state));
                 next.push(control::Input::Leader(soft_state.leader).into());
                 if soft_state.role != raft::Role::Leader {
                     self.proposed.clear();
@@ -514,18 +470,18 @@ impl Node {
                 }
             }
             raft::Output::Note(notice @ raft::Notice::PeerFault { .. }) => {
-                self.report(Notice::Raft(notice), Duration::ZERO, actions);
+                self.report(Notice::Raft(notice), Duration::ZERO);
             }
-            raft::Output::Note(notice) => actions.push(Action::Notify(Notice::Raft(notice))),
+            raft::Output::Note(notice) => self.notify(Notice::Raft(notice)),
         }
     }
 
-    fn on_links(&self, output: links::Output, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
+    fn on_links(&mut self, output: links::Output, next: &mut Vec<Work>) {
         match output {
             links::Output::Up(arrival) => {
                 let (peer, address, dialed) = (arrival.peer, arrival.address, arrival.dialed);
                 let relay = arrival.relay.map(|it| it.node);
-                actions.push(Action::Notify(Notice::LinkUp { peer, address }));
+                self.notify(Notice::LinkUp { peer, address });
                 let up = membership::Input::LinkUp {
                     peer,
                     address,
@@ -548,7 +504,7 @@ impl Node {
                 }
             }
             links::Output::Down { peer, was_direct } => {
-                actions.push(Action::Notify(Notice::LinkDown { peer }));
+                self.notify(Notice::LinkDown { peer });
                 let node = peer.node;
                 next.push(Work::Health(health::Input::Down { node, was_direct }));
                 next.push(Work::Membership(membership::Input::LinkDown { node }));
@@ -573,7 +529,7 @@ impl Node {
             links::Output::Alias { node, address } => {
                 next.push(Work::Membership(membership::Input::Alias { node, address }));
             }
-            links::Output::Act(action) => actions.push(action),
+            links::Output::Act(action) => self.out.push(action),
         }
     }
 }

@@ -23,7 +23,6 @@ use super::{Action, Arrival, Event, Node, OUTBOX_MAX, links};
 use crate::id::{LinkId, NodeId};
 use crate::membership::{self, JoinRejected, Reason};
 use crate::raft;
-use crate::time::Time;
 use crate::wire::Message;
 
 /// Connections held at a time; further ones are closed, and their nodes try again.
@@ -79,17 +78,17 @@ impl DuplicateIds {
 
 impl Node {
     /// A connection came up: it is taken into use, or held.
-    pub(super) fn on_arrival(&mut self, now: Time, arrival: Arrival, actions: &mut Vec<Action>) {
+    pub(super) fn on_arrival(&mut self, arrival: Arrival) {
         let node = arrival.peer.node;
         if let Some(at) = self.removed_at(node) {
-            self.reject_arrival(now, arrival, Reason::Removed { at }, actions);
+            self.reject_arrival(arrival, Reason::Removed { at });
         } else if let Some(held_by) = self.contested(arrival) {
-            self.wait_for_dial(now, arrival, held_by, actions);
+            self.wait_for_dial(arrival, held_by);
         } else {
-            self.accept(now, arrival, actions);
+            self.accept(arrival);
         }
         if arrival.dialed {
-            self.on_dial_ended(now, arrival.address, Some(arrival), actions);
+            self.on_dial_ended(arrival.address, Some(arrival));
         }
     }
 
@@ -108,18 +107,12 @@ impl Node {
         (contests && can_ask).then_some(member.address)
     }
 
-    fn wait_for_dial(
-        &mut self,
-        now: Time,
-        arrival: Arrival,
-        held_by: SocketAddr,
-        actions: &mut Vec<Action>,
-    ) {
+    fn wait_for_dial(&mut self, arrival: Arrival, held_by: SocketAddr) {
         if let Some(other) = self.duplicate_ids.settle(self.me.node, arrival) {
-            return self.hang_up(now, other, actions);
+            return self.hang_up(other);
         }
         if self.duplicate_ids.waiting.len() >= DUPLICATE_IDS_MAX {
-            return self.hang_up(now, arrival, actions);
+            return self.hang_up(arrival);
         }
         let duplicate = DuplicateId {
             arrival,
@@ -132,10 +125,10 @@ impl Node {
         // Two nodes may have swapped addresses. `links` counts a dial as under way while its
         // connection is held, and would not dial again.
         if let Some(found) = self.duplicate_ids.dialed_at(held_by) {
-            return self.on_dial_ended(now, held_by, Some(found), actions);
+            return self.on_dial_ended(held_by, Some(found));
         }
         let dial = links::Input::Dial { address: held_by };
-        self.dispatch(now, Work::Links(dial), actions);
+        self.dispatch(Work::Links(dial));
     }
 
     /// True when the message came over a held connection, and waits with it.
@@ -150,13 +143,7 @@ impl Node {
     }
 
     /// A dial has reached a process, or nobody: that decides the connections held for it.
-    pub(super) fn on_dial_ended(
-        &mut self,
-        now: Time,
-        address: SocketAddr,
-        found: Option<Arrival>,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_dial_ended(&mut self, address: SocketAddr, found: Option<Arrival>) {
         let waiting = self.duplicate_ids.waiting.iter();
         let decided = waiting.filter(|(_, held)| held.held_by == address);
         let decided: Vec<NodeId> = decided.map(|(node, _)| *node).collect();
@@ -167,82 +154,72 @@ impl Node {
             let arrival = held.arrival;
             let is_other = |it: Arrival| it.peer.node == node && it.process != arrival.process;
             if let Some(at) = self.removed_at(node) {
-                self.reject_arrival(now, arrival, Reason::Removed { at }, actions);
+                self.reject_arrival(arrival, Reason::Removed { at });
             } else if found.is_some_and(is_other) {
                 let reason = Reason::NameTaken { by: address };
-                self.reject_arrival(now, arrival, reason, actions);
+                self.reject_arrival(arrival, reason);
             } else {
-                self.accept(now, arrival, actions);
+                self.accept(arrival);
                 let link = arrival.link;
                 for message in held.messages {
-                    self.step(now, Event::Received { link, message }, actions);
+                    self.on_event(Event::Received { link, message });
                 }
             }
         }
     }
 
     /// A held connection has ended.
-    pub(super) fn on_held_connection_closed(
-        &mut self,
-        now: Time,
-        link: LinkId,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_held_connection_closed(&mut self, link: LinkId) {
         let arrival = self.duplicate_ids.over(link).map(|it| it.arrival);
         if let Some(arrival) = arrival {
             self.duplicate_ids.waiting.remove(&arrival.peer.node);
-            self.on_dial_unused(now, arrival, actions);
+            self.on_dial_unused(arrival);
         }
     }
 
-    fn accept(&mut self, now: Time, arrival: Arrival, actions: &mut Vec<Action>) {
+    fn accept(&mut self, arrival: Arrival) {
         let Arrival { peer, address, .. } = arrival;
         // Connections with another process of the node are over.
         while let Some(old) = self.links.active(peer.node)
             && self.links.process(peer.node) != Some(arrival.process)
         {
-            self.close_link(now, old, actions);
+            self.close_link(old);
         }
         if arrival.dialed {
-            self.on_answered_dial(address, peer.node, actions);
+            self.on_answered_dial(address, peer.node);
             let seeds = self.joining.as_ref().map(|(_, seeds)| seeds);
             if seeds.is_some_and(|seeds| seeds.contains(&address)) {
                 let introduced = raft::Input::Introduced { by: peer.node };
-                self.dispatch(now, Work::Raft(introduced), actions);
+                self.dispatch(Work::Raft(introduced));
             }
         }
-        self.dispatch(now, Work::Links(links::Input::Up(arrival)), actions);
-        self.admit(peer.node, actions);
+        self.dispatch(Work::Links(links::Input::Up(arrival)));
+        self.admit(peer.node);
     }
 
     /// Sends the reason, and closes the connection.
-    fn reject_arrival(
-        &mut self,
-        now: Time,
-        arrival: Arrival,
-        reason: Reason,
-        actions: &mut Vec<Action>,
-    ) {
+    fn reject_arrival(&mut self, arrival: Arrival, reason: Reason) {
         let rejected = membership::Message::JoinRejected(JoinRejected { reason });
         let message = Message::Membership(rejected);
-        actions.push(Action::send(arrival.link, arrival.peer.node, message));
-        self.hang_up(now, arrival, actions);
+        self.out
+            .push(Action::send(arrival.link, arrival.peer.node, message));
+        self.hang_up(arrival);
     }
 
-    fn hang_up(&mut self, now: Time, arrival: Arrival, actions: &mut Vec<Action>) {
-        actions.push(Action::Hangup { link: arrival.link });
-        self.on_dial_unused(now, arrival, actions);
+    fn hang_up(&mut self, arrival: Arrival) {
+        self.out.push(Action::Hangup { link: arrival.link });
+        self.on_dial_unused(arrival);
     }
 
     /// For the dialling side, the dial has failed.
-    fn on_dial_unused(&mut self, now: Time, arrival: Arrival, actions: &mut Vec<Action>) {
+    fn on_dial_unused(&mut self, arrival: Arrival) {
         if arrival.dialed && arrival.relay.is_none() {
             let address = arrival.address;
             let failed = links::Input::DialFailed {
                 address,
                 is_refused: false,
             };
-            self.dispatch(now, Work::Links(failed), actions);
+            self.dispatch(Work::Links(failed));
         }
     }
 }

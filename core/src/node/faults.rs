@@ -2,10 +2,9 @@
 //! hostile node cannot fill the log. Every fault is counted.
 
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Action, Node};
+use super::Node;
 use crate::notice::Notice;
 use crate::time::Time;
 
@@ -61,9 +60,9 @@ impl Faults {
 
 impl Node {
     /// Counts what another node did wrong, and reports it unless that was done lately.
-    pub(super) fn report(&mut self, notice: Notice, lasts: Duration, actions: &mut Vec<Action>) {
+    pub(super) fn report(&mut self, notice: Notice, lasts: Duration) {
         if self.faults.is_due(self.now, &notice, lasts) {
-            actions.push(Action::Notify(notice));
+            self.notify(notice);
         }
     }
 }

@@ -15,7 +15,6 @@ use crate::membership;
 use crate::notice::Notice;
 use crate::payload::Payload;
 use crate::placement::STALLED_KEY;
-use crate::time::Time;
 use crate::wire::Message;
 
 /// Passes the value of a reserved key to the subsystem that reads it.
@@ -31,11 +30,7 @@ fn to_reader(owner: Peer, key: &str, value: Option<Payload>) -> Option<Work> {
 
 impl Node {
     /// Handles an output of gossip. The host does not see reserved keys.
-    pub(super) fn on_gossip(
-        output: gossip::Output,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_gossip(&mut self, output: gossip::Output, next: &mut Vec<Work>) {
         match output {
             gossip::Output::Send { to, message } => next.push(send(to, Message::Gossip(message))),
             gossip::Output::Event(StateEvent::Changed {
@@ -46,26 +41,20 @@ impl Node {
                     next.push(Work::Balance(balance::Input::Node(owner.node)));
                     next.extend(to_reader(owner, UNREACHABLE_KEY, None));
                 }
-                actions.push(Action::Notify(Notice::State(event)));
+                self.notify(Notice::State(event));
             }
             gossip::Output::PeerFault { from, fault } => {
-                actions.push(Action::Notify(Notice::GossipFault { from, fault }));
+                self.notify(Notice::GossipFault { from, fault });
             }
         }
     }
 
     /// Handles an output of health.
-    pub(super) fn on_health(
-        &mut self,
-        now: Time,
-        output: health::Output,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_health(&mut self, output: health::Output, next: &mut Vec<Work>) {
         use health::Output;
         match output {
-            Output::Publish(list) => self.publish(now, UNREACHABLE_KEY, list, next, actions),
-            Output::PublishLinks(links) => self.publish(now, LINKS_KEY, links, next, actions),
+            Output::Publish(list) => self.publish(UNREACHABLE_KEY, list, next),
+            Output::PublishLinks(links) => self.publish(LINKS_KEY, links, next),
             Output::Dial(address) => next.push(Work::Links(links::Input::Dial { address })),
             Output::DialThrough { relay, node } => {
                 // The other end may have connected meanwhile.
@@ -73,7 +62,7 @@ impl Node {
                     && let Some(relay_address) = self.membership.live_address(relay.node)
                     && let Some(address) = self.membership.live_address(node)
                 {
-                    actions.push(Action::DialThrough {
+                    self.out.push(Action::DialThrough {
                         relay,
                         relay_address,
                         node,
@@ -85,73 +74,57 @@ impl Node {
                 next.push(Work::Links(links::Input::CloseRelayed { node }))
             }
             Output::Probe(node) => next.push(Work::Membership(membership::Input::Measure { node })),
-            Output::Status(status) => actions.push(Action::Notify(Notice::Partition(status))),
-            Output::Link(link) => actions.push(Action::Notify(Notice::Link(link))),
+            Output::Status(status) => self.notify(Notice::Partition(status)),
+            Output::Link(link) => self.notify(Notice::Link(link)),
             Output::Route { node, relay } => {
-                actions.push(Action::Notify(Notice::Route { node, relay }));
+                self.notify(Notice::Route { node, relay });
             }
         }
     }
 
     /// Writes a reserved key.
-    pub(super) fn publish(
-        &mut self,
-        now: Time,
-        key: &str,
-        value: Option<Payload>,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn publish(&mut self, key: &str, value: Option<Payload>, next: &mut Vec<Work>) {
         let mut out = Vec::new();
-        self.gossip.write(now, key.into(), value, &mut out);
+        self.gossip.write(self.now, key.into(), value, &mut out);
         for output in out {
-            Node::on_gossip(output, next, actions);
+            self.on_gossip(output, next);
         }
     }
 
     /// Publishes whether the disk stalls, so that a leader places roles and sessions elsewhere.
-    pub(super) fn set_disk_stalled(&mut self, now: Time, stalls: bool, actions: &mut Vec<Action>) {
+    pub(super) fn set_disk_stalled(&mut self, stalls: bool) {
         self.is_disk_stalled = stalls;
         // The write starts a timer of gossip.
         self.other_deadline = None;
         let value = stalls.then(Payload::default);
-        self.write_state(now, actions, |gossip, out| {
-            gossip.write(now, STALLED_KEY.into(), value, out)
-        });
+        let now = self.now;
+        self.write_state(|gossip, out| gossip.write(now, STALLED_KEY.into(), value, out));
     }
 
     /// Changes this node's gossip state, and dispatches what that leads to.
     pub(super) fn write_state<T>(
         &mut self,
-        now: Time,
-        actions: &mut Vec<Action>,
         write: impl FnOnce(&mut Gossip, &mut Vec<gossip::Output>) -> T,
     ) -> T {
         let (mut out, mut next) = (Vec::new(), Vec::new());
         let written = write(&mut self.gossip, &mut out);
         for output in out {
-            Node::on_gossip(output, &mut next, actions);
+            self.on_gossip(output, &mut next);
         }
         for work in next {
-            self.dispatch(now, work, actions);
+            self.dispatch(work);
         }
         written
     }
 
     /// Changes what this node offers to those that distribute requests, and spreads it.
-    pub(super) fn change_offer(
-        &mut self,
-        now: Time,
-        change: balance::Change,
-        actions: &mut Vec<Action>,
-    ) -> Result<u64, Refusal> {
+    pub(super) fn change_offer(&mut self, change: balance::Change) -> Result<u64, Refusal> {
         let published = self.gossip.value(self.me, OFFER_KEY);
         let mut offer = published.map_or_else(Offer::default, |bytes| Offer::decode(bytes));
         offer.apply(change);
         let offer = offer.encode().map_err(Refusal::State)?;
-        Ok(self.write_state(now, actions, |gossip, out| {
-            gossip.write(now, OFFER_KEY.into(), Some(offer), out)
-        }))
+        let (now, key) = (self.now, OFFER_KEY.into());
+        Ok(self.write_state(|gossip, out| gossip.write(now, key, Some(offer), out)))
     }
 
     /// What the hosts wrote, of one node or of all.

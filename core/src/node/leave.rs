@@ -14,7 +14,7 @@
 use alloc::vec::Vec;
 
 use super::dispatch::Work;
-use super::{Action, Node, Refusal};
+use super::{Node, Refusal};
 use crate::id::{NodeId, Ticket};
 use crate::membership::State;
 use crate::quorum::majority;
@@ -34,25 +34,24 @@ pub(super) struct Leave {
 
 impl Node {
     /// The host wants to leave.
-    pub(super) fn on_leave(&mut self, now: Time, ticket: Ticket, actions: &mut Vec<Action>) {
+    pub(super) fn on_leave(&mut self, ticket: Ticket) {
         let others: Vec<NodeId> = self.raft.voters().except(self.me.node).collect();
         if self.health.is_only_bridge(&others, &self.membership) {
-            let answer = Err(Refusal::OnlyBridge);
-            return actions.push(Action::Reply { ticket, answer });
+            return self.reply(ticket, Err(Refusal::OnlyBridge));
         }
         self.leaving = Some(Leave {
             ticket,
-            since: now,
+            since: self.now,
             had_vote: self.has_vote(),
             is_announced: false,
         });
-        self.set_leaving(now, true, actions);
+        self.set_leaving(true);
     }
 
     /// The host wants to join, perhaps after a leave.
-    pub(super) fn cancel_leave(&mut self, now: Time, actions: &mut Vec<Action>) {
+    pub(super) fn cancel_leave(&mut self) {
         if self.leaving.is_none_or(|leave| leave.is_announced) {
-            self.set_leaving(now, false, actions);
+            self.set_leaving(false);
         }
     }
 
@@ -73,24 +72,24 @@ impl Node {
     }
 
     /// After each step: goes on with a leave whose vote is handed over, or gives it up.
-    pub(super) fn settle_leave(&mut self, now: Time, actions: &mut Vec<Action>) {
+    pub(super) fn settle_leave(&mut self) {
         let Some(mut leave) = self.leaving.filter(|leave| !leave.is_announced) else {
             return;
         };
         let (known, end) = self.leave_times(leave);
         let is_last = self.raft.is_only_voter() && !cluster!(self).has_others();
         let is_succeeded = leave.had_vote && self.raft.soft_state().leader.is_some();
-        let is_free = !self.has_vote() && (is_succeeded || known <= now);
+        let is_free = !self.has_vote() && (is_succeeded || known <= self.now);
         if is_free || is_last || mutant!(LeavesWithVote) {
             leave.is_announced = true;
             self.leaving = Some(leave);
-            self.dispatch(now, Work::Gossip(gossip::Input::Leaving), actions);
-            self.dispatch(now, Work::Membership(membership::Input::Leave), actions);
-        } else if end <= now {
+            self.dispatch(Work::Gossip(gossip::Input::Leaving));
+            self.dispatch(Work::Membership(membership::Input::Leave));
+        } else if end <= self.now {
             self.leaving = None;
-            self.set_leaving(now, false, actions);
+            self.set_leaving(false);
             let (ticket, answer) = (leave.ticket, Err(self.still_votes()));
-            actions.push(Action::Reply { ticket, answer });
+            self.reply(ticket, answer);
         }
     }
 
@@ -103,10 +102,10 @@ impl Node {
     }
 
     /// Tells Raft and placement, which hand over the vote, whether this node is leaving.
-    fn set_leaving(&mut self, now: Time, is_leaving: bool, actions: &mut Vec<Action>) {
+    fn set_leaving(&mut self, is_leaving: bool) {
         let leaving = Work::Raft(raft::Input::Leaving(is_leaving));
-        self.dispatch(now, leaving, actions);
-        self.dispatch(now, Work::Placement(placement::Input::Changed), actions);
+        self.dispatch(leaving);
+        self.dispatch(Work::Placement(placement::Input::Changed));
     }
 
     /// Why the vote may not have been handed over.

@@ -1,8 +1,6 @@
 //! The feature level in force: when it may be raised, which builds are incompatible with it, and
 //! which features wait for it.
 
-use alloc::vec::Vec;
-
 use super::{Action, Node, Refusal};
 use crate::control::{Command, Envelope};
 use crate::level::{Incompatible, Level, RaiseRefused};
@@ -45,9 +43,9 @@ impl Node {
     }
 
     /// Halts the node: the process must end.
-    pub(super) fn halt(&mut self, incompatible: Incompatible, actions: &mut Vec<Action>) {
+    pub(super) fn halt(&mut self, incompatible: Incompatible) {
         self.halted = Some(incompatible);
-        actions.push(Action::Halt(incompatible));
+        self.out.push(Action::Halt(incompatible));
     }
 
     /// Why a read must wait for the level that brings it: an older leader is never asked what it

@@ -17,7 +17,6 @@ use crate::id::{LogIndex, NodeId, Ticket};
 use crate::notice::Notice;
 use crate::payload::Payload;
 use crate::raft::{Snapshot, Unconfirmed};
-use crate::time::Time;
 use crate::voters::VoterChange;
 use crate::wire::{Message, codec};
 use crate::{balance, membership, placement, raft};
@@ -30,28 +29,15 @@ const REVIEW_PLACEMENT: Work = Work::Placement(placement::Input::Changed);
 const SETTLES_MAX: usize = 32;
 
 impl Node {
-    pub(super) fn on_read_latest(
-        &mut self,
-        now: Time,
-        ticket: Ticket,
-        key: Option<String>,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_read_latest(&mut self, ticket: Ticket, key: Option<String>) {
         if let Some(refusal) = self.read_too_early() {
-            let answer = Err(refusal);
-            return actions.push(Action::Reply { ticket, answer });
+            return self.reply(ticket, Err(refusal));
         }
         self.reading.insert(ticket, key);
-        self.dispatch(now, Work::Raft(raft::Input::Read { ticket }), actions);
+        self.dispatch(Work::Raft(raft::Input::Read { ticket }));
     }
 
-    pub(super) fn on_readable(
-        &mut self,
-        ticket: Ticket,
-        index: LogIndex,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_readable(&mut self, ticket: Ticket, index: LogIndex, next: &mut Vec<Work>) {
         if ticket == Ticket::LEASE {
             let confirmed = placement::Input::RolesConfirmed(true);
             return next.push(Work::Placement(confirmed));
@@ -68,24 +54,17 @@ impl Node {
             Some(key) => Answer::Register(state.register(&key).cloned()),
             None => Answer::ReadConfirmed,
         });
-        actions.push(Action::Reply { ticket, answer });
+        self.reply(ticket, answer);
     }
 
-    pub(super) fn deny_read(
-        &mut self,
-        ticket: Ticket,
-        why: Unconfirmed,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn deny_read(&mut self, ticket: Ticket, why: Unconfirmed, next: &mut Vec<Work>) {
         if ticket == Ticket::LEASE {
             let unconfirmed = placement::Input::RolesConfirmed(false);
             return next.push(Work::Placement(unconfirmed));
         }
         if self.reading.remove(&ticket).is_some() {
             let leader = self.raft.soft_state().leader;
-            let answer = Err(Refusal::NotConfirmed { leader, why });
-            actions.push(Action::Reply { ticket, answer });
+            self.reply(ticket, Err(Refusal::NotConfirmed { leader, why }));
         }
     }
 
@@ -96,22 +75,21 @@ impl Node {
         round: u64,
         snapshot: Snapshot,
         next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
     ) {
         let index = snapshot.meta().index;
         let Contents { state, machines } = match durable::read(&snapshot) {
             Ok(contents) => contents,
             Err(error) => {
                 let notice = Notice::UnreadableSnapshot { from, index, error };
-                return actions.push(Action::Notify(notice));
+                return self.notify(notice);
             }
         };
         if let Some(incompatible) = self.config.levels.incompatibility_with(state.level()) {
-            return self.halt(incompatible, actions);
+            return self.halt(incompatible);
         }
         // Restore the machines first: control then answers pending proposals from the snapshot, and
         // their replies are in the machines (`machines`, I2).
-        Node::restore_machines(index, machines, actions);
+        self.restore_machines(index, machines);
         next.push(control::Input::Restored(state.into()).into());
         next.push(Work::Raft(raft::Input::Install {
             from,
@@ -124,13 +102,7 @@ impl Node {
 
     /// Applies committed entries in order, until one causes other work, which comes before the
     /// rest. So all subsystems have seen the effect of an entry when the next one is applied.
-    pub(super) fn apply(
-        &mut self,
-        now: Time,
-        up_to: LogIndex,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn apply(&mut self, up_to: LogIndex, next: &mut Vec<Work>) {
         let earlier = next.len();
         let raft::SoftState { role, term, .. } = self.raft.soft_state();
         let mut decoded = Envelope::BLANK;
@@ -161,21 +133,21 @@ impl Node {
                 own = proposal;
                 Some(&*own)
             } else if let Err(error) = decoded.read_entry(&entry.data) {
-                actions.push(Action::Notify(Notice::UnknownEntry { index, error }));
+                self.notify(Notice::UnknownEntry { index, error });
                 None
             } else {
                 Some(&decoded)
             };
             if let Some(incompatible) = self.incompatibility_with(envelope) {
-                self.halt(incompatible, actions);
+                self.halt(incompatible);
                 break;
             }
             let out = &mut self.buffers.control;
             self.control.apply(index, envelope, out);
             if index == LogIndex(1) {
-                self.record_bootstrap_id(actions);
+                self.record_bootstrap_id();
             }
-            self.on_control_outputs(now, next, actions);
+            self.on_control_outputs(next);
             if places {
                 next.push(REVIEW_PLACEMENT);
             }
@@ -184,51 +156,40 @@ impl Node {
     }
 
     /// Lets the next boot refuse the nodes of another bootstrap before it has applied anything.
-    fn record_bootstrap_id(&mut self, actions: &mut Vec<Action>) {
+    fn record_bootstrap_id(&mut self) {
         if self.recorded_bootstrap_id.is_none()
             && let Some(id) = self.control.state().bootstrap_id()
         {
             let (lsn, record) = (self.gate.write(), durable::Record::BootstrapId(id));
-            actions.push(Action::Persist { lsn, record });
+            self.out.push(Action::Persist { lsn, record });
         }
     }
 
-    pub(super) fn step_control(
-        &mut self,
-        now: Time,
-        input: control::Input,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
-        self.control.step(now, input, &mut self.buffers.control);
-        self.on_control_outputs(now, next, actions);
+    pub(super) fn step_control(&mut self, input: control::Input, next: &mut Vec<Work>) {
+        self.control
+            .step(self.now, input, &mut self.buffers.control);
+        self.on_control_outputs(next);
     }
 
-    fn on_control_outputs(&mut self, now: Time, next: &mut Vec<Work>, actions: &mut Vec<Action>) {
+    fn on_control_outputs(&mut self, next: &mut Vec<Work>) {
         if self.buffers.control.is_empty() {
             return;
         }
         let mut out = core::mem::take(&mut self.buffers.control);
         for output in out.drain(..) {
-            self.on_control(now, output, next, actions);
+            self.on_control(output, next);
         }
         self.buffers.control = out;
     }
 
-    fn on_control(
-        &mut self,
-        now: Time,
-        output: Output,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    fn on_control(&mut self, output: Output, next: &mut Vec<Work>) {
         match output {
             Output::Append { envelope, proposer } => self.on_append(envelope, proposer, next),
             Output::Send { to, message } => next.push(send(to, Message::Control(message))),
             // Placement sees the lease in the state, or announces it again.
             Output::Reply { ticket, .. } if ticket == Ticket::LEASE => {}
             Output::Reply { ticket, result } if ticket == Ticket::REBUILD => {
-                next.extend(self.on_demotion_answer(now, &result));
+                next.extend(self.on_demotion_answer(&result));
             }
             Output::Reply { ticket, result } => {
                 let answer = match result {
@@ -238,15 +199,15 @@ impl Node {
                     ProposalResult::Unknown => Err(Refusal::Unknown),
                     ProposalResult::Busy => Err(Refusal::Busy),
                 };
-                actions.push(Action::Reply { ticket, answer });
+                self.reply(ticket, answer);
             }
             Output::RoleChanged { role, state } => {
                 let (holder, epoch) = (state.holder, state.epoch);
-                actions.push(Action::Notify(Notice::RoleChanged {
+                self.notify(Notice::RoleChanged {
                     role,
                     holder,
                     epoch,
-                }));
+                });
                 next.push(REVIEW_PLACEMENT);
                 update_routes(next);
             }
@@ -254,7 +215,7 @@ impl Node {
                 index,
                 client,
                 command,
-            } => actions.push(Action::Machines(MachineWork::Apply {
+            } => self.out.push(Action::Machines(MachineWork::Apply {
                 index,
                 client,
                 command,
@@ -265,19 +226,17 @@ impl Node {
                 update_routes(next);
             }
             Output::LevelRaised(level) => {
-                actions.push(Action::Notify(Notice::LevelRaised { level }));
+                self.notify(Notice::LevelRaised { level });
                 next.push(Work::Membership(membership::Input::Level(level)));
             }
             Output::StrategySet => update_routes(next),
             Output::BucketsChanged(buckets) => {
                 if !buckets.is_empty() {
-                    actions.push(Action::Notify(Notice::SessionsPlaced(buckets)));
+                    self.notify(Notice::SessionsPlaced(buckets));
                 }
                 next.push(REVIEW_PLACEMENT);
             }
-            Output::Coordinators(opened) => {
-                actions.push(Action::Notify(Notice::Coordinators(opened)))
-            }
+            Output::Coordinators(opened) => self.notify(Notice::Coordinators(opened)),
         }
     }
 

@@ -23,7 +23,6 @@ use crate::durable::{contents, snapshot_encoding};
 use crate::id::{ClientId, LogIndex, MachineName};
 use crate::payload::Payload;
 use crate::raft::{self, SNAPSHOT_BYTES_MAX};
-use crate::time::Time;
 
 /// What a snapshot has beside the states, at most: lengths and names.
 const NAMES_BYTES_MAX: u64 = 4096;
@@ -90,12 +89,7 @@ impl Saving {
 
 impl Node {
     /// A snapshot of the log up to `index` is due.
-    pub(super) fn on_compact(
-        &mut self,
-        index: LogIndex,
-        next: &mut Vec<Work>,
-        actions: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_compact(&mut self, index: LogIndex, next: &mut Vec<Work>) {
         let state = self.control.state();
         let applied = state.applied();
         assert_eq!(applied, index, "a snapshot holds what its index says");
@@ -110,7 +104,7 @@ impl Node {
             return next.extend(saving.refuse());
         }
         if !saving.machines.is_empty() {
-            actions.push(Action::Machines(MachineWork::Save { index }));
+            self.out.push(Action::Machines(MachineWork::Save { index }));
         }
         next.extend(self.saved());
     }
@@ -150,26 +144,25 @@ impl Node {
 
     /// Answers the backups whose entry a snapshot holds, or would hold if it were not too large.
     /// For the others one is taken as soon as none is under way, nor a change of the voters.
-    pub(super) fn settle_backups(&mut self, now: Time, actions: &mut Vec<Action>) {
+    pub(super) fn settle_backups(&mut self) {
         if self.backups.is_empty() {
             return;
         }
         if let Some(refused) = self.saving.as_ref().filter(|it| it.is_refused) {
             for (ticket, _) in self.backups.extract_if(.., |(_, at)| *at <= refused.index) {
                 let answer = Err(Refusal::Invalid(Refused::Full));
-                actions.push(Action::Reply { ticket, answer });
+                self.out.push(Action::Reply { ticket, answer });
             }
         }
         let is_free = self.saving.as_ref().is_none_or(|it| it.is_refused);
         if is_free && !self.backups.is_empty() {
-            self.dispatch(now, Work::Raft(raft::Input::TakeSnapshot), actions);
+            self.dispatch(Work::Raft(raft::Input::TakeSnapshot));
         }
         let snapshot = self.raft.snapshot();
         let index = snapshot.map_or(LogIndex(0), |it| it.meta().index);
         let ready = self.backups.extract_if(.., |(_, at)| *at <= index);
         for (ticket, _) in ready.collect::<Vec<_>>() {
-            let answer = self.backup_part(0).ok_or(Refusal::Unknown);
-            actions.push(Action::Reply { ticket, answer });
+            self.reply(ticket, self.backup_part(0).ok_or(Refusal::Unknown));
         }
     }
 
@@ -182,12 +175,13 @@ impl Node {
 
     /// The states that the log begins with, or that a leader's snapshot brought.
     pub(super) fn restore_machines(
+        &mut self,
         index: LogIndex,
         states: BTreeMap<MachineName, Payload>,
-        actions: &mut Vec<Action>,
     ) {
         if !states.is_empty() {
-            actions.push(Action::Machines(MachineWork::Restore { index, states }));
+            self.out
+                .push(Action::Machines(MachineWork::Restore { index, states }));
         }
     }
 }

@@ -270,23 +270,30 @@ pub struct Node {
     /// The result of `find_other_deadline`, which most steps do not change. `None` during a step
     /// that may.
     other_deadline: Option<Option<Deadline>>,
+    /// The caller's actions during a step; empty between steps.
+    out: Vec<Action>,
 }
 
 impl Node {
     /// Total: never fails, never panics on a peer's input. Appends to `actions`.
     pub fn step(&mut self, now: Time, event: Event, actions: &mut Vec<Action>) {
+        self.now = self.now.max(now);
+        core::mem::swap(&mut self.out, actions);
+        self.on_event(event);
+        core::mem::swap(&mut self.out, actions);
+    }
+
+    fn on_event(&mut self, event: Event) {
         if let Some(incompatible) = self.halted {
             // The node started from a feature level that this build does not know. Report that
             // once.
             if !core::mem::replace(&mut self.recorded, true) {
-                actions.push(Action::Halt(incompatible));
+                self.out.push(Action::Halt(incompatible));
             }
             return;
         }
-        self.now = self.now.max(now);
-        let now = self.now;
         if !self.recorded {
-            self.record_start(actions);
+            self.record_start();
         }
         if !event.is_replication() {
             self.other_deadline = None;
@@ -294,12 +301,12 @@ impl Node {
         match event {
             Event::Tick => {
                 self.note_lateness();
-                self.on_tick(now, actions);
+                self.on_tick();
             }
-            Event::LinkUp(arrival) => self.on_arrival(now, arrival, actions),
+            Event::LinkUp(arrival) => self.on_arrival(arrival),
             Event::LinkDown { link } => {
-                self.on_held_connection_closed(now, link, actions);
-                self.dispatch(now, Work::Links(links::Input::Down { link }), actions);
+                self.on_held_connection_closed(link);
+                self.dispatch(Work::Links(links::Input::Down { link }));
             }
             Event::DialFailed {
                 address,
@@ -309,65 +316,65 @@ impl Node {
                     address,
                     is_refused,
                 };
-                self.dispatch(now, Work::Links(failed), actions);
+                self.dispatch(Work::Links(failed));
                 let failed = health::Input::DialFailed(address);
-                self.dispatch(now, Work::Health(failed), actions);
-                self.on_dial_ended(now, address, None, actions);
+                self.dispatch(Work::Health(failed));
+                self.on_dial_ended(address, None);
             }
-            Event::Received { link, message } => self.on_received(now, link, message, actions),
+            Event::Received { link, message } => self.on_received(link, message),
             Event::Persisted(lsn) => {
                 if self.is_disk_stalled {
-                    self.set_disk_stalled(now, false, actions);
+                    self.set_disk_stalled(false);
                 }
                 self.gate.persisted(lsn);
-                self.dispatch(now, Work::Release, actions);
+                self.dispatch(Work::Release);
                 if self.started {
-                    self.run_early(now, actions);
+                    self.run_early();
                 }
             }
             Event::DiskStalled => {
-                actions.push(Action::Notify(Notice::DiskStalled));
+                self.notify(Notice::DiskStalled);
                 // Until the record of this boot is durable, the next boot may get the same number.
                 if self.started {
-                    self.set_disk_stalled(now, true, actions);
+                    self.set_disk_stalled(true);
                 }
-                self.dispatch(now, Work::Raft(raft::Input::DiskStalled), actions);
+                self.dispatch(Work::Raft(raft::Input::DiskStalled));
             }
             Event::Command { ticket, command } if self.started => {
-                self.on_command(now, ticket, command, actions);
+                self.on_command(ticket, command);
             }
             Event::Command { ticket, command } => self.early.push((ticket, command)),
         }
-        self.settle_leave(now, actions);
-        self.settle_backups(now, actions);
+        self.settle_leave();
+        self.settle_backups();
         if self.other_deadline.is_none() {
             self.other_deadline = Some(self.find_other_deadline());
         }
     }
 
     /// Persists what must be durable before this node sends anything.
-    fn record_start(&mut self, actions: &mut Vec<Action>) {
+    fn record_start(&mut self) {
         self.recorded = true;
         let boot = Record::Boot { boot: self.me.boot };
         let new_log = self.new_log.take().map(Record::Raft);
         for record in [boot].into_iter().chain(new_log) {
             let lsn = self.gate.write();
-            actions.push(Action::Persist { lsn, record });
+            self.out.push(Action::Persist { lsn, record });
         }
         self.gate.hold(Held::Start);
         if let Some(Ok(begun)) = self.raft.snapshot().map(durable::read) {
-            Node::restore_machines(begun.state.applied(), begun.machines, actions);
+            self.restore_machines(begun.state.applied(), begun.machines);
         }
     }
 
     /// Membership adopts a later boot of this node if the others remember one, as after a start
     /// with a wrong clock. Roles and sessions then go to a boot that does not run. The record lets
     /// the next start pass it. A lie must not take that start to where others doubt its boot.
-    fn record_boot_after(&mut self, before: u64, actions: &mut Vec<Action>) {
+    fn record_boot_after(&mut self, before: u64) {
         let boot = self.membership.incarnation().boot();
         if before < boot && boot <= CLOCK_BOOT_MAX - u64::from(u32::MAX) {
             let (lsn, record) = (self.gate.write(), Record::Boot { boot });
-            actions.push(Action::Persist { lsn, record });
+            self.out.push(Action::Persist { lsn, record });
         }
     }
 
@@ -413,37 +420,32 @@ impl Node {
         }
     }
 
-    fn on_tick(&mut self, now: Time, actions: &mut Vec<Action>) {
+    fn on_tick(&mut self) {
         if !self.started {
             return;
         }
+        let now = self.now;
         let due = |deadline: Option<Deadline>| deadline.is_some_and(|d| d.at <= now);
         if due(self.raft.deadline()) {
-            self.dispatch(now, Work::Raft(raft::Input::Tick), actions);
+            self.dispatch(Work::Raft(raft::Input::Tick));
         }
         // Before placement, whose retry is dropped while control holds the earlier proposal.
         if due(self.control.deadline()) {
-            self.dispatch_control(now, control::Input::Tick, actions);
+            self.dispatch_control(control::Input::Tick);
         }
         for (deadline, tick) in TIMED {
             if due(deadline(self)) {
-                self.dispatch(now, tick(), actions);
+                self.dispatch(tick());
             }
         }
-        self.on_adding_timer(now, actions);
-        self.ask_about_admissions(now, actions);
+        self.on_adding_timer();
+        self.ask_about_admissions();
         if let Some(proposals) = self.batch.take() {
-            self.dispatch(now, Work::Raft(proposals), actions);
+            self.dispatch(Work::Raft(proposals));
         }
     }
 
-    fn on_received(
-        &mut self,
-        now: Time,
-        link: LinkId,
-        message: Message,
-        actions: &mut Vec<Action>,
-    ) {
+    fn on_received(&mut self, link: LinkId, message: Message) {
         if self.buffer_if_held(link, &message) {
             return;
         }
@@ -455,71 +457,66 @@ impl Node {
             && let Some(broken) = self.links.active(from)
         {
             // The other node has lost the direct connection, or it would use that.
-            self.close_link(now, broken, actions);
+            self.close_link(broken);
         }
         if !matches!(message, Message::Membership(_)) && !self.is_admitted(from) {
             // The sender's join may still be in flight, so report this only if it lasts.
             let lasts = self.config.membership.probe_interval;
-            return self.report(Notice::NotAdmitted { node: from }, lasts, actions);
+            return self.report(Notice::NotAdmitted { node: from }, lasts);
         }
         let work = match message {
             Message::Membership(message) => {
                 Work::Membership(membership::Input::Received { from, message })
             }
             Message::Raft(message) => {
-                return self.dispatch_raft(now, raft::Input::Received { from, message }, actions);
+                return self.dispatch_raft(raft::Input::Received { from, message });
             }
             Message::Control(control::Message::AdmissionQuery(query)) => {
-                return self.on_admission_query(link, from, query, actions);
+                return self.on_admission_query(link, from, query);
             }
             Message::Control(control::Message::AdmissionInfo(info)) => {
-                return self.on_admission_info(now, from, &info, actions);
+                return self.on_admission_info(from, &info);
             }
             Message::Control(message) => {
                 let received = control::Input::Received { from, message };
-                return self.dispatch_control(now, received, actions);
+                return self.dispatch_control(received);
             }
             Message::Gossip(message) => Work::Gossip(gossip::Input::Received { from, message }),
         };
-        self.dispatch(now, work, actions);
+        self.dispatch(work);
     }
 
     /// Hangs up, and stops using the connection before the driver reports that it is down.
-    fn close_link(&mut self, now: Time, link: LinkId, actions: &mut Vec<Action>) {
-        actions.push(Action::Hangup { link });
-        self.dispatch(now, Work::Links(links::Input::Down { link }), actions);
+    fn close_link(&mut self, link: LinkId) {
+        self.out.push(Action::Hangup { link });
+        self.dispatch(Work::Links(links::Input::Down { link }));
     }
 
-    fn run_early(&mut self, now: Time, actions: &mut Vec<Action>) {
+    fn run_early(&mut self) {
         for (ticket, command) in core::mem::take(&mut self.early) {
             self.other_deadline = None;
-            self.on_command(now, ticket, command, actions);
+            self.on_command(ticket, command);
         }
     }
 
-    fn on_command(
-        &mut self,
-        now: Time,
-        ticket: Ticket,
-        command: Command,
-        actions: &mut Vec<Action>,
-    ) {
+    fn on_command(&mut self, ticket: Ticket, command: Command) {
+        let now = self.now;
         let answer = match command {
             Command::Join { seeds } if self.joining.is_none() => {
                 self.joining = Some((ticket, seeds.clone()));
                 // After a leave it sends again.
-                self.dispatch(now, Work::Gossip(gossip::Input::Started), actions);
-                self.cancel_leave(now, actions);
+                self.dispatch(Work::Gossip(gossip::Input::Started));
+                self.cancel_leave();
                 let join = membership::Input::Join { seeds };
-                return self.dispatch(now, Work::Membership(join), actions);
+                return self.dispatch(Work::Membership(join));
             }
             Command::Leave if self.leaving.is_none() => {
-                return self.on_leave(now, ticket, actions);
+                return self.on_leave(ticket);
             }
             Command::TransferLeadership { to } if self.transferring.is_none() => {
                 self.transferring = Some(ticket);
                 let transfer = raft::Input::Transfer { to };
-                return self.dispatch(now, Work::Raft(transfer), actions);
+                return self.dispatch(Work::Raft(transfer));
             }
             Command::Join { .. } | Command::Leave | Command::TransferLeadership { .. } => {
                 Err(Refusal::Pending)
@@ -531,40 +528,40 @@ impl Node {
                         request,
                         command,
                     };
-                    return self.dispatch_control(now, propose, actions);
+                    return self.dispatch_control(propose);
                 }
                 Err(refused) => Err(Refusal::Invalid(refused)),
             },
             Command::Discovered { source, addresses } => {
                 let found = membership::Input::Discovered { source, addresses };
-                self.dispatch(now, Work::Membership(found), actions);
+                self.dispatch(Work::Membership(found));
                 Ok(Answer::Noted)
             }
             Command::Measured(links) => {
-                self.dispatch(now, Work::Health(health::Input::Measured(links)), actions);
+                self.dispatch(Work::Health(health::Input::Measured(links)));
                 Ok(Answer::Noted)
             }
             Command::AddNode { node, address } => {
-                return self.on_add_node(now, ticket, node, address, actions);
+                return self.on_add_node(ticket, node, address);
             }
             Command::Members => Ok(Answer::Members(self.membership.members().collect())),
             Command::Status => Ok(Answer::Status(self.view().status())),
             Command::SetState { key, value } => self
-                .write_state(now, actions, |gossip, out| gossip.set(now, key, value, out))
+                .write_state(|gossip, out| gossip.set(now, key, value, out))
                 .map_err(Refusal::State)
                 .map(|version| Answer::StateSet { version }),
             Command::DeleteState { key } => self
-                .write_state(now, actions, |gossip, out| gossip.delete(now, key, out))
+                .write_state(|gossip, out| gossip.delete(now, key, out))
                 .map_err(Refusal::State)
                 .map(|existed| Answer::StateDeleted { existed }),
             Command::Offer(change) => self
-                .change_offer(now, change, actions)
+                .change_offer(change)
                 .map(|version| Answer::StateSet { version }),
             Command::ReadState { of, prefix } => Ok(Answer::State(self.read_state(of, &prefix))),
             Command::ReadLatest { key } => {
-                return self.on_read_latest(now, ticket, Some(key), actions);
+                return self.on_read_latest(ticket, Some(key));
             }
-            Command::ConfirmRead => return self.on_read_latest(now, ticket, None, actions),
+            Command::ConfirmRead => return self.on_read_latest(ticket, None),
             Command::MachineSaved {
                 machine,
                 index,
@@ -573,7 +570,7 @@ impl Node {
             } => {
                 let (answer, work) = self.on_machine_saved(&machine, index, &part, is_last);
                 if let Some(work) = work {
-                    self.dispatch(now, work, actions);
+                    self.dispatch(work);
                 }
                 answer
             }
@@ -589,6 +586,14 @@ impl Node {
                 self.control.state().register(&key).cloned(),
             )),
         };
-        actions.push(Action::Reply { ticket, answer });
+        self.reply(ticket, answer);
+    }
+
+    fn reply(&mut self, ticket: Ticket, answer: Result<Answer, Refusal>) {
+        self.out.push(Action::Reply { ticket, answer });
+    }
+
+    fn notify(&mut self, notice: Notice) {
+        self.out.push(Action::Notify(notice));
     }
 }

@@ -8,7 +8,6 @@ use super::dispatch::Work;
 use crate::control::{self, Command, ProposalResult};
 use crate::id::Ticket;
 use crate::raft;
-use crate::time::Time;
 
 /// After a refusal, such as for a change of the voters under way, the node asks again after this
 /// long.
@@ -16,8 +15,8 @@ const AGAIN: Duration = Duration::from_millis(500);
 
 impl Node {
     /// A leader is known: proposes the demotion, unless that is pending.
-    pub(super) fn demote_self(&mut self, now: Time, token: u64) -> Option<Work> {
-        self.next_demotion_request.take_if(|at| *at <= now)?;
+    pub(super) fn demote_self(&mut self, token: u64) -> Option<Work> {
+        self.next_demotion_request.take_if(|at| *at <= self.now)?;
         Some(Work::from(control::Input::Propose {
             ticket: Ticket::REBUILD,
             request: Some(control::demotion_request(self.me.node, token)),
@@ -26,17 +25,13 @@ impl Node {
     }
 
     /// The answer to the demotion.
-    pub(super) fn on_demotion_answer(
-        &mut self,
-        now: Time,
-        result: &ProposalResult,
-    ) -> Option<Work> {
+    pub(super) fn on_demotion_answer(&mut self, result: &ProposalResult) -> Option<Work> {
         if let ProposalResult::Applied { index, outcome } = result
             && outcome.is_ok()
         {
             return Some(Work::Raft(raft::Input::Demoted { at: *index }));
         }
-        self.next_demotion_request = Some(now + AGAIN);
+        self.next_demotion_request = Some(self.now + AGAIN);
         None
     }
 }

@@ -106,6 +106,7 @@ impl Node {
             buffers: Buffers::default(),
             next_demotion_request: Some(Time::ZERO),
             other_deadline: None,
+            out: Vec::new(),
             halted: config.levels.incompatibility_with(level),
             config,
         }
