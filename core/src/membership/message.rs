@@ -91,8 +91,8 @@ impl State {
     }
 }
 
-/// One belief about one member: the unit of dissemination. `wire_update.rs` encodes it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// One belief about one member: the unit of dissemination.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Update {
     /// The member it is about.
     pub node: NodeId,

@@ -39,7 +39,6 @@ mod suspicion;
 mod sync;
 mod table;
 mod views;
-mod wire_update;
 
 #[cfg(test)]
 pub(crate) mod testing;
