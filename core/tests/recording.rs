@@ -7,6 +7,7 @@ mod harness;
 
 use std::net::SocketAddr;
 
+use harness::recorder::Recording;
 use harness::{Cluster, address, primary};
 use quorate_core::control;
 use quorate_core::durable::Durable;
@@ -15,7 +16,7 @@ use quorate_core::node::{Arrival, Command, Config, Event};
 use quorate_core::payload::Payload;
 use quorate_core::raft::Entry;
 use quorate_core::recording::{
-    End, FRAME_BYTES_MAX, Recording, Replay, ReplayError, Start, Tail, TooLong, Writer, encode_end,
+    End, FRAME_BYTES_MAX, Replay, ReplayError, Start, Tail, TooLong, Writer, encode_end,
     encode_start, replay_recording,
 };
 use quorate_core::seed::Seed;

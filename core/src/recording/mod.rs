@@ -2,12 +2,10 @@
 //! stepped with.
 //!
 //! With both, a node can be replayed step by step, in any process on any machine, with the same
-//! actions. If something is not deterministic, the fingerprint tells from which step on. There are
-//! two kinds of recordings:
+//! actions. If something is not deterministic, the fingerprint tells from which step on.
 //!
-//! * in memory, for tests: [`Recorder`] and [`Recording`];
-//! * as bytes, for production: [`encode_start`], [`Writer`] and [`encode_end`] write a recording,
-//!   [`Replay`] and [`replay_recording`] replay it. `docs/recording.md` has the format.
+//! [`encode_start`], [`Writer`] and [`encode_end`] write a recording, and [`Replay`] and
+//! [`replay_recording`] replay it. `docs/recording.md` has the format.
 //!
 //! Invariants of a recording:
 //!
@@ -23,13 +21,11 @@
 
 mod event;
 mod fingerprint;
-mod memory;
 mod replay;
 mod writer;
 
 pub use crate::durable::frame::{FRAME_BYTES_MAX, TooLong};
 pub use fingerprint::Fingerprint;
-pub use memory::{Recorder, Recording};
 pub use replay::{Replay, ReplayError, Replayed, Step, Tail, replay_recording};
 pub use writer::{End, FORMAT, Writer, encode_end, encode_start};
 

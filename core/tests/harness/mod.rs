@@ -1,6 +1,8 @@
 //! A few nodes in one process, connected by a message-level network, to test whole nodes without
 //! the simulator. A message takes one millisecond, and so does a disk write.
 
+pub(crate) mod recorder;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -13,11 +15,13 @@ use quorate_core::node::{
 use quorate_core::notice::Notice;
 use quorate_core::placement::{Placement, RoleSpec};
 use quorate_core::raft;
-use quorate_core::recording::{Recorder, Start};
+use quorate_core::recording::Start;
 use quorate_core::seed::Seed;
 use quorate_core::time::Time;
 use quorate_core::transport;
 use quorate_core::wire::Message;
+
+use self::recorder::Recorder;
 
 /// The one-way latency of a message, and the latency of a disk write.
 const LATENCY_MS: u64 = 1;

@@ -1,25 +1,23 @@
-//! A recording in memory, for tests. Deliberately absent: any bound.
+//! A recording in memory.
 
-use alloc::vec::Vec;
+#![allow(dead_code)] // Not every suite replays.
 
-use super::writer::{End, Writer, encode_end, encode_start};
-use super::{Fingerprint, Start, TooLong};
-use crate::node::{Action, Event, Node};
-use crate::time::Time;
+use quorate_core::node::{Action, Event, Node};
+use quorate_core::recording::{End, Fingerprint, Start, TooLong, Writer, encode_end, encode_start};
+use quorate_core::time::Time;
 
 /// A recording of one boot of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recording {
+pub(crate) struct Recording {
     /// What the node started from.
-    pub start: Start,
+    pub(crate) start: Start,
     /// The events that it was stepped with.
-    pub events: Vec<(Time, Event)>,
+    pub(crate) events: Vec<(Time, Event)>,
 }
 
 impl Recording {
     /// Replays it, and returns the fingerprint of all actions.
-    #[must_use]
-    pub fn replay(&self) -> Fingerprint {
+    pub(crate) fn replay(&self) -> Fingerprint {
         let mut recorder = Recorder::new(self.start.clone());
         for (now, event) in &self.events {
             recorder.step(*now, event.clone(), &mut Vec::new());
@@ -31,7 +29,7 @@ impl Recording {
     ///
     /// # Errors
     /// [`TooLong`] when an event or an entry is longer than a frame may be.
-    pub fn to_bytes(&self) -> Result<Vec<u8>, TooLong> {
+    pub(crate) fn to_bytes(&self) -> Result<Vec<u8>, TooLong> {
         let (mut bytes, mut writer) = (Vec::new(), Writer::new());
         encode_start(&self.start, None, &mut bytes)?;
         let (mut node, mut actions) = (self.start.node(), Vec::new());
@@ -49,7 +47,7 @@ impl Recording {
 
 /// A node with a recording in memory.
 #[derive(Clone, Debug)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     node: Node,
     recording: Recording,
     fingerprint: Fingerprint,
@@ -58,8 +56,7 @@ pub struct Recorder {
 
 impl Recorder {
     /// Starts a node and its recording.
-    #[must_use]
-    pub fn new(start: Start) -> Recorder {
+    pub(crate) fn new(start: Start) -> Recorder {
         let events = Vec::new();
         Recorder {
             node: start.node(),
@@ -70,7 +67,7 @@ impl Recorder {
     }
 
     /// Records the event, and steps the node.
-    pub fn step(&mut self, now: Time, event: Event, actions: &mut Vec<Action>) {
+    pub(crate) fn step(&mut self, now: Time, event: Event, actions: &mut Vec<Action>) {
         let before = actions.len();
         self.recording.events.push((now, event.clone()));
         self.node.step(now, event, actions);
@@ -78,20 +75,17 @@ impl Recorder {
     }
 
     /// The node after the steps so far.
-    #[must_use]
-    pub fn node(&self) -> &Node {
+    pub(crate) fn node(&self) -> &Node {
         &self.node
     }
 
     /// The recording so far.
-    #[must_use]
-    pub fn recording(&self) -> &Recording {
+    pub(crate) fn recording(&self) -> &Recording {
         &self.recording
     }
 
     /// The fingerprint of all its actions so far.
-    #[must_use]
-    pub fn fingerprint(&self) -> Fingerprint {
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
 }
