@@ -19,7 +19,6 @@ use rows::Effort;
 pub fn run(full: bool, only: &str, mut show: impl FnMut(Figure)) {
     type Row = fn(&Effort) -> Vec<Figure>;
     const ROWS: [(&str, Row); 8] = [
-        // Memory first: later rows leave holes in the allocator.
         ("memory", rows::memory::run),
         ("idle", rows::idle::run),
         ("crash", rows::crash::run),

@@ -113,10 +113,3 @@ pub fn cpu_time() -> Duration {
     let nanos = text.split_whitespace().next().and_then(|n| n.parse().ok());
     Duration::from_nanos(nanos.unwrap_or(0))
 }
-
-/// Resident bytes of this process.
-pub fn resident() -> usize {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = text.split_whitespace().nth(1).and_then(|n| n.parse().ok());
-    pages.unwrap_or(0) * 4096
-}

@@ -1,16 +1,15 @@
-//! What a member costs in memory, from the resident set of the process.
+//! What a member costs in memory, as the allocator counts it.
 
 use super::Effort;
 use crate::comparison::Figure;
 use crate::membership::foca;
-use crate::membership::machine::{Detector, Machine, Out, Setup, resident};
+use crate::membership::machine::{Detector, Machine, Out, Setup};
 use crate::membership::ours::Ours;
 use crate::membership::score::less_is_better;
 
 use quorate_core::time::Time;
 
 const SIZE: usize = 10_000;
-const MACHINES: usize = 48;
 
 /// Bytes per member of a table of ten thousand.
 pub fn run(_: &Effort) -> Vec<Figure> {
@@ -25,17 +24,11 @@ fn per_member<M: Machine>() -> f64 {
         seed: 1,
         detector: Detector::Lan,
     };
-    let build = |node| {
-        let mut machine = M::new(node, &setup);
+    let mut kept = None;
+    let allocated = allocation_counter::measure(|| {
+        let machine = kept.insert(M::new(0, &setup));
         machine.preload(Time::ZERO, SIZE, &mut Out::default());
-        machine
-    };
-    // The first warms the allocator up.
-    let first = build(0);
-    let before = resident();
-    let machines: Vec<M> = (1..=MACHINES).map(build).collect();
-    let after = resident();
-    let known: usize = machines.iter().map(Machine::live).sum();
-    assert_eq!((known, first.live()), (MACHINES * SIZE, SIZE));
-    after.saturating_sub(before) as f64 / known as f64
+    });
+    assert_eq!(kept.map(|it| it.live()), Some(SIZE));
+    allocated.bytes_current as f64 / SIZE as f64
 }
