@@ -56,7 +56,6 @@ pub mod meter;
 pub mod mutants;
 pub mod network;
 pub mod plan;
-pub mod readers;
 pub mod record;
 pub mod recording_import;
 pub mod replay;

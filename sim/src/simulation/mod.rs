@@ -70,6 +70,7 @@ use self::periodic_checks::CHECK_INTERVAL_NS;
 use self::plan_commands::CommandResult;
 pub(crate) use self::plan_commands::{RESTART_MS, is_plan_ticket};
 use self::raft_observer::vote_sent;
+use self::readers::{Reader, Readers};
 use self::services::Services;
 pub(crate) use self::traffic::Direction;
 use crate::checkers::durable_state::vote_of;
@@ -82,7 +83,6 @@ use crate::margins::READERS_BEGIN;
 use crate::marks::Marks;
 use crate::network::{Conn, NetworkLinks};
 use crate::plan::{CrashPoint, Plan};
-use crate::readers::Readers;
 use crate::record::{Record, Step};
 use crate::report::{Fingerprint, Report, Totals};
 use crate::steps::{Kind, Stopwatch};
@@ -193,9 +193,11 @@ impl Simulation {
             let at = plan.workload.begin.ns() + client as u64 * 7_000_000;
             queue.push(at, Due::Client { client, turn: 0 });
         }
-        let readers = seed.part(READERS).stream(Stream::Workload);
-        let readers = Readers::new(plan.readers, readers);
-        for reader in 0..readers.len() {
+        let readers = Readers {
+            all: vec![Reader::default(); plan.readers.readers as usize],
+            random: seed.part(READERS).stream(Stream::Workload),
+        };
+        for reader in 0..readers.all.len() {
             let at = READERS_BEGIN.ns() + reader as u64 * 11_000_000;
             queue.push(at, Due::Reader { reader, turn: 0 });
         }
@@ -384,7 +386,7 @@ impl Simulation {
         fold.write_u64(self.disks.word());
         fold.write_u64(self.queue.draw());
         fold.write_u64(self.workload.draw());
-        fold.write_u64(self.readers.draw());
+        fold.write_u64(self.readers.random.word());
         fold.write_u64(self.writers.word());
         fold.write_u64(self.message_workload.random.word());
         fold.write_u64(self.services.random.word());
