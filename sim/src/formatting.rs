@@ -55,7 +55,7 @@ pub fn line(at_ns: u64, at: Option<NodeId>, words: &str) -> String {
 #[must_use]
 pub fn trace_event(this: &TraceEvent) -> String {
     match &this.what {
-        What::Step { event, due, .. } => self::event(event, *due, this.peer),
+        What::Step(step) => event(&step.event, step.due, this.peer),
         What::FaultInjected {
             scheduled,
             hits,

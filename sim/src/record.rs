@@ -36,16 +36,7 @@ use crate::trace::digest;
 #[derive(Clone, Debug)]
 pub enum What {
     /// A node was stepped.
-    Step {
-        /// The time by its own clock.
-        now: Time,
-        /// The input of the step.
-        event: Event,
-        /// Which timer was due, if the event is a tick.
-        due: Option<Wake>,
-        /// The output of the step.
-        actions: Vec<Action>,
-    },
+    Step(Step),
     /// A fault of the plan was injected.
     FaultInjected {
         /// Its index in the plan's faults.
@@ -111,19 +102,19 @@ impl TraceEvent {
     /// The actions of the step; empty if the event is not a step.
     #[must_use]
     pub fn actions(&self) -> &[Action] {
-        let What::Step { actions, .. } = &self.what else {
+        let What::Step(step) = &self.what else {
             return &[];
         };
-        actions
+        &step.actions
     }
 
     /// The event a node was stepped with.
     #[must_use]
     pub fn event(&self) -> Option<&Event> {
-        let What::Step { event, .. } = &self.what else {
+        let What::Step(step) = &self.what else {
             return None;
         };
-        Some(event)
+        Some(&step.event)
     }
 
     /// The message that the node received in this step.
@@ -151,22 +142,17 @@ impl TraceEvent {
     }
 }
 
-/// A step of a node, as the simulation saw it.
-pub struct Step<'a> {
-    /// The simulated time.
-    pub at_ns: u64,
-    /// The node that was stepped.
-    pub node: NodeId,
-    /// The time by its own clock.
+/// One step of a node: its input event and the actions it produced.
+#[derive(Clone, Debug)]
+pub struct Step {
+    /// The time by the node's own clock.
     pub now: Time,
     /// The input of the step.
     pub event: Event,
-    /// Which timer was due.
+    /// Which timer was due, if the event is a tick.
     pub due: Option<Wake>,
     /// The output of the step.
-    pub actions: &'a [Action],
-    /// Connection and end of each of the process's links.
-    pub ends: &'a dyn Fn(LinkId) -> Option<End>,
+    pub actions: Vec<Action>,
 }
 
 /// A directed link was cut or opened.
@@ -208,6 +194,9 @@ pub struct ConditionChange {
 
 /// Connection and end, as the simulation counts them.
 pub type End = (usize, usize);
+
+/// Looks up the connection and end of each link of one process.
+pub type Ends<'a> = dyn Fn(LinkId) -> Option<End> + 'a;
 
 /// Everything that happened in a run.
 #[derive(Clone, Debug, Default)]
@@ -251,31 +240,26 @@ impl Record {
     }
 
     /// A node was stepped.
-    pub fn stepped(&mut self, step: Step<'_>) {
+    pub fn stepped(&mut self, at_ns: u64, node: NodeId, step: Step, ends: &Ends<'_>) {
         let number = self.all.len();
-        let conn = link_of(&step.event).and_then(step.ends);
+        let conn = link_of(&step.event).and_then(ends);
         if let (Event::LinkUp(Arrival { peer, .. }), Some(end)) = (&step.event, conn) {
             self.peers.insert(end, peer.node);
         }
-        let cause = self.cause_of(step.node, &step.event, conn);
+        let cause = self.cause_of(node, &step.event, conn);
         if let (Event::LinkDown { .. }, Some((conn, _))) = (&step.event, conn) {
             self.closed.entry(conn).or_insert(number);
         }
-        for action in step.actions {
-            self.remember(number, step.node, action, step.ends);
+        for action in &step.actions {
+            self.remember(number, node, action, ends);
         }
-        self.end_ns = step.at_ns;
+        self.end_ns = at_ns;
         self.all.push(TraceEvent {
-            at_ns: step.at_ns,
-            node: Some(step.node),
+            at_ns,
+            node: Some(node),
             peer: conn.and_then(|end| self.peers.get(&end).copied()),
             cause,
-            what: What::Step {
-                now: step.now,
-                event: step.event,
-                due: step.due,
-                actions: step.actions.to_vec(),
-            },
+            what: What::Step(step),
         });
     }
 
@@ -305,7 +289,7 @@ impl Record {
                 node.map(|node| self.ended.insert(node, number));
                 None
             }
-            What::Healed | What::Step { .. } => None,
+            What::Healed | What::Step(_) => None,
             What::Violated(_) => number.checked_sub(1),
         };
         self.end_ns = at_ns;
@@ -403,13 +387,7 @@ impl Record {
         }
     }
 
-    fn remember(
-        &mut self,
-        number: usize,
-        node: NodeId,
-        action: &Action,
-        ends: &dyn Fn(LinkId) -> Option<End>,
-    ) {
+    fn remember(&mut self, number: usize, node: NodeId, action: &Action, ends: &Ends<'_>) {
         if let Action::Send { link, message, .. } = action
             && let Some((conn, end)) = ends(*link)
         {

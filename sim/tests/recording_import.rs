@@ -12,7 +12,7 @@ use quorate_core::notice::Notice;
 use quorate_core::raft::{self, Role};
 use quorate_core::recording::{End, Tail, Writer, encode_end, encode_start};
 use quorate_sim::engine::des;
-use quorate_sim::record::{Record, What};
+use quorate_sim::record::{Record, Step, What};
 use quorate_sim::recording_import::{self, ImportError, ImportedRecordings};
 use quorate_sim::scenarios;
 use quorate_sim::why::{Fact, why};
@@ -50,12 +50,12 @@ fn recorded_boots(record: &Record, skew: impl Fn(NodeId) -> i64) -> BTreeMap<Pee
                     },
                 );
             }
-            What::Step {
+            What::Step(Step {
                 now,
                 event,
                 actions,
                 ..
-            } => {
+            }) => {
                 let recorded_boot = recorded_boots.get_mut(&running[&node]).expect("it runs");
                 recorded_boot.writer.before(*now, event).expect("short");
                 recorded_boot.writer.after(actions);
@@ -119,12 +119,12 @@ fn steps(record: &Record) -> Steps {
     for this in &record.all {
         if let (
             Some(node),
-            What::Step {
+            What::Step(Step {
                 now,
                 event,
                 actions,
                 ..
-            },
+            }),
         ) = (this.node, &this.what)
         {
             let step = (now.as_nanos(), event.clone(), actions.clone());
@@ -389,12 +389,12 @@ fn bad_recording_is_reported_with_its_file_and_position() {
             What::Started { boot: 1, start } => {
                 encode_start(start, None, &mut forged).expect("short");
             }
-            What::Step {
+            What::Step(Step {
                 now,
                 event,
                 actions,
                 ..
-            } => {
+            }) => {
                 writer.before(*now, event).expect("short");
                 let is_forged = wrong == 0 && writer.next() > 50 && !actions.is_empty();
                 if is_forged {

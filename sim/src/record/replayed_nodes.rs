@@ -70,13 +70,13 @@ impl<'a> ReplayedNodes<'a> {
                 };
                 self.running.insert(node, boot);
             }
-            What::Step { now, event, .. } => {
+            What::Step(step) => {
                 if let Some(boot) = self.running.get_mut(&node) {
                     self.actions.clear();
-                    boot.now = *now;
-                    let (node, event) = (&mut boot.node, event.clone());
+                    boot.now = step.now;
+                    let (node, event) = (&mut boot.node, step.event.clone());
                     let fault = HostFault::of(self.record.mutant.as_deref());
-                    host_mutants::step(fault, node, *now, event, &mut self.actions);
+                    host_mutants::step(fault, node, step.now, event, &mut self.actions);
                 }
             }
             What::Crashed { .. } | What::Stopped(_) | What::Ended(_) => {
@@ -117,8 +117,8 @@ mod tests {
         let mut boots = ReplayedNodes::new(&record);
         let mut steps = 0;
         while let Some((_, this)) = boots.advance() {
-            if let What::Step { actions, .. } = &this.what {
-                assert_eq!(&boots.actions, actions);
+            if let What::Step(step) = &this.what {
+                assert_eq!(boots.actions, step.actions);
                 steps += 1;
             }
         }

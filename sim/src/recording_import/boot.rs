@@ -3,23 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use quorate_core::id::Peer;
-use quorate_core::node::{Action, Event};
+use quorate_core::node::Event;
 use quorate_core::recording::{Fingerprint, Replay, ReplayError, Start, Tail};
-use quorate_core::time::{Time, Wake};
+use quorate_core::time::Time;
 
 use super::clock::Alignment;
 use super::{ImportError, RecordedBoot};
 use crate::formatting;
-
-/// One step of a boot: its input event and the actions it produced.
-#[derive(Clone, Debug)]
-pub(super) struct ReplayedStep {
-    pub(super) now: Time,
-    pub(super) event: Event,
-    /// Which timer was due, if the event is a tick.
-    pub(super) due: Option<Wake>,
-    pub(super) actions: Vec<Action>,
-}
+use crate::record::Step;
 
 /// A boot with all its replayed steps.
 #[derive(Clone, Debug)]
@@ -28,7 +19,7 @@ pub(super) struct ReplayedBoot {
     pub(super) peer: Peer,
     pub(super) start: Start,
     pub(super) unix_ns: Option<u64>,
-    pub(super) steps: Vec<ReplayedStep>,
+    pub(super) steps: Vec<Step>,
     pub(super) tail: Tail,
     made_by: String,
     fingerprint: Fingerprint,
@@ -50,7 +41,7 @@ impl ReplayedBoot {
         loop {
             let deadline = replay.node().deadline();
             match replay.step() {
-                Ok(Some(step)) => steps.push(ReplayedStep {
+                Ok(Some(step)) => steps.push(Step {
                     now: step.now,
                     event: step.event.clone(),
                     due: deadline

@@ -3,7 +3,7 @@
 use super::boot::ReplayedBoot;
 use super::clock::Timeline;
 use super::connections::{Connections, Matches};
-use crate::record::{Record, Step, What};
+use crate::record::{Record, What};
 
 /// Merges the boots into one record.
 pub(super) fn merge(
@@ -99,15 +99,8 @@ impl Merge<'_> {
             return;
         };
         self.taken[index] = Some(number + 1);
-        self.record.stepped(Step {
-            at_ns: self.now_ns,
-            node,
-            now: step.now,
-            event: step.event.clone(),
-            due: step.due,
-            actions: &step.actions,
-            ends: &|link| self.connections[index].get(&link).copied(),
-        });
+        let ends = |link| self.connections[index].get(&link).copied();
+        self.record.stepped(self.now_ns, node, step.clone(), &ends);
         self.end(index);
     }
 

@@ -476,15 +476,14 @@ impl Simulation {
         }
         self.trace.actions(&actions);
         if let (Some(record), Some(event)) = (&mut self.record, kept) {
-            record.stepped(Step {
-                at_ns: now,
-                node: host.id,
+            let step = Step {
                 now: local,
                 event: *event,
                 due,
-                actions: &actions,
-                ends: &|link| process.links.get(slot(link)).copied(),
-            });
+                actions: actions.clone(),
+            };
+            let ends = |link| process.links.get(slot(link)).copied();
+            record.stepped(now, host.id, step, &ends);
         }
         self.totals.actions += actions.len() as u64;
         let nodes = self.hosts.len();

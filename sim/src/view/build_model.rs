@@ -87,17 +87,17 @@ impl ModelBuilder {
             return self.on_simulation_event(this);
         };
         let kind = match &this.what {
-            What::Step { event, actions, .. } => {
+            What::Step(step) => {
                 if let (Some(message), Some(cause)) = (this.received(), this.cause)
                     && let Some(sent) = self.take_in_flight((cause, node, digest(message)))
                 {
                     let latency = (this.at_ns / 1_000).saturating_sub(sent.at);
                     sent.delivery = Delivery::Delivered(latency);
                 }
-                for action in actions {
+                for action in &step.actions {
                     self.on_action(at, this, (node, lane), action);
                 }
-                self.on_command(node, event);
+                self.on_command(node, &step.event);
                 None
             }
             What::Started { start, .. } => {
@@ -424,15 +424,14 @@ mod tests {
                 message: message.clone(),
             })
             .collect();
-        record.stepped(Step {
-            at_ns: at_us * 1_000,
-            node: NodeId(node),
+        let step = Step {
             now: Time(at_us * 1_000),
             event,
             due: None,
-            actions: &actions,
-            ends: &|link| Some((link.0 as usize, end)),
-        });
+            actions,
+        };
+        let ends = |link: LinkId| Some((link.0 as usize, end));
+        record.stepped(at_us * 1_000, NodeId(node), step, &ends);
     }
 
     #[test]
