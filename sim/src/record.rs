@@ -168,16 +168,16 @@ pub struct NetworkLink {
     pub is_cut: bool,
 }
 
-/// A temporary condition of a machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum MachineCondition {
+/// The temporary faults that are in force on a machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MachineCondition {
     /// Its process is paused.
-    Pause,
+    pub is_paused: bool,
     /// Its disk is slower than it was.
-    SlowDisk,
+    pub is_disk_slow: bool,
 }
 
-/// The start or the end of a machine condition.
+/// A change of a machine's condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConditionChange {
     /// The number of the next trace event.
@@ -186,10 +186,8 @@ pub struct ConditionChange {
     pub at_ns: u64,
     /// The affected node.
     pub node: NodeId,
-    /// The condition that changes.
-    pub machine_condition: MachineCondition,
-    /// True at its start, false at its end.
-    pub begins: bool,
+    /// The condition from then on.
+    pub condition: MachineCondition,
 }
 
 /// Connection and end, as the simulation counts them.
@@ -205,7 +203,7 @@ pub struct Record {
     pub all: Vec<TraceEvent>,
     /// Every cut and reopening of a link.
     pub links: Vec<NetworkLink>,
-    /// Every start and end of a machine condition.
+    /// Every change of a machine's condition.
     pub condition_changes: Vec<ConditionChange>,
     /// When it ended.
     pub end_ns: u64,
@@ -218,7 +216,7 @@ pub struct Record {
     peers: BTreeMap<End, NodeId>,
     pending_crashes: BTreeMap<NodeId, usize>,
     ended: BTreeMap<NodeId, usize>,
-    conditions: BTreeSet<(NodeId, MachineCondition)>,
+    conditions: BTreeMap<NodeId, MachineCondition>,
 }
 
 impl Record {
@@ -324,26 +322,14 @@ impl Record {
         self.links.push(network_link);
     }
 
-    /// Records whether a condition is active on a node, if that has changed.
-    pub fn machine_condition(
-        &mut self,
-        at_ns: u64,
-        node: NodeId,
-        machine_condition: MachineCondition,
-        is_active: bool,
-    ) {
-        let has_changed = match is_active {
-            true => self.conditions.insert((node, machine_condition)),
-            false => self.conditions.remove(&(node, machine_condition)),
-        };
-        if has_changed {
-            let (before, begins) = (self.all.len(), is_active);
+    /// Records the condition of a node's machine, if it has changed.
+    pub fn machine_condition(&mut self, at_ns: u64, node: NodeId, condition: MachineCondition) {
+        if self.conditions.insert(node, condition).unwrap_or_default() != condition {
             self.condition_changes.push(ConditionChange {
-                before,
+                before: self.all.len(),
                 at_ns,
                 node,
-                machine_condition,
-                begins,
+                condition,
             });
         }
     }

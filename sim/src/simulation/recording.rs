@@ -29,13 +29,11 @@ impl Simulation {
             return;
         };
         for host in &self.hosts {
-            record.machine_condition(self.now, host.id, MachineCondition::Pause, host.paused);
-            record.machine_condition(
-                self.now,
-                host.id,
-                MachineCondition::SlowDisk,
-                host.slow_sync_ns > 0,
-            );
+            let condition = MachineCondition {
+                is_paused: host.paused,
+                is_disk_slow: host.slow_sync_ns > 0,
+            };
+            record.machine_condition(self.now, host.id, condition);
         }
         if self.links.changes() == self.recorded_changes {
             return;

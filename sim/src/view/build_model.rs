@@ -3,7 +3,7 @@
 //! It replays the boots of the record to get each node's state after every event. It matches a
 //! received message to its send as the record does: by cause and content.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_core::control::{Command as ControlCommand, Effect, Refused};
 use quorate_core::id::{NodeId, Ticket};
@@ -47,8 +47,8 @@ struct ModelBuilder {
     /// Indexes of undelivered messages, keyed by the trace event that sent them, the receiver and
     /// the digest of the content.
     in_flight: BTreeMap<(usize, NodeId, u64), VecDeque<usize>>,
-    /// The conditions, such as a pause, that are in force on each machine.
-    conditions: BTreeSet<(NodeId, MachineCondition)>,
+    /// The current condition of each machine.
+    conditions: BTreeMap<NodeId, MachineCondition>,
     /// The description of each write that awaits its reply.
     pending_writes: BTreeMap<(NodeId, Ticket), String>,
 }
@@ -215,15 +215,8 @@ impl ModelBuilder {
         let Some(lane) = self.lane_of(change.node) else {
             return;
         };
-        match change.begins {
-            true => self
-                .conditions
-                .insert((change.node, change.machine_condition)),
-            false => self
-                .conditions
-                .remove(&(change.node, change.machine_condition)),
-        };
-        if change.machine_condition == MachineCondition::Pause && change.begins {
+        let before = self.conditions.insert(change.node, change.condition);
+        if change.condition.is_paused && !before.unwrap_or_default().is_paused {
             let text = "process stands still".to_string();
             self.mark(change.at_ns, lane_id(lane), "pause", text);
         }
@@ -236,12 +229,11 @@ impl ModelBuilder {
             return;
         };
         let lane = &mut self.view_model.lanes[lane];
+        let condition = self.conditions.get(&node).copied().unwrap_or_default();
         let base = State {
             boot: lane.state.boot,
-            paused: self.conditions.contains(&(node, MachineCondition::Pause)),
-            is_disk_slow: self
-                .conditions
-                .contains(&(node, MachineCondition::SlowDisk)),
+            paused: condition.is_paused,
+            is_disk_slow: condition.is_disk_slow,
             ..State::default()
         };
         let state = boots
@@ -496,10 +488,14 @@ mod tests {
             to,
             is_cut: true,
         });
-        record.machine_condition(6_000, NodeId(2), MachineCondition::Pause, true);
-        record.machine_condition(7_000, NodeId(2), MachineCondition::Pause, true);
+        let paused = |is_paused| MachineCondition {
+            is_paused,
+            is_disk_slow: false,
+        };
+        record.machine_condition(6_000, NodeId(2), paused(true));
+        record.machine_condition(7_000, NodeId(2), paused(true));
         record.noted(8_000, Some(NodeId(2)), What::Resumed);
-        record.machine_condition(8_000, NodeId(2), MachineCondition::Pause, false);
+        record.machine_condition(8_000, NodeId(2), paused(false));
         let view_model = build_model(&record);
         assert_eq!((view_model.cuts[0].from, view_model.cuts[0].to), (2, 1));
         let kinds: Vec<_> = view_model.events.iter().map(|e| (e.lane, e.kind)).collect();
