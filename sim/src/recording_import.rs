@@ -166,8 +166,7 @@ pub fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, ImportError> {
     }
     boots.sort_by_key(|boot: &ReplayedBoot| boot.peer);
     check(&boots)?;
-    let connections = connections::pair(&boots);
-    let matches = connections::matches(&boots, &connections);
+    let (connections, matches) = connections::pair(&boots);
     let line = clock::align(&boots, &matches);
     let record = merge::merge(&boots, &connections, &matches, &line);
     let recorded_boots = boots.iter().zip(&line.places);

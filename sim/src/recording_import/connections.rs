@@ -5,7 +5,7 @@
 //! number, so the content distinguishes even connections that follow each other closely.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::id::{LinkId, Peer};
 use quorate_core::node::{Action, Arrival, Event};
@@ -20,6 +20,9 @@ pub(super) type Connections = Vec<BTreeMap<LinkId, End>>;
 /// Maps the `(boot, step)` that received a message to the `(boot, step)` that sent it.
 pub(super) type Matches = BTreeMap<(usize, usize), (usize, usize)>;
 
+/// The steps of a boot that sent or received each message, by the digest of its content.
+type StepsByDigest = BTreeMap<u64, Vec<usize>>;
+
 /// One end of a connection, as its boot saw it.
 struct LocalEnd {
     index: usize,
@@ -27,33 +30,41 @@ struct LocalEnd {
     from: Peer,
     to: Peer,
     is_dialed: bool,
-    sent: BTreeSet<u64>,
-    received: BTreeSet<u64>,
+    sent: StepsByDigest,
+    received: StepsByDigest,
 }
 
-/// Finds the two ends of each connection.
-pub(super) fn pair(boots: &[ReplayedBoot]) -> Connections {
-    let mut seen: Vec<LocalEnd> = Vec::new();
-    for (index, this) in boots.iter().enumerate() {
-        seen.extend(ends_of(index, this));
-    }
-    let called = called_ends(&seen);
+/// Finds the two ends of each connection, and matches receives to sends. Equal messages on one
+/// connection are matched in order.
+pub(super) fn pair(boots: &[ReplayedBoot]) -> (Connections, Matches) {
+    let all = boots.iter().enumerate();
+    let seen: Vec<LocalEnd> = all.flat_map(|(index, it)| ends_of(index, it)).collect();
+    // Each end counts as a connection of its own until it is paired.
     let mut ends: Connections = vec![BTreeMap::new(); boots.len()];
-    let mut next = 0;
-    for (place, dialed) in seen.iter().enumerate().filter(|(_, end)| end.is_dialed) {
-        ends[dialed.index].insert(dialed.link, (next, 0));
-        if let Some(other) = called.get(&place).map(|other| &seen[*other]) {
-            ends[other.index].insert(other.link, (next, 1));
+    for (place, end) in seen.iter().enumerate() {
+        ends[end.index].insert(end.link, (place, 0));
+    }
+    let mut matches = Matches::new();
+    for (place, other) in called_ends(&seen) {
+        let (dialed, called) = (&seen[place], &seen[other]);
+        ends[called.index].insert(called.link, (place, 1));
+        for (from, to) in [(dialed, called), (called, dialed)] {
+            for (sent, received) in delivered(from, to).flatten() {
+                matches.insert((to.index, *received), (from.index, *sent));
+            }
         }
-        next += 1;
     }
-    for end in &seen {
-        ends[end.index].entry(end.link).or_insert_with(|| {
-            next += 1;
-            (next - 1, 1)
-        });
-    }
-    ends
+    (ends, matches)
+}
+
+/// For each message that one end sent and the other received: the steps that sent it, each paired
+/// with the step that received it.
+fn delivered<'a>(
+    from: &'a LocalEnd,
+    to: &'a LocalEnd,
+) -> impl Iterator<Item = impl Iterator<Item = (&'a usize, &'a usize)>> {
+    let sent = from.sent.iter();
+    sent.filter_map(|(digest, steps)| Some(steps.iter().zip(to.received.get(digest)?)))
 }
 
 /// Maps the place of each dialling end to that of its called end, if that was recorded.
@@ -69,8 +80,8 @@ fn called_ends(seen: &[LocalEnd]) -> BTreeMap<usize, usize> {
     let mut candidates = Vec::new();
     for (place, dialed) in seen.iter().enumerate().filter(|(_, end)| end.is_dialed) {
         for other in called.get(&(dialed.from, dialed.to)).into_iter().flatten() {
-            let shared = dialed.sent.intersection(&seen[*other].received).count()
-                + dialed.received.intersection(&seen[*other].sent).count();
+            let end = &seen[*other];
+            let shared = delivered(dialed, end).count() + delivered(end, dialed).count();
             candidates.extend((shared > 0).then_some((Reverse(shared), place, *other)));
         }
     }
@@ -88,7 +99,7 @@ fn called_ends(seen: &[LocalEnd]) -> BTreeMap<usize, usize> {
 fn ends_of(index: usize, this: &ReplayedBoot) -> Vec<LocalEnd> {
     let mut places: BTreeMap<LinkId, usize> = BTreeMap::new();
     let mut seen: Vec<LocalEnd> = Vec::new();
-    for step in &this.steps {
+    for (number, step) in this.steps.iter().enumerate() {
         if let Event::LinkUp(Arrival {
             link, peer, dialed, ..
         }) = &step.event
@@ -100,53 +111,25 @@ fn ends_of(index: usize, this: &ReplayedBoot) -> Vec<LocalEnd> {
                 from: this.peer,
                 to: *peer,
                 is_dialed: *dialed,
-                sent: BTreeSet::new(),
-                received: BTreeSet::new(),
+                sent: BTreeMap::new(),
+                received: BTreeMap::new(),
             });
         } else if let Event::Received { link, message } = &step.event
             && let Some(place) = places.get(link)
         {
-            seen[*place].received.insert(digest(message));
+            let steps = seen[*place].received.entry(digest(message));
+            steps.or_default().push(number);
         }
         for action in &step.actions {
             if let Action::Send { link, message, .. } = action
                 && let Some(place) = places.get(link)
             {
-                seen[*place].sent.insert(digest(message));
+                let steps = seen[*place].sent.entry(digest(message));
+                steps.or_default().push(number);
             }
         }
     }
     seen
-}
-
-/// Matches receives to sends. Equal messages on one connection are matched in order.
-pub(super) fn matches(boots: &[ReplayedBoot], connections: &Connections) -> Matches {
-    let mut sent: BTreeMap<(End, u64), VecDeque<(usize, usize)>> = BTreeMap::new();
-    for (index, this) in boots.iter().enumerate() {
-        for (number, step) in this.steps.iter().enumerate() {
-            for action in &step.actions {
-                if let Action::Send { link, message, .. } = action
-                    && let Some(end) = connections[index].get(link).copied()
-                {
-                    let key = (end, digest(message));
-                    sent.entry(key).or_default().push_back((index, number));
-                }
-            }
-        }
-    }
-    let mut matches = Matches::new();
-    for (index, this) in boots.iter().enumerate() {
-        for (number, step) in this.steps.iter().enumerate() {
-            if let Event::Received { link, message } = &step.event
-                && let Some((conn, end)) = connections[index].get(link).copied()
-                && let Some(open) = sent.get_mut(&((conn, 1 - end), digest(message)))
-                && let Some(sender) = open.pop_front()
-            {
-                matches.insert((index, number), sender);
-            }
-        }
-    }
-    matches
 }
 
 #[cfg(test)]
@@ -167,8 +150,8 @@ mod tests {
             from,
             to,
             is_dialed,
-            sent: sent.iter().copied().collect(),
-            received: received.iter().copied().collect(),
+            sent: sent.iter().map(|digest| (*digest, vec![0])).collect(),
+            received: received.iter().map(|digest| (*digest, vec![0])).collect(),
         }
     }
 
