@@ -19,7 +19,7 @@ use crate::meter::{Meter, Usage};
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::span::Span;
-use crate::steps::{Kind, Steps, Stopwatch};
+use crate::steps::{Kind, Steps};
 use crate::swarm;
 
 /// The target for a figure.
@@ -142,13 +142,14 @@ pub fn chaos(threads: usize, count: usize) -> Outcome {
 pub fn step_cost(count: usize) -> Outcome {
     const CASE: &str = "one step of a node";
     let mut outcome = Outcome::default();
-    let mut watch = Stopwatch::default();
+    let (mut total, mut steps) = (Duration::ZERO, 0);
     for plan in chaos_plans(count) {
-        let (report, timed) = des::time(&plan);
-        watch.merge(&timed);
+        let (report, took) = des::time(&plan);
+        total += took;
+        steps += report.totals.events;
         outcome.add_violations(&[report]);
     }
-    let cost = ratio(watch.mean_ns(), 1) - clock_cost_ns();
+    let cost = seconds(total) * 1e9 / ratio(steps.max(1), 1) - clock_cost_ns();
     let row = Row::new(CASE, "mean", cost.max(0.0), "ns");
     outcome.rows.push(row.with_goal(Goal::AtMost(1_400.0)));
     outcome

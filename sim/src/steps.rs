@@ -1,6 +1,4 @@
-//! Counts the steps of nodes by kind of event, and optionally times them.
-
-use std::time::Duration;
+//! Counts the steps of nodes by kind of event.
 
 use quorate_core::node::Event;
 use quorate_core::wire::Message;
@@ -97,47 +95,18 @@ impl Serialize for Steps {
     }
 }
 
-/// The wall-clock time of steps. It never enters a report, which must be deterministic.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Stopwatch {
-    steps: Steps,
-    took: Duration,
-}
-
-impl Stopwatch {
-    /// Records a step and its duration.
-    pub fn add(&mut self, kind: Kind, took: Duration) {
-        self.steps.count(kind);
-        self.took += took;
-    }
-
-    /// Adds the measurements of another run.
-    pub fn merge(&mut self, others: &Stopwatch) {
-        self.steps.add(&others.steps);
-        self.took += others.took;
-    }
-
-    /// The mean time of a step in nanoseconds, including the cost of reading the clock.
-    #[must_use]
-    pub fn mean_ns(&self) -> u64 {
-        let nanos = self.took.as_nanos() / u128::from(self.steps.all().max(1));
-        u64::try_from(nanos).unwrap_or(u64::MAX)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn steps_are_counted_by_kind_and_timed() {
-        let mut watch = Stopwatch::default();
-        watch.add(Kind::Tick, Duration::from_nanos(100));
-        watch.add(Kind::Tick, Duration::from_nanos(300));
-        watch.add(Kind::Raft, Duration::from_nanos(800));
-        assert_eq!(watch.mean_ns(), 400);
-        let mut steps = watch.steps;
-        steps.add(&watch.steps);
+    fn steps_are_counted_by_kind() {
+        let mut run = Steps::default();
+        for kind in [Kind::Tick, Kind::Tick, Kind::Raft] {
+            run.count(kind);
+        }
+        let mut steps = run;
+        steps.add(&run);
         assert_eq!((steps.all(), steps.of(Kind::of(&Event::Tick))), (6, 4));
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! * I1: a run is a function of its plan.
 
+use std::time::Duration;
+
 use quorate_core::id::{LinkId, Peer};
 
 use super::memory;
@@ -11,7 +13,6 @@ use crate::record::Record;
 use crate::report::Report;
 use crate::simulation::Simulation;
 use crate::span::Span;
-use crate::steps::Stopwatch;
 
 /// A scheduled event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,11 +183,11 @@ pub fn record(plan: &Plan) -> (Report, Record) {
     (simulation.finish(), record)
 }
 
-/// Runs a plan and times every step.
+/// Runs a plan and sums the wall-clock time of its steps, including the cost of reading the clock.
 #[must_use]
-pub fn time(plan: &Plan) -> (Report, Stopwatch) {
+pub fn time(plan: &Plan) -> (Report, Duration) {
     let mut simulation = Simulation::new(plan);
-    simulation.stopwatch = Some(Stopwatch::default());
+    simulation.stopwatch = Some(Duration::ZERO);
     run_to_end(plan, &mut simulation);
     let stopwatch = simulation.stopwatch.take().unwrap_or_default();
     (simulation.finish(), stopwatch)

@@ -52,7 +52,7 @@ mod step_observer;
 mod traffic;
 
 use std::hash::Hasher;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_core::id::{LinkId, NodeId, RoleName};
 use quorate_core::membership::MemberEvent;
@@ -85,7 +85,7 @@ use crate::network::{Conn, NetworkLinks};
 use crate::plan::{CrashPoint, Plan};
 use crate::record::{Record, Step};
 use crate::report::{Fingerprint, Report, Totals};
-use crate::steps::{Kind, Stopwatch};
+use crate::steps::Kind;
 use crate::timeline;
 use crate::trace::{StableHasher, Trace};
 use crate::workload::Workload;
@@ -129,8 +129,9 @@ pub struct Simulation {
     violation: Option<Violation>,
     trace: Trace,
     record: Option<Box<Record>>,
-    /// Times every step, if set.
-    pub stopwatch: Option<Stopwatch>,
+    /// Sums the wall-clock time of all steps, if set. It never enters a report, which must be
+    /// deterministic.
+    pub stopwatch: Option<Duration>,
     /// Which links the record shows as cut, and the links' change count at that time.
     recorded_cuts: Vec<bool>,
     recorded_changes: u64,
@@ -459,9 +460,8 @@ impl Simulation {
             return;
         };
         let mut actions = std::mem::take(&mut self.actions);
-        let kind = Kind::of(&event);
         self.totals.events += 1;
-        self.totals.steps.count(kind);
+        self.totals.steps.count(Kind::of(&event));
         self.trace.step(now, host.id.0, &event);
         let is_tick = matches!(event, Event::Tick);
         let kept = self.record.is_some().then(|| Box::new(event.clone()));
@@ -472,7 +472,7 @@ impl Simulation {
         let node = &mut process.node;
         host_mutants::step(self.host_fault, node, local, event, &mut actions);
         if let (Some(stopwatch), Some(begun)) = (&mut self.stopwatch, begun) {
-            stopwatch.add(kind, begun.elapsed());
+            *stopwatch += begun.elapsed();
         }
         self.trace.actions(&actions);
         if let (Some(record), Some(event)) = (&mut self.record, kept) {
