@@ -7,7 +7,6 @@
 mod day;
 mod shrinking;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -16,6 +15,7 @@ pub use self::day::day;
 pub use self::shrinking::shrinking;
 use crate::engine::des::{self, Options};
 use crate::meter::{Meter, Usage};
+use crate::parallel::in_parallel;
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::span::Span;
@@ -108,8 +108,13 @@ fn chaos_plans(count: usize) -> Vec<Plan> {
 pub fn chaos(threads: usize, count: usize) -> Outcome {
     const CASE: &str = "five nodes under chaos";
     let plans = chaos_plans(count);
+    let mut reports = Vec::new();
+    let run = |plan| des::run(plan, Options::default());
     let meter = Meter::start();
-    let reports = run_all(&plans, threads);
+    in_parallel(threads, plans.iter(), run, |report| {
+        reports.push(report);
+        true
+    });
     let used = meter.stop();
     let mut outcome = Outcome::default();
     outcome.add_violations(&reports);
@@ -206,24 +211,6 @@ fn clock_cost_ns() -> f64 {
     const SAMPLES: u32 = 100_000;
     let total: Duration = (0..SAMPLES).map(|_| Instant::now().elapsed()).sum();
     seconds(total) * 1e9 / f64::from(SAMPLES)
-}
-
-fn run_all(plans: &[Plan], threads: usize) -> Vec<Report> {
-    let next = AtomicUsize::new(0);
-    let work = || {
-        let mut reports = Vec::new();
-        while let Some(plan) = plans.get(next.fetch_add(1, Ordering::Relaxed)) {
-            reports.push(des::run(plan, Options::default()));
-        }
-        reports
-    };
-    std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..threads.max(1)).map(|_| scope.spawn(work)).collect();
-        let joined = workers.into_iter().map(|it| it.join());
-        joined
-            .flat_map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-            .collect()
-    })
 }
 
 fn seconds(span: Duration) -> f64 {

@@ -55,6 +55,7 @@ pub mod marks;
 pub mod meter;
 pub mod mutants;
 pub mod network;
+mod parallel;
 pub mod plan;
 pub mod record;
 pub mod recording_import;

@@ -18,8 +18,6 @@
 mod simpler;
 
 use std::ops::Range;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use serde::Serialize;
@@ -27,6 +25,7 @@ use serde::Serialize;
 use crate::checkers::Violation;
 use crate::engine::des::{self, Options};
 use crate::expect::{Claim, Expectation};
+use crate::parallel::in_parallel;
 use crate::plan::{Fault, Plan, ScheduledFault, Who};
 use crate::report::Report;
 use crate::span::Span;
@@ -260,43 +259,23 @@ impl Search {
     /// outcome does not depend on thread scheduling.
     fn accept_first_under(&mut self, plans: &[Plan], timings: &[u64]) -> bool {
         let attempts = plans.len() * timings.len();
-        let (next, limit) = (AtomicUsize::new(0), AtomicUsize::new(attempts));
-        let found: Mutex<Option<(usize, Plan, Violation)>> = Mutex::new(None);
         let checker = self.violation.checker;
         // The result is saved as text, in which a restart without its crash is an error.
         let parses = |plan: &Plan| Plan::from_text("", &plan.to_text()).is_ok();
-        let work = || {
-            loop {
-                let attempt = next.fetch_add(1, Ordering::Relaxed);
-                if attempt >= limit.load(Ordering::Relaxed) {
-                    return;
-                }
-                let mut plan = plans[attempt % plans.len()].clone();
-                plan.seed = timings[attempt / plans.len()];
-                let violation = failure(des::run(&plan, Options::default()));
-                let Some(violation) = violation.filter(|v| v.checker == checker) else {
-                    continue;
-                };
-                if !parses(&plan) && parses(&self.best) {
-                    continue;
-                }
-                limit.fetch_min(attempt, Ordering::Relaxed);
-                let Ok(mut found) = found.lock() else { return };
-                if found.as_ref().is_none_or(|(first, ..)| attempt < *first) {
-                    *found = Some((attempt, plan, violation));
-                }
-            }
+        let run = |attempt: usize| {
+            let mut plan = plans[attempt % plans.len()].clone();
+            plan.seed = timings[attempt / plans.len()];
+            let violation = failure(des::run(&plan, Options::default()))?;
+            let counts = violation.checker == checker && (parses(&plan) || !parses(&self.best));
+            counts.then_some((attempt, plan, violation))
         };
-        std::thread::scope(|scope| {
-            for _ in 1..self.config.threads.clamp(1, attempts.max(1)) {
-                scope.spawn(work);
-            }
-            work();
+        let (threads, mut found) = (self.config.threads.min(attempts), Vec::new());
+        in_parallel(threads, 0..attempts, run, |failed| {
+            found.extend(failed);
+            found.is_empty()
         });
-        let found = found
-            .into_inner()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        let Some((attempt, plan, violation)) = found else {
+        let earliest = found.into_iter().min_by_key(|(attempt, ..)| *attempt);
+        let Some((attempt, plan, violation)) = earliest else {
             self.runs += attempts;
             return false;
         };

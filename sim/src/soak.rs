@@ -1,14 +1,13 @@
 //! Many seeds: each run on one thread, several threads side by side.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
 use crate::engine::des::{self, Options};
 use crate::marks::Marks;
+use crate::parallel::in_parallel;
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::swarm::{self, Area};
@@ -112,45 +111,23 @@ impl SoakSummary {
 /// Runs the seeds.
 #[must_use]
 pub fn soak(config: &SoakConfig, progress: impl Fn(&SoakSummary) + Sync) -> SoakSummary {
-    let (begun, next) = (Instant::now(), AtomicU64::new(0));
-    let seeds = config.seeds.unwrap_or(u64::MAX / 2);
-    let is_timed_out = || {
-        config
-            .time_limit
-            .is_some_and(|time_limit| begun.elapsed() >= time_limit)
+    let begun = Instant::now();
+    let is_in_time = || config.time_limit.is_none_or(|it| begun.elapsed() < it);
+    let numbers = (0..config.seeds.unwrap_or(u64::MAX)).take_while(|_| is_in_time());
+    let run = |number| {
+        let mut plan = swarm::expand_for(config.start.wrapping_add(number), config.focus);
+        plan.mutant.clone_from(&config.mutant);
+        plan.attack.clone_from(&config.attack);
+        let report = des::run(&plan, Options::default());
+        (plan, report)
     };
-    let summary = Mutex::new(SoakSummary::default());
-    std::thread::scope(|scope| {
-        for _ in 0..config.threads.max(1) {
-            scope.spawn(|| {
-                loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= seeds || is_timed_out() {
-                        return;
-                    }
-                    let mut plan =
-                        swarm::expand_for(config.start.wrapping_add(number), config.focus);
-                    plan.mutant.clone_from(&config.mutant);
-                    plan.attack.clone_from(&config.attack);
-                    let report = des::run(&plan, Options::default());
-                    let Ok(mut summary) = summary.lock() else {
-                        return;
-                    };
-                    summary.add(plan, report);
-                    let wall = begun.elapsed().as_nanos();
-                    summary.wall_ns = u64::try_from(wall).unwrap_or(u64::MAX);
-                    progress(&summary);
-                    if summary.failures.len() >= config.failures_max {
-                        next.store(u64::MAX / 2, Ordering::Relaxed);
-                        return;
-                    }
-                }
-            });
-        }
+    let mut summary = SoakSummary::default();
+    in_parallel(config.threads, numbers, run, |(plan, report)| {
+        summary.add(plan, report);
+        summary.wall_ns = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        progress(&summary);
+        summary.failures.len() < config.failures_max
     });
-    let mut summary = summary
-        .into_inner()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
     summary.failures.sort_by_key(|(plan, _)| plan.seed);
     summary
 }
