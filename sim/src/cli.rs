@@ -44,8 +44,14 @@ enum CliCommand {
     Soak(soak::Args),
     /// Run seeds in two processes and compare their traces.
     Check(soak::Check),
-    #[command(flatten)]
-    Debugging(debugging::CliCommand),
+    /// Find a small plan that fails the same checker or expectation as this one.
+    Shrink(debugging::Shrink),
+    /// Replay a plan file, or recordings of real nodes: print the events, or step through them.
+    Replay(debugging::Replay),
+    /// Find the first event in which two runs differ.
+    Diff(debugging::Diff),
+    /// Show the recorded events that led to a fact about a node.
+    Why(debugging::Why),
     /// Measure how fast the simulator is.
     Bench(bench::Args),
     /// Draw a run: one HTML file with a diagram of all nodes over time.
@@ -95,7 +101,10 @@ pub fn main() -> ExitCode {
         CliCommand::Run(args) => args.run(cli.json),
         CliCommand::Soak(args) => soak::run(&args, cli.json),
         CliCommand::Check(args) => soak::check(&args, cli.json),
-        CliCommand::Debugging(verb) => verb.run(cli.json),
+        CliCommand::Shrink(args) => debugging::shrink(&args, cli.json),
+        CliCommand::Replay(args) => args.run(cli.json),
+        CliCommand::Diff(args) => debugging::diff(&args, cli.json),
+        CliCommand::Why(args) => debugging::why(&args, cli.json),
         CliCommand::Bench(args) => bench::run(&args, cli.json),
         CliCommand::View(args) => view::run(&args, cli.json),
     };

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use quorate_core::id::NodeId;
 use serde_json::json;
 
@@ -23,62 +23,25 @@ use crate::shrink;
 use crate::span::Span;
 use crate::why::{self, Fact};
 
-#[derive(Subcommand, Debug)]
-pub(super) enum CliCommand {
-    /// Find a small plan that fails the same checker or expectation as this one.
-    Shrink {
-        /// A scenario's name, a scenario or plan file, or `swarm`.
-        plan: PathBuf,
-        /// The seed; without it the one that the file names, or 1.
-        #[arg(long)]
-        seed: Option<u64>,
-        /// Timings under which each smaller plan is tried.
-        #[arg(long, default_value_t = 32)]
-        retime: usize,
-        /// Begin no new attempt after this many runs.
-        #[arg(long, default_value_t = 20_000)]
-        runs: usize,
-        /// Threads; all cores without it.
-        #[arg(short = 'j', long)]
-        jobs: Option<usize>,
-        /// Where the small plan goes; beside the plan, as `.min.plan`, without it.
-        #[arg(short, long)]
-        output: Option<PathBuf>,
-    },
-    /// Replay a plan file, or recordings of real nodes: print the events, or step through them.
-    Replay(Replay),
-    /// Find the first event in which two runs differ.
-    Diff {
-        /// A scenario's name, or a plan file.
-        a: String,
-        /// Another; without it, a trace file must be given.
-        b: Option<String>,
-        /// Compare with the rows that `sim run --trace-out` wrote.
-        #[arg(long, conflicts_with = "b", required_unless_present = "b")]
-        against_trace: Option<PathBuf>,
-        /// The seed; without it the one that the file names, or 1.
-        #[arg(long)]
-        seed: Option<u64>,
-    },
-    /// Show the recorded events that led to a fact about a node.
-    Why {
-        /// A scenario's name, a scenario or plan file, or `swarm`; or a recording, or a directory
-        /// of recordings.
-        #[arg(value_name = "PLAN|RECORDING")]
-        what: PathBuf,
-        /// The seed; without it the one that the file names, or 1.
-        #[arg(long)]
-        seed: Option<u64>,
-        /// The node.
-        #[arg(value_parser = replay::node)]
-        node: NodeId,
-        /// What is to be explained.
-        #[arg(value_enum)]
-        fact: Fact,
-        /// The first such fact at or after this moment; the last one without it.
-        #[arg(long, value_parser = replay::span)]
-        at: Option<u64>,
-    },
+#[derive(Args, Debug)]
+pub(super) struct Shrink {
+    /// A scenario's name, a scenario or plan file, or `swarm`.
+    plan: PathBuf,
+    /// The seed; without it the one that the file names, or 1.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Timings under which each smaller plan is tried.
+    #[arg(long, default_value_t = 32)]
+    retime: usize,
+    /// Begin no new attempt after this many runs.
+    #[arg(long, default_value_t = 20_000)]
+    runs: usize,
+    /// Threads; all cores without it.
+    #[arg(short = 'j', long)]
+    jobs: Option<usize>,
+    /// Where the small plan goes; beside the plan, as `.min.plan`, without it.
+    #[arg(short, long)]
+    output: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
@@ -110,61 +73,38 @@ pub(super) struct Replay {
     pub(super) expect: Option<String>,
 }
 
-impl CliCommand {
-    pub(super) fn run(self, json: bool) -> VerbResult {
-        match self {
-            CliCommand::Shrink {
-                plan,
-                seed,
-                retime,
-                runs,
-                jobs,
-                output,
-            } => {
-                let config = shrink::ShrinkConfig {
-                    retime: retime.max(1),
-                    threads: jobs.unwrap_or_else(cores),
-                    runs_max: runs,
-                };
-                let output = output.unwrap_or_else(|| default_output(&plan));
-                shrink_plan(&find_file_first(&plan, seed)?, config, &output, json)
-            }
-            CliCommand::Replay(verb) => verb.run(json),
-            CliCommand::Diff {
-                a,
-                b,
-                against_trace,
-                seed,
-            } => {
-                let rows = |what: &str| {
-                    let plan = find(what, seed)?;
-                    Ok::<_, Failure>(diff::rows(&des::record(&plan).1))
-                };
-                let one = rows(&a)?;
-                let two = match against_trace {
-                    Some(file) => read_trace(&file)?,
-                    None => rows(&b.unwrap_or(a))?,
-                };
-                Ok(compare(&one, &two, json))
-            }
-            CliCommand::Why {
-                what,
-                seed,
-                node,
-                fact,
-                at,
-            } => {
-                let record = if is_recording_path(&what) {
-                    recordings::read(&[what])?.record
-                } else {
-                    let plan = find_file_first(&what, seed)?;
-                    check_node(&plan, node)?;
-                    des::record(&plan).1
-                };
-                Ok(explain(&record, node, fact, at, json))
-            }
-        }
-    }
+#[derive(Args, Debug)]
+pub(super) struct Diff {
+    /// A scenario's name, or a plan file.
+    a: String,
+    /// Another; without it, a trace file must be given.
+    b: Option<String>,
+    /// Compare with the rows that `sim run --trace-out` wrote.
+    #[arg(long, conflicts_with = "b", required_unless_present = "b")]
+    against_trace: Option<PathBuf>,
+    /// The seed; without it the one that the file names, or 1.
+    #[arg(long)]
+    seed: Option<u64>,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Why {
+    /// A scenario's name, a scenario or plan file, or `swarm`; or a recording, or a directory
+    /// of recordings.
+    #[arg(value_name = "PLAN|RECORDING")]
+    what: PathBuf,
+    /// The seed; without it the one that the file names, or 1.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// The node.
+    #[arg(value_parser = replay::node)]
+    node: NodeId,
+    /// What is to be explained.
+    #[arg(value_enum)]
+    fact: Fact,
+    /// The first such fact at or after this moment; the last one without it.
+    #[arg(long, value_parser = replay::span)]
+    at: Option<u64>,
 }
 
 /// Runs a plan and writes its trace to a file, for `diff`.
@@ -220,7 +160,13 @@ fn default_output(plan: &Path) -> PathBuf {
     plan.with_file_name(format!("{stem}.min.plan"))
 }
 
-fn shrink_plan(plan: &Plan, config: shrink::ShrinkConfig, output: &Path, json: bool) -> VerbResult {
+pub(super) fn shrink(args: &Shrink, json: bool) -> VerbResult {
+    let plan = find_file_first(&args.plan, args.seed)?;
+    let config = shrink::ShrinkConfig {
+        retime: args.retime.max(1),
+        threads: args.jobs.unwrap_or_else(cores),
+        runs_max: args.runs,
+    };
     if !json {
         let faults = plan.faults.len();
         complain(format!(
@@ -228,14 +174,16 @@ fn shrink_plan(plan: &Plan, config: shrink::ShrinkConfig, output: &Path, json: b
             plan.name, plan.nodes
         ));
     }
-    let Some(shrunk) = shrink::shrink(plan, config) else {
+    let Some(shrunk) = shrink::shrink(&plan, config) else {
         return Err(Failure::from(format!(
             "{} violates nothing and meets its expectations under seed {}; there is nothing to \
              shrink. Try another `--seed`",
             plan.name, plan.seed
         )));
     };
-    shrunk.plan.write(output)?;
+    let output = args.output.clone();
+    let output = output.unwrap_or_else(|| default_output(&args.plan));
+    shrunk.plan.write(&output)?;
     if json {
         let mut object = json!(shrunk);
         object["ok"] = true.into();
@@ -265,7 +213,7 @@ fn shrink_plan(plan: &Plan, config: shrink::ShrinkConfig, output: &Path, json: b
 }
 
 impl Replay {
-    fn run(&self, json: bool) -> VerbResult {
+    pub(super) fn run(&self, json: bool) -> VerbResult {
         match self.what.as_slice() {
             [plan] if !is_recording_path(plan) => {
                 self.run_plan(&find_file_first(plan, self.seed)?, json)
@@ -325,8 +273,14 @@ impl Replay {
     }
 }
 
-fn compare(one: &[Row], two: &[Row], json: bool) -> u8 {
-    let found = diff::compare(one, two);
+pub(super) fn diff(args: &Diff, json: bool) -> VerbResult {
+    let rows = |what: &str| find(what, args.seed).map(|plan| diff::rows(&des::record(&plan).1));
+    let one = rows(&args.a)?;
+    let two = match &args.against_trace {
+        Some(file) => read_trace(file)?,
+        None => rows(args.b.as_ref().unwrap_or(&args.a))?,
+    };
+    let found = diff::compare(&one, &two);
     if json {
         say(json!({ "ok": found.is_none(), "rows": one.len(), "difference": found }));
     } else {
@@ -335,14 +289,22 @@ fn compare(one: &[Row], two: &[Row], json: bool) -> u8 {
             None => say(format!("no difference in {} events", one.len())),
         }
     }
-    exit_code(found.is_none())
+    Ok(exit_code(found.is_none()))
 }
 
-fn explain(record: &Record, node: NodeId, fact: Fact, at: Option<u64>, json: bool) -> u8 {
-    let evidence = why::why(record, node, fact, at);
+pub(super) fn why(args: &Why, json: bool) -> VerbResult {
+    let Why { node, fact, at, .. } = *args;
+    let record = if is_recording_path(&args.what) {
+        recordings::read(std::slice::from_ref(&args.what))?.record
+    } else {
+        let plan = find_file_first(&args.what, args.seed)?;
+        check_node(&plan, node)?;
+        des::record(&plan).1
+    };
+    let evidence = why::why(&record, node, fact, at);
     // A node that is down knows no leader, but no event says so.
     let moment = at.filter(|_| fact == Fact::NoLeader);
-    let down = moment.and_then(|at| why::down_since(record, node, at));
+    let down = moment.and_then(|at| why::down_since(&record, node, at));
     if let Some(since) = down.filter(|_| !json) {
         let since = Span::from_ms(since / 1_000_000);
         say(format!(
@@ -358,5 +320,5 @@ fn explain(record: &Record, node: NodeId, fact: Fact, at: Option<u64>, json: boo
     } else {
         evidence.iter().for_each(|piece| say(why::line(piece)));
     }
-    exit_code(!evidence.is_empty())
+    Ok(exit_code(!evidence.is_empty()))
 }
