@@ -73,7 +73,7 @@ pub enum Notice {
         /// The new level.
         level: Level,
     },
-    /// These buckets of sessions have another owner or backup.
+    /// These buckets of sessions have another owner, backup or target.
     SessionsPlaced(Vec<(u16, Bucket)>),
     /// These processes commit transactions under no earlier epochs than these. What they had not
     /// committed until now is aborted.

@@ -186,7 +186,7 @@ pub enum Output {
     LevelRaised(Level),
     /// Requests are distributed in this way from here on.
     StrategySet,
-    /// These buckets of sessions have another owner or backup, or the cluster holds sessions now.
+    /// These buckets of sessions have another placement, or the cluster holds sessions now.
     BucketsChanged(Vec<(u16, Bucket)>),
     /// These processes commit transactions under no earlier epochs than these.
     Coordinators(Vec<(Peer, Epoch)>),

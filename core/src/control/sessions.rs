@@ -60,7 +60,7 @@ impl Bucket {
     }
 
     /// The replicas that get copies from the owner: the backup, and a target that is a third node.
-    pub fn followers(&self) -> impl Iterator<Item = Replica> + use<> {
+    pub fn receivers(&self) -> impl Iterator<Item = Replica> + use<> {
         self.backup.into_iter().chain(self.next_backup())
     }
 

@@ -16,8 +16,9 @@
 //!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
 //! * I4: a node that does not follow the log gets a bucket only if no other node can. As a backup
 //!   it keeps its buckets, and becomes their owner when that one drains or dies.
-//! * I5: buckets move only while all their holders are well, because saves may wait for a target.
-//!   The leader cancels all moves at the first trouble, and when none has ended for [`CALM`].
+//! * I5: buckets move only while all their holders are healthy, because saves may wait for a target.
+//!   The leader cancels all moves at the first trouble, and when none has ended for
+//!   [`STABLE_FOR`]. It cannot do so while placement is paused.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -34,7 +35,7 @@ use crate::membership::{Member, State};
 use crate::time::{Time, Timer, Wake};
 
 /// Buckets are spread when they and the members have not changed for this long.
-const CALM: Duration = Duration::from_secs(10);
+const STABLE_FOR: Duration = Duration::from_secs(10);
 /// After moves got stuck, the next ones wait for this long.
 const AFTER_STUCK: Duration = Duration::from_secs(60);
 
@@ -45,9 +46,9 @@ pub(super) struct SessionPlacement {
     proposed: Option<(Time, u16, Epoch)>,
     /// What each member held at the last review; empty if buckets could not move then.
     held: BTreeMap<Peer, Held>,
-    /// Fires when `held` has not changed for [`CALM`]. Then moves begin, or stuck ones are
+    /// Fires when `held` has not changed for [`STABLE_FOR`]. Then moves begin, or stuck ones are
     /// cancelled.
-    calm: Timer,
+    stable: Timer,
     /// No move begins before this time.
     resumes_at: Time,
 }
@@ -80,31 +81,35 @@ impl SessionPlacement {
         let lags = |it: &Peer| is_stalled(cluster, *it) || review.is_behind(it.node);
         plan.lagging = members.values().map(Member::peer).filter(lags).collect();
         let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
-        let may_move = placement.running_restart().is_none() && plan.are_holders_well();
+        let may_move = placement.running_restart().is_none() && plan.are_holders_healthy();
         let held = may_move.then(|| plan.held_by_all()).unwrap_or_default();
         if held != self.held {
             self.held = held;
-            self.calm.set(self.resumes_at.max(now + CALM));
+            self.stable.set(self.resumes_at.max(now + STABLE_FOR));
         }
-        let is_due = self.calm.fire(now);
+        let is_due = self.stable.fire(now);
         if is_due && self.held.values().any(|held| held[AS_TARGET] > 0) {
             self.resumes_at = now + AFTER_STUCK;
         }
-        plan.cancels_moves = is_due || !may_move;
+        plan.cancels_moves = is_due || !may_move || now < self.resumes_at;
         let mut placements = plan.placements(buckets);
         if placements.is_empty() && may_move && is_due {
             placements = plan.moves(buckets);
         }
         self.proposed = placements.first().map(|it| (now, it.bucket, it.expected));
+        if !plan.lagging.is_empty() {
+            // No input reports that a node follows the log again.
+            review.again_at(now + STABLE_FOR);
+        }
         if self.proposed.is_some() {
             // If the proposal is lost, no change will start the timer.
-            self.calm.set(self.resumes_at.max(now + CALM));
+            self.stable.set(self.resumes_at.max(now + STABLE_FOR));
             review.again_at(now + RETRY);
             let buckets = placements;
             review.propose(Command::Sessions(SessionCommand::Place { buckets }));
         } else if is_waiting {
             review.again_at(grace_end);
-        } else if let Some(due) = self.calm.deadline(Wake::Placement) {
+        } else if let Some(due) = self.stable.deadline(Wake::Placement) {
             review.again_at(due.at);
         }
     }
@@ -148,16 +153,16 @@ impl<'a> Plan<'a> {
     }
 
     /// Whether every holder is alive, follows the log and does not drain.
-    fn are_holders_well(&self) -> bool {
+    fn are_holders_healthy(&self) -> bool {
         self.held.keys().all(|peer| {
             let member = self.members.get(&peer.node);
-            member.is_some_and(|it| it.peer() == *peer && self.is_well(it))
+            member.is_some_and(|it| it.peer() == *peer && self.is_healthy(it))
         })
     }
 
-    /// What the members that are well hold, even if it is nothing.
+    /// What the members that are healthy hold, even if it is nothing.
     fn held_by_all(&self) -> BTreeMap<Peer, Held> {
-        let well = self.members.values().filter(|it| self.is_well(it));
+        let well = self.members.values().filter(|it| self.is_healthy(it));
         well.map(|it| (it.peer(), self.held(it.peer()))).collect()
     }
 
@@ -281,19 +286,19 @@ impl<'a> Plan<'a> {
             let held = self.held(*peer)[part];
             (self.lagging.contains(peer), is_near, held, draw)
         };
-        let fit = self.members.values().filter(|it| self.is_fit(it));
-        fit.filter(is_other).map(Member::peer).min_by_key(cost)
+        let eligible = self.members.values().filter(|it| self.is_eligible(it));
+        eligible.filter(is_other).map(Member::peer).min_by_key(cost)
     }
 
     /// Whether a member may get buckets.
-    fn is_fit(&self, member: &Member) -> bool {
+    fn is_eligible(&self, member: &Member) -> bool {
         let is_draining = self.draining.contains(&member.peer());
         member.state == State::Alive && !member.is_witness && !is_draining
     }
 
     /// Whether it also follows the log.
-    fn is_well(&self, member: &Member) -> bool {
-        self.is_fit(member) && !self.lagging.contains(&member.peer())
+    fn is_healthy(&self, member: &Member) -> bool {
+        self.is_eligible(member) && !self.lagging.contains(&member.peer())
     }
 
     /// Whether two members are in the same zone.

@@ -1158,7 +1158,7 @@ fn buckets_go_to_a_voter_that_is_behind_only_if_there_is_no_other() {
 }
 
 #[test]
-fn buckets_move_after_ten_calm_seconds_and_no_longer_than_their_target_is_well() {
+fn buckets_move_after_ten_stable_seconds_and_only_while_their_target_is_healthy() {
     use crate::control::SessionCommand;
 
     // Applies what the leader proposes, and counts the buckets that have a target then.

@@ -15,9 +15,9 @@
 //! 2. n1 dies before the reply is out. The client connects to n4, which resumes `s` and becomes its
 //!    holder. The client repeats request 7, n4 finds that it is done, and repeats "12".
 //! 3. n2 dies. The leader makes n3 the owner, which holds a copy of everything that was ever saved.
-//! 4. n2 returns, and the leader makes it the target of the bucket. n3 copies all sessions to it,
-//!    and each change to both n2 and the backup. When n2 has them all, n3 proposes the switchover.
-//!    Only from then on do its answers wait for n2, which is the backup once the log has decided.
+//! 4. n2 returns, and the leader makes it the target of the bucket. n3 copies all sessions to it.
+//!    From n2's first confirmation on, answers wait for n2 as well as for the backup. When n2 has
+//!    all earlier changes, n3 proposes the switchover, and n2 replaces the backup.
 //!
 //! * I1: owner and backup both hold every change that was confirmed as saved, unless no other node
 //!   lives.
@@ -264,8 +264,10 @@ struct Copying {
     sent_at: Time,
     /// All changes that are not confirmed.
     changes: Vec<Stamp>,
-    /// The last change that each of them has confirmed.
+    /// The last change that each replica has confirmed.
     confirmed: BTreeMap<Replica, Stamp>,
+    /// The last change whose answer did not wait for the target. A switchover waits for it.
+    before_target: Stamp,
     /// Answers, each with the change that must be confirmed first.
     waiting: Vec<(Stamp, Asker, Answer)>,
 }
@@ -290,7 +292,7 @@ pub struct Sessions {
     me: Peer,
     /// The placement, as far as the log is applied here.
     buckets: BTreeMap<u16, Bucket>,
-    /// The sessions of the buckets that this node owns or backs up.
+    /// The sessions of the buckets that this node is a replica of.
     held: BTreeMap<u16, Store>,
     /// Pending requests, each with the time since which it waits under the current placement.
     asks: BTreeMap<Ticket, (Ask, Time)>,
@@ -299,7 +301,7 @@ pub struct Sessions {
     propose_start_at: Time,
     copies: BTreeMap<SessionId, Copying>,
     copy_again: Timers<SessionId>,
-    /// Copies for a new backup that wait for their turn.
+    /// Copies for a new backup or a target that wait for their turn.
     queue: BTreeSet<SessionId>,
     /// Those that have had their turn and are not confirmed. Copies of fresh changes do not count:
     /// under load they would take all turns.
@@ -314,10 +316,10 @@ pub struct Sessions {
     frozen_at: Option<Time>,
     /// When the host last asked for a handover.
     switchover_at: Option<Time>,
-    /// The buckets whose targets have caught up. The log may end their moves at any moment, so
-    /// every answer waits for the backup and the target.
-    switching: BTreeSet<u16>,
-    /// When to propose their switchover.
+    /// The moving buckets whose targets have confirmed a copy, so that answers wait for them, too.
+    /// True once the target has all earlier changes.
+    switching: BTreeMap<u16, bool>,
+    /// When to propose the switchover of the latter.
     switch: Timer,
     sweep: Timer,
     migrated: u64,
@@ -346,7 +348,7 @@ impl Sessions {
             frozen: Timer::stopped(),
             frozen_at: None,
             switchover_at: None,
-            switching: BTreeSet::new(),
+            switching: BTreeMap::new(),
             switch: Timer::stopped(),
             sweep: Timer::stopped(),
             migrated: 0,
@@ -388,7 +390,7 @@ impl Sessions {
         own.into_iter().fold(again, Deadline::earliest)
     }
 
-    /// The owner and the backup of a bucket, as far as the log is applied here.
+    /// The placement of a bucket, as far as the log is applied here.
     #[must_use]
     pub fn bucket(&self, number: u16) -> Option<&Bucket> {
         self.buckets.get(&number)
@@ -398,11 +400,13 @@ impl Sessions {
     #[must_use]
     pub fn status(&self, now: Time) -> Status {
         let stores = self.owned().filter_map(|(number, _)| self.held.get(number));
-        let backups = self.buckets.values().flat_map(Bucket::followers);
+        let backups = self.buckets.values().flat_map(Bucket::receivers);
         let moving = self.owned().filter(|(_, it)| it.target.is_some());
         let only_for_target = moving.map(|(number, bucket)| {
-            let all = self.copies.range(SessionId::all_of(*number));
-            all.filter(|(_, it)| it.is_at(bucket.backup)).count()
+            let ids = SessionId::all_of(*number);
+            let all = self.copies.range(ids.clone());
+            all.filter(|(id, it)| *id == ids.start() || it.is_at(bucket.backup))
+                .count()
         });
         let uncopied = self.copies.len() - only_for_target.sum::<usize>();
         let per_copy = now.since(self.copying_since).checked_div(self.copied);
@@ -432,7 +436,8 @@ impl Sessions {
         }
         self.frozen.fire(now);
         if self.switch.fire(now) {
-            self.propose_switchover(self.switching.iter().copied(), out);
+            let ready = self.switching.iter().filter(|(_, is_ready)| **is_ready);
+            self.propose_switchover(ready.map(|(number, _)| *number), out);
         }
         if self.sweep.fire(now) {
             self.end_idle(now, out);
@@ -459,7 +464,7 @@ impl Sessions {
                 record,
             } => {
                 // If the log names this pair here only later, the owner sends the copy again.
-                if self.follower(session, epoch, from, self.me.node).is_some()
+                if self.receiver(session, epoch, from, self.me.node).is_some()
                     && self.store(session).accept_copy(now, session, stamp, record)
                 {
                     let copied = Message::Copied {
@@ -475,7 +480,7 @@ impl Sessions {
                 session,
                 stamp,
             } => {
-                if let Some(by) = self.follower(session, epoch, self.me.node, from) {
+                if let Some(by) = self.receiver(session, epoch, self.me.node, from) {
                     self.on_copied(now, session, by, stamp, out);
                 }
             }
@@ -547,14 +552,14 @@ impl Sessions {
         };
         let may_lag = matches!(ask.request, Request::Save { may_lag: true, .. })
             && self.changes_at_risk(number) < LAG_MAX
-            && !self.switching.contains(&number)
+            && !self.switching.contains_key(&number)
             && self
                 .switchover_at
                 .is_none_or(|at| now >= at + AFTER_SWITCHOVER);
         let stamp = self.next_stamp(bucket);
         let (answer, is_changed) = self.store(session).execute(now, stamp, &ask);
-        // A refusal changes nothing that the backup must know of. A repeated request may: this
-        // node keeps the unconfirmed changes of an earlier time as the owner.
+        // The backup need not know of a refusal. A repeated request is copied again, because this
+        // node may hold an unconfirmed change from when it last owned the bucket.
         let is_refused = matches!(answer, Answer::Moved | Answer::Full);
         let copying = self.copies.get(&session);
         let is_under_way = copying.is_some_and(|it| !it.is_at(bucket.backup));
@@ -614,14 +619,14 @@ impl Sessions {
         {
             let store = self.held.get(&session.bucket());
             let record = store.and_then(|it| Some(&it.records.get(&session)?.record));
-            for follower in bucket.followers().filter(|it| !copying.is_at([*it])) {
+            for receiver in bucket.receivers().filter(|it| !copying.is_at([*it])) {
                 let message = Message::Copy {
                     epoch: bucket.epoch,
                     session,
                     stamp: copying.stamp,
                     record: record.cloned(),
                 };
-                let to = follower.peer.node;
+                let to = receiver.peer.node;
                 out.push(Output::Send { to, message });
             }
             let again_at = backoff(now, copying.sent_at, COPY_AGAIN);
@@ -656,10 +661,24 @@ impl Sessions {
         let confirmed = copying.confirmed.entry(by).or_default();
         *confirmed = stamp.max(*confirmed);
         self.dequeued.remove(&session);
+        self.begin_switching(session.bucket(), by);
         self.settle_copy(now, session, out);
         self.send_queued(now, out);
         if self.frozen.is_set() && self.copies.is_empty() {
             self.switch_over(out);
+        }
+    }
+
+    /// Makes the answers of a bucket wait for its target, if that has just confirmed its first copy.
+    fn begin_switching(&mut self, number: u16, confirmer: Replica) {
+        let is_target = self
+            .bucket(number)
+            .is_some_and(|it| it.target == Some(confirmer));
+        if is_target && !self.switching.contains_key(&number) {
+            self.switching.insert(number, false);
+            for (_, copying) in self.copies.range_mut(SessionId::all_of(number)) {
+                copying.before_target = copying.stamp;
+            }
         }
     }
 
@@ -669,21 +688,21 @@ impl Sessions {
         let Some((bucket, copying)) = bucket.zip(self.copies.get_mut(&session)) else {
             return;
         };
-        let by_all = copying.confirmed_by(bucket.followers());
-        let saved = match self.switching.contains(&number) {
+        let by_all = copying.confirmed_by(bucket.receivers());
+        let saved = match self.switching.contains_key(&number) {
             true => by_all,
             false => copying.confirmed_by(bucket.backup),
         };
         let ready = copying.waiting.extract_if(.., |(at, ..)| *at <= saved);
         let ready: Vec<_> = ready.collect();
-        // Changes count toward `UNCONFIRMED_MAX`. Those of a stored session need not count for a
-        // slow target, since the bucket bounds them.
+        // A silent target must not stop a bucket at `UNCONFIRMED_MAX`. But nothing else bounds the
+        // copies of sessions that are not stored, so those count until the target has them.
         let store = self.held.get(&number);
         let is_stored = store.is_some_and(|it| it.records.contains_key(&session));
         let done = if is_stored { saved } else { by_all };
         copying.changes.retain(|it| *it > done);
-        let is_follower = |replica: &Replica| bucket.followers().any(|it| it == *replica);
-        copying.confirmed.retain(|replica, _| is_follower(replica));
+        let is_receiver = |replica: &Replica| bucket.receivers().any(|it| it == *replica);
+        copying.confirmed.retain(|replica, _| is_receiver(replica));
         if copying.stamp <= by_all {
             self.forget_copy(session);
             self.copied = self.copied.saturating_add(1);
@@ -691,9 +710,13 @@ impl Sessions {
         for (_, asker, answer) in ready {
             self.send_answer(asker, answer, out);
         }
-        let has_caught_up = bucket.target.is_some() && self.uncopied(number).next().is_none();
-        if has_caught_up && self.switching.insert(number) && !self.switch.is_set() {
-            self.switch.set(now + SWITCH_BATCH);
+        let is_caught_up = |it: &Copying| it.confirmed_by(bucket.receivers()) >= it.before_target;
+        if let Some(is_ready @ false) = self.switching.get_mut(&number) {
+            let mut copies = self.copies.range(SessionId::all_of(number));
+            *is_ready = copies.all(|(_, it)| is_caught_up(it));
+            if *is_ready && !self.switch.is_set() {
+                self.switch.set(now + SWITCH_BATCH);
+            }
         }
     }
 
@@ -848,7 +871,7 @@ impl Sessions {
     fn queue_copies(&mut self, now: Time, number: u16, before: Option<Bucket>, bucket: Bucket) {
         let is_known = |it: &Replica| before.and_then(|old| old.replica(it.peer)) == Some(*it);
         let mut stamps = Vec::new();
-        if !bucket.followers().all(|it| is_known(&it)) {
+        if !bucket.receivers().all(|it| is_known(&it)) {
             let all = self
                 .held
                 .get(&number)
@@ -861,7 +884,7 @@ impl Sessions {
         }
         for (session, stamp) in stamps {
             let copying = self.copies.entry(session).or_insert_with(|| Copying {
-                confirmed: (bucket.followers().filter(is_known))
+                confirmed: (bucket.receivers().filter(is_known))
                     .map(|it| (it, stamp))
                     .collect(),
                 ..Copying::default()
@@ -895,7 +918,7 @@ impl Sessions {
 
     /// The replica on `node`, if it gets the copies of a session from `owner` and `epoch` is in
     /// force (I2). One of the two is this node, which must be named in its present boot.
-    fn follower(
+    fn receiver(
         &self,
         session: SessionId,
         epoch: Epoch,
@@ -904,8 +927,8 @@ impl Sessions {
     ) -> Option<Replica> {
         let bucket = self.bucket(session.bucket())?;
         let is_in_force = bucket.epoch == epoch && bucket.replica(self.me).is_some();
-        let follower = bucket.followers().find(|it| it.peer.node == node);
-        follower.filter(|_| is_in_force && bucket.owner.peer.node == owner)
+        let receiver = bucket.receivers().find(|it| it.peer.node == node);
+        receiver.filter(|_| is_in_force && bucket.owner.peer.node == owner)
     }
 
     /// Where a session is stored. This node must be a replica of its bucket.

@@ -1,4 +1,4 @@
-//! The sessions of one bucket, as its owner or its backup stores them.
+//! The sessions of one bucket, as each of its replicas stores them.
 
 use alloc::collections::BTreeMap;
 

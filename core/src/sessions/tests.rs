@@ -735,7 +735,7 @@ fn target_that_does_not_answer_delays_no_save_and_gets_no_bucket() {
 }
 
 #[test]
-fn saves_wait_for_the_target_once_the_switchover_is_proposed() {
+fn saves_wait_for_a_target_that_has_confirmed_a_copy() {
     let mut cluster = Cluster::new();
     cluster.held(3, holder(3, 1), Request::Open);
     cluster.place_moving(1, Some(2), Some(4));
@@ -750,6 +750,26 @@ fn saves_wait_for_the_target_once_the_switchover_is_proposed() {
     cluster.run();
     assert_eq!(cluster.answers.get(&saved), Some(&Answer::Saved));
     assert!(!cluster.nodes[&2].held.contains_key(&0), "it is replaced");
+}
+
+#[test]
+fn bucket_moves_although_its_target_is_always_one_save_behind() {
+    let mut cluster = Cluster::new();
+    cluster.held(1, holder(1, 1), Request::Open);
+    cluster.place_moving(1, Some(2), Some(4));
+    for sequence in 1..=5 {
+        // Each save begins before the confirmations of the last one arrive.
+        let late = core::mem::take(&mut cluster.messages);
+        let ask = ask_input(100 + sequence, SESSION, holder(1, 1), save(sequence, "x"));
+        cluster.step(1, ask);
+        for (from, to, message) in late {
+            cluster.step(to.0, Input::Received { from, message });
+        }
+        cluster.now = cluster.now + SWITCH_BATCH;
+        cluster.step(1, Input::Tick);
+        assert!(!cluster.nodes[&1].copies.is_empty());
+    }
+    assert_eq!(cluster.proposed.len(), 1);
 }
 
 /// n1 does a save whose copy is lost, and hands the bucket over. It gets the bucket back before

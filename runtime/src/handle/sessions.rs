@@ -152,8 +152,8 @@ impl<S: Runtime> Sessions<S> {
     /// get them back after 10 s. So use `drain` unless this node alone stops, and at once.
     ///
     /// It waits until nearly all sessions are copied, which
-    /// [`Status::copied_in`](sessions::Status::copied_in) estimates, and then delays changes to
-    /// them until the control log has committed the move, for at most 500 ms. If the future is
+    /// [`Status::copied_in`](sessions::Status::copied_in) estimates, and then answers no request
+    /// until the control log has committed the move, for at most 500 ms. If the future is
     /// dropped, the sessions that are left stay here. Without a quorum it waits for one.
     ///
     /// # Errors

@@ -532,7 +532,7 @@ impl Simulation {
             // The node that a session runs on may end it, also after it has turned hostile.
             let is_honest = is_honest(holder.peer)
                 && is_honest(bucket.owner.peer)
-                && bucket.followers().all(|it| is_honest(it.peer));
+                && bucket.receivers().all(|it| is_honest(it.peer));
             let session = KnownSession {
                 id,
                 holder: *holder,
