@@ -215,8 +215,9 @@ impl<S: Runtime> RoleHandle<S> {
     /// [`Error::Refused`] when the leadership transfer fails, or the role
     /// does not follow the leader within `control.proposal_timeout`. [`Error::Exclusive`] when the
     /// role is exclusive and any node holds it, this one included: the holder may still be working.
-    /// See [`HeldRole::hand_over`] and [`confirm_stopped`](Self::confirm_stopped). Without a
-    /// quorum, [`Error::Refused`] or [`Error::NoDecision`].
+    /// See [`HeldRole::hand_over`] and [`confirm_stopped`](Self::confirm_stopped). An exclusive
+    /// role on the leader moves after its lease instead. Without a quorum, [`Error::Refused`] or
+    /// [`Error::NoDecision`].
     pub async fn switch_over(&self, to: NodeId) -> Result<Epoch, Error> {
         self.move_to(to, None).await
     }
@@ -233,6 +234,11 @@ impl<S: Runtime> RoleHandle<S> {
         let spec = view.role_spec(&role);
         if spec.is_some_and(|it| it.placement == Placement::Leader) {
             self.manager.transfer_leadership(Some(to)).await?;
+            let needs_release = spec.is_some_and(|it| it.exclusive) && view.pause.is_none();
+            if let Some(ended) = ended.filter(|_| needs_release) {
+                // Otherwise the new leader waits for the end of the lease.
+                let _repeated_in_the_background = self.confirm_stopped(ended).await;
+            }
             let there = |state: &&RoleState| state.holder.is_some_and(|holder| holder.node == to);
             let granted = |later: &PublishedView| {
                 if let Some(state) = later.roles.get(&role).filter(there) {
@@ -389,8 +395,9 @@ impl<S: Runtime> HeldRole<S> {
         }
     }
 
-    /// Releases the role. Call it after all work for the role has ended. Another node then gets the
-    /// role at once, even an exclusive one. Dropping a `HeldRole` does not release the role.
+    /// Releases the role. Call it after all work for the role has ended. The leader then grants it
+    /// again at once, even an exclusive one, and may choose this node. To move the role, use
+    /// [`hand_over`](Self::hand_over). Dropping a `HeldRole` does not release the role.
     ///
     /// This node loses the role as soon as the call begins: [`acquired`](RoleHandle::acquired)
     /// waits for a new epoch. After an error, or if the future is dropped, the node repeats the
