@@ -69,7 +69,7 @@ impl Bucket {
         self.target.filter(|it| Some(*it) != self.backup)
     }
 
-    /// The owner, the backup and the target, in the order of [`Held`].
+    /// The owner, the backup and the target, in the order of [`BucketCounts`].
     fn replicas(&self) -> impl Iterator<Item = Replica> {
         let others = self.backup.into_iter().chain(self.target);
         [self.owner].into_iter().chain(others)
@@ -86,8 +86,8 @@ fn are_apart(owner: Peer, backup: Option<Peer>, target: Option<Peer>) -> bool {
 }
 
 /// How many buckets a process holds, by its part in them.
-pub type Held = [usize; 3];
-/// The index of the buckets that it owns in [`Held`].
+pub type BucketCounts = [usize; 3];
+/// The index of the buckets that it owns in [`BucketCounts`].
 pub const AS_OWNER: usize = 0;
 /// The index of those that it is the backup of.
 pub const AS_BACKUP: usize = 1;
@@ -163,7 +163,7 @@ pub struct Buckets {
     pub(super) is_started: bool,
     pub(super) placed: BTreeMap<u16, Bucket>,
     /// How many each process holds.
-    holders: BTreeMap<Peer, Held>,
+    holders: BTreeMap<Peer, BucketCounts>,
 }
 
 impl Buckets {
@@ -187,7 +187,7 @@ impl Buckets {
 
     /// How many each process holds.
     #[must_use]
-    pub fn holders(&self) -> &BTreeMap<Peer, Held> {
+    pub fn holders(&self) -> &BTreeMap<Peer, BucketCounts> {
         &self.holders
     }
 
@@ -199,7 +199,7 @@ impl Buckets {
         for (part, replica) in before.iter().flat_map(Bucket::replicas).enumerate() {
             if let Some(held) = self.holders.get_mut(&replica.peer) {
                 held[part] -= 1;
-                if *held == Held::default() {
+                if *held == BucketCounts::default() {
                     self.holders.remove(&replica.peer);
                 }
             }

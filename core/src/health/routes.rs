@@ -47,13 +47,13 @@ struct Link {
 
 /// The links of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Row {
+struct MemberLinks {
     links: Vec<Link>,
     /// For each link, the latency and the quality that this member publishes.
     published: Vec<(u16, u8)>,
 }
 
-impl Row {
+impl MemberLinks {
     fn find(&self, to: u16) -> Option<usize> {
         self.links.iter().position(|link| link.to == to)
     }
@@ -73,7 +73,7 @@ pub struct LinkTable {
     places: IdMap<NodeId, u16>,
     /// The members and their links, by place.
     nodes: Vec<NodeId>,
-    rows: Vec<Row>,
+    rows: Vec<MemberLinks>,
 }
 
 /// How a node reaches a member.
@@ -96,7 +96,7 @@ impl LinkTable {
         if let (Ok(place), false) = (place, self.places.contains(&node)) {
             self.places.insert(node, place);
             self.nodes.push(node);
-            self.rows.push(Row::default());
+            self.rows.push(MemberLinks::default());
         }
     }
 
@@ -131,7 +131,7 @@ impl LinkTable {
         let Some(&owner) = self.places.get(&owner) else {
             return 0;
         };
-        let mut row = Row {
+        let mut row = MemberLinks {
             links: Vec::with_capacity(links.len()),
             published: Vec::with_capacity(links.len()),
         };

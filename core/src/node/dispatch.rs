@@ -361,7 +361,7 @@ impl Node {
         let node = event.peer().node;
         let has_died = matches!(event, MemberEvent::Died { .. });
         let is_gone = has_died || matches!(event, MemberEvent::Left { .. });
-        // Raft and the connections are below the view, so they get the facts themselves.
+        // Raft and `links` cannot read `Cluster`, so they get the changes as inputs.
         if let MemberEvent::Joined(Member { address, .. }) | MemberEvent::Moved { address, .. } =
             event
         {
@@ -402,7 +402,8 @@ impl Node {
             }
             raft::Output::Send { to, message } => next.push(send(to, Message::Raft(message))),
             raft::Output::Promise { to, message } => {
-                // This request wrote nothing, so it is a heartbeat or confirms reads.
+                // The reply to a heartbeat wrote nothing, and waits only for an earlier write. An
+                // interim reply lets the leader keep its quorum meanwhile.
                 if to != self.me.node && self.gate.waits_for_last_write() {
                     next.extend(
                         message

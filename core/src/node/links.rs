@@ -12,10 +12,11 @@
 //!   only when the direct connection breaks do the nodes use it. An end whose direct connection is
 //!   half-open learns that by the first message that comes over the detour.
 //! * I2: at most one dial per address is under way.
-//! * I3: what waits is bounded: [`OUTBOX_MAX`] messages per node, none older than [`OUTBOX_AGE`].
+//! * I3: what waits is bounded: [`OUTBOX_MAX`] messages per node. One that is older than
+//!   [`OUTBOX_AGE`] is never sent.
 //!
-//! A node that rejects this one is dialled only on explicit requests with its address, at the pace
-//! of its timer: otherwise each message to it would dial it again.
+//! A rejection clears the address of the node, or each message to it would dial it again. Only an
+//! explicit `Dial` reaches it then.
 //!
 //! Deliberately absent: timers. A dial is repeated when there is something to send and the backoff
 //! has passed; subsystems that need an answer (probes, heartbeats, rejoin) keep sending.
@@ -105,9 +106,9 @@ pub(super) enum Input {
 /// The outputs of the connection table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Output {
-    /// A node became reachable.
+    /// A connection is now in use. This may repeat without a `Down`.
     Up(Arrival),
-    /// The last connection to a node is gone.
+    /// The connection in use is gone. If a detour takes over, `Up` follows.
     Down { peer: Peer, was_direct: bool },
     /// The direct connection to a node is gone, and one through a relay is in use already.
     Relayed { node: NodeId, relay: NodeId },

@@ -368,8 +368,9 @@ impl Node {
     }
 
     /// Membership adopts a later boot of this node if the others remember one, as after a start
-    /// with a wrong clock. Roles and sessions then go to a boot that does not run. The record lets
-    /// the next start pass it. A lie must not take that start to where others doubt its boot.
+    /// with a wrong clock. Roles and sessions then go to a boot that does not run. This persists
+    /// the adopted boot, so that the next start takes a higher one. It skips boots near
+    /// `CLOCK_BOOT_MAX`: they may be forged, and the others would distrust the next one.
     fn record_boot_after(&mut self, before: u64) {
         let boot = self.membership.incarnation().boot();
         if before < boot && boot <= CLOCK_BOOT_MAX - u64::from(u32::MAX) {

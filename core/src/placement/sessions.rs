@@ -16,9 +16,9 @@
 //!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
 //! * I4: a node that does not follow the log gets a bucket only if no other node can. As a backup
 //!   it keeps its buckets, and becomes their owner when that one drains or dies.
-//! * I5: buckets move only while all their holders are healthy, because saves may wait for a target.
-//!   The leader cancels all moves at the first trouble, and when none has ended for
-//!   [`STABLE_FOR`]. It cannot do so while placement is paused.
+//! * I5: buckets move only while all replicas are healthy, because saves may wait for a target. The
+//!   leader cancels all moves at the first trouble, and when none has ended for [`STABLE_FOR`]. It
+//!   cannot do so while placement is paused.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -26,7 +26,7 @@ use core::time::Duration;
 
 use super::{NEW_LEADER_GRACE, RETRY, Review, is_stalled};
 use crate::control::sessions::{
-    AS_BACKUP, AS_OWNER, AS_TARGET, BUCKETS, Bucket, Buckets, Held, PLACED_MAX, Placement,
+    AS_BACKUP, AS_OWNER, AS_TARGET, BUCKETS, Bucket, BucketCounts, Buckets, PLACED_MAX, Placement,
 };
 use crate::control::{Command, SessionCommand};
 use crate::fingerprint::scramble;
@@ -42,10 +42,10 @@ const AFTER_STUCK: Duration = Duration::from_secs(60);
 /// What the leader has proposed about the buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct SessionPlacement {
-    /// The first bucket of the last proposal, as it was, and since when that is under way.
+    /// The pending proposal: its time, its first bucket, and that bucket's epoch then.
     proposed: Option<(Time, u16, Epoch)>,
     /// What each member held at the last review; empty if buckets could not move then.
-    held: BTreeMap<Peer, Held>,
+    held: BTreeMap<Peer, BucketCounts>,
     /// Fires when `held` has not changed for [`STABLE_FOR`]. Then moves begin, or stuck ones are
     /// cancelled.
     stable: Timer,
@@ -69,7 +69,7 @@ impl SessionPlacement {
             return review.again_at(at + RETRY);
         }
         let grace_end = review.leading + NEW_LEADER_GRACE;
-        // A member that may be invented gets nothing. It keeps what an earlier leader gave it.
+        // A member known only by gossip may not exist, so it gets no buckets unless it has some.
         let holds = |node| buckets.holders().keys().any(|it| it.node == node);
         let counts = |it: &Member| !cluster.membership.is_hearsay(it.node) || holds(it.node);
         let members = cluster.membership.members().filter(counts);
@@ -121,7 +121,7 @@ struct Plan<'a> {
     /// Unknown holders count as gone (I2), and dead ones are not waited for (I3).
     is_grace_over: bool,
     /// Buckets per process, with those that this plan has given it so far.
-    held: BTreeMap<Peer, Held>,
+    held: BTreeMap<Peer, BucketCounts>,
     draining: BTreeSet<Peer>,
     /// Those that do not follow the log, and so would not learn of a new bucket (I4).
     lagging: BTreeSet<Peer>,
@@ -161,7 +161,7 @@ impl<'a> Plan<'a> {
     }
 
     /// What the members that are healthy hold, even if it is nothing.
-    fn held_by_all(&self) -> BTreeMap<Peer, Held> {
+    fn held_by_all(&self) -> BTreeMap<Peer, BucketCounts> {
         let well = self.members.values().filter(|it| self.is_healthy(it));
         well.map(|it| (it.peer(), self.held(it.peer()))).collect()
     }
@@ -181,7 +181,7 @@ impl<'a> Plan<'a> {
             let held = self.held.values().map(|held| held[part]);
             held.sum::<usize>() == usize::from(BUCKETS)
         };
-        let keeps = |(peer, held): (&Peer, &Held)| {
+        let keeps = |(peer, held): (&Peer, &BucketCounts)| {
             self.stays(*peer)
                 && (held[AS_BACKUP] == 0 || !self.draining.contains(peer))
                 && (held[AS_TARGET] == 0 || !self.cancels_moves)
@@ -256,7 +256,7 @@ impl<'a> Plan<'a> {
         self.held.entry(to).or_default()[part] += 1;
     }
 
-    fn held(&self, peer: Peer) -> Held {
+    fn held(&self, peer: Peer) -> BucketCounts {
         self.held.get(&peer).copied().unwrap_or_default()
     }
 
@@ -275,9 +275,9 @@ impl<'a> Plan<'a> {
         member.is_some_and(|it| it.peer() == peer && it.state == State::Dead)
     }
 
-    /// The live member that holds the fewest buckets, for a backup in another zone than the owner
-    /// if there is one. Equals are drawn by the bucket, so that the buckets of a dead node go to
-    /// all.
+    /// The best eligible member: one that follows the log, then one outside the zone of `beside`,
+    /// then the one with the fewest buckets. A hash of the bucket breaks ties, so that the buckets
+    /// of a dead node go to all.
     fn candidate(&self, number: u16, part: usize, beside: Option<Peer>) -> Option<Peer> {
         let is_other = |member: &&Member| beside.is_none_or(|peer| peer.node != member.node);
         let cost = |peer: &Peer| {

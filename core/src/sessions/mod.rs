@@ -22,10 +22,11 @@
 //! * I1: owner and backup both hold every change that was confirmed as saved, unless no other node
 //!   lives.
 //! * I2: a backup takes copies under the epoch in force only. An owner that was replaced and does
-//!   not know it can therefore save nothing, nor say that a session is lost.
+//!   not know it can therefore save nothing, nor say that a session is lost. Saves with `may_lag`
+//!   are exempt from I1 and I2, up to `LAG_MAX` changes in a bucket.
 //! * I3: a session has one holder, the last to open or resume it; others can save nothing.
 //! * I4: a request takes effect once: a save with a number that is done changes nothing. If it
-//!   differs from the first save, its holder has missed that one, and must not reply to the client.
+//!   differs from the first save, its holder has a stale state, and must not reply to the client.
 //!
 //! Deliberately absent: sessions on disk. They live as long as one of their two nodes does.
 
@@ -59,13 +60,13 @@ pub const BUCKET_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const IDLE: Duration = Duration::from_secs(3600);
 /// Requests of this node that may wait for their answers.
 pub const ASKS_MAX: usize = 32 * 1024;
-/// A request without an answer is first sent again after this long.
+/// A request without an answer is first retransmitted after this long.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// A request that finds a node not ready is first sent again after this long.
+/// A request that finds a node not ready is first retransmitted after this long.
 const NOT_OWNER_AGAIN: Duration = Duration::from_millis(20);
-/// A copy that the backup does not confirm is first sent again after this long.
+/// A copy that the backup does not confirm is first retransmitted after this long.
 const COPY_AGAIN: Duration = Duration::from_millis(100);
-/// The longest pause before a request or a copy is sent again.
+/// The longest pause before a request or a copy is retransmitted.
 const AGAIN_MAX: Duration = Duration::from_secs(2);
 /// Copies for a new backup that are under way at a time. Those of fresh changes go at once.
 const COPIES_MAX: usize = 256;
@@ -80,9 +81,9 @@ const FREEZE: Duration = Duration::from_millis(500);
 /// The log decides a handover within this time. Until then every answer waits for the backup.
 const AFTER_SWITCHOVER: Duration = Duration::from_secs(30);
 /// Buckets that reach their targets within this time share one entry of the log.
-const SWITCH_BATCH: Duration = Duration::from_millis(20);
+const MOVE_BATCH: Duration = Duration::from_millis(20);
 /// How often idle sessions are looked for.
-const SWEEP: Duration = Duration::from_secs(60);
+const IDLE_SCAN: Duration = Duration::from_secs(60);
 
 /// What a host asks the owner to do with a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -318,10 +319,10 @@ pub struct Sessions {
     switchover_at: Option<Time>,
     /// The moving buckets whose targets have confirmed a copy, so that answers wait for them, too.
     /// True once the target has all earlier changes.
-    switching: BTreeMap<u16, bool>,
-    /// When to propose the switchover of the latter.
-    switch: Timer,
-    sweep: Timer,
+    moves: BTreeMap<u16, bool>,
+    /// When to propose the moves whose targets have caught up.
+    move_timer: Timer,
+    idle_scan: Timer,
     migrated: u64,
     /// Messages of this node to itself.
     loopback: VecDeque<Message>,
@@ -348,9 +349,9 @@ impl Sessions {
             frozen: Timer::stopped(),
             frozen_at: None,
             switchover_at: None,
-            switching: BTreeMap::new(),
-            switch: Timer::stopped(),
-            sweep: Timer::stopped(),
+            moves: BTreeMap::new(),
+            move_timer: Timer::stopped(),
+            idle_scan: Timer::stopped(),
             migrated: 0,
             loopback: VecDeque::new(),
         }
@@ -386,7 +387,7 @@ impl Sessions {
     pub fn deadline(&self) -> Option<Deadline> {
         let why = Wake::Session;
         let again = Deadline::earliest(self.ask_again.deadline(why), self.copy_again.deadline(why));
-        let own = [&self.frozen, &self.switch, &self.sweep].map(|it| it.deadline(why));
+        let own = [&self.frozen, &self.move_timer, &self.idle_scan].map(|it| it.deadline(why));
         own.into_iter().fold(again, Deadline::earliest)
     }
 
@@ -432,14 +433,14 @@ impl Sessions {
             self.send_ask(now, ticket, out);
         }
         while let Some(session) = self.copy_again.fire(now) {
-            self.repeat_copy(now, session, out);
+            self.retransmit_copy(now, session, out);
         }
         self.frozen.fire(now);
-        if self.switch.fire(now) {
-            let ready = self.switching.iter().filter(|(_, is_ready)| **is_ready);
+        if self.move_timer.fire(now) {
+            let ready = self.moves.iter().filter(|(_, is_ready)| **is_ready);
             self.propose_switchover(ready.map(|(number, _)| *number), out);
         }
-        if self.sweep.fire(now) {
+        if self.idle_scan.fire(now) {
             self.end_idle(now, out);
         }
     }
@@ -552,7 +553,7 @@ impl Sessions {
         };
         let may_lag = matches!(ask.request, Request::Save { may_lag: true, .. })
             && self.changes_at_risk(number) < LAG_MAX
-            && !self.switching.contains_key(&number)
+            && !self.moves.contains_key(&number)
             && self
                 .switchover_at
                 .is_none_or(|at| now >= at + AFTER_SWITCHOVER);
@@ -571,8 +572,8 @@ impl Sessions {
             copying.changes.push(stamp);
             self.send_copy(now, session, out);
         }
-        if !self.sweep.is_set() {
-            self.sweep.set(now + SWEEP);
+        if !self.idle_scan.is_set() {
+            self.idle_scan.set(now + IDLE_SCAN);
         }
         let waits = !may_lag && !is_refused && !mutant!(SavesWithoutBackup);
         if waits && let Some(copying) = self.copies.get_mut(&session) {
@@ -608,12 +609,12 @@ impl Sessions {
     fn send_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
         if let Some(copying) = self.copies.get_mut(&session) {
             copying.sent_at = now;
-            self.repeat_copy(now, session, out);
+            self.retransmit_copy(now, session, out);
         }
     }
 
     /// The same, without starting the backoff anew.
-    fn repeat_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
+    fn retransmit_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
         if let Some(bucket) = self.own_bucket(session)
             && let Some(copying) = self.copies.get(&session)
         {
@@ -661,7 +662,7 @@ impl Sessions {
         let confirmed = copying.confirmed.entry(by).or_default();
         *confirmed = stamp.max(*confirmed);
         self.dequeued.remove(&session);
-        self.begin_switching(session.bucket(), by);
+        self.await_target(session.bucket(), by);
         self.settle_copy(now, session, out);
         self.send_queued(now, out);
         if self.frozen.is_set() && self.copies.is_empty() {
@@ -669,13 +670,13 @@ impl Sessions {
         }
     }
 
-    /// Makes the answers of a bucket wait for its target, if that has just confirmed its first copy.
-    fn begin_switching(&mut self, number: u16, confirmer: Replica) {
+    /// Makes the answers of a bucket wait for its target, once that has confirmed a copy.
+    fn await_target(&mut self, number: u16, confirmer: Replica) {
         let is_target = self
             .bucket(number)
             .is_some_and(|it| it.target == Some(confirmer));
-        if is_target && !self.switching.contains_key(&number) {
-            self.switching.insert(number, false);
+        if is_target && !self.moves.contains_key(&number) {
+            self.moves.insert(number, false);
             for (_, copying) in self.copies.range_mut(SessionId::all_of(number)) {
                 copying.before_target = copying.stamp;
             }
@@ -689,7 +690,7 @@ impl Sessions {
             return;
         };
         let by_all = copying.confirmed_by(bucket.receivers());
-        let saved = match self.switching.contains_key(&number) {
+        let saved = match self.moves.contains_key(&number) {
             true => by_all,
             false => copying.confirmed_by(bucket.backup),
         };
@@ -711,11 +712,11 @@ impl Sessions {
             self.send_answer(asker, answer, out);
         }
         let is_caught_up = |it: &Copying| it.confirmed_by(bucket.receivers()) >= it.before_target;
-        if let Some(is_ready @ false) = self.switching.get_mut(&number) {
+        if let Some(is_ready @ false) = self.moves.get_mut(&number) {
             let mut copies = self.copies.range(SessionId::all_of(number));
             *is_ready = copies.all(|(_, it)| is_caught_up(it));
-            if *is_ready && !self.switch.is_set() {
-                self.switch.set(now + SWITCH_BATCH);
+            if *is_ready && !self.move_timer.is_set() {
+                self.move_timer.set(now + MOVE_BATCH);
             }
         }
     }
@@ -776,7 +777,7 @@ impl Sessions {
             }
         }
         if self.held.values().any(|store| !store.records.is_empty()) {
-            self.sweep.set(now + SWEEP);
+            self.idle_scan.set(now + IDLE_SCAN);
         }
     }
 
@@ -839,12 +840,12 @@ impl Sessions {
         if is_owner && before.is_some_and(|it| it.owner.peer != self.me) {
             let sessions = self.held.get(&number).map_or(0, |it| it.records.len());
             self.migrated += sessions as u64;
-            // These sessions may never get a request that starts the sweep.
-            if sessions > 0 && !self.sweep.is_set() {
-                self.sweep.set(now + SWEEP);
+            // These sessions may never get a request that starts the scan.
+            if sessions > 0 && !self.idle_scan.is_set() {
+                self.idle_scan.set(now + IDLE_SCAN);
             }
         }
-        self.switching.remove(&number);
+        self.moves.remove(&number);
         let mut uncopied: Vec<SessionId> = self.uncopied(number).collect();
         if before.is_some_and(|it| it.owner != bucket.owner) {
             for session in uncopied.drain(..) {

@@ -765,7 +765,7 @@ fn bucket_moves_although_its_target_is_always_one_save_behind() {
         for (from, to, message) in late {
             cluster.step(to.0, Input::Received { from, message });
         }
-        cluster.now = cluster.now + SWITCH_BATCH;
+        cluster.now = cluster.now + MOVE_BATCH;
         cluster.step(1, Input::Tick);
         assert!(!cluster.nodes[&1].copies.is_empty());
     }
