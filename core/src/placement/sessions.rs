@@ -82,7 +82,10 @@ impl SessionPlacement {
         plan.lagging = members.values().map(Member::peer).filter(lags).collect();
         let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
         let may_move = placement.running_restart().is_none() && plan.are_holders_healthy();
-        let held = may_move.then(|| plan.held_by_all()).unwrap_or_default();
+        let held = match may_move {
+            true => plan.held_by_all(),
+            false => BTreeMap::new(),
+        };
         if held != self.held {
             self.held = held;
             self.stable.set(self.resumes_at.max(now + STABLE_FOR));
@@ -162,8 +165,10 @@ impl<'a> Plan<'a> {
 
     /// What the members that are healthy hold, even if it is nothing.
     fn held_by_all(&self) -> BTreeMap<Peer, BucketCounts> {
-        let well = self.members.values().filter(|it| self.is_healthy(it));
-        well.map(|it| (it.peer(), self.held(it.peer()))).collect()
+        let healthy = self.members.values().filter(|it| self.is_healthy(it));
+        healthy
+            .map(|it| (it.peer(), self.held(it.peer())))
+            .collect()
     }
 
     /// The buckets that need another owner or backup, or whose move is cancelled.
