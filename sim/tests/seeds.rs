@@ -362,3 +362,31 @@ fn ignoring_a_removed_leader_in_a_later_term_is_no_violation() {
     let report = des::run(&quorate_sim::swarm::expand(12_860), Options::default());
     assert_eq!(report.violation, None);
 }
+
+/// After its pause, n1 has a connection in use and a spare one when it learns of n2's level.
+#[test]
+fn rejecting_a_node_may_close_the_connection_that_both_ends_keep() {
+    let text = "nodes 2
+        voters 1
+        config raft.lease_drift_ppm 50000
+        config bootstrap agreed
+        config transport.queue_bytes_max 65536
+        config transport.credit_bytes 4194304
+        config transport.streams_max 8
+        clients 0 every 26ms from 1s
+        zombies 0
+        readers 4 every 25ms
+        messages every 1s
+        sessions 6 every 35ms
+        at 212.375ms crash n1
+        at 212.375ms crash n2
+        at 212.375ms restart n1 older
+        at 779.375ms restart n2 older
+        at 1090.375ms pause n2 for 1.088s
+        at 1621.375ms pause leader for 3.49s
+        heal at 8.112s
+        end at 8.112s";
+    let plan = Scenario::parse("rejected", text).unwrap();
+    let report = des::run(&plan.plan(11_540_001_303).unwrap(), Options::default());
+    assert_eq!(report.violation, None);
+}

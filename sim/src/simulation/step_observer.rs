@@ -44,7 +44,14 @@ impl Simulation {
                 Action::Persist { lsn, record } => {
                     self.observe_record(index, before, *lsn, record);
                 }
-                Action::Send { to, message, .. } => {
+                Action::Send {
+                    link, to, message, ..
+                } => {
+                    if let Message::Membership(membership::Message::JoinRejected(_)) = message {
+                        // A rejection closes every connection, the one to keep as well.
+                        let id = self.hosts[index].id;
+                        self.checkers.duplicates_settle.down(id, *link);
+                    }
                     sends_page |= page_sent(action).is_some();
                     self.observe_send(index, *to, message);
                 }
