@@ -559,8 +559,8 @@ impl Membership {
             self.stats.gossip_messages_received += 1;
         }
         if self.is_alone(now) {
-            // No suspect has had a chance to refute. Otherwise two nodes that return together
-            // would confirm each other's old suspicions, and declare healthy members dead at once.
+            // No suspect could refute, so the timeouts restart. If they did not, two nodes that
+            // return together would confirm each other's old suspicions, and declare deaths.
             self.suspicions.postpone(now, false);
         }
         self.flap_damping

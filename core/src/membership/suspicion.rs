@@ -20,8 +20,8 @@
 //!
 //! * It grows with the local health score.
 //! * It begins again when the suspect has answered.
-//! * It begins again once when this node was paused, since the answer may lie in its inbox, or was
-//!   cut off, since the suspect has not got the accusation.
+//! * It begins again once after this node was paused or cut off. The answer may lie in its inbox,
+//!   or the accusation may never have arrived.
 //!
 //! When this node's own probe fails, a new timeout replaces the running one if it ends sooner.
 

@@ -670,7 +670,7 @@ impl Sessions {
         }
     }
 
-    /// Makes the answers of a bucket wait for its target, once that has confirmed a copy.
+    /// From the target's first confirmation on, the answers of its bucket wait for it.
     fn await_target(&mut self, number: u16, confirmer: Replica) {
         let is_target = self
             .bucket(number)
