@@ -165,5 +165,7 @@ mod list {
         SavesWithoutBackup => "saves-without-backup",
         /// A session takes what a former holder saves.
         SavesForFormerHolder => "saves-for-former-holder",
+        /// A bucket of sessions switches over before its replicas have all sessions.
+        SwitchoverBeforeCopies => "switchover-before-copies",
     }
 }

@@ -37,7 +37,7 @@ enum Act {
         kind: u8,
         sequence: u64,
     },
-    Switchover {
+    HandOver {
         at: u8,
     },
     Move {
@@ -311,7 +311,7 @@ impl Simulation {
                 };
                 self.sessions(node(at), sessions::Input::Ask { ticket, ask });
             }
-            Act::Switchover { at } => self.sessions(node(at), sessions::Input::Switchover),
+            Act::HandOver { at } => self.sessions(node(at), sessions::Input::HandOver),
             Act::Move {
                 bucket,
                 owner,

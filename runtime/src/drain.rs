@@ -113,11 +113,11 @@ pub(crate) async fn hand_over<S: Runtime>(
             .published
             .view()
             .is_some_and(|view| view.is_draining);
-        if status.buckets == 0 && (status.backups == 0 || !is_draining) {
+        if status.is_handed_over(is_draining) {
             return;
         }
         progress(&status);
-        let input = sessions::Input::Switchover;
+        let input = sessions::Input::HandOver;
         context.services.tell(ServiceEvent::Sessions(input));
         context.runtime.sleep(HAND_OVER_AGAIN).await;
     }

@@ -175,8 +175,8 @@ marks! {
     SessionReplyRepeated => "session-reply-repeated",
     /// A session was lost with both nodes that held it.
     SessionLost => "session-lost",
-    /// An owner had copied buckets of sessions to the nodes that the leader spreads them to.
-    SessionsSpread => "sessions-spread",
+    /// An owner had copied buckets of sessions that move, and proposed their switchover.
+    SessionsMoved => "sessions-moved",
 }
 
 /// The situations that occurred.

@@ -39,6 +39,7 @@ built_in! {
     "broken-link",
     "detour",
     "relayed-node-restarts",
+    "sessions-drain",
     "sessions-spread",
     "hostile-peers",
     "zones-parted-for-43s",

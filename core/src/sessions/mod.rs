@@ -18,6 +18,8 @@
 //! 4. n2 returns, and the leader makes it the target of the bucket. n3 copies all sessions to it.
 //!    From n2's first confirmation on, answers wait for n2 as well as for the backup. When n2 has
 //!    all earlier changes, n3 proposes the switchover, and n2 replaces the backup.
+//! 5. n3 drains, and moves the bucket to its backup in the same way. After that switchover n2 is the
+//!    owner.
 //!
 //! * I1: owner and backup both hold every change that was confirmed as saved, unless no other node
 //!   lives.
@@ -35,6 +37,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
+use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -76,12 +79,10 @@ const LAG_MAX: usize = 64;
 /// and their senders repeat them: a backup that confirms nothing could otherwise fill the owner's
 /// memory.
 const UNCONFIRMED_MAX: usize = 256;
-/// How long buckets that are handed over answer nothing.
-const FREEZE: Duration = Duration::from_millis(500);
-/// The log decides a handover within this time. Until then every answer waits for the backup.
-const AFTER_SWITCHOVER: Duration = Duration::from_secs(30);
 /// Buckets that reach their targets within this time share one entry of the log.
 const MOVE_BATCH: Duration = Duration::from_millis(20);
+/// A switchover that the log has not decided is proposed again after this long.
+const SWITCHOVER_AGAIN: Duration = Duration::from_secs(1);
 /// How often idle sessions are looked for.
 const IDLE_SCAN: Duration = Duration::from_secs(60);
 
@@ -196,8 +197,9 @@ pub enum Input {
         /// The ticket of its request.
         ticket: Ticket,
     },
-    /// Hand the buckets of this node over to their backups; repeated until it has none.
-    Switchover,
+    /// Move the buckets of this node to their backups. A new placement cancels the move of a bucket,
+    /// so the host repeats this until the node owns none.
+    HandOver,
     /// A message of another node.
     Received {
         /// The authenticated sender.
@@ -254,6 +256,15 @@ pub struct Status {
     pub migrated: u64,
 }
 
+impl Status {
+    /// Whether a handover has nothing left to move. A draining node also waits until other nodes
+    /// have replaced it as a backup.
+    #[must_use]
+    pub fn is_handed_over(&self, is_draining: bool) -> bool {
+        self.buckets == 0 && (self.backups == 0 || !is_draining)
+    }
+}
+
 /// The node that sent a request, and the request's number there.
 type Asker = (NodeId, Ticket);
 
@@ -267,8 +278,8 @@ struct Copying {
     changes: Vec<Stamp>,
     /// The last change that each replica has confirmed.
     confirmed: BTreeMap<Replica, Stamp>,
-    /// The last change whose answer did not wait for the target. A switchover waits for it.
-    before_target: Stamp,
+    /// The last change before the bucket began to move. The switchover waits for it.
+    before_move: Stamp,
     /// Answers, each with the change that must be confirmed first.
     waiting: Vec<(Stamp, Asker, Answer)>,
 }
@@ -311,16 +322,10 @@ pub struct Sessions {
     copying_since: Time,
     copied: u32,
     changes: u64,
-    /// Until when this node answers nothing, because it hands its buckets over.
-    frozen: Timer,
-    /// When the last freeze began.
-    frozen_at: Option<Time>,
-    /// When the host last asked for a handover.
-    switchover_at: Option<Time>,
-    /// The moving buckets whose targets have confirmed a copy, so that answers wait for them, too.
-    /// True once the target has all earlier changes.
+    /// The buckets that move to a target or to their backup, so that every answer waits for all
+    /// replicas. True once those have all earlier changes.
     moves: BTreeMap<u16, bool>,
-    /// When to propose the moves whose targets have caught up.
+    /// When to propose the switchover of the moves that are ready.
     move_timer: Timer,
     idle_scan: Timer,
     migrated: u64,
@@ -346,9 +351,6 @@ impl Sessions {
             copying_since: Time::ZERO,
             copied: 0,
             changes: 0,
-            frozen: Timer::stopped(),
-            frozen_at: None,
-            switchover_at: None,
             moves: BTreeMap::new(),
             move_timer: Timer::stopped(),
             idle_scan: Timer::stopped(),
@@ -373,7 +375,7 @@ impl Sessions {
                 self.asks.remove(&ticket);
                 self.ask_again.stop(&ticket);
             }
-            Input::Switchover => self.on_switchover(now, out),
+            Input::HandOver => self.on_hand_over(now),
             Input::Received { from, message } => self.on_message(now, from, message, out),
             Input::Placed(buckets) => self.on_placed(now, buckets, out),
         }
@@ -387,7 +389,7 @@ impl Sessions {
     pub fn deadline(&self) -> Option<Deadline> {
         let why = Wake::Session;
         let again = Deadline::earliest(self.ask_again.deadline(why), self.copy_again.deadline(why));
-        let own = [&self.frozen, &self.move_timer, &self.idle_scan].map(|it| it.deadline(why));
+        let own = [&self.move_timer, &self.idle_scan].map(|it| it.deadline(why));
         own.into_iter().fold(again, Deadline::earliest)
     }
 
@@ -395,6 +397,13 @@ impl Sessions {
     #[must_use]
     pub fn bucket(&self, number: u16) -> Option<&Bucket> {
         self.buckets.get(&number)
+    }
+
+    /// This node's copy of a session, as its owner, its backup or its target.
+    #[must_use]
+    pub fn record(&self, session: SessionId) -> Option<&Record> {
+        let store = self.held.get(&session.bucket())?;
+        Some(&store.records.get(&session)?.record)
     }
 
     /// A summary of the sessions on this node.
@@ -435,10 +444,8 @@ impl Sessions {
         while let Some(session) = self.copy_again.fire(now) {
             self.retransmit_copy(now, session, out);
         }
-        self.frozen.fire(now);
         if self.move_timer.fire(now) {
-            let ready = self.moves.iter().filter(|(_, is_ready)| **is_ready);
-            self.propose_switchover(ready.map(|(number, _)| *number), out);
+            self.propose_switchover(now, out);
         }
         if self.idle_scan.fire(now) {
             self.end_idle(now, out);
@@ -545,18 +552,13 @@ impl Sessions {
         if unconfirmed.sum::<usize>() >= UNCONFIRMED_MAX {
             return;
         }
-        let bucket = self
-            .own_bucket(session)
-            .filter(|it| it.owner.since == since);
-        let Some(bucket) = bucket.filter(|_| !self.frozen.is_set()) else {
+        let bucket = self.own_bucket(session);
+        let Some(bucket) = bucket.filter(|it| it.owner.since == since) else {
             return self.send_answer(asker, Answer::NotOwner, out);
         };
         let may_lag = matches!(ask.request, Request::Save { may_lag: true, .. })
             && self.changes_at_risk(number) < LAG_MAX
-            && !self.moves.contains_key(&number)
-            && self
-                .switchover_at
-                .is_none_or(|at| now >= at + AFTER_SWITCHOVER);
+            && !self.moves.contains_key(&number);
         let stamp = self.next_stamp(bucket);
         let (answer, is_changed) = self.store(session).execute(now, stamp, &ask);
         // The backup need not know of a refusal. A repeated request is copied again, because this
@@ -599,12 +601,6 @@ impl Sessions {
         all.map(|(_, copying)| copying.changes.len().max(1)).sum()
     }
 
-    /// Sessions of a bucket whose last change its backup or its target has not confirmed.
-    fn uncopied(&self, bucket: u16) -> impl Iterator<Item = SessionId> {
-        let all = self.copies.range(SessionId::all_of(bucket));
-        all.map(|(session, _)| *session)
-    }
-
     /// Sends the last change of a session to the replicas that lack it.
     fn send_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
         if let Some(copying) = self.copies.get_mut(&session) {
@@ -618,14 +614,12 @@ impl Sessions {
         if let Some(bucket) = self.own_bucket(session)
             && let Some(copying) = self.copies.get(&session)
         {
-            let store = self.held.get(&session.bucket());
-            let record = store.and_then(|it| Some(&it.records.get(&session)?.record));
             for receiver in bucket.receivers().filter(|it| !copying.is_at([*it])) {
                 let message = Message::Copy {
                     epoch: bucket.epoch,
                     session,
                     stamp: copying.stamp,
-                    record: record.cloned(),
+                    record: self.record(session).cloned(),
                 };
                 let to = receiver.peer.node;
                 out.push(Output::Send { to, message });
@@ -662,30 +656,18 @@ impl Sessions {
         let confirmed = copying.confirmed.entry(by).or_default();
         *confirmed = stamp.max(*confirmed);
         self.dequeued.remove(&session);
-        self.await_target(session.bucket(), by);
+        // A target that has never answered must not delay saves.
+        if self.own_bucket(session).and_then(|it| it.target) == Some(by) {
+            self.begin_move(session.bucket());
+        }
         self.settle_copy(now, session, out);
         self.send_queued(now, out);
-        if self.frozen.is_set() && self.copies.is_empty() {
-            self.switch_over(out);
-        }
-    }
-
-    /// From the target's first confirmation on, the answers of its bucket wait for it.
-    fn await_target(&mut self, number: u16, confirmer: Replica) {
-        let is_target = self
-            .bucket(number)
-            .is_some_and(|it| it.target == Some(confirmer));
-        if is_target && !self.moves.contains_key(&number) {
-            self.moves.insert(number, false);
-            for (_, copying) in self.copies.range_mut(SessionId::all_of(number)) {
-                copying.before_target = copying.stamp;
-            }
-        }
     }
 
     /// Sends the answers whose changes are confirmed, and forgets a copy that all replicas have.
     fn settle_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
         let (number, bucket) = (session.bucket(), self.own_bucket(session));
+        let is_stored = self.record(session).is_some();
         let Some((bucket, copying)) = bucket.zip(self.copies.get_mut(&session)) else {
             return;
         };
@@ -698,8 +680,6 @@ impl Sessions {
         let ready: Vec<_> = ready.collect();
         // A silent target must not stop a bucket at `UNCONFIRMED_MAX`. But nothing else bounds the
         // copies of sessions that are not stored, so those count until the target has them.
-        let store = self.held.get(&number);
-        let is_stored = store.is_some_and(|it| it.records.contains_key(&session));
         let done = if is_stored { saved } else { by_all };
         copying.changes.retain(|it| *it > done);
         let is_receiver = |replica: &Replica| bucket.receivers().any(|it| it == *replica);
@@ -711,53 +691,13 @@ impl Sessions {
         for (_, asker, answer) in ready {
             self.send_answer(asker, answer, out);
         }
-        let is_caught_up = |it: &Copying| it.confirmed_by(bucket.receivers()) >= it.before_target;
-        if let Some(is_ready @ false) = self.moves.get_mut(&number) {
-            let mut copies = self.copies.range(SessionId::all_of(number));
-            *is_ready = copies.all(|(_, it)| is_caught_up(it));
-            if *is_ready && !self.move_timer.is_set() {
-                self.move_timer.set(now + MOVE_BATCH);
-            }
-        }
+        self.advance_move(now, number);
     }
 
     fn forget_copy(&mut self, session: SessionId) -> Option<Copying> {
         self.copy_again.stop(&session);
         self.dequeued.remove(&session);
         self.copies.remove(&session)
-    }
-
-    /// The node answers nothing while the log decides. To keep that freeze short, it begins only
-    /// when all missing copies are under way, and not at all if no bucket has a backup to go to.
-    /// Between two tries the node answers for equally long.
-    fn on_switchover(&mut self, now: Time, out: &mut Vec<Output>) {
-        self.switchover_at = Some(now);
-        let is_rested = self.frozen_at.is_none_or(|at| now >= at + 2 * FREEZE);
-        let has_backup = self.owned().any(|(_, it)| it.backup.is_some());
-        if is_rested && has_backup && self.queue.is_empty() {
-            self.frozen.set(now + FREEZE);
-            self.frozen_at = Some(now);
-            self.switch_over(out);
-        }
-    }
-
-    /// Proposes to hand over all buckets whose backup has everything.
-    fn switch_over(&self, out: &mut Vec<Output>) {
-        let is_copied = |number: &u16| self.uncopied(*number).next().is_none();
-        let ready = self.owned().filter(|(_, it)| it.backup.is_some());
-        self.propose_switchover(ready.map(|(number, _)| *number).filter(is_copied), out);
-    }
-
-    fn propose_switchover(&self, numbers: impl Iterator<Item = u16>, out: &mut Vec<Output>) {
-        let ready = numbers.filter_map(|number| Some((number, self.bucket(number)?.epoch)));
-        let ready: Vec<(u16, Epoch)> = ready.collect();
-        for chunk in ready.chunks(PLACED_MAX) {
-            let (from, buckets) = (self.me, chunk.to_vec());
-            out.push(Output::Propose(SessionCommand::Switchover {
-                from,
-                buckets,
-            }));
-        }
     }
 
     /// Ends the own sessions that were unused for [`IDLE`].
@@ -781,6 +721,54 @@ impl Sessions {
         }
     }
 
+    // Moves.
+
+    /// A bucket that has a target finishes that move first.
+    fn on_hand_over(&mut self, now: Time) {
+        let movable = (self.owned()).filter(|(_, it)| it.backup.is_some() && it.target.is_none());
+        for number in movable.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.begin_move(number);
+            self.advance_move(now, number);
+        }
+    }
+
+    /// From now until its next placement, the answers of a bucket wait for all its replicas.
+    fn begin_move(&mut self, number: u16) {
+        if let Entry::Vacant(entry) = self.moves.entry(number) {
+            entry.insert(false);
+            for (_, copying) in self.copies.range_mut(SessionId::all_of(number)) {
+                copying.before_move = copying.stamp;
+            }
+        }
+    }
+
+    /// A move is ready when all replicas have the changes from before it began.
+    fn advance_move(&mut self, now: Time, number: u16) {
+        if let Some(is_ready @ false) = self.moves.get_mut(&number)
+            && let Some(bucket) = self.buckets.get(&number)
+        {
+            let mut copies = self.copies.range(SessionId::all_of(number));
+            *is_ready = copies.all(|(_, it)| it.confirmed_by(bucket.receivers()) >= it.before_move)
+                || mutant!(SwitchoverBeforeCopies);
+            if *is_ready && self.move_timer.is_set() {
+                self.move_timer.expedite(now + MOVE_BATCH);
+            } else if *is_ready {
+                self.move_timer.set(now + MOVE_BATCH);
+            }
+        }
+    }
+
+    fn propose_switchover(&mut self, now: Time, out: &mut Vec<Output>) {
+        let ready = self.moves.iter().filter(|(_, is_ready)| **is_ready);
+        let ready = ready.filter_map(|(&number, _)| Some((number, self.bucket(number)?.epoch)));
+        for chunk in ready.collect::<Vec<_>>().chunks(PLACED_MAX) {
+            let (from, buckets) = (self.me, chunk.to_vec());
+            let command = SessionCommand::Switchover { from, buckets };
+            out.push(Output::Propose(command));
+            self.move_timer.set(now + SWITCHOVER_AGAIN);
+        }
+    }
+
     // The control log.
 
     fn on_placed(&mut self, now: Time, buckets: Vec<(u16, Bucket)>, out: &mut Vec<Output>) {
@@ -796,13 +784,6 @@ impl Sessions {
             }
         }
         self.send_queued(now, out);
-        let is_kept = |number: &u16| self.buckets[number].owner.peer == self.me;
-        if self.owned().next().is_none() {
-            self.frozen.stop();
-        } else if self.frozen.is_set() && self.copies.is_empty() && changed.iter().any(is_kept) {
-            // The new epoch has voided the proposal to hand that bucket over.
-            self.switch_over(out);
-        }
         let mut affected = Vec::new();
         for (ticket, (ask, since)) in &mut self.asks {
             let number = ask.session.bucket();
@@ -846,7 +827,8 @@ impl Sessions {
             }
         }
         self.moves.remove(&number);
-        let mut uncopied: Vec<SessionId> = self.uncopied(number).collect();
+        let uncopied = self.copies.range(SessionId::all_of(number));
+        let mut uncopied: Vec<SessionId> = uncopied.map(|(session, _)| *session).collect();
         if before.is_some_and(|it| it.owner != bucket.owner) {
             for session in uncopied.drain(..) {
                 for (_, asker, _) in self.forget_copy(session).unwrap_or_default().waiting {

@@ -53,6 +53,16 @@ fn save(sequence: u64, state: &str) -> Request {
     }
 }
 
+/// A save that may be answered before the backup has it.
+fn lazy(sequence: u64) -> Request {
+    Request::Save {
+        sequence,
+        state: Payload::default(),
+        reply: Payload::default(),
+        may_lag: true,
+    }
+}
+
 impl Cluster {
     /// With bucket 0 on the first node and its backup on the second.
     fn new() -> Cluster {
@@ -260,12 +270,6 @@ fn backup_lags_by_few_changes_also_when_all_are_of_one_session() {
     let mut cluster = Cluster::new();
     cluster.held(1, holder(1, 1), Request::Open);
     cluster.cut.insert(2);
-    let lazy = |sequence| Request::Save {
-        sequence,
-        state: Payload::default(),
-        reply: Payload::default(),
-        may_lag: true,
-    };
     let asked: Vec<u64> = (1..=100)
         .map(|it| cluster.ask(1, holder(1, 1), lazy(it)))
         .collect();
@@ -330,31 +334,51 @@ fn former_backup_that_returns_does_not_bring_back_an_old_state() {
 #[test]
 fn bucket_is_handed_over_once_its_backup_has_everything() {
     let mut cluster = Cluster::new();
-    let lazy = Request::Save {
-        sequence: 1,
-        state: Payload::copy_from(b"5"),
-        reply: Payload::default(),
-        may_lag: true,
-    };
     cluster.held(1, holder(1, 1), Request::Open);
     // It is answered at once, and the copy is under way.
-    let input = ask_input(99, SESSION, holder(1, 1), lazy);
+    let input = ask_input(99, SESSION, holder(1, 1), lazy(1));
     cluster.step(1, input);
     assert_eq!(cluster.answers[&99], Answer::Saved);
-    cluster.step(1, Input::Switchover);
+    cluster.step(1, Input::HandOver);
+    cluster.now = cluster.now + MOVE_BATCH;
+    cluster.step(1, Input::Tick);
     assert_eq!(cluster.proposed, []);
     cluster.run();
+    cluster.tick(20);
     let command = cluster.proposed.pop().expect("the backup has it now");
-    let waiting = cluster.ask(4, holder(4, 1), Request::Resume);
-    assert_eq!(cluster.answers.get(&waiting), None, "frozen");
     cluster.apply(command);
-    cluster.run();
-    let Answer::Held(record) = &cluster.answers[&waiting] else {
-        panic!("the new owner answers");
-    };
+    let record = cluster.held(4, holder(4, 1), Request::Resume);
     assert_eq!(record.sequence, 1);
     assert_eq!(cluster.log.buckets().get(0).unwrap().owner.peer, peer(2));
     assert_eq!(cluster.nodes[&1].status(cluster.now).buckets, 0);
+}
+
+#[test]
+fn owner_answers_and_proposes_again_until_the_log_decides_its_handover() {
+    let mut cluster = Cluster::new();
+    cluster.held(1, holder(1, 1), Request::Open);
+    cluster.step(1, Input::HandOver);
+    for sequence in 1..=60 {
+        cluster.tick(1000);
+        assert_eq!(cluster.proposed.len() as u64, sequence);
+        cluster.step(
+            1,
+            ask_input(100 + sequence, SESSION, holder(1, 1), lazy(sequence)),
+        );
+        assert_eq!(
+            cluster.answers.get(&(100 + sequence)),
+            None,
+            "it waits for the backup"
+        );
+        cluster.run();
+        assert_eq!(cluster.answers[&(100 + sequence)], Answer::Saved);
+    }
+    let first = cluster.proposed.swap_remove(0);
+    cluster.apply(first);
+    cluster.proposed.clear();
+    cluster.tick(1000);
+    assert_eq!(cluster.proposed, []);
+    assert_eq!(cluster.held(4, holder(4, 1), Request::Resume).sequence, 60);
 }
 
 #[test]
@@ -362,9 +386,10 @@ fn owner_without_a_backup_keeps_answering_when_it_is_asked_to_hand_over() {
     let mut cluster = Cluster::new();
     cluster.place(1, None);
     cluster.held(1, holder(1, 1), Request::Open);
-    cluster.step(1, Input::Switchover);
+    cluster.step(1, Input::HandOver);
     let ticket = cluster.ask(1, holder(1, 1), save(1, "one"));
     assert_eq!(cluster.answers.get(&ticket), Some(&Answer::Saved));
+    cluster.tick(20);
     assert_eq!(cluster.proposed, []);
 }
 
@@ -681,8 +706,6 @@ fn fresh_changes_do_not_starve_the_copies_for_a_new_backup() {
     cluster.messages.clear();
     cluster.place(1, Some(4));
     assert_eq!(cluster.messages.len(), COPIES_MAX);
-    cluster.step(1, Input::Switchover);
-    assert!(!cluster.nodes[&1].frozen.is_set(), "copies are queued");
     cluster.run();
     assert_eq!(cluster.nodes[&4].held[&0].records.len(), COPIES_MAX + 10);
 }
@@ -690,8 +713,9 @@ fn fresh_changes_do_not_starve_the_copies_for_a_new_backup() {
 #[test]
 fn fresh_changes_do_not_starve_a_handover() {
     let mut cluster = busy_cluster(0);
-    cluster.step(1, Input::Switchover);
+    cluster.step(1, Input::HandOver);
     cluster.run();
+    cluster.tick(20);
     let command = cluster.proposed.pop().expect("the backups have everything");
     cluster.apply(command);
     assert_eq!(cluster.nodes[&1].status(cluster.now).buckets, 0);
@@ -818,7 +842,7 @@ fn owner_and_backup_have_every_saved_change_while_a_bucket_moves() {
                     moves += u32::from(cluster.log.buckets().get(0) != Some(&bucket));
                 }
                 10..=14 => cluster.learn(node),
-                35 if seed % 2 == 0 => cluster.step(node, Input::Switchover),
+                35 if seed % 2 == 0 => cluster.step(node, Input::HandOver),
                 15..=29 => {
                     cluster.now = cluster.now + Duration::from_millis(30);
                     cluster.step(node, Input::Tick);
@@ -849,9 +873,8 @@ fn owner_and_backup_have_every_saved_change_while_a_bucket_moves() {
                     saves += 1;
                 }
                 for replica in [bucket.owner, bucket.backup.unwrap()] {
-                    let store = cluster.nodes[&replica.peer.node.0].held.get(&0);
-                    let stored = store.and_then(|it| it.records.get(&SessionId(nth as u128)));
-                    let sequence = stored.map(|it| it.record.sequence);
+                    let record = cluster.nodes[&replica.peer.node.0].record(SessionId(nth as u128));
+                    let sequence = record.map(|it| it.sequence);
                     assert!(sequence >= saved[nth], "seed {seed}: {replica:?}");
                 }
             }

@@ -151,10 +151,10 @@ impl<S: Runtime> Sessions<S> {
     /// automatically. Without a drain, this node stays the backup of the sessions, and begins to
     /// get them back after 10 s. So use `drain` unless this node alone stops, and at once.
     ///
-    /// It waits until nearly all sessions are copied, which
-    /// [`Status::copied_in`](sessions::Status::copied_in) estimates, and then answers no request
-    /// until the control log has committed the move, for at most 500 ms. If the future is
-    /// dropped, the sessions that are left stay here. Without a quorum it waits for one.
+    /// A bucket of sessions moves when its backup has them all, which
+    /// [`Status::copied_in`](sessions::Status::copied_in) estimates. Requests go on meanwhile.
+    /// Without a quorum it waits for one. If the future is dropped, the moves that have begun go
+    /// on.
     ///
     /// # Errors
     /// [`Error::NoSessionBackup`] when no other node can take the sessions for

@@ -1,11 +1,13 @@
 //! Sessions: a client request takes effect once and has one reply, a session resumed on another
 //! node has every acknowledged change, its former holder can save no more, and no node reports a
-//! session as lost that it holds itself, unless it has expired.
+//! session as lost that it holds itself, unless it has expired. A bucket switches over only to
+//! replicas that have every acknowledged change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::control::sessions::{Bucket, Replica};
+use quorate_core::id::{Epoch, Peer};
 use quorate_core::sessions::{Holder, IDLE};
 
 use super::Verdict;
@@ -17,6 +19,8 @@ struct Client {
     replies: Vec<u64>,
     /// The nodes that stored the session when the last of them was acknowledged.
     replicas: Vec<Replica>,
+    /// The latest epoch of its bucket under which a change was saved.
+    saved_under: Epoch,
     /// Who opened or resumed the session last.
     holder: Option<Holder>,
     /// When it sent its latest request, and the latest one that was saved. Both include the jumps.
@@ -62,6 +66,7 @@ impl Checker {
         let replicas = [Some(bucket.owner), bucket.backup];
         let client = self.clients.entry(client).or_default();
         client.replicas = replicas.into_iter().flatten().collect();
+        client.saved_under = bucket.epoch.max(client.saved_under);
         client.used_at = client.asked_at;
     }
 
@@ -111,6 +116,28 @@ impl Checker {
         )
     }
 
+    /// An owner that holds a session proposes the switchover of its bucket under `epoch`. The copy
+    /// of `replica`, if it has one, has `done` requests applied.
+    ///
+    /// # Errors
+    /// The client has replies to more, and no later owner has given them.
+    pub fn switches_over(
+        &self,
+        client: usize,
+        epoch: Epoch,
+        replica: Peer,
+        done: Option<u64>,
+    ) -> Verdict {
+        let known = self.clients.get(&client);
+        let known = known.filter(|it| it.saved_under <= epoch);
+        let (done, known) = (done.unwrap_or(0), known.map_or(0, |it| it.replies.len()));
+        must!(
+            done >= known as u64,
+            "the session of client {client} switches over while {replica} has {done} of its \
+             {known} acknowledged requests"
+        )
+    }
+
     /// The owner of a bucket says that a session is lost.
     ///
     /// # Errors
@@ -128,7 +155,7 @@ impl Checker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::id::{Epoch, NodeId, Peer};
+    use quorate_core::id::NodeId;
 
     fn replica(node: u64, since: u64) -> Replica {
         let (node, boot) = (NodeId(node), 1);
@@ -180,6 +207,11 @@ mod tests {
             target: None,
         };
         checker.saved(0, &bucket);
+        assert_eq!(checker.replied(0, 1, 70), Ok(()));
+        let switches = |epoch, done| checker.switches_over(0, Epoch(epoch), holder(1).peer, done);
+        assert_eq!(switches(9, Some(1)), Ok(()));
+        assert!(switches(9, None).is_err());
+        assert_eq!(switches(8, None), Ok(()), "a replaced owner");
         assert!(checker.lost(0, replica(1, 4)).is_err());
         assert!(checker.lost(0, replica(2, 9)).is_err());
         assert_eq!(checker.lost(0, replica(3, 12)), Ok(()));

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorate_core::id::{LinkId, Peer};
+use quorate_core::id::{LinkId, LogIndex, Peer};
 
 use super::memory;
 use crate::host_state::StateFactory;
@@ -125,6 +125,11 @@ pub enum ProcessDue {
     Release {
         /// The peer that stopped using it.
         holder: Peer,
+    },
+    /// A drained host checks whether its sessions are handed over.
+    Drain {
+        /// The rolling restart that the node drains for, if any.
+        restart: Option<LogIndex>,
     },
     /// The host begins a transfer between accounts.
     Transfer,

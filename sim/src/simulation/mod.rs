@@ -325,6 +325,11 @@ impl Simulation {
             ProcessDue::Workload => self.on_workload_turn(host),
             ProcessDue::ServiceWake => self.on_service_wake(host),
             ProcessDue::Release { holder } => self.release_device(host, holder),
+            ProcessDue::Drain { restart } => {
+                if self.drain(host, restart) {
+                    self.execute_pending_crash(host);
+                }
+            }
             ProcessDue::Transfer => self.on_transfer(host),
             ProcessDue::DialFailed { dial, is_refused } => {
                 self.on_dial_failed(host, dial, is_refused);

@@ -1,9 +1,9 @@
 //! The hosts' side of a rolling restart. When its turn comes, a host stops using the exclusive
-//! device, and restarts once it is drained. When a process ends, the other hosts notice that its
+//! device, hands its sessions over, and restarts. When a process ends, the other hosts notice that its
 //! machine refuses connections, and release its exclusive role.
 
 use quorate_core::control;
-use quorate_core::id::{Peer, RoleName, Ticket};
+use quorate_core::id::{LogIndex, Peer, RoleName, Ticket};
 use quorate_core::node::Command;
 use quorate_core::notice::Notice;
 use quorate_core::placement;
@@ -18,6 +18,9 @@ const DOWN: Span = Span::from_ms(200);
 /// From the end of a process until others have noticed.
 const DETECTION_DELAY: Span = Span::from_ms(50);
 
+/// How often a drained host hands over the sessions that are left.
+const HAND_OVER_AGAIN: Span = Span::from_ms(100);
+
 impl Simulation {
     /// Reacts to a rolling restart notice. Returns whether the process ends.
     pub(super) fn note_restart(&mut self, index: usize, notice: &Notice) -> bool {
@@ -30,11 +33,26 @@ impl Simulation {
         {
             self.push_for(index, self.now, ProcessDue::Release { holder });
         }
-        let is_over = matches!(notice, placement::Notice::Drained { restart: Some(_) });
-        if is_over {
+        matches!(*notice, placement::Notice::Drained { restart } if self.drain(index, restart))
+    }
+
+    /// Hands over the sessions of a drained node, and then stops it if the restart plan still asks
+    /// for that. Returns whether the process ends.
+    pub(super) fn drain(&mut self, index: usize, restart: Option<LogIndex>) -> bool {
+        let Some(view) = self.hosts[index].view() else {
+            return false;
+        };
+        let (me, placement) = (view.me(), view.control().state().placement());
+        let is_due = restart.is_some() && placement.restart_of(me).map(|it| it.id) == restart;
+        if placement.is_draining(me) && self.hand_over_sessions(index) {
+            let at = self.now + HAND_OVER_AGAIN.ns();
+            self.push_for(index, at, ProcessDue::Drain { restart });
+            return false;
+        }
+        if is_due {
             self.stop(index, "its turn in a rolling restart", Some(DOWN));
         }
-        is_over
+        is_due
     }
 
     /// Tells all hosts, after a delay, that a process has ended while its machine is still up.

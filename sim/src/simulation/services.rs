@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
 
-use quorate_core::control::sessions::Bucket;
+use quorate_core::control::sessions::{Bucket, Replica};
 use quorate_core::control::{self, TransactionCommand, TransactionId};
 use quorate_core::id::{Epoch, NodeId, Peer, Ticket};
 use quorate_core::membership::MemberEvent;
@@ -526,8 +526,7 @@ impl Simulation {
         let known = |client: &Client| {
             let Connection { host, holder, .. } = client.at.as_ref()?;
             let (id, asked) = (client.session?, client.asked?);
-            let services = self.hosts[*host].process.as_ref()?.services.as_deref()?;
-            let bucket = services.sessions.bucket(id.bucket())?;
+            let bucket = self.sessions_of(*host)?.bucket(id.bucket())?;
             let is_honest = |peer: Peer| !self.is_ever_hostile(peer.node);
             // The node that a session runs on may end it, also after it has turned hostile.
             let is_honest = is_honest(holder.peer)
@@ -589,8 +588,8 @@ impl Simulation {
                     self.send_service(index, Host::index_of(to), &message);
                 }
                 sessions::Output::Propose(command) => {
-                    if let control::SessionCommand::Switchover { .. } = command {
-                        self.marks.hit(Mark::SessionsSpread);
+                    if let control::SessionCommand::Switchover { buckets, .. } = &command {
+                        self.check_switchover(index, buckets);
                     }
                     self.propose_for(index, control::Command::Sessions(command));
                 }
@@ -610,6 +609,49 @@ impl Simulation {
         self.arm_services(index)
     }
 
+    /// Asks the machine of a drained node to hand its sessions over. False when none are left.
+    pub(super) fn hand_over_sessions(&mut self, index: usize) -> bool {
+        let status = self.sessions_of(index).map(|it| it.status(Time::ZERO));
+        let has_any = status.is_some_and(|it| !it.is_handed_over(true));
+        if has_any {
+            self.queue_service_input(index, Input::Sessions(sessions::Input::HandOver));
+        }
+        has_any
+    }
+
+    fn sessions_of(&self, index: usize) -> Option<&Sessions> {
+        let process = self.hosts.get(index)?.process.as_ref()?;
+        Some(&process.services.as_deref()?.sessions)
+    }
+
+    /// Shows the checker what the replicas hold when an owner proposes a switchover.
+    fn check_switchover(&mut self, owner: usize, buckets: &[(u16, Epoch)]) {
+        self.marks.hit(Mark::SessionsMoved);
+        let mut copies = Vec::new();
+        for (client, state) in self.services.clients.iter().enumerate() {
+            if let Some(id) = state.session
+                && buckets.iter().any(|(number, _)| *number == id.bucket())
+                && let Some(at_owner) = self.sessions_of(owner).filter(|it| it.record(id).is_some())
+                && let Some(&bucket) = at_owner.bucket(id.bucket())
+            {
+                for Replica { peer, .. } in bucket.receivers() {
+                    let index = Host::index_of(peer.node);
+                    // Another boot has lost its copy, and a later placement may have dropped it.
+                    if let Some(sessions) = self.sessions_of(index)
+                        && self.hosts[index].view().is_some_and(|it| it.me() == peer)
+                        && sessions.bucket(id.bucket()) == Some(&bucket)
+                    {
+                        let done = sessions.record(id).map(|it| it.sequence);
+                        copies.push((client, bucket.epoch, peer, done));
+                    }
+                }
+            }
+        }
+        for (client, epoch, replica, done) in copies {
+            verify!(self: sessions_go_on.switches_over(client, epoch, replica, done));
+        }
+    }
+
     /// The client whose pending request has this ticket.
     fn client_of(&self, ticket: Ticket) -> Option<usize> {
         let mut clients = self.services.clients.iter();
@@ -619,9 +661,7 @@ impl Simulation {
     /// The bucket of the session that a request is about, as a host knows it.
     fn bucket_of(&self, index: usize, ticket: Ticket) -> Option<Bucket> {
         let session = self.services.clients[self.client_of(ticket)?].session?;
-        let process = self.hosts[index].process.as_ref()?;
-        let sessions = &process.services.as_deref()?.sessions;
-        sessions.bucket(session.bucket()).copied()
+        self.sessions_of(index)?.bucket(session.bucket()).copied()
     }
 
     /// Records the answer of a bucket's owner and shows it to the checker.
