@@ -660,7 +660,7 @@ impl<H> Routes<H> {
                 // The owner of all named tables also has the others, such as those of the system.
                 let owner = self.common_owner(&[], true).ok().flatten();
                 let owner = owner.ok_or_else(|| NoTarget::UnknownTable { table: name.into() })?;
-                return self.pick_owner(owner, &[], asked);
+                return self.pick_owner(owner, reads, asked);
             };
             if preferred.is_none() || table.owner != Owner::Nobody {
                 (preferred, all) = ((!is_hot).then_some(&table.replicas), &table.all);

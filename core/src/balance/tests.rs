@@ -1168,6 +1168,20 @@ fn requests_for_a_dead_shard_do_not_go_to_another_shard() {
 }
 
 #[test]
+fn read_of_an_unknown_table_does_not_go_to_an_owner_that_lacks_another_one() {
+    let mut table = Table::of(2);
+    table.learn([
+        offered(1, [has(Some("p"), &["orders"])]),
+        granted("p", 1, 5),
+    ]);
+    table.learn([offered(2, [has(None, &["countries"])])]);
+    let reads = ["countries", "pg_class"].map(String::from).into();
+    let picked = table.picked(&Request { reads, ..ANY() }, 0);
+    let table = "countries".into();
+    assert_eq!(picked, Err(NoTarget::NotTogether { table }));
+}
+
+#[test]
 fn owner_reads_while_its_only_replica_fails() {
     let mut table = Table::of(2);
     table.learn([1, 2].map(|node| offered(node, [has(Some("p"), &["orders"])])));
