@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::PublishedLink;
 use super::routes::PeerPath;
-use super::window::{Latency, Loss, Window};
+use super::window::{Latency, Loss, RETRANSMISSION_US, Window};
 use crate::cluster::Cluster;
 use crate::id::NodeId;
 use crate::id_map::IdMap;
@@ -44,8 +44,6 @@ const BANDWIDTH_CHECKS: u8 = 12;
 const REFERENCE_BYTES: u64 = 16 * 1024;
 /// A delay too short to matter; it is added to both times.
 const SLACK_US: u64 = 10_000;
-/// A lost packet is sent again after a round trip and this time (RFC 6298, as Linux has it).
-const REPETITION_US: u64 = 200_000;
 /// Loss is computed over at least this many round trips, so that one loss among the first ten does
 /// not read as 10 %.
 const LOSS_SAMPLES_MIN: u64 = 50;
@@ -280,9 +278,9 @@ impl LinkMonitor {
         let direct = self.links.iter().filter(|(_, link)| link.is_connected);
         direct.map(|(node, link)| PeerPath {
             node,
-            latency: match link.window.is_empty() {
-                true => u16::MAX,
-                false => link.delays().round_trip(),
+            latency: match link.window.has_answer() {
+                true => link.delays().round_trip(),
+                false => u16::MAX,
             },
             forwards: (cluster.live_member(node)).is_none_or(|it| !cluster.is_draining(it.peer())),
             relay: link.relay,
@@ -410,12 +408,12 @@ impl Link {
         });
         let (lost, samples) = self.window.lost();
         let permille = lost * 1000 / samples.max(1) * samples / samples.max(LOSS_SAMPLES_MIN);
-        let repetition = u64::from(round_trip) + REPETITION_US;
+        let retransmission = u64::from(round_trip) + u64::from(RETRANSMISSION_US);
         Delays {
             latency: micros(u64::from(round_trip)),
             jitter: micros(u64::from(deviation) * 4),
             transfer: micros(transfer),
-            loss: micros(permille * repetition / 1000),
+            loss: micros(permille * retransmission / 1000),
             own: micros(self.own_us),
         }
     }
@@ -427,7 +425,8 @@ impl Link {
     }
 
     fn quality(&self, delays: &Delays) -> u32 {
-        match self.is_unreachable {
+        let is_silent = !self.window.is_empty() && !self.window.has_answer();
+        match self.is_unreachable || is_silent {
             true => 0,
             false => delays.quality(self.best_us(delays.sum_us())),
         }
@@ -540,6 +539,19 @@ mod tests {
 
     fn millis(millis: u64) -> Duration {
         Duration::from_millis(millis)
+    }
+
+    #[test]
+    fn link_has_no_quality_until_it_answers_and_its_first_answer_is_not_late() {
+        let mut scenario = Scenario::new();
+        assert_eq!(scenario.check(&[]).probe, [PEER]);
+        scenario.check(&[]);
+        assert_eq!(
+            (scenario.link().quality, scenario.link().loss.permille),
+            (0, 1000)
+        );
+        scenario.check(&[millis(250); 9]);
+        assert_eq!(scenario.link().loss.permille, 100);
     }
 
     #[test]

@@ -448,15 +448,18 @@ impl Health {
         if cx.cluster.is_direct(node) {
             self.on_reachable(cx, node);
         }
-        let was_mesh = self.is_mesh;
         self.is_mesh = cx.cluster.membership.live_others() <= self.mesh_max;
         if self.is_mesh && !cx.cluster.is_direct(node) && self.await_connection(cx.now, node) {
             self.untried.insert(node);
         }
-        if was_mesh && !self.is_mesh {
+        if !self.is_mesh {
             // Beyond a mesh, a member is missing only if a connection to it failed or broke.
-            for node in core::mem::take(&mut self.untried) {
-                self.stop_missing(node);
+            let mut untried = core::mem::take(&mut self.untried);
+            untried.iter().for_each(|node| self.stop_missing(*node));
+            untried.insert(node);
+            for node in untried.difference(&self.unreachable) {
+                let restored = self.monitor.on_reachable(*node);
+                cx.out.extend(restored.map(Output::Link));
             }
         }
     }

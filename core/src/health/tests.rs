@@ -170,6 +170,22 @@ fn join(scenario: &mut Scenario, ids: core::ops::RangeInclusive<u64>) {
 }
 
 #[test]
+fn beyond_a_mesh_no_link_stays_bad_without_a_failed_connection() {
+    let is_bad = |link: LinkHealth| link.state == LinkState::Bad;
+    let mut scenario = Scenario::of(1);
+    join(&mut scenario, 2..=4);
+    scenario.run(UNREACHABLE);
+    assert!(scenario.health.links().any(is_bad), "a mesh");
+    join(&mut scenario, 5..=20);
+    assert!(!scenario.health.links().any(is_bad));
+    scenario.lose(7, false);
+    assert!(scenario.health.links().any(is_bad));
+    let (node, boot) = (NodeId(7), 2);
+    scenario.member_event(testing::joined(Peer { node, boot }));
+    assert!(!scenario.health.links().any(is_bad), "it has restarted");
+}
+
+#[test]
 fn only_in_a_mesh_is_a_member_unreachable_that_was_never_dialled() {
     let mut scenario = Scenario::of(1);
     join(&mut scenario, 2..=4);

@@ -10,7 +10,6 @@
 //! 1 ms, and one of 100 was lost: 1 %, with 95 % confidence between 0.2 % and 5.4 %.
 
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -18,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// Round trips that are kept.
 pub const WINDOW: usize = 100;
 /// A round trip that takes this much longer than usual included a retransmission.
-const RETRANSMISSION_US: u32 = 200_000;
+pub(super) const RETRANSMISSION_US: u32 = 200_000;
 /// This many late round trips in a row mean a longer path, not retransmissions.
 const LATE_RUN: u32 = 8;
 /// z² of a 95 % confidence interval, in ten thousandths; and z.
@@ -54,9 +53,6 @@ pub struct Loss {
 pub(super) struct Window {
     /// In the order in which they came, and whether they count as lost.
     ring: VecDeque<(u32, bool)>,
-    /// The same, by length.
-    sorted: Vec<u32>,
-    sum: u64,
     lost: u32,
     /// The smoothed round trip and its mean deviation (RFC 6298 §2), in microseconds.
     smoothed: u32,
@@ -69,11 +65,11 @@ impl Window {
     /// Records a finished round trip.
     pub(super) fn add(&mut self, took: Duration) {
         let took = micros(took);
-        let is_late = !self.ring.is_empty() && took > self.late_after();
+        let is_late = self.has_answer() && took > self.late_after();
         self.push(took, is_late);
         self.late_run = if is_late { self.late_run + 1 } else { 0 };
         if is_late && self.late_run < LATE_RUN {
-            // It says how long a repetition takes, not how long the path is.
+            // It says how long a retransmission takes, not how long the path is.
             return;
         }
         if self.smoothed == 0 || is_late {
@@ -93,17 +89,11 @@ impl Window {
 
     fn push(&mut self, took: u32, is_lost: bool) {
         if self.ring.len() == WINDOW
-            && let Some((oldest, was_lost)) = self.ring.pop_front()
+            && let Some((_, was_lost)) = self.ring.pop_front()
         {
-            let at = self.sorted.partition_point(|other| *other < oldest);
-            self.sorted.remove(at);
-            self.sum -= u64::from(oldest);
             self.lost -= u32::from(was_lost);
         }
-        let at = self.sorted.partition_point(|other| *other < took);
-        self.sorted.insert(at, took);
         self.ring.push_back((took, is_lost));
-        self.sum += u64::from(took);
         self.lost += u32::from(is_lost);
     }
 
@@ -117,17 +107,27 @@ impl Window {
         self.ring.is_empty()
     }
 
+    /// Whether any round trip has finished.
+    pub(super) fn has_answer(&self) -> bool {
+        self.smoothed > 0 || self.ring.len() > self.lost as usize
+    }
+
     /// The smoothed round trip and its mean deviation, without those that were lost.
     pub(super) fn smoothed(&self) -> (u32, u32) {
         (self.smoothed, self.deviation)
     }
 
     pub(super) fn latency(&self) -> Latency {
-        let count = self.sorted.len();
-        let nearest = (count * 99).div_ceil(100).saturating_sub(1);
-        let p99 = self.sorted.get(nearest).copied().unwrap_or_default();
+        let (mut sum, mut longest, mut second) = (0, 0, 0);
+        for &(took, _) in &self.ring {
+            sum += u64::from(took);
+            (longest, second) = (longest.max(took), second.max(longest.min(took)));
+        }
+        // By nearest rank, one of a hundred may be longer, and none of fewer.
+        let count = self.ring.len();
+        let p99 = if count < WINDOW { longest } else { second };
         Latency {
-            average: Duration::from_micros(self.sum / (count as u64).max(1)),
+            average: Duration::from_micros(sum / (count as u64).max(1)),
             p99: Duration::from_micros(u64::from(p99)),
             samples: u32::try_from(count).unwrap_or(u32::MAX),
         }
@@ -171,6 +171,8 @@ fn wilson(lost: u64, count: u64) -> Loss {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec::Vec;
+
     use super::*;
     use crate::seed::{Seed, Stream};
 
