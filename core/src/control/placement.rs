@@ -178,7 +178,7 @@ pub enum RestartEnd {
         /// The next node.
         node: NodeId,
         /// The healthy voters, not counting that node.
-        well: u32,
+        healthy: u32,
         /// How many healthy voters are needed.
         needed: u32,
     },
@@ -195,11 +195,15 @@ impl fmt::Display for RestartEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RestartEnd::Finished => f.write_str("all nodes are restarted, and well"),
-            RestartEnd::TooFewVoters { node, well, needed } => write!(
+            RestartEnd::TooFewVoters {
+                node,
+                healthy,
+                needed,
+            } => write!(
                 f,
-                "stopped before {node}: without it {well} voters are well, and {needed} must be; \
-                 a rolling restart needs at least three voters; if there are that many, see what \
-                 is wrong with the others, then begin again"
+                "stopped before {node}: without it {healthy} voters are healthy, and {needed} must \
+                 be; a rolling restart needs at least three voters; if there are that many, see \
+                 what is wrong with the others, then begin again"
             ),
             RestartEnd::NotBack { node } => write!(
                 f,
@@ -317,10 +321,14 @@ impl PlacementState {
             }
             PlacementCommand::EndRestart { plan, end } => {
                 let plan = self.plan(*plan)?;
-                if *end != RestartEnd::Cancelled {
-                    let is_back = |it: Peer| *end != RestartEnd::NotBack { node: it.node };
-                    plan.done += u32::from(plan.current.is_some_and(is_back));
-                }
+                let is_done = |current: Peer| match *end {
+                    RestartEnd::Finished => true,
+                    RestartEnd::TooFewVoters { node, .. } | RestartEnd::NotBack { node } => {
+                        node != current.node
+                    }
+                    RestartEnd::Cancelled => false,
+                };
+                plan.done += u32::from(plan.current.is_some_and(is_done));
                 plan.current = None;
                 plan.end = Some(*end);
             }

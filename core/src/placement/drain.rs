@@ -8,25 +8,29 @@ use alloc::vec::Vec;
 use super::{NEW_LEADER_GRACE, Notice, Output, RETRY, Review};
 use crate::cluster::Cluster;
 use crate::control::{Command, DRAINING_MAX, PlacementCommand};
-use crate::id::Peer;
+use crate::id::{LogIndex, Peer};
 use crate::membership::State;
 use crate::time::Time;
 
-/// Tells the host once when this node has nothing left to give away.
+/// Tells the host when this node has nothing left to give away, and again when its turn in a
+/// rolling restart begins or ends while it still drains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct OwnDrain {
-    is_drained: bool,
+    /// The restart plan of the last notice about the present drain.
+    reported: Option<Option<LogIndex>>,
 }
 
 impl OwnDrain {
     pub(super) fn review(&mut self, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         let placement = cluster.state.placement();
-        let is_draining = placement.is_draining(cluster.me);
-        self.is_drained &= is_draining;
+        if !placement.is_draining(cluster.me) {
+            self.reported = None;
+            return;
+        }
+        let restart = placement.restart_of(cluster.me).map(|plan| plan.id);
         let is_leader = cluster.leader == Some(cluster.me.node);
-        if is_draining && !self.is_drained && !cluster.holds_any_role() && !is_leader {
-            self.is_drained = true;
-            let restart = placement.restart_of(cluster.me).map(|plan| plan.id);
+        if self.reported != Some(restart) && !cluster.holds_any_role() && !is_leader {
+            self.reported = Some(restart);
             out.push(Output::Notify(Notice::Drained { restart }));
         }
     }

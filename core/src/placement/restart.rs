@@ -4,13 +4,14 @@
 //! leadership and roles, answers the requests it has, and restarts. The next node's turn begins
 //! once this one is back and has stayed healthy for `verify`. The leader is the last.
 //!
-//! Example: n1 leads n2 to n5, all of them vote, and n4 is down. Without n2 three voters are well
-//! and a majority of five is three. That spares nobody further, so the leader waits for n4, and
-//! ends the plan after `timeout` if it does not come.
+//! Example: n1 to n5 vote, and n4 is down. Restarting n2 would leave three healthy voters: a
+//! majority with none to spare. So the leader waits for n4, and ends the plan after `timeout`.
 //!
-//! * I1. Without the node whose turn it is, a majority of the voters is well, in a cluster of five
-//!   or more with one to spare. Nodes that are unwell already count.
+//! * I1. When a node's turn begins, a majority of the voters is healthy without it, in a cluster of
+//!   five or more with one to spare.
 //! * I2. The plan ends at the first condition that does not hold in time, and says which.
+//! * I3. The plan ends at once if a node has not stopped yet, and the live voters are no majority
+//!   without it.
 
 use core::time::Duration;
 
@@ -26,7 +27,7 @@ use crate::time::Time;
 /// How often the leader checks the nodes: placement is not notified when a follower catches up.
 const POLL: Duration = Duration::from_millis(100);
 
-/// In clusters of this many voters, one more than a majority must be well.
+/// In clusters of this many voters, one more than a majority must be healthy.
 const SPARE_FROM: usize = 5;
 
 /// What a leader knows of the step that a plan is at.
@@ -34,8 +35,8 @@ const SPARE_FROM: usize = 5;
 pub(super) struct Restarts {
     /// Which step, and since when this leader waits for its end.
     step: Option<(LogIndex, Option<Peer>, Time)>,
-    /// Since when the restarted node is back and well.
-    well: Option<Time>,
+    /// Since when the restarted node is back and healthy.
+    healthy_since: Option<Time>,
     proposed: Option<Time>,
 }
 
@@ -58,10 +59,11 @@ impl Restarts {
         if let Some(proposed) = self.proposed.filter(|at| now.since(*at) < RETRY) {
             return review.again_at(proposed + RETRY);
         }
+        let mut timeout = plan.schedule.timeout;
         let next = match plan.current.filter(|_| !mutant!(RestartHurries)) {
             None => next(plan, cluster),
-            Some(old) if has_restarted(old, cluster) && is_well(old.node, cluster) => {
-                let verified = *self.well.get_or_insert(now) + plan.schedule.verify;
+            Some(old) if has_restarted(old, cluster) && is_healthy(old.node, cluster) => {
+                let verified = *self.healthy_since.get_or_insert(now) + plan.schedule.verify;
                 if now < verified {
                     return review.again_at(verified.min(now + POLL));
                 }
@@ -70,11 +72,13 @@ impl Restarts {
                 next(plan, cluster)
             }
             Some(old) => {
-                self.well = None;
-                Err(RestartEnd::NotBack { node: old.node })
+                self.healthy_since = None;
+                let needed = needed_for_quorum(old, cluster);
+                timeout = needed.map_or(timeout, |_| Duration::ZERO);
+                Err(needed.unwrap_or(RestartEnd::NotBack { node: old.node }))
             }
         };
-        let (plan, give_up) = (plan.id, since + plan.schedule.timeout);
+        let (plan, give_up) = (plan.id, since + timeout);
         let command = match next {
             Ok(peer) => PlacementCommand::RestartNode { plan, peer },
             Err(end) if end == RestartEnd::Finished || give_up <= now => {
@@ -104,29 +108,53 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     };
     let next = *waiting.min_by_key(order).ok_or(RestartEnd::Finished)?;
     let node = next.node;
-    if !is_well(node, cluster) {
+    if !is_healthy(node, cluster) {
         return Err(RestartEnd::NotBack { node });
     }
-    let voters = cluster.voters.now();
-    let spare = usize::from(voters.len() >= SPARE_FROM);
-    let others = voters.iter().filter(|other| **other != node);
-    let well = others.filter(|other| is_well(**other, cluster)).count();
-    let needed = majority(voters.len()) + spare;
-    let is_spared = !cluster.voters.is_joint() && (!voters.contains(&node) || well >= needed);
-    if is_spared {
-        return Ok(next);
+    let spare = usize::from(cluster.voters.now().len() >= SPARE_FROM);
+    let (healthy, needed) = count_without(node, spare, cluster, |it| is_healthy(it, cluster));
+    let is_needed = cluster.voters.contains(node) && healthy < needed;
+    match is_needed || cluster.voters.is_joint() {
+        true => Err(RestartEnd::TooFewVoters {
+            node,
+            healthy,
+            needed,
+        }),
+        false => Ok(next),
     }
-    let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
-    Err(RestartEnd::TooFewVoters {
+}
+
+/// Why the boot whose turn it is must not stop after all: other voters have died while it hands
+/// over its work (I3).
+fn needed_for_quorum(peer: Peer, cluster: &Cluster<'_>) -> Option<RestartEnd> {
+    let (node, members) = (peer.node, cluster.membership);
+    // A new leader may not know a voter yet.
+    let may_live = |other| members.member(other).is_none_or(|it| it.state.is_live());
+    let (healthy, needed) = count_without(node, 0, cluster, may_live);
+    let is_needed = cluster.is_live(peer) && cluster.voters.contains(node) && healthy < needed;
+    is_needed.then_some(RestartEnd::TooFewVoters {
         node,
-        well: count(well),
-        needed: count(needed),
+        healthy,
+        needed,
     })
+}
+
+/// How many voters other than `node` count, and how many make a majority plus `spare`.
+fn count_without(
+    node: NodeId,
+    spare: usize,
+    cluster: &Cluster<'_>,
+    counts: impl Fn(NodeId) -> bool,
+) -> (u32, u32) {
+    let voters = cluster.voters.now();
+    let others = voters.iter().filter(|it| **it != node && counts(**it));
+    let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
+    (count(others.count()), count(majority(voters.len()) + spare))
 }
 
 /// Whether a node is a member that nobody suspects, whose disk does not stall, and that follows the
 /// log, if it votes.
-fn is_well(node: NodeId, cluster: &Cluster<'_>) -> bool {
+fn is_healthy(node: NodeId, cluster: &Cluster<'_>) -> bool {
     let placement = cluster.state.placement();
     let is_alive = |member: Member| {
         let is_alive = member.state == State::Alive || node == cluster.me.node;

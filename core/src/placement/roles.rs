@@ -274,9 +274,10 @@ fn is_well_placed(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool 
         return true;
     }
     match spec.placement {
-        Placement::Leader => holder == cluster.me,
+        Placement::Leader if serving(cluster.me.node, cluster).is_some() => holder == cluster.me,
         Placement::Voter if mutant!(MovesRoleOfLiveHolder) => false,
-        Placement::Voter => serving(holder.node, cluster) == Some(holder),
+        // A leader that cannot take the role leaves it where it is (I3).
+        Placement::Leader | Placement::Voter => serving(holder.node, cluster) == Some(holder),
     }
 }
 

@@ -333,6 +333,20 @@ mod roles {
     }
 
     #[test]
+    fn witness_that_leads_revokes_an_exclusive_leader_role_only_from_a_dead_holder() {
+        let mut exclusive = spec("primary", Placement::Leader);
+        exclusive.exclusive = true;
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, [exclusive].into());
+        step(&mut fixture, 0, witness(peer(1, 1)));
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, granted(peer(2, 1), 5));
+        assert_eq!(step(&mut fixture, 1, leading), []);
+        let (role, expected) = (role("primary"), Epoch(5));
+        let expire = Command::Placement(PlacementCommand::ExpireRole { role, expected });
+        assert_eq!(step(&mut fixture, 2, gone(peer(2, 1))), [expire]);
+    }
+
+    #[test]
     fn roles_that_are_granted_together_go_to_different_voters() {
         let specs = ["a", "b"].map(|name| spec(name, Placement::Voter));
         let mut fixture = Fixture::new(&[1, 2], 0, specs.into());
@@ -1043,6 +1057,28 @@ mod leases_and_drains {
     }
 
     #[test]
+    fn drained_node_is_notified_when_its_turn_to_restart_begins_and_ends() {
+        let (mut fixture, peer) = (Fixture::new(&[1, 2, 3], 0, Vec::new()), peer(1, 1));
+        let (plan, end) = (LogIndex(1), crate::control::RestartEnd::Cancelled);
+        let begin = PlacementCommand::BeginRestart(crate::control::RestartSchedule {
+            nodes: [peer].into(),
+            verify: Duration::ZERO,
+            timeout: Duration::ZERO,
+        });
+        fixture.owners.apply(1, Command::Placement(begin));
+        for (index, command, restart) in [
+            (2, PlacementCommand::Drain { peer }, None),
+            (3, PlacementCommand::RestartNode { plan, peer }, Some(plan)),
+            (4, PlacementCommand::EndRestart { plan, end }, None),
+        ] {
+            fixture.owners.apply(index, Command::Placement(command));
+            let drained = Output::Notify(Notice::Drained { restart });
+            assert!(outputs(&mut fixture, index, |_| Input::Changed).contains(&drained));
+            assert!(!outputs(&mut fixture, index, |_| Input::Changed).contains(&drained));
+        }
+    }
+
+    #[test]
     fn leader_ends_the_drain_of_a_node_that_has_left() {
         let (mut fixture, peer) = (Fixture::new(&[1], 0, Vec::new()), peer(2, 1));
         fixture
@@ -1496,8 +1532,12 @@ mod restarts {
             "the cluster cannot spare another one"
         );
         assert_eq!(cluster.at(20), Ok(None));
-        let (node, well, needed) = (NodeId(2), 3, 4);
-        let end = RestartEnd::TooFewVoters { node, well, needed };
+        let (node, healthy, needed) = (NodeId(2), 3, 4);
+        let end = RestartEnd::TooFewVoters {
+            node,
+            healthy,
+            needed,
+        };
         assert_eq!(cluster.at(21), Err(end));
     }
 
@@ -1518,6 +1558,26 @@ mod restarts {
         assert_eq!(cluster.at(2), Ok(Some(2)));
         let end = RestartEnd::NotBack { node: NodeId(2) };
         assert_eq!(cluster.at(22), Err(end));
+    }
+
+    #[test]
+    fn restart_stops_when_the_quorum_comes_to_need_the_node_whose_turn_it_is() {
+        let mut cluster = Cluster::new(&[1, 2, 3]);
+        assert_eq!(cluster.at(1), Ok(Some(2)));
+        let fixture = &mut cluster.fixture;
+        fixture.set_member(peer(3, 1), MemberState::Suspect, |_| {});
+        assert_eq!(cluster.at(2), Ok(Some(2)));
+        let fixture = &mut cluster.fixture;
+        fixture.set_member(peer(3, 1), MemberState::Dead, |_| {});
+        let (node, healthy, needed) = (NodeId(2), 1, 2);
+        let end = RestartEnd::TooFewVoters {
+            node,
+            healthy,
+            needed,
+        };
+        assert_eq!(cluster.at(3), Err(end));
+        let plan = &cluster.fixture.owners.state.placement().restart;
+        assert_eq!(plan.as_ref().unwrap().done, 0);
     }
 
     #[test]

@@ -473,8 +473,12 @@ fn command_variants() -> Vec<(&'static str, Command)> {
     let expire = PlacementCommand::ExpireRole { role, expected };
     let end = |end| PlacementCommand::EndRestart { plan: index, end };
     let lease = Duration::from_secs(10);
-    let (well, needed) = (1, 2);
-    let too_few = RestartEnd::TooFewVoters { node, well, needed };
+    let (healthy, needed) = (1, 2);
+    let too_few = RestartEnd::TooFewVoters {
+        node,
+        healthy,
+        needed,
+    };
     let placements = [
         ("create-role-on-leader", PlacementCommand::CreateRole(spec)),
         ("expire-role", expire),
