@@ -315,7 +315,8 @@ impl<S: Runtime> Builder<S> {
     }
 
     /// Summarises this node's log, so that you can choose the survivor to recover a cluster from.
-    /// The node must be stopped. This changes nothing, and neither does dropping the future.
+    /// The node must be stopped. This does not change the log, and neither does dropping the
+    /// future. But it creates and locks a file in the data directory, which must be writable.
     ///
     /// # Errors
     /// [`StartError`].
@@ -388,8 +389,12 @@ impl<S: Runtime> Builder<S> {
             ..
         } = self;
         let has_data_dir = disk.is_none() || self.data.is_some();
-        let home = self.home.unwrap_or_else(default_home);
-        let data = self.data.unwrap_or_else(|| home.join(DATA_DIRECTORY));
+        // The host may change its working directory while the node runs.
+        let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
+        let home = absolute(self.home.unwrap_or_else(default_home));
+        let data = self
+            .data
+            .map_or_else(|| home.join(DATA_DIRECTORY), absolute);
         let restricted_by = Some(Arc::from(home.as_path()));
         let (identity, from_file) = read_home(&runtime, home, identity, listen).await?;
         let FromFile {

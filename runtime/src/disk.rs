@@ -83,6 +83,12 @@ pub trait Disk: Send + 'static {
     /// Performs `write`, and completes only when it is durable.
     fn write(&mut self, write: Write) -> Pending<'_, ()>;
 
+    /// Returns whether a crash leaves all of a [`Write::Begin`] or nothing. A last segment without
+    /// a head is then damaged, and not torn. The default implementation returns false.
+    fn begins_atomically(&self) -> bool {
+        false
+    }
+
     /// Takes the segments before `before` out of the log, durably and oldest first, because a
     /// rebuilt node must not use them. The default implementation deletes them.
     fn quarantine(&mut self, before: Lsn) -> Pending<'_, ()> {
@@ -193,6 +199,18 @@ pub(crate) async fn read(disk: &mut dyn Disk, ours: &Name) -> Result<Loaded, Dis
         let (file, ours) = (disk.name(), ours.clone());
         return Err(DiskError::WrongOwner { file, owner, ours });
     }
+    if let Some(last) = all.last()
+        && disk.begins_atomically()
+        && segments::head_len(last).is_none()
+    {
+        let corrupt = Corrupt {
+            segment: last.first,
+            offset: 0,
+            expected: last.first,
+        };
+        let file = disk.name();
+        return Err(DiskError::Corrupt { file, corrupt });
+    }
     replay(disk.name(), &all)
 }
 
@@ -235,7 +253,8 @@ pub(crate) async fn recover(disk: &mut dyn Disk, ours: &Name) -> Result<Loaded, 
 
 /// Appends to a recovered log.
 pub(crate) async fn write(disk: &mut dyn Disk, writes: Vec<Write>) -> Result<(), DiskError> {
-    for write in writes {
+    for mut write in writes {
+        write.seal();
         let written = disk.write(write).await;
         written.map_err(|error| failed(disk, error))?;
     }
@@ -263,7 +282,8 @@ pub(crate) async fn rebuild(disk: &mut dyn Disk, ours: &Name, token: u64) -> Res
         Err(other) => return Err(other),
     }
     let all = load(disk).await?;
-    for write in segments::rebuild(&all, boot, token) {
+    for mut write in segments::rebuild(&all, boot, token) {
+        write.seal();
         let written = match write {
             Write::Forget { before } => disk.quarantine(before).await,
             write @ (Write::Begin { .. } | Write::Append(_)) => disk.write(write).await,
@@ -373,6 +393,10 @@ impl<S: Runtime> Disk for FileDisk<S> {
         })
     }
 
+    fn begins_atomically(&self) -> bool {
+        true
+    }
+
     fn release(&mut self) {
         let files = self.files.lock();
         drop(files.unwrap_or_else(PoisonError::into_inner).take());
@@ -449,7 +473,13 @@ impl Files {
 
     fn owner(&self) -> io::Result<Option<String>> {
         match std::fs::read(self.directory.join(OWNER_FILE)) {
-            Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).trim().to_owned())),
+            Ok(bytes) => match str::from_utf8(bytes.trim_ascii()) {
+                Ok(name) if name.ends_with(".quorate") => Ok(Some(name.to_owned())),
+                Ok(_) | Err(_) => Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("{OWNER_FILE} is damaged: delete it if the log is this node's"),
+                )),
+            },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use quorate_runtime::control::{self, Effect};
-use quorate_runtime::id::{Epoch, RoleName};
+use quorate_runtime::core::durable::segments::Segment;
+use quorate_runtime::id::{Epoch, Lsn, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     Backup, Client, ClusterEvent, ClusterNetworkManager, DiskError, Entry, NodeId, PeerRefusal,
@@ -19,6 +20,7 @@ type Node<S> = ClusterNetworkManager<S>;
 on_both_runtimes!(
     cluster_recovers_from_the_most_advanced_survivor,
     cluster_is_restored_from_a_backup,
+    damage_to_a_restored_log_is_not_taken_for_a_torn_write,
     removed_survivor_stays_a_voter,
     empty_node_follows_a_survivor_that_is_no_initial_voter,
     log_of_an_earlier_bootstrap_is_refused_and_kept,
@@ -199,6 +201,18 @@ async fn log_of_an_earlier_bootstrap_is_refused_and_kept<S: Runtime>() {
     two.shutdown().await;
 }
 
+async fn backup_of<S: Runtime>(cluster: &TestCluster, node: &Node<S>) -> Backup {
+    let name = format!("operator-anna.{CLUSTER}.quorate");
+    let operator = cluster.authority.certificates_for(&[name]).identity();
+    let address = node.local_addr().expect("it listens");
+    let client = Client::<S>::connect(&operator, [address]).await;
+    let client = client.expect("it is let in");
+    let backup = client.backup();
+    let backup = with_timeout(&S::default(), "a backup", backup).await;
+    let backup = backup.expect("it may").encode();
+    Backup::decode(&backup).expect("it is whole")
+}
+
 async fn cluster_is_restored_from_a_backup<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
@@ -208,15 +222,7 @@ async fn cluster_is_restored_from_a_backup<S: Runtime>() {
     let added = with_timeout(&S::default(), "a command", added).await;
     assert_eq!(added, Ok(3));
     write(&one, b"value").await;
-    let name = format!("operator-anna.{CLUSTER}.quorate");
-    let operator = cluster.authority.certificates_for(&[name]).identity();
-    let address = one.local_addr().expect("it listens");
-    let client = Client::<S>::connect(&operator, [address]).await;
-    let client = client.expect("it is let in");
-    let backup = client.backup();
-    let backup = with_timeout(&S::default(), "a backup", backup).await;
-    let backup = backup.expect("it may").encode();
-    let backup = Backup::decode(&backup).expect("it is whole");
+    let backup = backup_of(&cluster, &one).await;
     one.shutdown().await;
     let refused = cluster.node::<S>(1, 1).restore(&backup).await;
     let in_the_way = matches!(refused, Err(StartError::Disk(DiskError::InTheWay { .. })));
@@ -239,6 +245,32 @@ async fn cluster_is_restored_from_a_backup<S: Runtime>() {
     let added = with_timeout(&S::default(), "a command", added).await;
     assert_eq!(added, Ok(7));
     seven.shutdown().await;
+}
+
+async fn damage_to_a_restored_log_is_not_taken_for_a_torn_write<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let one = started::<S>(&cluster, 1, 1, None).await;
+    write(&one, &[7; 3000]).await;
+    let backup = backup_of(&cluster, &one).await;
+    one.shutdown().await;
+    let restored = cluster.node::<S>(7, 1).restore(&backup).await;
+    restored.expect("it has no log");
+
+    let data = cluster.home(7).join("data");
+    let segment = data.join(Segment::name(Lsn(1)));
+    let mut with_hole = fs::read(&segment).expect("it is there");
+    with_hole[512..1024].fill(0);
+    for bytes in [with_hole, Vec::new()] {
+        fs::write(&segment, bytes).expect("there is room");
+        let refused = cluster.node::<S>(7, 1).examine().await;
+        let is_corrupt = matches!(refused, Err(StartError::Disk(DiskError::Corrupt { .. })));
+        assert!(is_corrupt, "{refused:?}");
+    }
+    fs::write(data.join("quorate.owner"), "").expect("there is room");
+    let refused = cluster.node::<S>(7, 1).examine().await;
+    let refused = refused.expect_err("it has no owner").to_string();
+    assert!(refused.contains("quorate.owner is damaged"), "{refused}");
 }
 
 async fn removed_survivor_stays_a_voter<S: Runtime>() {
