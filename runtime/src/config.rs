@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use quorate_core::node::Config;
 use quorate_core::node::access::{RULES, Right};
@@ -18,8 +17,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use toml::{Table, Value};
 
-use crate::discovery::sources::{Discovery, Multicast, SeedName};
-use crate::duration::{duration, duration_text, parse_duration};
+use crate::discovery::sources::Discovery;
+use crate::duration::{duration_text, parse_duration};
 use crate::holder::{Holder, Name};
 use crate::recorder::{RECORDINGS_DIRECTORY, Recording};
 
@@ -80,46 +79,6 @@ pub(crate) struct FromFile {
     pub(crate) http: HttpConfig,
 }
 
-/// The table `[discovery]`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct DiscoveryTable {
-    seeds: Vec<SeedName>,
-    #[serde(deserialize_with = "duration")]
-    refresh: Duration,
-    multicast: Option<Multicast>,
-}
-
-impl From<DiscoveryTable> for Discovery {
-    fn from(table: DiscoveryTable) -> Discovery {
-        let DiscoveryTable {
-            seeds,
-            refresh,
-            multicast,
-        } = table;
-        Discovery {
-            seeds,
-            refresh,
-            multicast,
-        }
-    }
-}
-
-impl Default for DiscoveryTable {
-    fn default() -> DiscoveryTable {
-        let Discovery {
-            seeds,
-            refresh,
-            multicast,
-        } = Discovery::default();
-        DiscoveryTable {
-            seeds,
-            refresh,
-            multicast,
-        }
-    }
-}
-
 /// The addresses of a node's HTTP endpoints and agent check. Both are off by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -158,7 +117,6 @@ impl HttpConfig {
 struct RecorderTable {
     directory: Option<PathBuf>,
     bytes_max: Option<u64>,
-    #[serde(alias = "lives_max")]
     recordings_max: Option<u32>,
 }
 
@@ -336,11 +294,18 @@ fn overlay(
     let sets_address = stated.contains_key("address");
     let recorder = section::<RecorderTable>(&mut stated, "recorder").map_err(malformed)?;
     let recording = recorder.map(|it| it.recording(file.parent().unwrap_or(Path::new(""))));
-    let discovery = section::<DiscoveryTable>(&mut stated, "discovery").map_err(malformed)?;
-    let discovery = discovery.map(Discovery::from).unwrap_or_default();
+    let discovery = section::<Discovery>(&mut stated, "discovery").map_err(malformed)?;
+    let discovery = discovery.unwrap_or_default();
     // It is read with the identity.
     section::<IdentityTable>(&mut stated, "identity").map_err(malformed)?;
     let http = section(&mut stated, "http").map_err(malformed)?;
+    if i64::try_from(name.node.0).is_err() {
+        let what = format!(
+            "TOML has no integer for the id of {}: use one below 2^63",
+            name.node
+        );
+        return Err(malformed(what));
+    }
     let mut merged = Table::try_from(&preset).map_err(|error| malformed(error.to_string()))?;
     let preset = merged.clone();
     merge(&mut merged, stated, "").map_err(malformed)?;
@@ -462,7 +427,11 @@ fn merge(base: &mut Table, stated: Table, path: &str) -> Result<(), String> {
             (Some(Value::Table(old)), Value::String(text)) if is_duration(old) => {
                 *old = duration_table(&full, &text)?;
             }
-            (Some(Value::Table(old)), Value::Table(new)) => merge(old, new, &full)?,
+            (Some(Value::Table(old)), Value::Table(new))
+                if !is_duration(old) || is_duration(&new) =>
+            {
+                merge(old, new, &full)?;
+            }
             (Some(Value::Table(old)), value) if is_duration(old) => {
                 return Err(format!(
                     "{full}: expected a time such as \"500ms\", found {value}"
@@ -517,9 +486,12 @@ pub(crate) fn describe(config: &Config, sets_address: bool) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use quorate_core::id::{ClusterId, NodeId};
 
     use super::*;
+    use crate::discovery::sources::Multicast;
 
     fn name() -> Name {
         Name {
@@ -553,6 +525,18 @@ mod tests {
         assert_eq!(config.membership.probe_timeout, Duration::from_millis(500));
         assert_eq!(config.roles[0].name.as_str(), "primary");
         assert_eq!(config.raft.uncommitted_max, 99);
+    }
+
+    #[test]
+    fn time_as_a_table_needs_both_fields() {
+        let timeout = |value| {
+            let config = read(&format!("[membership]\nprobe_timeout = {value}"));
+            config.map(|it| it.membership.probe_timeout)
+        };
+        let whole = timeout("{ secs = 1, nanos = 0 }");
+        assert_eq!(whole, Ok(Duration::from_secs(1)));
+        let refused = timeout("{ secs = 1 }").expect_err("the preset's nanos would stay");
+        assert!(refused.contains("expected a time"), "{refused}");
     }
 
     #[test]
@@ -603,7 +587,7 @@ mod tests {
             bytes_max: 65_536,
             recordings_max: 2,
         };
-        let text = "[recorder]\ndirectory = \"/var/lives\"\nbytes_max = 65536\nlives_max = 2";
+        let text = "[recorder]\ndirectory = \"/var/lives\"\nbytes_max = 65536\nrecordings_max = 2";
         assert_eq!(recording(text), Ok(Some(stated)));
     }
 

@@ -11,12 +11,14 @@ use quorate_core::node::Problem;
 use serde::{Deserialize, Deserializer};
 
 /// Where a node looks for other members of its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
 pub struct Discovery {
     /// Names of members, or of a service that stands for several of them.
     pub seeds: Vec<SeedName>,
     /// The time between lookups of a name that resolved, with ±50 % jitter; 1 s to 1 h. A shorter
     /// time finds moved members sooner but loads the name server more.
+    #[serde(deserialize_with = "crate::duration::duration")]
     pub refresh: Duration,
     /// The settings for multicast discovery on the LAN; `None` turns it off.
     pub multicast: Option<Multicast>,

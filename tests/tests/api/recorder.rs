@@ -179,7 +179,7 @@ async fn each_boot_of_a_node_has_its_own_recording() {
     let temporary = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(temporary.path());
     std::fs::create_dir_all(test_cluster.home(1)).expect("made");
-    let text = "[recorder]\ndirectory = \"recordings\"\nlives_max = 2\n";
+    let text = "[recorder]\ndirectory = \"recordings\"\nrecordings_max = 2\n";
     std::fs::write(test_cluster.home(1).join("quorate.toml"), text).expect("written");
     for (version, value) in (1..=3).zip(["Delft", "Gouda", "Leiden"]) {
         let builder = test_cluster
