@@ -11,6 +11,7 @@ use quorate_core::sessions;
 
 use crate::discovery::known_members;
 use crate::node_context::NodeContext;
+use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
 use crate::services::ServiceEvent;
 
@@ -136,14 +137,25 @@ pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
     }
 }
 
-/// Hands sessions over while this node drains. Returns false if the drain ends first.
-pub(crate) async fn hand_over_to_stop<S: Runtime>(context: &NodeContext<S>) -> bool {
-    while_draining(context, hand_over(context, |_| {})).await
+/// Ends a drain that no restart follows: hands the sessions over and waits for the pending
+/// requests. An operator's command then sees that the node is drained.
+pub(crate) async fn finish<S: Runtime>(context: Arc<NodeContext<S>>) {
+    let serving = context.inbox.serving();
+    let work = async {
+        hand_over(&context, |_| {}).await;
+        serving.answered_so_far().await;
+        serving.set_drained(true);
+        std::future::pending().await
+    };
+    let work = as_long_as(&context, |view| view.is_draining, work);
+    context.tasks.until_stopped(work).await;
+    serving.set_drained(false);
 }
 
-/// Runs `work` while this node drains. Returns false if the drain ends first.
-pub(crate) async fn while_draining<S: Runtime>(
+/// Runs `work` while `holds` is true of this node's view. Returns whether it ran to its end.
+pub(crate) async fn as_long_as<S: Runtime>(
     context: &NodeContext<S>,
+    holds: impl Fn(&PublishedView) -> bool,
     work: impl Future<Output = ()>,
 ) -> bool {
     let done = async {
@@ -153,11 +165,7 @@ pub(crate) async fn while_draining<S: Runtime>(
     let ended = async {
         loop {
             context.runtime.sleep(HAND_OVER_AGAIN).await;
-            if !context
-                .published
-                .view()
-                .is_some_and(|view| view.is_draining)
-            {
+            if !context.published.view().is_some_and(|view| holds(&view)) {
                 return false;
             }
         }

@@ -537,9 +537,7 @@ impl<S: Runtime> Driver<S> {
                 let restart = restart::run(context.clone(), method, plan);
                 context.runtime.spawn(restart);
             } else {
-                self.parts.context.tasks.spawn(async move {
-                    let _is_done = drain::hand_over_to_stop(&context).await;
-                });
+                self.parts.context.tasks.spawn(drain::finish(context));
             }
         }
         if let Notice::Started { incarnation } = notice {

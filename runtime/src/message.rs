@@ -66,14 +66,21 @@ impl Incoming {
 /// capacity without extra messages.
 #[derive(Debug, Default)]
 pub(crate) struct Serving {
-    /// Requests that are not answered yet.
-    pending: AtomicUsize,
-    /// Notified when none is pending.
+    /// Unanswered requests, by the parity of the round in which they arrived. A round ends only
+    /// when those of the round before are answered.
+    pending: [AtomicUsize; 2],
+    round: AtomicUsize,
+    /// Notified when the last request of a round is answered.
     answered: Event,
+    /// The node drains, and has answered the requests that it had when its handover ended.
+    is_drained: AtomicBool,
     busy: AtomicU16,
     /// The node is about to stop: further requests are refused, so that another one is asked.
     is_over: AtomicBool,
 }
+
+/// The index of a round in [`Serving::pending`].
+type Parity = u8;
 
 impl Serving {
     /// How busy the host says it is.
@@ -91,34 +98,55 @@ impl Serving {
         self.is_over.load(Ordering::SeqCst)
     }
 
-    /// Requests that are not answered yet.
-    pub(crate) fn pending(&self) -> usize {
-        self.pending.load(Ordering::SeqCst)
+    pub(crate) fn set_drained(&self, is_drained: bool) {
+        self.is_drained.store(is_drained, Ordering::SeqCst);
     }
 
-    /// Completes when no request is unanswered.
-    pub(crate) async fn all_answered(&self) {
+    pub(crate) fn is_drained(&self) -> bool {
+        self.is_drained.load(Ordering::SeqCst)
+    }
+
+    /// Requests that are not answered yet.
+    pub(crate) fn pending(&self) -> usize {
+        let by_round = self.pending.iter();
+        by_round.map(|it| it.load(Ordering::SeqCst)).sum()
+    }
+
+    /// Completes when the requests that have arrived so far are answered. Under steady load there
+    /// is no moment without a pending request, so this waits for two rounds to end instead.
+    pub(crate) async fn answered_so_far(&self) {
+        let first = self.round.load(Ordering::SeqCst);
         loop {
             let answered = self.answered.listen();
-            if self.pending() == 0 {
+            let round = self.round.load(Ordering::SeqCst);
+            if round >= first + 2 {
                 return;
             }
-            answered.await;
+            match self.pending[(round + 1) % 2].load(Ordering::SeqCst) {
+                0 => _ = self.round.fetch_max(round + 1, Ordering::SeqCst),
+                _ => answered.await,
+            }
         }
     }
 
+    /// Counts a request in the present round.
+    fn on_request(&self) -> Parity {
+        let parity = u8::from(self.round.load(Ordering::SeqCst) % 2 == 1);
+        self.pending[usize::from(parity)].fetch_add(1, Ordering::SeqCst);
+        parity
+    }
+
     /// A request is answered, or will never be.
-    fn on_answered(&self) {
-        if self.pending.fetch_sub(1, Ordering::SeqCst) == 1 {
+    fn on_answered(&self, round: Parity) {
+        if self.pending[usize::from(round)].fetch_sub(1, Ordering::SeqCst) == 1 {
             self.answered.notify(usize::MAX);
         }
     }
 
     /// The load report for the next reply. It counts that reply's request as pending.
     fn report(&self) -> Report {
-        let pending = self.pending.load(Ordering::Relaxed);
         Report {
-            pending: u16::try_from(pending).unwrap_or(u16::MAX),
+            pending: u16::try_from(self.pending()).unwrap_or(u16::MAX),
             busy: Permille::new(self.busy.load(Ordering::Relaxed)),
         }
     }
@@ -136,19 +164,12 @@ enum Route {
         generation: SessionGeneration,
         priority: Priority,
         id: u64,
+        round: Parity,
     },
-    Own(Sender<Answered>),
+    Own(Sender<Answered>, Parity),
 }
 
 impl Reply {
-    fn new(route: Route, serving: Arc<Serving>) -> Reply {
-        serving.pending.fetch_add(1, Ordering::Relaxed);
-        Reply {
-            route: Some(route),
-            serving,
-        }
-    }
-
     pub(crate) fn to_peer(
         serving: Arc<Serving>,
         peer: Arc<Peer>,
@@ -156,17 +177,19 @@ impl Reply {
         priority: Priority,
         id: u64,
     ) -> Reply {
-        let route = Route::Peer {
+        let route = Some(Route::Peer {
             peer,
             generation,
             priority,
             id,
-        };
-        Reply::new(route, serving)
+            round: serving.on_request(),
+        });
+        Reply { route, serving }
     }
 
     pub(crate) fn to_self(answer: Sender<Answered>, serving: Arc<Serving>) -> Reply {
-        Reply::new(Route::Own(answer), serving)
+        let route = Some(Route::Own(answer, serving.on_request()));
+        Reply { route, serving }
     }
 
     /// Sends the reply.
@@ -186,24 +209,25 @@ impl Reply {
     }
 
     fn finish(&mut self, body: Vec<u8>) -> Result<(), Error> {
-        let sent = match self.route.take() {
+        let (sent, round) = match self.route.take() {
             Some(Route::Peer {
                 peer,
                 generation,
                 priority,
                 id,
+                round,
             }) => {
                 let sent = peer.send_reply(generation, priority, id, body);
-                sent.map_err(|error| Error::of_submit(error, peer.node()))
+                (sent.map_err(|it| Error::of_submit(it, peer.node())), round)
             }
-            Some(Route::Own(answer)) => {
+            Some(Route::Own(answer, round)) => {
                 let _requester_gone = answer.try_send(Answered::from_body(&body));
-                Ok(())
+                (Ok(()), round)
             }
             None => return Ok(()),
         };
         // A host that drains may stop from here on.
-        self.serving.on_answered();
+        self.serving.on_answered(round);
         sent
     }
 }

@@ -11,6 +11,7 @@ use quorate_core::id::LogIndex;
 use crate::drain;
 use crate::mailbox::DriverEvent;
 use crate::node_context::NodeContext;
+use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
 
 /// The exit code with which a process asks to be restarted: `EX_TEMPFAIL`. It is nonzero, so
@@ -62,22 +63,23 @@ pub(crate) async fn run<S: Runtime>(
     plan: LogIndex,
 ) {
     let serving = context.inbox.serving();
-    // The plan may end without this node, and the host may stop the node itself.
-    let is_due = || {
-        let view = context.published.view();
-        !context.mailbox.is_closed() && view.is_some_and(|view| view.restart == Some(plan))
+    let prepare = async {
+        drain::hand_over(&context, |_| {}).await;
+        let _late = context
+            .runtime
+            .within(DRAIN, serving.answered_so_far())
+            .await;
+        serving.set_over(true);
+        context.runtime.sleep(REFUSE).await;
+        let _late = context
+            .runtime
+            .within(DRAIN, serving.answered_so_far())
+            .await;
     };
-    if !drain::hand_over_to_stop(&context).await {
-        return;
-    }
-    let _late = context.runtime.within(DRAIN, serving.all_answered()).await;
-    if !is_due() {
-        return;
-    }
-    serving.set_over(true);
-    context.runtime.sleep(REFUSE).await;
-    let _late = context.runtime.within(DRAIN, serving.all_answered()).await;
-    if !is_due() {
+    // The plan may end without this node, and the host may stop the node itself.
+    let is_due = |view: &PublishedView| !context.mailbox.is_closed() && view.restart == Some(plan);
+    let is_prepared = drain::as_long_as(&context, is_due, prepare).await;
+    if !is_prepared || !context.published.view().is_some_and(|view| is_due(&view)) {
         return serving.set_over(false);
     }
     if let RestartMethod::Hook(hook) = method {

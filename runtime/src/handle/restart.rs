@@ -39,7 +39,8 @@ impl Default for Restart {
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Prepares this node to be stopped. It hands over leadership, roles and sessions, routing
-    /// avoids it, and the call waits until the host has answered its pending requests. The node
+    /// avoids it, and the call waits until the host has answered the requests that it has then.
+    /// Requests that name this node still arrive. The node
     /// stays a member and keeps its vote. A restart or [`end_drain`](Self::end_drain) ends the
     /// drain. If the future is dropped, the node keeps draining but may keep its sessions: call it
     /// again.
@@ -86,11 +87,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             }
             drain::hand_over(context, |_| {}).await;
             has_handed_over = true;
-            serving.all_answered().await;
+            serving.answered_so_far().await;
         };
-        let work = context
-            .tasks
-            .until_stopped(drain::while_draining(context, work));
+        let work = drain::as_long_as(context, |view| view.is_draining, work);
+        let work = context.tasks.until_stopped(work);
         let ended = runtime.within(end.since(self.now()), work).await;
         if ended == Some(None) || context.mailbox.is_closed() {
             return Err(self.stop_reason());

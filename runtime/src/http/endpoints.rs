@@ -227,6 +227,7 @@ impl<S: Runtime> Endpoints<S> {
             "links": links(view),
             "requests": self.requests(),
             "unanswered": self.context.inbox.serving().pending(),
+            "drained": self.context.inbox.serving().is_drained(),
             "strategy": self.context.router.strategy().to_string(),
             "sessions": {
                 "held": services.sessions.sessions,

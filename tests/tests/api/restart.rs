@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_lite::future::{poll_once, yield_now, zip};
+use futures_lite::future::{or, poll_once, yield_now, zip};
 use quorate_runtime::control::RestartEnd;
 use quorate_runtime::id::{LogIndex, RoleName};
 use quorate_runtime::runtime::Runtime;
@@ -22,6 +22,7 @@ use quorate_tokio::runtime::TokioRuntime;
 on_both_runtimes!(
     rolling_restart_restarts_each_node_once_and_the_leader_last,
     drained_leader_has_handed_over_and_answered_its_requests,
+    drain_ends_although_a_request_is_always_pending,
     drain_without_a_quorum_ends_at_its_timeout,
     restarted_node_does_not_count_earlier_rolling_restarts,
     node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it,
@@ -187,6 +188,29 @@ async fn drained_leader_has_handed_over_and_answered_its_requests<S: Runtime>() 
         let resumed = with_timeout(&runtime, "resume", sessions.resume(id)).await;
         assert_eq!(resumed.expect("none is lost").id(), id);
     }
+}
+
+/// The host answers each request only when the next one has arrived.
+async fn drain_ends_although_a_request_is_always_pending<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (turns, _turn) = async_channel::unbounded();
+    let all = three::<S>(&TestCluster::new(directory.path()), &turns).await;
+    let (node, messages) = (all[0].me().node, all[0].messages());
+    let next_request = || async {
+        let (requester, priority) = (all[1].clone(), MessagePriority::Normal);
+        spawn::<S, _>(async move { requester.request(node, b"?", priority, TIMEOUT).await });
+        messages.next().await.expect("a request")
+    };
+    let mut pending = next_request().await;
+    let serve = async {
+        loop {
+            let next = next_request().await;
+            let reply = std::mem::replace(&mut pending, next).reply;
+            let sent = reply.expect("it is a request").send(b"done");
+            sent.expect("the requester is connected");
+        }
+    };
+    assert_eq!(or(all[0].drain(TIMEOUT), serve).await, Ok(()));
 }
 
 async fn drain_without_a_quorum_ends_at_its_timeout<S: Runtime>() {

@@ -331,8 +331,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             let own = cluster(&itself).await?;
             let sessions = &own["sessions"];
             let has_sessions = sessions["buckets"] != 0 || sessions["backups"].as_u64() > Some(0);
-            // This question is one of them.
-            let has_requests = own["unanswered"].as_u64() > Some(1);
+            // This question is one of them. Those that clients send after the drain do not count.
+            let has_requests = own["unanswered"].as_u64() > Some(1) && own["drained"] != true;
             let cluster = cluster(&client).await?;
             let is_busy =
                 |it: &Value| it["node"] == drained.0 && (it["leads"] == true || holds_roles(it));

@@ -1,13 +1,14 @@
 //! `quorate events` and `quorate restart`: what happens, while it happens.
 
+use std::cmp::Ordering;
 use std::io::Write;
 use std::net::SocketAddr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use quorate_tokio::control::{Command, PlacementCommand, RestartEnd, RestartSchedule};
 use quorate_tokio::id::LogIndex;
-use quorate_tokio::{Client, Member, NodeId, State};
+use quorate_tokio::{Member, NodeId, State};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -16,6 +17,8 @@ use crate::output::{Format, Report, Result};
 
 /// How often a node is polled for events.
 const INTERVAL: Duration = Duration::from_millis(300);
+/// `restart` waits at least this long for an answer from a node that has a quorum.
+const SILENCE_MIN: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
 pub(crate) struct Events {
@@ -127,8 +130,8 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
     let skipped = Vec::from_iter(members.iter().filter(is_skipped).map(|it| it.node.0));
     members.retain(|it| it.state == State::Alive);
     // The node that is asked restarts, too; another node then reports the progress.
-    let addresses: Vec<SocketAddr> = members.iter().map(|it| it.address).collect();
-    let client = options.target.connect_to(addresses).await?;
+    let mut addresses: Vec<SocketAddr> = members.iter().map(|it| it.address).collect();
+    let mut client = options.target.connect_to(addresses.clone()).await?;
     let unknown = |node: &&NodeId| members.iter().all(|it| it.node != **node);
     if let Some(node) = options.nodes.iter().find(unknown) {
         return Err(format!("{node} is no live member").into());
@@ -140,10 +143,25 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
         timeout: options.timeout,
     });
     let plan = decide(&client, Command::Placement(begin)).await?;
-    let mut shown = Value::Null;
+    let (mut shown, mut answered_at) = (Value::Null, Instant::now());
     loop {
-        // A node that has just restarted knows nothing of the plan until it has applied the log.
-        let mut progress = progress(&client, plan.0).await.unwrap_or_default();
+        let mut page = cluster(&client).await.unwrap_or_default();
+        if page["has_quorum"] == true {
+            answered_at = Instant::now();
+        } else if answered_at.elapsed() > options.timeout.max(SILENCE_MIN) {
+            return Err("no node with a quorum answers; the restart may still go on".into());
+        } else {
+            addresses.rotate_left(1);
+            let next = options.target.connect_to(addresses.clone()).await;
+            client = next.unwrap_or(client);
+        }
+        let mut progress = match page["restart"]["id"].as_u64().cmp(&Some(plan.0)) {
+            // A node that has just restarted knows nothing of the plan until it has applied the log.
+            Ordering::Less => Value::Null,
+            Ordering::Equal if page["has_quorum"] == true => page["restart"].take(),
+            Ordering::Equal => Value::Null,
+            Ordering::Greater => return Err("it has ended, and another restart has begun".into()),
+        };
         if let Some(progress) = progress.as_object_mut() {
             progress.insert("skipped".into(), skipped.clone().into());
         }
@@ -160,15 +178,6 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
             None => sleep(INTERVAL).await,
         }
     }
-}
-
-async fn progress(client: &Client, plan: u64) -> Result<Value> {
-    let restart = cluster(client).await?["restart"].take();
-    Ok(if restart["id"] == plan {
-        restart
-    } else {
-        Value::Null
-    })
 }
 
 /// `[###--] 3 of 5, n2 restarts`
