@@ -26,6 +26,7 @@ use futures_lite::{Stream, StreamExt};
 use quorate_core::transport::{Config, Priority};
 
 use self::usage::{Reserved, SharedRoom, Usage};
+use crate::error::Error;
 use crate::holder::Holder;
 use crate::link::peer::Peer;
 use crate::message::{Incoming, Serving};
@@ -335,6 +336,15 @@ impl Inbox {
         usage
     }
 
+    /// Refuses a message of this node to itself that is longer than any message may be.
+    pub(crate) fn check_len(&self, message: &[u8]) -> Result<(), Error> {
+        let (len, max) = (message.len(), self.queue.config.message_bytes_max);
+        match len > max {
+            true => Err(Error::TooLarge { len, max }),
+            false => Ok(()),
+        }
+    }
+
     /// Puts in what this node sends to itself; gives it back when the inbox is full or closed.
     #[allow(clippy::result_large_err)] // The caller tries again with it.
     pub(crate) fn offer(&self, incoming: Incoming) -> Result<(), Incoming> {
@@ -464,7 +474,7 @@ mod tests {
         let clock = Arc::new(|| Time::ZERO);
         let services = crate::services::Services::new(None).into();
         let usage = inbox.usage(Holder::Node(NodeId(node)));
-        Peer::new(NodeId(node), &config(), clock, usage, services)
+        Peer::new(NodeId(node), None, &config(), clock, usage, services)
     }
 
     #[test]

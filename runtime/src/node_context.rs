@@ -22,7 +22,7 @@ use crate::holder::{Holder, Name};
 use crate::http::history::History;
 use crate::inbox::Inbox;
 use crate::link::directory::Directory;
-use crate::link::external::{External, Operation};
+use crate::link::external::{External, NO_NODE, Operation};
 use crate::link::limiter::ConnectionLimiter;
 use crate::link::peer::Peer;
 use crate::link::refusals::Refusals;
@@ -187,7 +187,14 @@ impl<S: Runtime> NodeContext<S> {
     pub(crate) fn peer(&self, node: NodeId) -> (Arc<Peer>, bool) {
         let make = || {
             let (clock, usage) = (self.clock.clone(), self.inbox.usage(node.into()));
-            Peer::new(node, &self.transport, clock, usage, self.services.clone())
+            Peer::new(
+                node,
+                None,
+                &self.transport,
+                clock,
+                usage,
+                self.services.clone(),
+            )
         };
         self.directory.peer(node, make)
     }
@@ -196,13 +203,14 @@ impl<S: Runtime> NodeContext<S> {
     pub(crate) fn external_peer(&self, holder: Holder) -> Arc<Peer> {
         let forbidden = self.access.authorize(&holder, Operation::Send).err();
         let (clock, usage) = (self.clock.clone(), self.inbox.usage(holder.clone()));
-        let external = External::new(holder, forbidden);
-        Peer::of_external(
-            external,
+        let (external, services) = (External::new(holder, forbidden), self.services.clone());
+        Peer::new(
+            NO_NODE,
+            Some(external),
             &self.transport,
             clock,
             usage,
-            self.services.clone(),
+            services,
         )
     }
 

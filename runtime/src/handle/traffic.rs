@@ -107,9 +107,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// # Errors
     /// [`Error::Backlog`] when there is no room, [`Error::Unreachable`] when there is no
-    /// connection. [`Error::TooLarge`] when a message to another node is longer than a quarter of
-    /// `transport.credit_bytes`, or than `transport.message_bytes_max`. [`Error`] when the node is
-    /// not running.
+    /// connection. [`Error::TooLarge`] when a message is longer than `transport.message_bytes_max`,
+    /// or one to another node is longer than a quarter of `transport.credit_bytes`. [`Error`] when
+    /// the node is not running.
     pub fn try_send_message(
         &self,
         target: NodeId,
@@ -117,6 +117,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         priority: Priority,
     ) -> Result<(), Error> {
         if target == self.inner.name.node {
+            self.inner.inbox.check_len(message.as_ref())?;
             let own = self.own_message(priority, message.as_ref());
             let kept = self.inner.inbox.offer(own);
             return kept.map_err(|_| self.stop_reason_or(Error::Backlog { target }));
@@ -153,9 +154,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             // Until it is known better: a node that stops runs no further task.
             results.insert(target, Err(Error::Stopped));
             let (manager, message, outcome) = (self.clone(), message.clone(), outcome.clone());
+            let shared = context.clone();
             context.tasks.spawn(async move {
-                let sent = manager.send_message(target, address, &*message).await;
-                let _caller_gone = outcome.try_send((target, sent));
+                let sent = manager.send_message(target, address, &*message);
+                if let Some(sent) = shared.tasks.until_stopped(sent).await {
+                    let _caller_gone = outcome.try_send((target, sent));
+                }
             });
         }
         drop(outcome);
@@ -243,6 +247,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         deadline: Time,
         payload: &[u8],
     ) -> Result<Answered, Error> {
+        self.inner.inbox.check_len(payload)?;
         let (answer, answered) = async_channel::bounded(1);
         let own = Incoming {
             deadline: Some(deadline),
@@ -291,6 +296,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         messages: &[impl AsRef<[u8]> + Sync],
     ) -> Result<(), Error> {
         let target = self.inner.name.node;
+        for message in messages {
+            self.inner.inbox.check_len(message.as_ref())?;
+        }
         for (before, message) in messages.iter().enumerate() {
             let mut own = self.own_message(priority, message.as_ref());
             let since = self.now();
@@ -437,7 +445,7 @@ pub(crate) async fn send_all(
     let target = peer.node();
     let plain_bytes_max = peer.plain_bytes_max();
     let is_plain = |message: &_| AsRef::<[u8]>::as_ref(message).len() <= plain_bytes_max;
-    let mut rest = messages;
+    let (mut rest, mut plain) = (messages, 0);
     let mut confirmation = None;
     let confirmed = |mut confirmation: Confirmation| async move {
         match poll_fn(|cx| confirmation.poll(cx, || peer.now())).await {
@@ -455,7 +463,8 @@ pub(crate) async fn send_all(
             true => error,
             false => Error::Disconnected { target },
         };
-        let plain = rest.iter().take_while(|message| is_plain(message)).count();
+        // A long batch takes many passes, so each message is counted once.
+        plain += rest[plain..].iter().take_while(|it| is_plain(it)).count();
         if plain == 0 {
             let sent = OutgoingStream::send_message(peer.clone(), priority, rest[0].as_ref());
             sent.await
@@ -471,7 +480,7 @@ pub(crate) async fn send_all(
         let len = rest[0].as_ref().len();
         let sent = peer.when_taken(priority, len, send).await;
         let (count, last) = sent.map_err(|error| in_doubt(Error::of_submit(error, target)))?;
-        rest = &rest[count..];
+        (rest, plain) = (&rest[count..], plain - count);
         // If the session ended in between, those before are lost, though these may arrive.
         if let Some(earlier) = confirmation.replace(last)
             && let Some(Err(error)) = poll_once(confirmed(earlier)).await

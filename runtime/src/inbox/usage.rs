@@ -30,7 +30,7 @@ pub(crate) struct Usage {
 /// What a [`Charge`] counts as.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Quota {
-    /// Unread bytes of streams, and parts of messages.
+    /// Unread bytes of streams, parts of messages, and what is kept of each client connection.
     Parts,
     /// Commands that are being answered, and replies that the sender has not acknowledged.
     Replies,

@@ -171,7 +171,7 @@ mod tests {
         let (directory, node) = (Directory::default(), NodeId(2));
         let make = || {
             let (clock, services) = (Arc::new(|| Time::ZERO), Services::new(None).into());
-            Peer::new(node, &config, clock, Arc::default(), services)
+            Peer::new(node, None, &config, clock, Arc::default(), services)
         };
         let (peer, _) = directory.peer(node, make);
         let sender = directory.get(node);

@@ -18,7 +18,7 @@ use super::reassembly::{Chunk, InboundStream, Reassembly};
 use super::requests::Waiter;
 use crate::holder::Holder;
 use crate::inbox::Inbox;
-use crate::inbox::usage::{Charge, FRAME_BYTES, Quota};
+use crate::inbox::usage::{Charge, FRAME_BYTES, Quota, Reserved};
 use crate::message::{Incoming, Reply};
 use crate::peer_refusal::PeerRefusal;
 use crate::stream::IncomingStream;
@@ -69,6 +69,8 @@ pub(super) struct Received {
     pub(super) events: Vec<ConnectionEvent>,
     /// For the inbox; empty between calls.
     delivered: Vec<Incoming>,
+    /// The room of the long messages among them, until the inbox has taken them.
+    reserved: Vec<Reserved>,
 }
 
 impl PeerState {
@@ -109,6 +111,7 @@ impl PeerState {
         } else {
             inbox.put(Some(peer), &mut received.delivered);
         }
+        received.reserved.clear();
         let untaken = received.delivered.drain(..).map(ConnectionEvent::Untaken);
         received.events.extend(untaken);
         // Refusals first: a stream that has ended and is consumed counts as delivered.
@@ -376,10 +379,13 @@ impl InboundContext<'_> {
                 priority,
                 room,
                 bytes,
-            }) if is_complete && bytes.len() == room.len() => self.deliver(Incoming {
-                payload: Payload::from(bytes),
-                ..incoming(self.peer, priority, None, &[], 0)
-            }),
+            }) if is_complete && bytes.len() == room.len() => {
+                self.received.reserved.push(room);
+                self.deliver(Incoming {
+                    payload: Payload::from(bytes),
+                    ..incoming(self.peer, priority, None, &[], 0)
+                });
+            }
             Some(InboundStream::Message { .. }) | None => {}
         }
     }
@@ -409,6 +415,7 @@ mod tests {
         let usage = inbox.usage(NodeId(node).into());
         Peer::new(
             NodeId(node),
+            None,
             config,
             clock,
             usage,
@@ -444,6 +451,39 @@ mod tests {
         assert_eq!([2, 3].map(|node| opened(&peer(node))), [512, 256]);
         let _first = futures_lite::future::block_on(messages.next_stream());
         assert_eq!(opened(&peer(4)), 128);
+    }
+
+    #[test]
+    fn long_message_keeps_its_room_until_the_inbox_has_it() {
+        let config = config();
+        let (inbox, _messages) = inbox(&config);
+        let peer = peer(2, &config, Arc::new(|| Time::ZERO), &inbox);
+        let (mut state, mut received) = (peer.lock(), Received::default());
+        let (_, mut inbound) = state.split(&peer, &inbox, &mut received);
+        for stream in 1..=3 {
+            inbound.open(stream, Priority::Low, 64);
+            inbound.on_data(stream, &[0; 64], 64);
+            inbound.end(stream, true);
+        }
+        assert_eq!(received.delivered.len(), 2, "half of the room");
+    }
+
+    #[test]
+    fn each_connection_of_a_client_counts_against_its_quota_until_it_is_dropped() {
+        let config = config();
+        let holder: crate::holder::Holder = "client-a".parse().expect("a name");
+        let usage = inbox(&config).0.usage(holder.clone());
+        let services = Arc::new(Services::new(None));
+        let connect = |_| {
+            let external = Some(crate::link::external::External::new(holder.clone(), None));
+            let (clock, services) = (Arc::new(|| Time::ZERO), services.clone());
+            Peer::new(NodeId(0), external, &config, clock, usage.clone(), services)
+        };
+        let count = 2 * config.unread_bytes_max() / size_of::<Peer>() + 1;
+        let mut peers: Vec<_> = (0..count).map(connect).collect();
+        assert!(usage.is_exhausted());
+        peers.pop();
+        assert!(!usage.is_exhausted());
     }
 
     #[test]

@@ -22,11 +22,11 @@ use quorate_core::transport::{
     TrafficOutput,
 };
 
-use super::external::{External, NO_NODE};
+use super::external::External;
 use super::reassembly::{Reassembly, SessionGeneration};
 use super::requests::{Answered, Confirmation, Waiter};
 use super::secure_link::SecureLink;
-use crate::inbox::usage::Usage;
+use crate::inbox::usage::{Charge, Quota, Usage};
 use crate::runtime::Clock;
 use crate::services::Services;
 
@@ -38,6 +38,8 @@ pub(crate) struct Peer {
     clock: Clock,
     services: Arc<Services>,
     usage: Arc<Usage>,
+    /// An unread message keeps the peer of a closed connection, and a client can open any number.
+    _own_bytes: Charge,
     state: Mutex<PeerState>,
     links: Mutex<Links>,
     /// Something is to be transmitted.
@@ -106,28 +108,8 @@ impl Woken<'_> {
 }
 
 impl Peer {
+    /// A node, or an operator or a client for one connection.
     pub(crate) fn new(
-        node: NodeId,
-        config: &Config,
-        clock: Clock,
-        usage: Arc<Usage>,
-        services: Arc<Services>,
-    ) -> Arc<Peer> {
-        Peer::with(node, None, config, clock, usage, services)
-    }
-
-    /// An operator or a client, for one connection.
-    pub(crate) fn of_external(
-        external: External,
-        config: &Config,
-        clock: Clock,
-        usage: Arc<Usage>,
-        services: Arc<Services>,
-    ) -> Arc<Peer> {
-        Peer::with(NO_NODE, Some(external), config, clock, usage, services)
-    }
-
-    fn with(
         node: NodeId,
         external: Option<External>,
         config: &Config,
@@ -143,7 +125,9 @@ impl Peer {
             is_over: false,
             needs_connection: false,
         };
+        let len = external.as_ref().map_or(0, |_| size_of::<Peer>());
         Arc::new(Peer {
+            _own_bytes: Charge::new(&usage, Quota::Parts, len),
             node,
             external,
             clock,

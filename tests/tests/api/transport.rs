@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, zip};
@@ -452,6 +453,11 @@ async fn message_to_the_own_node_waits_for_room() {
     let node = builder.build().await.expect("a node");
     node.start().await.expect("it starts");
     let (address, long) = (node.local_addr().expect("it listens"), text(64 * 1024));
+    let (len, max) = (long.len() + 1, long.len());
+    assert_eq!(
+        node.send(A, text(len)).await,
+        Err(Error::TooLarge { len, max })
+    );
     let send_at_once = || node.try_send_message(A, &long, MessagePriority::Normal);
     assert_eq!([send_at_once(), send_at_once()], [Ok(()), Ok(())]);
     assert_eq!(send_at_once(), Err(Error::Backlog { target: A }));
@@ -649,6 +655,36 @@ async fn message_that_never_left_has_not_happened() {
     assert_eq!(last, Err(Error::Unreachable { target, address }));
     drop(paused);
     process.shutdown_background();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_batch_reads_each_message_only_a_few_times() {
+    struct Counted<'a>(&'a AtomicUsize);
+    impl AsRef<[u8]> for Counted<'_> {
+        fn as_ref(&self) -> &[u8] {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            &[0; 1000]
+        }
+    }
+    let pair = Pair::<TokioRuntime, TokioRuntime>::adjusted(|config| {
+        config.transport.credit_bytes = 64 * 1024;
+        config.transport.queue_bytes_max = 64 * 1024;
+    });
+    let (pair, reads) = (pair.await, AtomicUsize::new(0));
+    let batch = Vec::from_iter((0..5000).map(|_| Counted(&reads)));
+    let address = pair.b.local_addr();
+    let sent = (pair.a).send_messages(B, address, &batch, MessagePriority::Normal);
+    let taken = async {
+        for _ in &batch {
+            pair.next().await;
+        }
+    };
+    assert_eq!(zip(sent, taken).await.0, Ok(()));
+    assert!(
+        reads.load(Ordering::Relaxed) < 10 * batch.len(),
+        "{reads:?}"
+    );
+    pair.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

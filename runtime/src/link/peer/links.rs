@@ -40,7 +40,6 @@ impl Peer {
         let stats = connection.stats();
         links.past.bytes_sent += stats.bytes_sent;
         links.past.bytes_received += stats.bytes_received;
-        links.past.frames_received += stats.frames_received;
         let mut state = self.lock();
         state.traffic.on_disconnected(self.now(), is_lost);
         self.submitted(state);
@@ -54,7 +53,6 @@ impl Peer {
             let stats = connection.stats();
             sum.bytes_sent += stats.bytes_sent;
             sum.bytes_received += stats.bytes_received;
-            sum.frames_received += stats.frames_received;
         }
         sum
     }
