@@ -16,21 +16,21 @@ pub const PARTS: usize = 64;
 
 /// The hashes of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Fingerprints {
+pub(crate) struct MerkleTree {
     parts: [u64; PARTS],
     root: u64,
 }
 
-impl Default for Fingerprints {
-    fn default() -> Fingerprints {
-        Fingerprints {
+impl Default for MerkleTree {
+    fn default() -> MerkleTree {
+        MerkleTree {
             parts: [0; PARTS],
             root: 0,
         }
     }
 }
 
-impl Fingerprints {
+impl MerkleTree {
     /// Adds the row of `node` at `version`, or removes it.
     pub(crate) fn toggle(&mut self, node: NodeId, version: u64) {
         let hash = scramble(scramble(node.0) ^ version);
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn fingerprints_are_equal_exactly_when_the_tables_are() {
-        let (mut one, mut two) = (Fingerprints::default(), Fingerprints::default());
+        let (mut one, mut two) = (MerkleTree::default(), MerkleTree::default());
         (1..=200).for_each(|node| one.toggle(NodeId(node), 1));
         (1..=200).rev().for_each(|node| two.toggle(NodeId(node), 1));
         assert_eq!(one, two);

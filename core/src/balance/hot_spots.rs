@@ -72,7 +72,7 @@ impl HotSpots {
         changes: &mut Vec<HotSpot>,
     ) -> bool {
         if now >= self.until {
-            self.turn_over(now, changes);
+            self.rotate(now, changes);
         }
         let Some(bucket) = self.buckets.back_mut() else {
             return false;
@@ -81,17 +81,17 @@ impl HotSpots {
         let of_key = key.map(|_| add(bucket, table, key));
         // A flood is hot before its bucket is full.
         if [of_table, of_key].contains(&Some(HOT_COUNT)) {
-            self.judge(changes);
+            self.verdict(changes);
         }
         let mut hot = self.hot.keys();
         hot.any(|(name, hot_key)| name == table && (hot_key.is_none() || *hot_key == key))
     }
 
     /// A bucket is full: looks at the minute before it.
-    fn turn_over(&mut self, now: Time, changes: &mut Vec<HotSpot>) {
+    fn rotate(&mut self, now: Time, changes: &mut Vec<HotSpot>) {
         let idle = now.since(self.until).as_secs() / BUCKET.as_secs();
         for _ in 0..=idle.min(BUCKETS as u64) {
-            self.judge(changes);
+            self.verdict(changes);
             if self.buckets.len() == BUCKETS {
                 self.buckets.pop_front();
             }
@@ -100,7 +100,7 @@ impl HotSpots {
         self.until = now + BUCKET;
     }
 
-    fn judge(&mut self, changes: &mut Vec<HotSpot>) {
+    fn verdict(&mut self, changes: &mut Vec<HotSpot>) {
         let mut sums: BTreeMap<&Subject, (u64, u64)> = BTreeMap::new();
         for counter in self.buckets.iter().flatten() {
             let sum = sums.entry(&counter.subject).or_default();

@@ -15,11 +15,11 @@ use crate::time::Time;
 
 /// Failures in a row after which a node is ejected.
 const FAILURES_MAX: u32 = 5;
-/// How long the first ejection lasts; the next one as much longer, and so on.
+/// The nth ejection in a row lasts n times this long.
 const EJECTION: Duration = Duration::from_secs(10);
 const EJECTIONS_MAX: u32 = 30;
 
-/// A node that is busier than this, in permille, gets only urgent requests.
+/// Above this load, in permille, a node gets no `Low` requests.
 pub(super) const BUSY: u16 = 850;
 /// How long a report of that counts. Each reply brings a new one.
 pub(super) const BUSY_FOR: Duration = Duration::from_secs(1);
@@ -40,11 +40,11 @@ pub(super) struct Load {
     /// The cost of a request at the node, without the requests in flight.
     cost: AtomicI32,
     /// How much a request in flight counts, in 256ths: more where the capacity is smaller.
-    counts: AtomicU32,
+    request_weight: AtomicU32,
     /// How much the requests of other routers count together.
     others: AtomicU32,
     /// Until then a soft filter may apply to the node, so a pick takes the slow path.
-    careful_until: AtomicU64,
+    slow_path_until: AtomicU64,
 
     /// 256 times the binary logarithm of the mean latency in nanoseconds; 0 when unknown.
     latency: AtomicI32,
@@ -107,21 +107,21 @@ impl<H> Entry<H> {
     /// All known requests in flight, each weighted by the capacity of the node.
     #[inline]
     fn connections(&self) -> usize {
-        let own = self.in_flight() as u64 * u64::from(self.load().counts.load(Relaxed));
+        let own = self.in_flight() as u64 * u64::from(self.load().request_weight.load(Relaxed));
         let all = (u64::from(self.load().others.load(Relaxed)) + own) >> 8;
         usize::try_from(all).unwrap_or(usize::MAX)
     }
 
     /// The cost of a request at the node; `None` when [`LOGS`] is too short for its connections.
     #[inline]
-    pub(super) fn quick_cost(&self, by_connections: i32) -> Option<i32> {
+    pub(super) fn fast_path_cost(&self, by_connections: i32) -> Option<i32> {
         let log = LOGS.get(self.connections())?;
         Some(self.load().cost.load(Relaxed) + by_connections * i32::from(*log))
     }
 
     /// The cost of a request at the node.
     pub(super) fn cost(&self, by_connections: i32) -> i32 {
-        self.quick_cost(by_connections).unwrap_or_else(|| {
+        self.fast_path_cost(by_connections).unwrap_or_else(|| {
             let log = log2(self.connections() as u128 + 1);
             self.load().cost.load(Relaxed) + by_connections * log
         })
@@ -194,8 +194,8 @@ impl<H> InFlight<H> {
     }
 }
 
-/// The caller has given up. The answer would have taken at least as long as until the latest
-/// request began there: otherwise a node that hangs would look idle.
+/// The caller has cancelled. `drop` has no clock, so the start of the node's latest request gives a
+/// lower bound of the latency. Without that, a node that hangs would look idle.
 impl<H> Drop for InFlight<H> {
     fn drop(&mut self) {
         let latest = Time(self.shared.load.latest.load(Relaxed));
@@ -209,8 +209,8 @@ impl<H> Drop for InFlight<H> {
 impl Load {
     /// Whether a soft filter may apply to the node, so that a pick must take the slow path.
     #[inline]
-    pub(super) fn needs_care(&self, now: Time) -> bool {
-        self.careful_until.load(Relaxed) > now.as_nanos()
+    pub(super) fn needs_slow_path(&self, now: Time) -> bool {
+        self.slow_path_until.load(Relaxed) > now.as_nanos()
     }
 
     /// The mean latency, as 256 times its logarithm; 0 when unknown.
@@ -248,19 +248,19 @@ impl Load {
         now: Time,
         weights: Weights,
         fixed: i32,
-        counts: u32,
+        request_weight: u32,
         careful: Time,
     ) {
-        self.counts.store(counts, Relaxed);
+        self.request_weight.store(request_weight, Relaxed);
         self.fixed.store(fixed, Relaxed);
         self.by_latency.store(weights.latency.into(), Relaxed);
         self.by_load.store(weights.resources.into(), Relaxed);
-        self.sum_up(now);
+        self.update_cost(now);
         let mut until = careful.as_nanos().max(self.ejected_until.load(Relaxed));
         if self.is_busier(BUSY, now) {
             until = until.max((now + BUSY_FOR).as_nanos());
         }
-        self.careful_until.store(until, Relaxed);
+        self.slow_path_until.store(until, Relaxed);
     }
 
     fn age(&self, now: Time) -> Duration {
@@ -273,7 +273,7 @@ impl Load {
     }
 
     /// How much its age has taken off the cost of the latency, counted up to `at_most`.
-    pub(super) fn faded(&self, now: Time, at_most: i32) -> i32 {
+    pub(super) fn decay(&self, now: Time, at_most: i32) -> i32 {
         let slower = (self.latency().min(at_most) - self.fastest.load(Relaxed)).max(0);
         self.by_latency.load(Relaxed) * (slower - (slower >> self.staleness(now)))
     }
@@ -301,7 +301,7 @@ impl Load {
         self.measured.store(now.as_nanos(), Relaxed);
         if busy.get() > BUSY {
             let until = now + BUSY_FOR;
-            self.careful_until.fetch_max(until.as_nanos(), Relaxed);
+            self.slow_path_until.fetch_max(until.as_nanos(), Relaxed);
         }
     }
 
@@ -331,13 +331,13 @@ impl Load {
         self.pending.store(self.pending_at(now), Relaxed);
         self.latency.store(latency.min(LATENCY_MAX), Relaxed);
         self.measured.store(now.as_nanos(), Relaxed);
-        self.sum_up(now);
+        self.update_cost(now);
     }
 
     /// Sums the cost up. A node whose latency is unknown costs as much as the fastest one, and an
     /// old measurement fades towards that. Towards the mean would not do: a node can lose every
     /// comparison at that cost, and is then never measured again.
-    fn sum_up(&self, now: Time) {
+    fn update_cost(&self, now: Time) {
         let latency = self.latency();
         if self.fastest.load(Relaxed) == 0 {
             self.fastest.store(latency, Relaxed);
@@ -356,8 +356,9 @@ impl Load {
             - self.by_load.load(Relaxed) * log2(u128::from(free) + 1);
         self.cost.store(cost, Relaxed);
         let others = self.pending_at(now).min(u16::MAX.into());
-        let counts = self.counts.load(Relaxed);
-        self.others.store(others.saturating_mul(counts), Relaxed);
+        let request_weight = self.request_weight.load(Relaxed);
+        self.others
+            .store(others.saturating_mul(request_weight), Relaxed);
     }
 
     fn count_failure(&self, now: Time) {
@@ -370,7 +371,7 @@ impl Load {
         let until = now + EJECTION * ejections;
         self.ejections.store(ejections, Relaxed);
         self.ejected_until.store(until.as_nanos(), Relaxed);
-        self.careful_until.fetch_max(until.as_nanos(), Relaxed);
+        self.slow_path_until.fetch_max(until.as_nanos(), Relaxed);
         // The first failure after it ejects the node again.
         self.failures_in_a_row.store(FAILURES_MAX - 1, Relaxed);
     }

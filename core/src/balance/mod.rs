@@ -29,7 +29,7 @@ mod load;
 mod offer;
 mod request;
 mod routes;
-mod turns;
+mod schedule;
 
 #[cfg(test)]
 mod tests;
@@ -160,7 +160,7 @@ impl Snapshot {
     }
 
     /// The index of a boot among the targets.
-    fn place(&self, peer: Peer) -> Option<usize> {
+    fn index(&self, peer: Peer) -> Option<usize> {
         self.targets.binary_search_by_key(&peer, |it| it.peer).ok()
     }
 }
@@ -223,8 +223,8 @@ impl Balance {
 
     fn on_node(&mut self, node: NodeId, cluster: &Cluster<'_>) {
         let (targets, target) = (&self.table.targets, self.target(node, cluster));
-        let place = targets.binary_search_by_key(&node, |it| it.peer.node);
-        if target.as_ref() == place.ok().map(|place| &targets[place]) {
+        let index = targets.binary_search_by_key(&node, |it| it.peer.node);
+        if target.as_ref() == index.ok().map(|index| &targets[index]) {
             self.changes.remove(&node);
         } else {
             self.changes.insert(node, target);

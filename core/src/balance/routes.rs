@@ -1,11 +1,11 @@
 //! The routing table as one node asks it: who may do a request, and which of them does it.
 //!
 //! [`Routes::pick`] is a function of the table, the request, the time, what was measured of a few
-//! nodes, and one word. It runs in three steps:
+//! nodes, and one random number. It runs in three steps:
 //!
 //! 1. **Hard filters** name the group: the owner of what is changed, or the nodes that have what is
 //!    read and are not being drained. They always apply.
-//! 2. The word names two candidates of the group: the node whose turn it is, and a random rival.
+//! 2. The number names two candidates of the group: the node whose turn it is, and a random rival.
 //!    The first does the request, unless the rival is clearly cheaper. So equal nodes get equal
 //!    shares, and the routers do not all rush to one node, as they would if each took the best of
 //!    all by what the nodes reported a second ago.
@@ -27,7 +27,7 @@ use super::choice::{Candidate, Choice, Distance, Verdict, factor, fixed_cost, we
 use super::load::{BUSY, BUSY_FOR, Entry, InFlight, exp2};
 use super::offer::{CAPACITY_DEFAULT, is_prefix, lookup};
 use super::request::{NoTarget, Request};
-use super::turns::Turns;
+use super::schedule::Schedule;
 use super::{Snapshot, Target};
 use crate::control::{Strategy, Weights};
 use crate::fingerprint::scramble;
@@ -44,7 +44,7 @@ const DRAWS: u64 = 8;
 const SCAN_MAX: usize = 32;
 /// A rival is clearly cheaper if its cost is lower by this factor, as 256 times its logarithm.
 const MARGIN: i32 = 64;
-/// What belongs together moves only to a node that is cheaper by this factor, given likewise.
+/// An affinity key moves only to a node that is four times cheaper (256 × log2).
 const MOVING_MARGIN: i32 = 512;
 /// Nodes whose latency differs from the mean by less than this factor take turns alike.
 const ALIKE: i32 = 256;
@@ -70,11 +70,11 @@ pub struct Routes<H> {
     /// A rival does the request if its cost is lower by more than this.
     margin: i32,
     /// The fast path applies: no node names tables, and a pick compares only two nodes.
-    is_quick: bool,
+    has_fast_path: bool,
     /// The lowest latency of any node, as 256 times its logarithm. The loads share it.
     fastest: Arc<AtomicI32>,
     began: Time,
-    /// One for each target of the snapshot. A node's index in both is its *place*.
+    /// One for each target of the snapshot, at the same index.
     pub(super) nodes: Vec<Node<H>>,
     pub(super) any: Group,
     tables: BTreeMap<String, Table>,
@@ -93,7 +93,7 @@ pub(super) struct Node<H> {
 
 /// Nodes that may do the same requests, one tier for each data centre: the own one first. Under
 /// [`Strategy::LocalityAware`] its other zones follow as a tier of their own.
-type Group = Vec<Turns>;
+type Group = Vec<Schedule>;
 
 /// The nodes that have a table.
 #[derive(Debug)]
@@ -114,7 +114,7 @@ enum Owner {
     Node(Holder),
 }
 
-/// The place of a role's holder, and the epoch of its grant.
+/// The index of a role's holder, and the epoch of its grant.
 type Holder = (usize, Epoch);
 
 const OVERLOADED: NoTarget = NoTarget::Overloaded {
@@ -129,10 +129,10 @@ pub struct Pick<'a, H> {
     pub epoch: Option<Epoch>,
     routes: &'a Routes<H>,
     drawn: Drawn,
-    asked: PickContext,
+    context: PickContext,
 }
 
-/// Places of the nodes that were compared, the chosen one first; twice the same if it is alone.
+/// The indices of the compared nodes, the chosen one first; twice the same if it is alone.
 type Drawn = [usize; 2];
 
 impl<'a, H> Pick<'a, H> {
@@ -157,14 +157,14 @@ impl<'a, H> Pick<'a, H> {
         self.routes.nodes[self.drawn[0]].entry.begin(now)
     }
 
-    /// Why this one: the candidates follow from the table and the word, and are looked at again.
+    /// Why this one: the candidates follow from the table and the random number.
     #[must_use]
     pub fn explain(&self) -> Choice {
         let [chosen, rival] = self.drawn;
-        let candidate = |place| self.routes.candidate(place, &self.asked);
+        let candidate = |index| self.routes.candidate(index, &self.context);
         Choice {
             version: self.routes.snapshot.version,
-            word: self.asked.word,
+            random: self.context.random,
             strategy: self.routes.strategy,
             chosen: candidate(chosen),
             rival: (rival != chosen && self.routes.margin < i32::MAX).then(|| candidate(rival)),
@@ -176,7 +176,7 @@ impl<'a, H> Pick<'a, H> {
 #[derive(Clone, Copy, Debug)]
 struct PickContext {
     now: Time,
-    word: u64,
+    random: u64,
     priority: Priority,
     /// The node that has just failed to serve the request.
     tried: Option<NodeId>,
@@ -202,7 +202,7 @@ impl<H> Routes<H> {
             strategy: Strategy::default(),
             weights: Weights::default(),
             margin: 0,
-            is_quick: false,
+            has_fast_path: false,
             fastest: Arc::default(),
             began: now,
             nodes: Vec::new(),
@@ -248,10 +248,10 @@ impl<H> Routes<H> {
                 None => (Arc::new(Entry::new(host(target), &self.fastest)), warm_at),
             };
             let (distance, is_suspected) = (self.distance(target), target.suspected);
-            let careful_until = if is_suspected { NEVER } else { warm_at };
+            let slow_path_until = if is_suspected { NEVER } else { warm_at };
             let fixed = fixed_cost(weights, distance);
-            let counts = 256 * u32::from(unit) / u32::from(target.offer.capacity.max(1));
-            (entry.load()).renew(now, weights, fixed, counts, careful_until);
+            let request_weight = 256 * u32::from(unit) / u32::from(target.offer.capacity.max(1));
+            (entry.load()).renew(now, weights, fixed, request_weight, slow_path_until);
             Node {
                 entry,
                 warm_at,
@@ -268,7 +268,7 @@ impl<H> Routes<H> {
                 Strategy::LeastConnections | Strategy::LocalityAware => 0,
                 Strategy::Adaptive(_) => factor(weights, MARGIN),
             },
-            is_quick: false,
+            has_fast_path: false,
             fastest: Arc::clone(&self.fastest),
             began: self.began,
             nodes: nodes.collect(),
@@ -281,13 +281,13 @@ impl<H> Routes<H> {
         routes.tables = routes.index_tables();
         routes.lost = routes.tables_lost_since(self);
         let compares_all = |turns| routes.compares_all(turns);
-        routes.is_quick = routes.tables.is_empty() && !routes.any.iter().any(compares_all);
+        routes.has_fast_path = routes.tables.is_empty() && !routes.any.iter().any(compares_all);
         routes
     }
 
     /// The known latencies of these nodes, each as 256 times its logarithm.
-    fn latencies(&self, places: impl Iterator<Item = usize>) -> impl Iterator<Item = i32> {
-        let all = places.map(|place| self.nodes[place].entry.load().latency());
+    fn latencies(&self, indices: impl Iterator<Item = usize>) -> impl Iterator<Item = i32> {
+        let all = indices.map(|index| self.nodes[index].entry.load().latency());
         all.filter(|latency| *latency > 0)
     }
 
@@ -328,13 +328,13 @@ impl<H> Routes<H> {
 // ---- Who may do what ----
 
 impl<H> Routes<H> {
-    /// Those of the places that are not being drained, by data centre.
-    fn group(&self, places: impl Iterator<Item = usize>) -> Group {
+    /// Those of these nodes that do not drain, by data centre.
+    fn group(&self, indices: impl Iterator<Item = usize>) -> Group {
         let targets = self.snapshot.targets();
         let mut by_datacenter: BTreeMap<(usize, Option<&Zone>), Vec<usize>> = BTreeMap::new();
         let order = &self.viewpoint.datacenters;
-        for place in places {
-            let target = &targets[place];
+        for index in indices {
+            let target = &targets[index];
             if target.is_draining() {
                 continue;
             }
@@ -344,49 +344,49 @@ impl<H> Routes<H> {
                 of => order.iter().position(|it| Some(it) == of),
             };
             let key = (rank.unwrap_or(usize::MAX), datacenter);
-            by_datacenter.entry(key).or_default().push(place);
+            by_datacenter.entry(key).or_default().push(index);
         }
         let mut tiers = Vec::new();
-        for ((rank, _), mut places) in by_datacenter {
-            let by_capacity = |places: &[usize]| Turns::weighted(places, |it| self.capacity(it));
+        for ((rank, _), mut indices) in by_datacenter {
+            let by_capacity =
+                |indices: &[usize]| Schedule::weighted(indices, |it| self.capacity(it));
             match self.strategy {
-                Strategy::RoundRobin => tiers.push(Turns::weighted(&places, |_| 1)),
+                Strategy::RoundRobin => tiers.push(Schedule::weighted(&indices, |_| 1)),
                 Strategy::LocalityAware if rank == 0 => {
-                    tiers.push(self.by_zone(&places));
+                    tiers.push(self.by_zone(&indices));
                     // Other zones have few turns there or none, but come before other data centres.
-                    places.retain(|place| targets[*place].zone != self.viewpoint.zone);
-                    tiers.extend((!places.is_empty()).then(|| by_capacity(&places)));
+                    indices.retain(|index| targets[*index].zone != self.viewpoint.zone);
+                    tiers.extend((!indices.is_empty()).then(|| by_capacity(&indices)));
                 }
-                Strategy::Adaptive(_) => tiers.push(self.by_speed(&places)),
+                Strategy::Adaptive(_) => tiers.push(self.by_speed(&indices)),
                 Strategy::LocalityAware
                 | Strategy::WeightedRoundRobin
                 | Strategy::LeastConnections => {
-                    tiers.push(by_capacity(&places));
+                    tiers.push(by_capacity(&indices));
                 }
             }
         }
         tiers
     }
 
-    fn capacity(&self, place: usize) -> u64 {
-        self.snapshot.targets()[place].offer.capacity.into()
+    fn capacity(&self, index: usize) -> u64 {
+        self.snapshot.targets()[index].offer.capacity.into()
     }
 
-    /// A node that is much faster than the others takes more turns, and a much slower one fewer: by
-    /// the root of the difference, since what is left is seen when candidates are compared. Among
-    /// nodes of which half are ten times slower, most candidates would otherwise be slow ones.
-    fn by_speed(&self, places: &[usize]) -> Turns {
-        let known = self.latencies(places.iter().copied());
+    /// Weights a node by the square root of its speed relative to the mean. The comparison of two
+    /// candidates corrects the rest, but cannot help when both are slow.
+    fn by_speed(&self, indices: &[usize]) -> Schedule {
+        let known = self.latencies(indices.iter().copied());
         let (sum, count) = known.fold((0, 0), |(sum, count), it| (sum + it, count + 1));
         let mean = sum / i32::max(count, 1);
-        Turns::weighted(places, |place| {
-            let faster = match self.nodes[place].entry.load().latency() {
+        Schedule::weighted(indices, |index| {
+            let faster = match self.nodes[index].entry.load().latency() {
                 0 => 0,
                 latency => (mean - latency).clamp(-1024, 1024),
             };
             let faster = if faster.abs() < ALIKE { 0 } else { faster / 2 };
             // 1024 stands for one.
-            (self.capacity(place) * exp2(2560 + faster) / 1024).max(1)
+            (self.capacity(index) * exp2(2560 + faster) / 1024).max(1)
         })
     }
 
@@ -396,7 +396,7 @@ impl<H> Routes<H> {
     /// Example: zones a and b have two nodes each, and one of b is being drained, but its host goes
     /// on sending requests. b has a third of the capacity for half of the requests, so it does two
     /// thirds of its own; the rest goes to a.
-    fn by_zone(&self, places: &[usize]) -> Turns {
+    fn by_zone(&self, indices: &[usize]) -> Schedule {
         const WHOLE: u64 = 10_000;
         let targets = self.snapshot.targets();
         let own = self.viewpoint.datacenters.first();
@@ -406,8 +406,8 @@ impl<H> Routes<H> {
         for target in targets.iter().filter(is_sender) {
             zones.entry(&target.zone).or_default().1 += 1;
         }
-        for &place in places {
-            zones.entry(&targets[place].zone).or_default().0 += self.capacity(place);
+        for &index in indices {
+            zones.entry(&targets[index].zone).or_default().0 += self.capacity(index);
         }
         let capacity = zones.values().map(|it| it.0).sum::<u64>().max(1);
         let senders = zones.values().map(|it| it.1).sum::<u64>().max(1);
@@ -419,17 +419,17 @@ impl<H> Routes<H> {
         let all_spare: u64 = zones.keys().map(|zone| spare(shares(zone))).sum();
         let (has, sends) = shares(&self.viewpoint.zone);
         let kept = (has * WHOLE / sends.max(1)).min(WHOLE);
-        let turns = Turns::weighted(places, |place| {
-            let zone = &targets[place].zone;
+        let turns = Schedule::weighted(indices, |index| {
+            let zone = &targets[index].zone;
             let part = if *zone == self.viewpoint.zone {
                 kept
             } else {
                 (WHOLE - kept) * spare(shares(zone)) / all_spare.max(1)
             };
-            part * self.capacity(place) / zones[zone].0.max(1)
+            part * self.capacity(index) / zones[zone].0.max(1)
         });
-        if turns.places().is_empty() {
-            return Turns::weighted(places, |_| 1);
+        if turns.indices().is_empty() {
+            return Schedule::weighted(indices, |_| 1);
         }
         turns
     }
@@ -442,37 +442,37 @@ impl<H> Routes<H> {
         let mut rows: BTreeMap<&str, BTreeSet<usize>> =
             names.map(|name| (name.as_str(), BTreeSet::new())).collect();
         // From the offers to the rows: to ask each offer for each row would take quadratic time.
-        for (place, target) in targets.iter().enumerate() {
+        for (index, target) in targets.iter().enumerate() {
             for name in target.offer.tables.keys() {
                 let first = name.strip_suffix('*').unwrap_or(name);
                 let fitting = rows.range_mut(first..);
                 let fitting = fitting.take_while(|(row, _)| *row == name || is_prefix(name, row));
-                fitting.for_each(|(_, places)| _ = places.insert(place));
+                fitting.for_each(|(_, indices)| _ = indices.insert(index));
             }
         }
-        let table = |(name, places): (&str, _)| (name.into(), self.index_table(name, &places));
+        let table = |(name, indices): (&str, _)| (name.into(), self.index_table(name, &indices));
         rows.into_iter().map(table).collect()
     }
 
-    /// Finds the owner of a table among the `places` that offer it: the holder of the latest epoch.
-    fn index_table(&self, name: &str, places: &BTreeSet<usize>) -> Table {
+    /// Finds the owner of a table among the nodes that offer it: the holder of the latest epoch.
+    fn index_table(&self, name: &str, indices: &BTreeSet<usize>) -> Table {
         let targets = self.snapshot.targets();
-        let offered = |place: &usize| Some((*place, targets[*place].offer.find(name)?));
-        let having: Vec<_> = places.iter().filter_map(offered).collect();
-        let held = having.iter().filter_map(|&(place, role)| {
+        let offered = |index: &usize| Some((*index, targets[*index].offer.find(name)?));
+        let having: Vec<_> = indices.iter().filter_map(offered).collect();
+        let held = having.iter().filter_map(|&(index, role)| {
             let (holder, epoch) = self.snapshot.holder(role?)?;
-            (holder == targets[place].peer).then_some((epoch, place))
+            (holder == targets[index].peer).then_some((epoch, index))
         });
         let owner = match (held.max(), having.iter().find_map(|(_, role)| *role)) {
-            (Some((epoch, place)), _) => Owner::Node((place, epoch)),
+            (Some((epoch, index)), _) => Owner::Node((index, epoch)),
             (None, Some(role)) => Owner::Missing(role.clone()),
             (None, None) => Owner::Nobody,
         };
-        let places = having.iter().map(|(place, _)| *place);
-        let is_replica = |place: &usize| !matches!(owner, Owner::Node((it, _)) if it == *place);
+        let indices = having.iter().map(|(index, _)| *index);
+        let is_replica = |index: &usize| !matches!(owner, Owner::Node((it, _)) if it == *index);
         Table {
-            replicas: self.group(places.clone().filter(is_replica)),
-            all: self.group(places),
+            replicas: self.group(indices.clone().filter(is_replica)),
+            all: self.group(indices),
             owner,
         }
     }
@@ -486,11 +486,11 @@ impl<H> Routes<H> {
         let is_served = |role: &RoleName| {
             let offer = self
                 .holder(role)
-                .map(|(place, _)| &self.snapshot.targets()[place].offer);
+                .map(|(index, _)| &self.snapshot.targets()[index].offer);
             offer.is_ok_and(|it| it.tables.values().flatten().any(|it| it == role))
         };
         let targets = before.snapshot.targets().iter();
-        let gone = targets.filter(|it| self.snapshot.place(it.peer).is_none());
+        let gone = targets.filter(|it| self.snapshot.index(it.peer).is_none());
         gone.flat_map(|it| &it.offer.tables)
             .filter_map(|(name, role)| Some((name, role.as_ref()?)))
             .chain(&before.lost)
@@ -512,8 +512,8 @@ impl<H> Routes<H> {
     /// The live holder of a role.
     fn holder(&self, role: &RoleName) -> Result<Holder, NoTarget> {
         let held = self.snapshot.holder(role);
-        let placed = held.and_then(|(peer, epoch)| Some((self.snapshot.place(peer)?, epoch)));
-        placed.ok_or_else(|| NoTarget::NoHolder { role: role.clone() })
+        let found = held.and_then(|(peer, epoch)| Some((self.snapshot.index(peer)?, epoch)));
+        found.ok_or_else(|| NoTarget::NoHolder { role: role.clone() })
     }
 
     /// The only node that may do a request, if there is only one.
@@ -559,7 +559,7 @@ impl<H> Routes<H> {
                 Owner::Missing(role) => return Err(NoTarget::NoHolder { role: role.clone() }),
                 Owner::Nobody => return Err(NoTarget::ReadOnlyTable { table: name.into() }),
             };
-            if only.is_some_and(|(place, _)| place != owner.0) {
+            if only.is_some_and(|(index, _)| index != owner.0) {
                 return Err(NoTarget::SeveralOwners);
             }
             only = Some(owner).max(only);
@@ -568,8 +568,8 @@ impl<H> Routes<H> {
     }
 
     /// Whether a node has all tables that a request reads.
-    fn has_all(&self, place: usize, tables: &[String]) -> bool {
-        let has = |name: &String| self.snapshot.targets()[place].offer.find(name).is_some();
+    fn has_all(&self, index: usize, tables: &[String]) -> bool {
+        let has = |name: &String| self.snapshot.targets()[index].offer.find(name).is_some();
         self.tables.is_empty() || tables.iter().all(has)
     }
 }
@@ -582,8 +582,8 @@ impl<H> Routes<H> {
     /// # Errors
     /// [`NoTarget`] says why there is none.
     #[inline(always)]
-    pub fn pick(&self, request: &Request, now: Time, word: u64) -> Result<Pick<'_, H>, NoTarget> {
-        self.pick_another(request, now, word, None, false)
+    pub fn pick(&self, request: &Request, now: Time, random: u64) -> Result<Pick<'_, H>, NoTarget> {
+        self.pick_excluding(request, now, random, None, false)
     }
 
     /// The same, for a request that `tried` has just failed to serve. If its table or key `is_hot`,
@@ -592,41 +592,44 @@ impl<H> Routes<H> {
     /// # Errors
     /// [`NoTarget`] says why there is none.
     #[inline(always)]
-    pub fn pick_another(
+    pub fn pick_excluding(
         &self,
         request: &Request,
         now: Time,
-        word: u64,
+        random: u64,
         tried: Option<NodeId>,
         is_hot: bool,
     ) -> Result<Pick<'_, H>, NoTarget> {
-        let asked = |tried| PickContext {
+        let context = |tried| PickContext {
             now,
-            word,
+            random,
             priority: request.priority,
             tried,
         };
-        if self.is_quick
+        if self.has_fast_path
             && tried.is_none()
             && request.is_for_any()
-            && let Some(drawn) = self.pick_quickly(now, word)
+            && let Some(drawn) = self.pick_fast(now, random)
         {
-            return Ok(self.picked(drawn, None, asked(None)));
+            return Ok(self.picked(drawn, None, context(None)));
         }
-        self.pick_with_care(request, asked(tried), is_hot)
+        self.pick_slow(request, context(tried), is_hot)
     }
 
     /// The fast path: any node may do the request, few requests are in flight, and
     /// nothing speaks against the cheaper node.
     #[inline(always)]
-    fn pick_quickly(&self, now: Time, word: u64) -> Option<Drawn> {
-        let [first, rival] = self.any.first()?.draw(word);
+    fn pick_fast(&self, now: Time, random: u64) -> Option<Drawn> {
+        let [first, rival] = self.any.first()?.draw(random);
         let (a, b) = (&self.nodes[first].entry, &self.nodes[rival].entry);
-        if a.load().needs_care(now) || b.load().needs_care(now) {
+        if a.load().needs_slow_path(now) || b.load().needs_slow_path(now) {
             return None;
         }
         let by_connections = i32::from(self.weights.connections);
-        let (a, b) = (a.quick_cost(by_connections)?, b.quick_cost(by_connections)?);
+        let (a, b) = (
+            a.fast_path_cost(by_connections)?,
+            b.fast_path_cost(by_connections)?,
+        );
         let is_cheaper = a - b > self.margin;
         Some(if is_cheaper {
             [rival, first]
@@ -637,17 +640,17 @@ impl<H> Routes<H> {
 
     /// The slow path: only some nodes may do the request, or a soft filter may apply.
     #[inline(never)]
-    fn pick_with_care(
+    fn pick_slow(
         &self,
         request: &Request,
-        asked: PickContext,
+        context: PickContext,
         is_hot: bool,
     ) -> Result<Pick<'_, H>, NoTarget> {
         if request.role.is_none() && !self.tables.is_empty() {
             self.refuse_lost(request)?;
         }
         if let Some(owner) = self.owner(request)? {
-            return self.pick_owner(owner, &request.reads, asked);
+            return self.pick_owner(owner, &request.reads, context);
         }
         let reads = match self.tables.is_empty() {
             true => &[],
@@ -660,7 +663,7 @@ impl<H> Routes<H> {
                 // The owner of all named tables also has the others, such as those of the system.
                 let owner = self.common_owner(&[], true).ok().flatten();
                 let owner = owner.ok_or_else(|| NoTarget::UnknownTable { table: name.into() })?;
-                return self.pick_owner(owner, reads, asked);
+                return self.pick_owner(owner, reads, context);
             };
             if preferred.is_none() || table.owner != Owner::Nobody {
                 (preferred, all) = ((!is_hot).then_some(&table.replicas), &table.all);
@@ -668,19 +671,19 @@ impl<H> Routes<H> {
         }
         let others = if reads.len() > 1 { reads } else { &[] };
         // The owner reads if the replicas lack a table or fail, but not because they are busy.
-        let is_failing = |it: &Drawn| self.judge(it[0], &asked) > Verdict::Warming;
-        let replica = preferred.map_or(Ok(None), |it| self.choose(it, others, &asked))?;
+        let is_failing = |it: &Drawn| self.verdict(it[0], &context) > Verdict::Warming;
+        let replica = preferred.map_or(Ok(None), |it| self.choose(it, others, &context))?;
         let drawn = match replica {
             Some(replica) if !is_failing(&replica) => Some(replica),
-            Some(_) | None => self.choose(all, others, &asked)?,
+            Some(_) | None => self.choose(all, others, &context)?,
         };
         let drawn = drawn.ok_or_else(|| self.why_none(reads))?;
-        Ok(self.picked(drawn, None, asked))
+        Ok(self.picked(drawn, None, context))
     }
 
     /// Why no node may read these tables. Any node that has all of them is being drained.
     fn why_none(&self, reads: &[String]) -> NoTarget {
-        if (0..self.nodes.len()).any(|place| self.has_all(place, reads)) {
+        if (0..self.nodes.len()).any(|index| self.has_all(index, reads)) {
             return NoTarget::Draining;
         }
         match reads.get(1) {
@@ -694,51 +697,51 @@ impl<H> Routes<H> {
     /// a rolling restart the node that came back last would otherwise never get a session. What has
     /// spilled to another data centre returns as soon as a node of the own one is fit.
     #[must_use]
-    pub fn pick_again(
+    pub fn pick_sticky(
         &self,
         request: &Request,
         now: Time,
-        word: u64,
+        random: u64,
         peer: Peer,
     ) -> Option<Pick<'_, H>> {
-        let place = self.snapshot.place(peer)?;
-        if self.snapshot.targets()[place].is_draining() || !self.has_all(place, &request.reads) {
+        let index = self.snapshot.index(peer)?;
+        if self.snapshot.targets()[index].is_draining() || !self.has_all(index, &request.reads) {
             return None;
         }
-        let another = self.pick(request, now, word).ok()?;
+        let another = self.pick(request, now, random).ok()?;
         if another.epoch.is_some() {
             return None;
         }
-        let (asked, rival) = (another.asked, another.drawn[0]);
-        let verdict = self.judge(place, &asked);
+        let (context, rival) = (another.context, another.drawn[0]);
+        let verdict = self.verdict(index, &context);
         let is_fit = matches!(verdict, Verdict::Fit | Verdict::Warming);
-        let rival_verdict = self.judge(rival, &asked);
-        let is_far = |place: usize| self.nodes[place].distance == Distance::Far;
-        let returns = is_far(place) && !is_far(rival) && rival_verdict == Verdict::Fit;
+        let rival_verdict = self.verdict(rival, &context);
+        let is_far = |index: usize| self.nodes[index].distance == Distance::Far;
+        let returns = is_far(index) && !is_far(rival) && rival_verdict == Verdict::Fit;
         // An equal node must not look cheaper just because it has been idle.
-        let own = self.nodes[place].entry.load().latency();
-        let faded = self.nodes[rival].entry.load().faded(now, own);
+        let own = self.nodes[index].entry.load().latency();
+        let decay = self.nodes[rival].entry.load().decay(now, own);
         let moves = verdict == rival_verdict
-            && self.cost(place) - self.cost(rival) - faded > factor(self.weights, MOVING_MARGIN);
-        (is_fit && !moves && !returns).then(|| self.picked([place; 2], None, asked))
+            && self.cost(index) - self.cost(rival) - decay > factor(self.weights, MOVING_MARGIN);
+        (is_fit && !moves && !returns).then(|| self.picked([index; 2], None, context))
     }
 
     fn pick_owner(
         &self,
-        (place, epoch): Holder,
+        (index, epoch): Holder,
         reads: &[String],
-        asked: PickContext,
+        context: PickContext,
     ) -> Result<Pick<'_, H>, NoTarget> {
-        let offer = &self.snapshot.targets()[place].offer;
+        let offer = &self.snapshot.targets()[index].offer;
         let is_elsewhere =
             |name: &&String| self.table(name).is_some() && offer.find(name).is_none();
         if let Some(table) = reads.iter().find(is_elsewhere).cloned() {
             return Err(NoTarget::NotTogether { table });
         }
-        if self.judge(place, &asked) == Verdict::Busy {
+        if self.verdict(index, &context) == Verdict::Busy {
             return Err(OVERLOADED);
         }
-        Ok(self.picked([place; 2], Some(epoch), asked))
+        Ok(self.picked([index; 2], Some(epoch), context))
     }
 
     /// Draws from a group until it finds a fit node that also has the `others` tables. `None` if no
@@ -747,20 +750,20 @@ impl<H> Routes<H> {
         &self,
         group: &Group,
         others: &[String],
-        asked: &PickContext,
+        context: &PickContext,
     ) -> Result<Option<Drawn>, NoTarget> {
         let mut fallback = None;
         for turns in group {
             for nth in 0..DRAWS {
-                let word = match nth {
-                    0 => asked.word,
-                    _ => scramble(asked.word ^ nth << 60),
+                let random = match nth {
+                    0 => context.random,
+                    _ => scramble(context.random ^ nth << 60),
                 };
-                let drawn = self.draw(turns, word, asked);
+                let drawn = self.draw(turns, random, context);
                 if !self.has_all(drawn[0], others) {
                     continue;
                 }
-                let verdict = self.judge(drawn[0], asked);
+                let verdict = self.verdict(drawn[0], context);
                 if verdict == Verdict::Fit {
                     return Ok(Some(drawn));
                 }
@@ -769,16 +772,17 @@ impl<H> Routes<H> {
                 }
             }
             // Every draw may have missed the fit nodes, or gone to one that lacks a table.
-            let is_fit =
-                |it: &usize| self.has_all(*it, others) && self.judge(*it, asked) == Verdict::Fit;
-            if let Some(place) = turns.rotation(asked.word).find(is_fit) {
-                return Ok(Some([place; 2]));
+            let is_fit = |it: &usize| {
+                self.has_all(*it, others) && self.verdict(*it, context) == Verdict::Fit
+            };
+            if let Some(index) = turns.rotation(context.random).find(is_fit) {
+                return Ok(Some([index; 2]));
             }
         }
         match fallback {
             // All soft filters are dropped, except the one for busy nodes.
             Some((verdict, drawn)) if verdict != Verdict::Busy => Ok(Some(drawn)),
-            _ => self.scan(group, others, asked),
+            _ => self.scan(group, others, context),
         }
     }
 
@@ -787,13 +791,13 @@ impl<H> Routes<H> {
         &self,
         group: &Group,
         others: &[String],
-        asked: &PickContext,
+        context: &PickContext,
     ) -> Result<Option<Drawn>, NoTarget> {
-        let places = group.iter().flat_map(|it| it.rotation(asked.word));
+        let indices = group.iter().flat_map(|it| it.rotation(context.random));
         let mut is_any_busy = false;
-        for place in places.filter(|place| self.has_all(*place, others)) {
-            if self.judge(place, asked) != Verdict::Busy {
-                return Ok(Some([place; 2]));
+        for index in indices.filter(|index| self.has_all(*index, others)) {
+            if self.verdict(index, context) != Verdict::Busy {
+                return Ok(Some([index; 2]));
             }
             is_any_busy = true;
         }
@@ -803,18 +807,19 @@ impl<H> Routes<H> {
         }
     }
 
-    fn compares_all(&self, turns: &Turns) -> bool {
-        self.strategy == Strategy::LeastConnections && turns.places().len() <= SCAN_MAX
+    fn compares_all(&self, turns: &Schedule) -> bool {
+        self.strategy == Strategy::LeastConnections && turns.indices().len() <= SCAN_MAX
     }
 
     /// The node whose turn it is and a random rival; the rival first if it is cheaper by more than
     /// the margin.
-    fn draw(&self, turns: &Turns, word: u64, asked: &PickContext) -> Drawn {
+    fn draw(&self, turns: &Schedule, random: u64, context: &PickContext) -> Drawn {
         // A verdict outweighs every cost.
-        let rank = |place| ((self.judge(place, asked) as i64) << 32) + i64::from(self.cost(place));
-        let [first, rival] = turns.draw(word);
+        let rank =
+            |index| ((self.verdict(index, context) as i64) << 32) + i64::from(self.cost(index));
+        let [first, rival] = turns.draw(random);
         if self.compares_all(turns) {
-            let least = turns.rotation(word).min_by_key(|place| rank(*place));
+            let least = turns.rotation(random).min_by_key(|index| rank(*index));
             return [least.unwrap_or(first), first];
         }
         if rank(first) - rank(rival) > self.margin.into() {
@@ -825,50 +830,50 @@ impl<H> Routes<H> {
     }
 
     /// What a request costs at a node.
-    fn cost(&self, place: usize) -> i32 {
+    fn cost(&self, index: usize) -> i32 {
         let by_connections = i32::from(self.weights.connections);
-        self.nodes[place].entry.cost(by_connections)
+        self.nodes[index].entry.cost(by_connections)
     }
 
     #[inline]
-    fn picked(&self, drawn: Drawn, epoch: Option<Epoch>, asked: PickContext) -> Pick<'_, H> {
+    fn picked(&self, drawn: Drawn, epoch: Option<Epoch>, context: PickContext) -> Pick<'_, H> {
         Pick {
             epoch,
             routes: self,
             drawn,
-            asked,
+            context,
         }
     }
 
-    fn candidate(&self, place: usize, asked: &PickContext) -> Candidate {
-        let node = &self.nodes[place];
+    fn candidate(&self, index: usize, context: &PickContext) -> Candidate {
+        let node = &self.nodes[index];
         let own = u32::try_from(node.entry.in_flight()).unwrap_or(u32::MAX);
         let load = node.entry.load();
         let latency = load.latency();
         Candidate {
-            node: self.snapshot.targets()[place].peer.node,
-            connections: own.saturating_add(load.pending_at(asked.now)),
+            node: self.snapshot.targets()[index].peer.node,
+            connections: own.saturating_add(load.pending_at(context.now)),
             distance: node.distance,
-            verdict: self.judge(place, asked),
+            verdict: self.verdict(index, context),
             latency: (latency > 0).then(|| Duration::from_nanos(exp2(latency))),
             busy: load.busy(),
         }
     }
 
     /// What speaks against a node.
-    fn judge(&self, place: usize, asked: &PickContext) -> Verdict {
-        let node = &self.nodes[place];
-        let is_tried = |tried| self.snapshot.targets()[place].peer.node == tried;
+    fn verdict(&self, index: usize, context: &PickContext) -> Verdict {
+        let node = &self.nodes[index];
+        let is_tried = |tried| self.snapshot.targets()[index].peer.node == tried;
         let load = node.entry.load();
-        if load.is_busier(busy_max(asked.priority), asked.now) {
+        if load.is_busier(busy_max(context.priority), context.now) {
             Verdict::Busy
-        } else if asked.tried.is_some_and(is_tried) {
+        } else if context.tried.is_some_and(is_tried) {
             Verdict::Tried
-        } else if load.is_ejected(asked.now) {
+        } else if load.is_ejected(context.now) {
             Verdict::Ejected
         } else if node.is_suspected {
             Verdict::Suspected
-        } else if node.warm_at > asked.now && !is_warm_enough(node.warm_at, asked) {
+        } else if node.warm_at > context.now && !is_warm_enough(node.warm_at, context) {
             Verdict::Warming
         } else {
             Verdict::Fit
@@ -878,9 +883,9 @@ impl<H> Routes<H> {
 
 /// In its slow start a node takes as many of its turns as time has passed, and at least a tenth.
 #[cold]
-fn is_warm_enough(warm_at: Time, asked: &PickContext) -> bool {
-    let left = warm_at.since(asked.now).as_millis();
+fn is_warm_enough(warm_at: Time, context: &PickContext) -> bool {
+    let left = warm_at.since(context.now).as_millis();
     // The caller may have read its clock before the node joined.
     let passed = 1000_u128.saturating_sub(left * 1000 / SLOW_START.as_millis());
-    u128::from(scramble(!asked.word) % 1000) < passed.max(100)
+    u128::from(scramble(!context.random) % 1000) < passed.max(100)
 }

@@ -201,7 +201,7 @@ impl Table {
 
     /// A request that is in flight at this node, whichever node would be chosen.
     fn begin_at(&self, node: u64) -> InFlight<()> {
-        let place = self.routes.snapshot().place(peer(node)).unwrap();
+        let place = self.routes.snapshot().index(peer(node)).unwrap();
         self.routes.nodes[place].entry.begin(self.now)
     }
 
@@ -230,7 +230,7 @@ fn idle_nodes_take_turns_under_every_strategy() {
 }
 
 #[test]
-fn same_table_and_word_lead_to_the_same_choice() {
+fn same_table_and_random_number_lead_to_the_same_choice() {
     let table = Table::of(200);
     for word in 0..1000 {
         let (first, again) = (
@@ -493,7 +493,7 @@ fn writes_follow_the_role_and_reads_go_to_the_others() {
         Ok(2),
         "what nobody has named is the owner's"
     );
-    let hot = table.routes.pick_another(&read, table.now, 0, None, true);
+    let hot = table.routes.pick_excluding(&read, table.now, 0, None, true);
     assert!(hot.is_ok());
 }
 
@@ -709,7 +709,7 @@ fn drained_node_gets_only_what_its_roles_demand() {
     assert!(
         table
             .routes
-            .pick_again(&ANY(), table.now, 0, peer(1))
+            .pick_sticky(&ANY(), table.now, 0, peer(1))
             .is_none()
     );
     table.learn([offered(2, [Change::Draining(true)])]);
@@ -812,7 +812,7 @@ fn affinity_moves_to_a_faster_node_but_not_to_an_equal_one_that_was_idle() {
         table.now = NOW + Duration::from_secs(60);
         table.done(1, slow, None);
         table.learn([offered(3, [Change::Draining(true)])]);
-        let again = |word| table.routes.pick_again(&ANY(), table.now, word, peer(1));
+        let again = |word| table.routes.pick_sticky(&ANY(), table.now, word, peer(1));
         assert_eq!((0..10).all(|word| again(word).is_some()), stays);
     }
 }
@@ -829,7 +829,7 @@ fn affinity_returns_from_another_data_centre() {
         table.learn(offers.map(|(node, name)| offered_from(node, zone(name), [])));
         table.use_strategy(strategy);
         let stays = |table: &Table, node| {
-            let again = |word| table.routes.pick_again(&ANY(), NOW, word, peer(node));
+            let again = |word| table.routes.pick_sticky(&ANY(), NOW, word, peer(node));
             (0..10).filter_map(again).count()
         };
         table.learn([suspicion(peer(1), true)]);
@@ -894,7 +894,7 @@ fn other_zone_comes_before_another_data_centre_when_the_own_zone_is_avoided() {
             assert_eq!(table.shares(&ANY(), 20, 3), [20, 0, 0]);
             let tried = avoid(&mut table);
             for word in 0..20 {
-                let pick = table.routes.pick_another(&ANY(), NOW, word, tried, false);
+                let pick = table.routes.pick_excluding(&ANY(), NOW, word, tried, false);
                 let picked = pick.map(|it| it.target().peer);
                 assert_eq!(picked, Ok(peer(2)), "reason {reason}, {count} nodes");
             }
@@ -1029,7 +1029,7 @@ fn sessions_spread_again_after_a_rolling_restart() {
         let mut held = Vec::new();
         for session in sessions.iter_mut() {
             word += 1;
-            let again = table.routes.pick_again(&ANY(), table.now, word, *session);
+            let again = table.routes.pick_sticky(&ANY(), table.now, word, *session);
             let pick = again.unwrap_or_else(|| table.pick(&ANY(), word).unwrap());
             *session = pick.target().peer;
             held.push(pick.begin(table.now));

@@ -64,7 +64,7 @@ pub use state::{
     STATE_BYTES_MAX, StateRefused, TOMBSTONES_MAX, Update, VALUE_BYTES_MAX,
 };
 
-use crate::fingerprint::{self, Fingerprints, PARTS};
+use crate::fingerprint::{self, MerkleTree, PARTS};
 use crate::fixed::digits;
 use crate::id::{NodeId, Peer};
 use crate::id_map::IdMap;
@@ -226,7 +226,7 @@ pub struct Gossip {
     /// When the states of dead and departed nodes are dropped.
     departed: Timers<NodeId>,
     /// Over the versions of all other states.
-    fingerprints: Fingerprints,
+    merkle_tree: MerkleTree,
     /// Nodes whose version is to be announced.
     fresh: RetransmitQueue,
     announce_timer: Timer,
@@ -247,7 +247,7 @@ impl Gossip {
             is_started: false,
             states: IdMap::default(),
             departed: Timers::default(),
-            fingerprints: Fingerprints::default(),
+            merkle_tree: MerkleTree::default(),
             fresh: RetransmitQueue::default(),
             announce_timer: Timer::stopped(),
             digest_timer: Timer::stopped(),
@@ -331,7 +331,7 @@ impl Gossip {
         key: String,
         out: &mut Vec<Output>,
     ) -> Result<bool, StateRefused> {
-        state::check_owner(&key)?;
+        state::check_not_reserved(&key)?;
         let existed = self.own_entry(&key).is_some_and(|it| it.value.is_some());
         self.write(now, key, None, out);
         Ok(existed)
@@ -413,7 +413,7 @@ impl Gossip {
     /// The hash over the versions of all live nodes' states.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        self.fingerprints.root()
+        self.merkle_tree.root()
     }
 
     /// Bytes of all states.
@@ -430,11 +430,11 @@ impl Gossip {
 
     fn on_joined(&mut self, now: Time, peer: Peer, members: &Membership, out: &mut Vec<Output>) {
         if let Some(old) = self.states.get(&peer.node) {
-            // The digest covers the state if its owner is live: that was so unless it had departed,
-            // and is so now unless another boot has joined.
+            // The digest covers only live owners. Add the state if the same boot returns, and
+            // remove it if a new boot replaces a live one.
             let (was_live, is_live) = (!self.departed.stop(&peer.node), old.owner == peer);
             if was_live != is_live {
-                self.fingerprints.toggle(peer.node, old.version);
+                self.merkle_tree.toggle(peer.node, old.version);
             }
             if !is_live {
                 self.forget(peer.node, out);
@@ -467,7 +467,7 @@ impl Gossip {
             && peer != self.me
             && self.departed.moment(&peer.node).is_none()
         {
-            self.fingerprints.toggle(peer.node, state.version);
+            self.merkle_tree.toggle(peer.node, state.version);
             let until = now + self.config.departed_retention;
             self.departed.set(peer.node, until);
         }
@@ -504,15 +504,15 @@ impl Gossip {
 
     fn send_digest(&mut self, to: NodeId, out: &mut Vec<Output>) {
         self.stats.state_digests_sent += 1;
-        let root = self.fingerprints.root();
+        let root = self.merkle_tree.root();
         self.send(to, Message::Digest(Digest { root }), out);
     }
 
     fn on_digest(&mut self, from: NodeId, digest: Digest, out: &mut Vec<Output>) {
-        if digest.root == self.fingerprints.root() {
+        if digest.root == self.merkle_tree.root() {
             self.stats.state_digests_equal += 1;
         } else {
-            let hashes = self.fingerprints.parts().to_vec();
+            let hashes = self.merkle_tree.parts().to_vec();
             self.send(from, Message::PartHashes(PartHashes { hashes }), out);
         }
     }
@@ -520,7 +520,7 @@ impl Gossip {
     /// Lists what this node holds in the parts that differ: as many of them as one message carries,
     /// from a random one on.
     fn on_part_hashes(&mut self, from: NodeId, theirs: &PartHashes, out: &mut Vec<Output>) {
-        let differing = self.fingerprints.differing(&theirs.hashes);
+        let differing = self.merkle_tree.differing(&theirs.hashes);
         let first = self.random.index(PARTS);
         let bits = (0..PARTS).map(|step| 1 << ((first + step) % PARTS));
         let listed = bits
@@ -670,13 +670,13 @@ impl Gossip {
     fn change_own(&mut self, now: Time, change: impl FnOnce(&mut NodeState)) -> u64 {
         let me = self.me;
         if let Some(own) = self.states.get(&me.node) {
-            self.fingerprints.toggle(me.node, own.version);
+            self.merkle_tree.toggle(me.node, own.version);
         }
         let new = || Arc::new(NodeState::new(me));
         let own = Arc::make_mut(self.states.get_or_insert_with(me.node, new));
         change(own);
         let version = own.version;
-        self.fingerprints.toggle(me.node, version);
+        self.merkle_tree.toggle(me.node, version);
         self.stats.state_writes += 1;
         self.announce_soon(now, me.node);
         version
@@ -687,9 +687,9 @@ impl Gossip {
         let owner = new.owner;
         let old = self.states.remove(&owner.node);
         if let Some(old) = &old {
-            self.fingerprints.toggle(owner.node, old.version);
+            self.merkle_tree.toggle(owner.node, old.version);
         }
-        self.fingerprints.toggle(owner.node, new.version);
+        self.merkle_tree.toggle(owner.node, new.version);
         let old = old.unwrap_or_else(|| Arc::new(NodeState::new(owner)));
         for key in new.keys_changed_from(&old) {
             let entry = new.entries.get(key);

@@ -168,7 +168,7 @@ impl NodeState {
     /// Whether the host may write a key of this state.
     pub(super) fn check_write(&self, key: &str, value: &Payload) -> Result<(), StateRefused> {
         check_key(key)?;
-        check_owner(key)?;
+        check_not_reserved(key)?;
         if value.len() > VALUE_BYTES_MAX {
             return Err(StateRefused::Value { len: value.len() });
         }
@@ -176,7 +176,7 @@ impl NodeState {
         for (other, entry) in &self.entries {
             if let Some(value) = &entry.value
                 && other != key
-                && check_owner(other).is_ok()
+                && check_not_reserved(other).is_ok()
             {
                 keys += 1;
                 len += other.len() + value.len();
@@ -199,7 +199,7 @@ fn check_key(key: &str) -> Result<(), StateRefused> {
 }
 
 /// Refuses the keys that belong to Quorate itself.
-pub(super) fn check_owner(key: &str) -> Result<(), StateRefused> {
+pub(super) fn check_not_reserved(key: &str) -> Result<(), StateRefused> {
     let is_reserved = key.starts_with(RESERVED_PREFIX);
     (!is_reserved).then_some(()).ok_or(StateRefused::Reserved)
 }

@@ -49,7 +49,7 @@ pub use link_monitor::{Bandwidth, Delays, LinkHealth, LinkState, Measurement};
 use link_monitor::{LinkMonitor, PROBES_BEYOND_MESH, PROBES_MAX};
 pub use window::{Latency, Loss};
 
-use self::routes::{LinkTable, PeerPath, Routes};
+use self::routes::{DetourSelector, LinkTable, PeerPath};
 use crate::cluster::Cluster;
 use crate::histogram::Histogram;
 use crate::id::{NodeId, Peer};
@@ -131,7 +131,7 @@ pub enum Input {
         /// False if a relay forwarded its bytes.
         was_direct: bool,
     },
-    /// The control log drains a node. A draining node is no relay.
+    /// A node begins to drain. Detours through it close, unless there is no direct route.
     Draining(NodeId),
     /// Nobody answered at an address.
     DialFailed(SocketAddr),
@@ -264,7 +264,7 @@ pub struct Health {
     relay_pauses: Timers<NodeId>,
     /// Which relays were asked for members that are not reached directly.
     relays_asked: BTreeSet<(NodeId, NodeId)>,
-    routes: Routes,
+    routes: DetourSelector,
     /// When routes are compared next.
     routes_due: Time,
     /// The graph has changed since it was last judged.
@@ -299,7 +299,7 @@ impl Health {
             is_mesh: true,
             relay_pauses: Timers::default(),
             relays_asked: BTreeSet::new(),
-            routes: Routes::default(),
+            routes: DetourSelector::default(),
             missing: Timers::default(),
             unreachable: BTreeSet::new(),
             untried: BTreeSet::new(),

@@ -26,7 +26,7 @@ use crate::id::NodeId;
 use crate::id_map::IdMap;
 
 /// Round trips are in units of 10 µs here. This one is unknown, or as long as can be.
-const FAR: u16 = u16::MAX;
+const NO_ROUTE: u16 = u16::MAX;
 /// A route that saves less than 1 ms is not worth the work of a relay.
 const SAVED_MIN: u16 = 100;
 /// Checks in a row at which another route must be better.
@@ -39,7 +39,7 @@ const DISPUTED: u16 = 1_000;
 /// A link of a member. Each comparison of routes reads all links, so they are small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Link {
-    /// The place of the other end in the table.
+    /// The index of the other end in the table.
     to: u16,
     /// The slower of the round trips that the two ends publish.
     latency: u16,
@@ -66,12 +66,12 @@ impl MemberLinks {
     }
 }
 
-/// How the members are linked, as they publish it. Each member has a place, an index, so
+/// How the members are linked, as they publish it. Each member has an index, so
 /// that comparing routes needs no search.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LinkTable {
-    places: IdMap<NodeId, u16>,
-    /// The members and their links, by place.
+    indices: IdMap<NodeId, u16>,
+    /// The members and their links, by index.
     nodes: Vec<NodeId>,
     rows: Vec<MemberLinks>,
 }
@@ -92,9 +92,9 @@ pub struct PeerPath {
 impl LinkTable {
     /// A node is a member: from now on its links are kept, and those of others with it.
     pub fn add(&mut self, node: NodeId) {
-        let place = u16::try_from(self.nodes.len());
-        if let (Ok(place), false) = (place, self.places.contains(&node)) {
-            self.places.insert(node, place);
+        let index = u16::try_from(self.nodes.len());
+        if let (Ok(index), false) = (index, self.indices.contains(&node)) {
+            self.indices.insert(node, index);
             self.nodes.push(node);
             self.rows.push(MemberLinks::default());
         }
@@ -102,23 +102,23 @@ impl LinkTable {
 
     /// Removes a former member. The last one in the table takes its place.
     pub fn remove(&mut self, node: NodeId) {
-        let Some(place) = self.places.remove(&node) else {
+        let Some(index) = self.indices.remove(&node) else {
             return;
         };
-        let at = usize::from(place);
+        let at = usize::from(index);
         self.nodes.swap_remove(at);
         self.rows.swap_remove(at);
         if let Some(moved) = self.nodes.get(at) {
-            self.places.insert(*moved, place);
+            self.indices.insert(*moved, index);
         }
         let last = u16::try_from(self.nodes.len()).unwrap_or(u16::MAX);
         for row in &mut self.rows {
-            if let Some(at) = row.find(place) {
+            if let Some(at) = row.find(index) {
                 row.links.remove(at);
                 row.published.remove(at);
             }
             if let Some(at) = row.find(last) {
-                row.links[at].to = place;
+                row.links[at].to = index;
             }
         }
     }
@@ -128,7 +128,7 @@ impl LinkTable {
     pub fn publish(&mut self, owner: NodeId, links: &[PublishedLink]) -> u64 {
         // Rows are ordered alike, so the owner is at about this index in each.
         let near = links.partition_point(|link| link.node < owner);
-        let Some(&owner) = self.places.get(&owner) else {
+        let Some(&owner) = self.indices.get(&owner) else {
             return 0;
         };
         let mut row = MemberLinks {
@@ -137,30 +137,46 @@ impl LinkTable {
         };
         let mut disputed = 0;
         for link in links {
-            let Some(&to) = self.places.get(&link.node).filter(|place| **place != owner) else {
+            let Some(&to) = self
+                .indices
+                .get(&link.node)
+                .filter(|index| **index != owner)
+            else {
                 continue;
             };
             // Nothing comes through a link without quality.
-            let published = if link.quality == 0 { FAR } else { link.latency };
-            let back = self.agree(to, owner, published, near).unwrap_or(published);
+            let published = if link.quality == 0 {
+                NO_ROUTE
+            } else {
+                link.latency
+            };
+            let back = self
+                .merge_reverse_latency(to, owner, published, near)
+                .unwrap_or(published);
             let (latency, least) = (published.max(back), published.min(back));
-            disputed += u64::from(latency != FAR && latency - least > least.max(DISPUTED));
+            disputed += u64::from(latency != NO_ROUTE && latency - least > least.max(DISPUTED));
             row.links.push(Link { to, latency });
             row.published.push((published, link.quality));
         }
         let old = core::mem::take(&mut self.rows[usize::from(owner)]);
         for (at, old) in old.links.iter().enumerate() {
             if row.find_near(old.to, at).is_none() {
-                self.agree(old.to, owner, 0, near);
+                self.merge_reverse_latency(old.to, owner, 0, near);
             }
         }
         self.rows[usize::from(owner)] = row;
         disputed
     }
 
-    /// A link takes as long as its owner publishes, and not less than `least`, as the other end
-    /// does. Returns what the owner publishes. The link is probably at the index `near`.
-    fn agree(&mut self, owner: u16, to: u16, least: u16, near: usize) -> Option<u16> {
+    /// Sets the latency of `owner → to` to the larger of its published value and `least`, which the
+    /// other end publishes. Returns the published value. The link is probably at the index `near`.
+    fn merge_reverse_latency(
+        &mut self,
+        owner: u16,
+        to: u16,
+        least: u16,
+        near: usize,
+    ) -> Option<u16> {
         let row = &mut self.rows[usize::from(owner)];
         let at = row.find_near(to, near)?;
         let (published, _) = row.published[at];
@@ -187,30 +203,30 @@ impl LinkTable {
 
     /// How long the route from one member to another takes, as both say.
     pub(super) fn latency(&self, from: NodeId, to: NodeId) -> u16 {
-        let (Some(from), Some(to)) = (self.places.get(&from), self.places.get(&to)) else {
-            return FAR;
+        let (Some(from), Some(to)) = (self.indices.get(&from), self.indices.get(&to)) else {
+            return NO_ROUTE;
         };
         let row = &self.rows[usize::from(*from)];
-        row.find(*to).map_or(FAR, |at| row.links[at].latency)
+        row.find(*to).map_or(NO_ROUTE, |at| row.links[at].latency)
     }
 
-    /// How long the route to each relay takes, by place.
+    /// How long the route to each relay takes, by index.
     fn to_relays(&self, paths: &[PeerPath]) -> Vec<u16> {
-        let mut to_relays = vec![FAR; self.nodes.len()];
+        let mut to_relays = vec![NO_ROUTE; self.nodes.len()];
         for path in paths.iter().filter(|path| path.forwards) {
-            if let Some(place) = self.places.get(&path.node) {
-                to_relays[usize::from(*place)] = path.latency;
+            if let Some(index) = self.indices.get(&path.node) {
+                to_relays[usize::from(*index)] = path.latency;
             }
         }
         to_relays
     }
 
-    /// The fastest route to each member through one other, by place: how long it takes, and below
-    /// that, in 16 bits, the place of the relay, so that the least is the best.
+    /// The fastest route to each member through one other, by index: how long it takes, and below
+    /// that, in 16 bits, the index of the relay, so that the least is the best.
     fn fastest(&self, to_relays: &[u16]) -> Vec<u64> {
         let mut fastest = vec![u64::MAX; to_relays.len()];
         for ((relay, row), here) in (0u64..).zip(&self.rows).zip(to_relays) {
-            if *here == FAR {
+            if *here == NO_ROUTE {
                 continue;
             }
             let here = u64::from(*here) << 16 | relay;
@@ -225,14 +241,14 @@ impl LinkTable {
     }
 }
 
-/// The choice of routes.
+/// Chooses for each member the direct route or a detour through another member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Routes {
+pub struct DetourSelector {
     /// Checks in a row that spoke for another route to a member, in the order of the members.
     checks: Vec<(NodeId, u32)>,
 }
 
-impl Routes {
+impl DetourSelector {
     /// Compares all routes. `paths` are those to the members that `me` reaches directly, in their
     /// order. Returns the members to which another route is to be taken, each with its relay;
     /// `None` is the direct route.
@@ -249,17 +265,17 @@ impl Routes {
         // The lower id chooses (I1).
         let first = paths.partition_point(|path| path.node <= me);
         for path in &paths[first..] {
-            let Some(place) = table.places.get(&path.node) else {
+            let Some(index) = table.indices.get(&path.node) else {
                 continue;
             };
-            let found = fastest[usize::from(*place)];
-            let takes = u16::try_from(found >> 16).unwrap_or(FAR);
+            let found = fastest[usize::from(*index)];
+            let takes = u16::try_from(found >> 16).unwrap_or(NO_ROUTE);
             let relay = (found & 0xffff) as usize;
             let is_settled = match path.relay {
                 None => !is_better(takes, path.latency),
                 Some(relay) => {
-                    let place = table.places.get(&relay);
-                    let here = place.map_or(FAR, |place| to_relays[usize::from(*place)]);
+                    let index = table.indices.get(&relay);
+                    let here = index.map_or(NO_ROUTE, |index| to_relays[usize::from(*index)]);
                     let now = here.saturating_add(table.latency(relay, path.node));
                     is_better(now, path.latency) && !is_better(takes, now)
                 }
@@ -299,7 +315,7 @@ mod tests {
         for node in (1..=members).map(NodeId) {
             if random.chance(800) {
                 let quality = random.within(0..=3) as u8;
-                let latency = random.within(0..=u64::from(FAR)) as u16;
+                let latency = random.within(0..=u64::from(NO_ROUTE)) as u16;
                 links.push(PublishedLink {
                     node,
                     quality,
@@ -332,7 +348,7 @@ mod tests {
                 let of_member =
                     |link: &&PublishedLink| link.node != node && (rows.contains_key(&link.node));
                 let latency = |link: &PublishedLink| match link.quality {
-                    0 => FAR,
+                    0 => NO_ROUTE,
                     _ => link.latency,
                 };
                 let row = links.iter().filter(of_member);
@@ -350,16 +366,16 @@ mod tests {
                 .collect();
             let fastest = table.fastest(&table.to_relays(&paths));
             let published = |from: NodeId, to: NodeId| rows.get(&from)?.get(&to).copied();
-            for (to, place) in table.places.iter() {
+            for (to, index) in table.indices.iter() {
                 let through = |path: &PeerPath| {
                     let there = published(path.node, to)?;
                     let there = there.max(published(to, path.node).unwrap_or(0));
                     Some(path.latency.saturating_add(there))
                 };
                 let relays = paths.iter().filter(|path| path.forwards);
-                let best = relays.filter_map(through).min().unwrap_or(FAR);
+                let best = relays.filter_map(through).min().unwrap_or(NO_ROUTE);
                 assert_eq!(
-                    (fastest[usize::from(*place)] >> 16).min(u64::from(FAR)),
+                    (fastest[usize::from(*index)] >> 16).min(u64::from(NO_ROUTE)),
                     u64::from(best),
                     "to {to}"
                 );
@@ -388,7 +404,7 @@ mod tests {
         assert_eq!(table.publish(liar, &[link(far, 1)]), 0);
         let paths = [path(far, 8_000), path(liar, 1_000)];
         let check = |table: &LinkTable| {
-            let mut routes = Routes::default();
+            let mut routes = DetourSelector::default();
             let checks = (0..3).flat_map(|_| routes.check(me, &paths, table));
             checks.collect::<Vec<_>>()
         };

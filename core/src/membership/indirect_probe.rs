@@ -105,7 +105,7 @@ impl Membership {
             probe: probe.requester_number,
             alive: probe.target,
             incarnation,
-            fingerprint: self.table.fingerprints().root(),
+            fingerprint: self.table.merkle_tree().root(),
             updates: self.piggyback(Vec::new()),
         };
         self.send(probe.requester, Message::Ack(ack));

@@ -450,7 +450,7 @@ impl Membership {
             probe,
             alive: self.me.node,
             incarnation: self.incarnation,
-            fingerprint: self.table.fingerprints().root(),
+            fingerprint: self.table.merkle_tree().root(),
             updates,
         };
         self.send(to, Message::Ack(ack));

@@ -117,7 +117,7 @@ impl Membership {
     /// The fingerprint in an answer to a probe shows whether the tables differ.
     pub(super) fn compare(&mut self, now: Time, with: NodeId, fingerprint: u64) {
         let comparison = &mut self.comparison;
-        if fingerprint == self.table.fingerprints().root() || !self.table.is_live(with) {
+        if fingerprint == self.table.merkle_tree().root() || !self.table.is_live(with) {
             comparison.unlike_in_a_row = 0;
             return;
         }
@@ -131,7 +131,7 @@ impl Membership {
 
     /// Opens a comparison.
     pub(super) fn send_sync(&mut self, to: NodeId) {
-        let parts = self.table.fingerprints().parts().to_vec();
+        let parts = self.table.merkle_tree().parts().to_vec();
         let updates = self.updates_for(to, false);
         self.stats.sync_count += 1;
         self.send(to, Message::Sync(Sync { parts, updates }));
@@ -154,7 +154,7 @@ impl Membership {
         let about_me = self.merge_page(now, from, sync.updates);
         self.send_answer(now, from, about_me, true);
         self.end_join(JoinOutcome::Accepted);
-        let parts = self.table.fingerprints().differing(&sync.parts);
+        let parts = self.table.merkle_tree().differing(&sync.parts);
         self.send_pages(from, parts, true, self.pages_of(parts));
     }
 

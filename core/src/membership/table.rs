@@ -17,7 +17,7 @@ use core::ops::Bound;
 use super::message::{Evidence, State, Update};
 use super::probe_order::{ProbeOrder, Slots};
 use super::{MEMBERS_MAX, Member};
-use crate::fingerprint::Fingerprints;
+use crate::fingerprint::MerkleTree;
 use crate::id::{Incarnation, NodeId, Peer, Zone};
 use crate::id_map::IdMap;
 use crate::level::LevelRange;
@@ -164,7 +164,7 @@ pub(super) struct Table {
     tombstones_max: usize,
     entries: IdMap<NodeId, Entry>,
     live: ProbeOrder,
-    fingerprints: Fingerprints,
+    merkle_tree: MerkleTree,
     /// How many live members listen at an address; more than one only by misconfiguration.
     addresses: BTreeMap<u64, u32>,
     dead: BTreeSet<NodeId>,
@@ -182,7 +182,7 @@ impl Table {
             tombstones_max,
             entries: IdMap::default(),
             live: ProbeOrder::default(),
-            fingerprints: Fingerprints::default(),
+            merkle_tree: MerkleTree::default(),
             addresses: BTreeMap::new(),
             dead: BTreeSet::new(),
             tombstones: BTreeSet::new(),
@@ -245,8 +245,8 @@ impl Table {
     }
 
     /// What distinguishes this table from another.
-    pub(super) fn fingerprints(&self) -> &Fingerprints {
-        &self.fingerprints
+    pub(super) fn merkle_tree(&self) -> &MerkleTree {
+        &self.merkle_tree
     }
 
     /// The size of the cluster as far as it lives, this node included.
@@ -374,7 +374,7 @@ impl Table {
     /// replaces may be taken out afterwards.
     fn index(&mut self, node: NodeId, entry: &Entry) {
         if entry.state.is_live() {
-            self.fingerprints.toggle(node, entry.incarnation.0);
+            self.merkle_tree.toggle(node, entry.incarnation.0);
         }
         if node != self.me && entry.state.is_live() {
             let number = number_of(entry.address.get());
@@ -388,7 +388,7 @@ impl Table {
     /// Undoes `index`.
     fn unindex(&mut self, node: NodeId, entry: &Entry) {
         if entry.state.is_live() {
-            self.fingerprints.toggle(node, entry.incarnation.0);
+            self.merkle_tree.toggle(node, entry.incarnation.0);
         }
         if node != self.me && entry.state.is_live() {
             let number = number_of(entry.address.get());

@@ -111,7 +111,7 @@ impl Membership {
         self.views.number += 1;
         view.number = self.views.number;
         view.size = self.table.size();
-        view.fingerprint = self.table.fingerprints().root();
+        view.fingerprint = self.table.merkle_tree().root();
         self.out.push(Output::View(view));
     }
 

@@ -93,11 +93,11 @@ struct Proposal {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Roles {
     under_way: BTreeMap<RoleName, Proposal>,
-    /// Who holds each exclusive role, and when its lease began at the latest, if it has not asked
-    /// since. Of a role that was taken from its holder: nobody, and when that one's lease began.
+    /// For each exclusive role: its holder, or `None` once it is revoked, and the latest time at
+    /// which the lease can have begun. Later renewals are in `Cluster::lease_requests`.
     leases: BTreeMap<RoleName, (Option<Peer>, Time)>,
     /// When nodes lost a role because they were gone, or gave back an exclusive one.
-    lost: BTreeMap<NodeId, Time>,
+    cooldowns: BTreeMap<NodeId, Time>,
 }
 
 impl Roles {
@@ -113,7 +113,7 @@ impl Roles {
             let state = cluster.state.role(role).unwrap_or_default();
             now.since(proposal.at) < RETRY && state.epoch == proposal.expected
         });
-        self.lost.retain(|_, at| now.since(*at) < COOLDOWN);
+        self.cooldowns.retain(|_, at| now.since(*at) < COOLDOWN);
         for spec in specs(configured, cluster) {
             self.place(spec, review);
         }
@@ -182,7 +182,7 @@ impl Roles {
             return review.again_at(now + RETRY);
         };
         if let Some(old) = state.holder.filter(|old| !cluster.is_live(*old)) {
-            self.lost.insert(old.node, now);
+            self.cooldowns.insert(old.node, now);
         }
         self.under_way.insert(role.clone(), proposal(Some(holder)));
         review.propose(Command::GrantRole {
@@ -203,7 +203,7 @@ impl Roles {
         let since = match self.leases.get(role).copied() {
             Some((known, since)) if known == holder => since,
             Some((Some(last), since)) if holder.is_none() => {
-                self.lost.insert(last.node, now);
+                self.cooldowns.insert(last.node, now);
                 began(Some(last), since)
             }
             Some(_) | None => now,
@@ -238,7 +238,7 @@ impl Roles {
             let zone = cluster.live_member(peer.node).and_then(|it| it.zone);
             let is_elsewhere = spec.zone.is_some() && zone != spec.zone;
             // If all have lost a role they take turns, so that a broken one does not keep it.
-            let lost_at = self.lost.get(&peer.node).copied();
+            let lost_at = self.cooldowns.get(&peer.node).copied();
             // The data comes first: what a holder lacks is lost.
             let fitness = (Reverse(position), is_stalled(cluster, peer), lost_at);
             let preference = (Reverse(priority), is_elsewhere, review.is_behind(peer.node));

@@ -7,9 +7,8 @@
 //!
 //! Example: n1 to n5 are members, and a partition leaves n1 and n2 alone. After 10 s without
 //! another change n1 and n2 are advised to stop, and n3 to n5 to go on, with
-//! [`Strategy::KeepMajority`]. Had n4 crashed before, n3 and n5 would be as many as n1 and n2 of
-//! the four that are left only if somebody had removed n4: a dead node counts until then, and both
-//! sides stop.
+//! [`Strategy::KeepMajority`]. A dead node counts until it is removed: had n4 crashed before, each
+//! side would have two of five, and both would stop.
 //!
 //! A node without a quorum counts its suspects as lost. If it is alone, nobody confirms its
 //! suspicions, and it takes half a minute to declare the others dead.

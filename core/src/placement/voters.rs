@@ -10,10 +10,9 @@
 //! n6 and n7 vote in their place. Without n6 to n8 it would propose that n3, n4 and n5 vote alone.
 //!
 //! * I1. One change at a time; it is proposed again only when it is over or `RETRY` has passed.
-//! * I2. A change never lowers the number of voters that may fail, and never ends at an even number
-//!   where it began at an odd one: the even voter adds a vote to win and nothing else. Except that
-//!   a node that is removed or is to leave loses its vote whatever that leaves, as long as another
-//!   one votes: without it the others survive no fewer failures.
+//! * I2. A change never lowers the number of voters that may fail, and never turns an odd number of
+//!   voters into an even one, which needs one more vote and survives no more failures. The
+//!   exception is a node that is removed or leaves: it loses its vote unless it is the last voter.
 //! * I3. A witness becomes a voter only as the last of a change, when no other live learner is left
 //!   for that place; the number of voters is odd then, and most of them are live members that are
 //!   no witnesses. Nor are voters let go where that would leave less than such a majority.

@@ -18,8 +18,8 @@
 //! 4. n2 returns, and the leader makes it the target of the bucket. n3 copies all sessions to it.
 //!    From n2's first confirmation on, answers wait for n2 as well as for the backup. When n2 has
 //!    all earlier changes, n3 proposes the switchover, and n2 replaces the backup.
-//! 5. n3 drains, and moves the bucket to its backup in the same way. After that switchover n2 is the
-//!    owner.
+//! 5. n3 drains, and moves the bucket to its backup in the same way. After that switchover n2 is
+//!    the owner.
 //!
 //! * I1: owner and backup both hold every change that was confirmed as saved, unless no other node
 //!   lives.
@@ -197,8 +197,8 @@ pub enum Input {
         /// The ticket of its request.
         ticket: Ticket,
     },
-    /// Move the buckets of this node to their backups. A new placement cancels the move of a bucket,
-    /// so the host repeats this until the node owns none.
+    /// Move the buckets of this node to their backups. A new placement cancels the move of a
+    /// bucket, so the host repeats this until the node owns none.
     HandOver,
     /// A message of another node.
     Received {

@@ -38,12 +38,11 @@ impl Default for Restart {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Prepares this node to be stopped. It hands over leadership, roles and sessions, routing
-    /// avoids it, and the call waits until the host has answered the requests that it has then.
-    /// Requests that name this node still arrive. The node
-    /// stays a member and keeps its vote. A restart or [`end_drain`](Self::end_drain) ends the
-    /// drain. If the future is dropped, the node keeps draining but may keep its sessions: call it
-    /// again.
+    /// Prepares this node to be stopped. It hands over leadership, roles and sessions, and the call
+    /// waits until the host has answered the requests that it has then. Routing avoids the node,
+    /// but requests that name it still arrive. It stays a member and keeps its vote. A restart or
+    /// [`end_drain`](Self::end_drain) ends the drain. If the future is dropped, the node keeps
+    /// draining but may keep its sessions: call it again.
     ///
     /// During a [pause](Self::pause_placement) no other node gets its roles. An exclusive role that
     /// it releases has no holder until the pause ends.

@@ -84,10 +84,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`Error::NoTarget`] when no node can serve the request, with the reason. [`Error::NoVoters`]
     /// when the request needs a role's holder and the cluster has no voters to choose one.
     pub fn pick(&self, request: &Request) -> Result<RoutedTarget, Error> {
-        self.pick_another(request, None)
+        self.pick_excluding(request, None)
     }
 
-    fn pick_another(
+    fn pick_excluding(
         &self,
         request: &Request,
         tried: Option<NodeId>,
@@ -128,7 +128,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let mut tried = None;
         router.allow_retries();
         for left in (0..TRIES).rev() {
-            let target = match self.pick_another(request, tried) {
+            let target = match self.pick_excluding(request, tried) {
                 Err(error) => return Err(self.or_no_quorum(error).await),
                 Ok(target) => target,
             };

@@ -1,6 +1,6 @@
 //! The hosts' side of a rolling restart. When its turn comes, a host stops using the exclusive
-//! device, hands its sessions over, and restarts. When a process ends, the other hosts notice that its
-//! machine refuses connections, and release its exclusive role.
+//! device, hands its sessions over, and restarts. When a process ends, the other hosts notice that
+//! its machine refuses connections, and release its exclusive role.
 
 use quorate_core::control;
 use quorate_core::id::{LogIndex, Peer, RoleName, Ticket};

@@ -142,7 +142,7 @@ fn indirect_probe_returns_an_ack_or_a_nack_in_time() {
     let Message::Ack(mut relayed) = ack(41) else {
         unreachable!("made above");
     };
-    relayed.fingerprint = machine.table.fingerprints().root();
+    relayed.fingerprint = machine.table.merkle_tree().root();
     assert_eq!(sent(&out), [(3, Message::Ack(relayed))]);
     step(&mut machine, Time(0), received(3, request(42)));
     step(&mut machine, Time(0), received(3, request(43)));
@@ -242,7 +242,7 @@ fn refused_member_is_dead_when_no_relay_reaches_it_either() {
         probe,
         alive: NodeId(3),
         incarnation: Incarnation::of_boot(1),
-        fingerprint: reached.table.fingerprints().root(),
+        fingerprint: reached.table.merkle_tree().root(),
         updates: Vec::new(),
     });
     assert_eq!(

@@ -161,7 +161,7 @@ fn ten_simultaneous_crashes_are_one_view_everywhere() {
 }
 
 #[test]
-fn fifty_joins_are_few_views_that_end_with_equal_fingerprints() {
+fn fifty_joins_are_few_views_that_end_with_equal_merkle_tree() {
     let mut net = Net::joined(4);
     net.run(SECOND * 5);
     net.views.clear();

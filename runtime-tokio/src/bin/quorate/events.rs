@@ -156,7 +156,8 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
             client = next.unwrap_or(client);
         }
         let mut progress = match page["restart"]["id"].as_u64().cmp(&Some(plan.0)) {
-            // A node that has just restarted knows nothing of the plan until it has applied the log.
+            // A node that has just restarted knows nothing of the plan until it has applied the
+            // log.
             Ordering::Less => Value::Null,
             Ordering::Equal if page["has_quorum"] == true => page["restart"].take(),
             Ordering::Equal => Value::Null,

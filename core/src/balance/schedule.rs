@@ -11,52 +11,52 @@ use core::iter::successors;
 const TURNS_MAX: u64 = 2048;
 const TURNS_PER_NODE: u64 = 16;
 
-/// Multiples of it spread evenly over all words (Knuth, The Art of Computer Programming, 6.4).
+/// Multiples of it spread evenly over all `u64`s (Knuth, The Art of Computer Programming, 6.4).
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Nodes and the order of their turns. They are named by their places in the routing table.
+/// Nodes and the order of their turns. They are named by their indices in the routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Turns {
+pub(super) struct Schedule {
     /// Each node once.
-    places: Vec<u32>,
+    indices: Vec<u32>,
     order: Vec<u32>,
     /// 2^64 / `order.len()`, rounded up: a remainder by two multiplications (Lemire et al. 2019).
     reciprocal: u64,
 }
 
-impl Turns {
-    /// Nodes by place and weight. A node of weight 0 gets no turn.
-    pub(super) fn new(weighted: impl IntoIterator<Item = (usize, u32)>) -> Turns {
+impl Schedule {
+    /// Nodes by index and weight. A node of weight 0 gets no turn.
+    pub(super) fn new(weighted: impl IntoIterator<Item = (usize, u32)>) -> Schedule {
         let weighted = weighted.into_iter().filter(|(_, weight)| *weight > 0);
-        let (places, weights): (Vec<u32>, Vec<u64>) = weighted
-            .map(|(place, weight)| (u32::try_from(place).unwrap_or(u32::MAX), u64::from(weight)))
+        let (indices, weights): (Vec<u32>, Vec<u64>) = weighted
+            .map(|(index, weight)| (u32::try_from(index).unwrap_or(u32::MAX), u64::from(weight)))
             .unzip();
         let divisor = weights.iter().copied().fold(0, common_divisor).max(1);
         let sum = weights.iter().sum::<u64>().max(1);
-        let most = TURNS_MAX.max(TURNS_PER_NODE * places.len() as u64);
+        let most = TURNS_MAX.max(TURNS_PER_NODE * indices.len() as u64);
         let turns = most.min(sum / divisor);
-        let order = if turns == places.len() as u64 {
-            places.clone()
+        let order = if turns == indices.len() as u64 {
+            indices.clone()
         } else {
             let share = |weight: &u64| ((weight * turns + sum / 2) / sum).max(1);
-            spread(&places, weights.iter().map(share))
+            spread(&indices, weights.iter().map(share))
         };
-        Turns {
-            places,
+        Schedule {
+            indices,
             reciprocal: (u64::MAX / (order.len() as u64).max(1)).wrapping_add(1),
             order,
         }
     }
 
-    /// The same, with a function that gives the weight of each place.
-    pub(super) fn weighted(places: &[usize], weight: impl Fn(usize) -> u64) -> Turns {
-        let weighted = |&place| (place, u32::try_from(weight(place)).unwrap_or(u32::MAX));
-        Turns::new(places.iter().map(weighted))
+    /// The same, with a function that gives the weight of each node.
+    pub(super) fn weighted(indices: &[usize], weight: impl Fn(usize) -> u64) -> Schedule {
+        let weighted = |&index| (index, u32::try_from(weight(index)).unwrap_or(u32::MAX));
+        Schedule::new(indices.iter().map(weighted))
     }
 
     /// Each node once.
-    pub(super) fn places(&self) -> &[u32] {
-        &self.places
+    pub(super) fn indices(&self) -> &[u32] {
+        &self.indices
     }
 
     /// The node whose turn it is, and a random other one; twice the same if it is alone.
@@ -67,7 +67,7 @@ impl Turns {
         let random = (random ^ random >> 32).wrapping_mul(GOLDEN);
         // From one turn after this one to one before it, around the order.
         let behind = self.reciprocal + high(random, self.reciprocal.wrapping_neg());
-        let (first, other) = (self.place(turn), self.place(turn.wrapping_add(behind)));
+        let (first, other) = (self.index(turn), self.index(turn.wrapping_add(behind)));
         if first == other {
             return [first, self.other(first, random)];
         }
@@ -77,25 +77,25 @@ impl Turns {
     /// Another rival for a node with many turns that has drawn itself.
     #[cold]
     fn other(&self, than: usize, random: u64) -> usize {
-        let count = self.places.len();
+        let count = self.indices.len();
         let start = usize::try_from(high(random, count as u64)).unwrap_or(0);
-        let mut places = self.places.iter().cycle().skip(start).take(count);
-        let other = places.find(|place| **place as usize != than);
-        other.map_or(than, |place| *place as usize)
+        let mut indices = self.indices.iter().cycle().skip(start).take(count);
+        let other = indices.find(|index| **index as usize != than);
+        other.map_or(than, |index| *index as usize)
     }
 
     /// Each node once, beginning with the one whose turn it is.
     pub(super) fn rotation(&self, number: u64) -> impl Iterator<Item = usize> {
         let turn = self.turn(number);
-        let start = self.places.partition_point(|it| (*it as usize) < turn);
-        let (before, after) = self.places.split_at(start);
-        after.iter().chain(before).map(|place| *place as usize)
+        let start = self.indices.partition_point(|it| (*it as usize) < turn);
+        let (before, after) = self.indices.split_at(start);
+        after.iter().chain(before).map(|index| *index as usize)
     }
 
     /// Whose turn it is.
     #[inline]
     pub(super) fn turn(&self, number: u64) -> usize {
-        self.place(self.fraction(number))
+        self.index(self.fraction(number))
     }
 
     /// How far through the order a turn is, in fractions of 2^64.
@@ -106,16 +106,16 @@ impl Turns {
     }
 
     #[inline]
-    fn place(&self, fraction: u64) -> usize {
+    fn index(&self, fraction: u64) -> usize {
         let position = high(fraction, self.order.len() as u64);
         self.order[usize::try_from(position).unwrap_or(0)] as usize
     }
 }
 
 /// Gives each node as many positions as it weighs, and steps through them.
-fn spread(places: &[u32], shares: impl Iterator<Item = u64>) -> Vec<u32> {
-    let shares = places.iter().zip(shares);
-    let positions = shares.flat_map(|(place, share)| (0..share).map(|_| *place));
+fn spread(indices: &[u32], shares: impl Iterator<Item = u64>) -> Vec<u32> {
+    let shares = indices.iter().zip(shares);
+    let positions = shares.flat_map(|(index, share)| (0..share).map(|_| *index));
     let positions: Vec<u32> = positions.collect();
     let count = positions.len();
     // The golden ratio spreads the turns of a heavy node most evenly.
@@ -141,11 +141,11 @@ mod tests {
 
     #[test]
     fn equal_nodes_take_turns_in_order_and_never_with_themselves() {
-        let turns = Turns::new((0..3).map(|place| (place + 5, 100)));
+        let turns = Schedule::new((0..3).map(|index| (index + 5, 100)));
         let order: Vec<usize> = (0..6).map(|turn| turns.turn(turn)).collect();
         assert_eq!(order, [5, 6, 7, 5, 6, 7]);
         for nodes in 1..200 {
-            let turns = Turns::new((0..nodes).map(|place| (place, 7)));
+            let turns = Schedule::new((0..nodes).map(|index| (index, 7)));
             let mut rivals = alloc::vec![0; nodes];
             for number in (0..3000).chain(u64::from(u32::MAX) - 9..1 << 32) {
                 let [turn, rival] = turns.draw(number);
@@ -160,9 +160,9 @@ mod tests {
 
     #[test]
     fn weighted_nodes_get_their_shares_evenly_spread() {
-        let turns = Turns::new([100, 200, 0, 50, 1000].into_iter().enumerate());
-        let count = |turns: &Turns, place| turns.order.iter().filter(|it| **it == place).count();
-        let shares = [0, 1, 2, 3, 4].map(|place| count(&turns, place));
+        let turns = Schedule::new([100, 200, 0, 50, 1000].into_iter().enumerate());
+        let count = |turns: &Schedule, index| turns.order.iter().filter(|it| **it == index).count();
+        let shares = [0, 1, 2, 3, 4].map(|index| count(&turns, index));
         assert_eq!(shares, [2, 4, 0, 1, 20]);
         let (mut last, mut gaps) = (None, Vec::new());
         for turn in (0..270).filter(|turn| turns.turn(*turn) == 1) {
@@ -170,11 +170,11 @@ mod tests {
         }
         assert!(gaps.iter().all(|gap| (3..=13).contains(gap)), "{gaps:?}");
 
-        let uneven = (0..1000).map(|place| (place, 1_000_003 + 1_000_002 * (place as u32 % 2)));
-        let turns = Turns::new(uneven);
-        let shares = [0, 1].map(|place| count(&turns, place));
+        let uneven = (0..1000).map(|index| (index, 1_000_003 + 1_000_002 * (index as u32 % 2)));
+        let turns = Schedule::new(uneven);
+        let shares = [0, 1].map(|index| count(&turns, index));
         assert_eq!(shares, [11, 21], "rounded, or the order would be too long");
-        let turns = Turns::new([(0, 9), (1, 1)]);
+        let turns = Schedule::new([(0, 9), (1, 1)]);
         assert!((0..100).all(|number| turns.draw(number) != [0, 0]));
     }
 }
