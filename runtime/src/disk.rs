@@ -239,7 +239,8 @@ fn replay(file: PathBuf, all: &[Segment]) -> Result<Loaded, DiskError> {
 /// continue.
 pub(crate) async fn recover(disk: &mut dyn Disk, ours: &Name) -> Result<Loaded, DiskError> {
     let mut loaded = read(disk, ours).await?;
-    if owner(disk).await? != Some(ours.to_string()) {
+    // `read` has checked the owner, unless there is no log.
+    if owner(disk).await.ok().flatten() != Some(ours.to_string()) {
         let stored = disk.set_owner(ours.to_string()).await;
         stored.map_err(|error| failed(disk, error))?;
     }
@@ -308,7 +309,8 @@ impl<S: Runtime> FileDisk<S> {
     pub fn new(runtime: S, directory: PathBuf) -> FileDisk<S> {
         FileDisk {
             runtime,
-            directory,
+            // The host may change its working directory while the node runs.
+            directory: std::path::absolute(&directory).unwrap_or(directory),
             files: Arc::default(),
         }
     }

@@ -103,9 +103,10 @@ pub enum ClusterEvent {
         /// The number of sessions taken over.
         count: u64,
     },
-    /// This node is draining, and no longer leads or holds a role.
+    /// This node is draining, and no longer leads or holds a role. The event repeats if its turn in
+    /// a rolling restart begins or ends while it drains.
     Drained {
-        /// The log index of the rolling restart that caused the drain, if one did.
+        /// The log index of the rolling restart in which it is this node's turn, if any.
         restart: Option<LogIndex>,
     },
     /// A rolling restart made progress, or ended.

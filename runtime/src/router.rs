@@ -314,11 +314,11 @@ impl Router {
         let is_hot = self.count(request, now, hot);
         let known = request.affinity.filter(|_| !is_hot && tried.is_none());
         let known = known.and_then(|key| lock(&self.affinity).find(now, key));
-        let chosen = self.ask(kind(request), |routes, random| {
-            let again = known.and_then(|peer| routes.pick_sticky(request, now, random, peer));
+        let chosen = self.ask(kind(request), |routes, turn| {
+            let again = known.and_then(|peer| routes.pick_sticky(request, now, turn, peer));
             let pick = match again {
                 Some(again) => again,
-                None => routes.pick_excluding(request, now, random, tried, is_hot)?,
+                None => routes.pick_excluding(request, now, turn, tried, is_hot)?,
             };
             if pick.distance() == Distance::Far {
                 self.counts.cross_datacenter.fetch_add(1, Ordering::Relaxed);
@@ -336,8 +336,8 @@ impl Router {
     /// serve it. The request is not counted.
     pub(crate) fn preview(&self, request: &Request) -> Result<(Choice, Option<Epoch>), NoTarget> {
         let routes = Arc::clone(&lock(&self.table).routes);
-        let random = self.stripes[0].turn.load(Ordering::Relaxed);
-        let pick = routes.pick(request, (self.clock)(), random)?;
+        let turn = self.stripes[0].turn.load(Ordering::Relaxed);
+        let pick = routes.pick(request, (self.clock)(), turn)?;
         Ok((pick.explain(), pick.epoch))
     }
 

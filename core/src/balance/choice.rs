@@ -64,14 +64,14 @@ pub struct Candidate {
     pub busy: Permille,
 }
 
-/// Why a node was chosen. The same table, random number and measurements give the same choice.
+/// Why a node was chosen. The same table, turn and measurements give the same choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Choice {
     /// The version of the routing table.
     pub version: u64,
-    /// The random number that named the candidates.
-    pub random: u64,
+    /// The number of the turn, which named the candidates.
+    pub turn: u64,
     /// How requests were distributed.
     pub strategy: Strategy,
     /// The node.
@@ -97,7 +97,7 @@ impl fmt::Display for Candidate {
 
 impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "routes v{}, random {:#x}, ", self.version, self.random)?;
+        write!(f, "routes v{}, turn {:#x}, ", self.version, self.turn)?;
         write!(f, "{}: chose {}", self.strategy, self.chosen)?;
         match &self.rival {
             Some(rival) => write!(f, " before {rival}"),

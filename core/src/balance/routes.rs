@@ -1,11 +1,11 @@
 //! The routing table as one node asks it: who may do a request, and which of them does it.
 //!
 //! [`Routes::pick`] is a function of the table, the request, the time, what was measured of a few
-//! nodes, and one random number. It runs in three steps:
+//! nodes, and the number of a turn. It runs in three steps:
 //!
 //! 1. **Hard filters** name the group: the owner of what is changed, or the nodes that have what is
 //!    read and are not being drained. They always apply.
-//! 2. The number names two candidates of the group: the node whose turn it is, and a random rival.
+//! 2. That number names two candidates of the group: the node whose turn it is, and a random rival.
 //!    The first does the request, unless the rival is clearly cheaper. So equal nodes get equal
 //!    shares, and the routers do not all rush to one node, as they would if each took the best of
 //!    all by what the nodes reported a second ago.
@@ -157,14 +157,14 @@ impl<'a, H> Pick<'a, H> {
         self.routes.nodes[self.drawn[0]].entry.begin(now)
     }
 
-    /// Why this one: the candidates follow from the table and the random number.
+    /// Why this one: the candidates follow from the table and the turn.
     #[must_use]
     pub fn explain(&self) -> Choice {
         let [chosen, rival] = self.drawn;
         let candidate = |index| self.routes.candidate(index, &self.context);
         Choice {
             version: self.routes.snapshot.version,
-            random: self.context.random,
+            turn: self.context.turn,
             strategy: self.routes.strategy,
             chosen: candidate(chosen),
             rival: (rival != chosen && self.routes.margin < i32::MAX).then(|| candidate(rival)),
@@ -176,7 +176,7 @@ impl<'a, H> Pick<'a, H> {
 #[derive(Clone, Copy, Debug)]
 struct PickContext {
     now: Time,
-    random: u64,
+    turn: u64,
     priority: Priority,
     /// The node that has just failed to serve the request.
     tried: Option<NodeId>,
@@ -577,13 +577,13 @@ impl<H> Routes<H> {
 // ---- Which of them does it ----
 
 impl<H> Routes<H> {
-    /// Chooses the node for a request.
+    /// Chooses the node for a request. Raise `turn` by one for each call, so that the nodes rotate.
     ///
     /// # Errors
     /// [`NoTarget`] says why there is none.
     #[inline(always)]
-    pub fn pick(&self, request: &Request, now: Time, random: u64) -> Result<Pick<'_, H>, NoTarget> {
-        self.pick_excluding(request, now, random, None, false)
+    pub fn pick(&self, request: &Request, now: Time, turn: u64) -> Result<Pick<'_, H>, NoTarget> {
+        self.pick_excluding(request, now, turn, None, false)
     }
 
     /// The same, for a request that `tried` has just failed to serve. If its table or key `is_hot`,
@@ -596,20 +596,20 @@ impl<H> Routes<H> {
         &self,
         request: &Request,
         now: Time,
-        random: u64,
+        turn: u64,
         tried: Option<NodeId>,
         is_hot: bool,
     ) -> Result<Pick<'_, H>, NoTarget> {
         let context = |tried| PickContext {
             now,
-            random,
+            turn,
             priority: request.priority,
             tried,
         };
         if self.has_fast_path
             && tried.is_none()
             && request.is_for_any()
-            && let Some(drawn) = self.pick_fast(now, random)
+            && let Some(drawn) = self.pick_fast(now, turn)
         {
             return Ok(self.picked(drawn, None, context(None)));
         }
@@ -619,8 +619,8 @@ impl<H> Routes<H> {
     /// The fast path: any node may do the request, few requests are in flight, and
     /// nothing speaks against the cheaper node.
     #[inline(always)]
-    fn pick_fast(&self, now: Time, random: u64) -> Option<Drawn> {
-        let [first, rival] = self.any.first()?.draw(random);
+    fn pick_fast(&self, now: Time, turn: u64) -> Option<Drawn> {
+        let [first, rival] = self.any.first()?.draw(turn);
         let (a, b) = (&self.nodes[first].entry, &self.nodes[rival].entry);
         if a.load().needs_slow_path(now) || b.load().needs_slow_path(now) {
             return None;
@@ -701,14 +701,14 @@ impl<H> Routes<H> {
         &self,
         request: &Request,
         now: Time,
-        random: u64,
+        turn: u64,
         peer: Peer,
     ) -> Option<Pick<'_, H>> {
         let index = self.snapshot.index(peer)?;
         if self.snapshot.targets()[index].is_draining() || !self.has_all(index, &request.reads) {
             return None;
         }
-        let another = self.pick(request, now, random).ok()?;
+        let another = self.pick(request, now, turn).ok()?;
         if another.epoch.is_some() {
             return None;
         }
@@ -755,11 +755,11 @@ impl<H> Routes<H> {
         let mut fallback = None;
         for turns in group {
             for nth in 0..DRAWS {
-                let random = match nth {
-                    0 => context.random,
-                    _ => scramble(context.random ^ nth << 60),
+                let turn = match nth {
+                    0 => context.turn,
+                    _ => scramble(context.turn ^ nth << 60),
                 };
-                let drawn = self.draw(turns, random, context);
+                let drawn = self.draw(turns, turn, context);
                 if !self.has_all(drawn[0], others) {
                     continue;
                 }
@@ -775,7 +775,7 @@ impl<H> Routes<H> {
             let is_fit = |it: &usize| {
                 self.has_all(*it, others) && self.verdict(*it, context) == Verdict::Fit
             };
-            if let Some(index) = turns.rotation(context.random).find(is_fit) {
+            if let Some(index) = turns.rotation(context.turn).find(is_fit) {
                 return Ok(Some([index; 2]));
             }
         }
@@ -793,7 +793,7 @@ impl<H> Routes<H> {
         others: &[String],
         context: &PickContext,
     ) -> Result<Option<Drawn>, NoTarget> {
-        let indices = group.iter().flat_map(|it| it.rotation(context.random));
+        let indices = group.iter().flat_map(|it| it.rotation(context.turn));
         let mut is_any_busy = false;
         for index in indices.filter(|index| self.has_all(*index, others)) {
             if self.verdict(index, context) != Verdict::Busy {
@@ -813,13 +813,13 @@ impl<H> Routes<H> {
 
     /// The node whose turn it is and a random rival; the rival first if it is cheaper by more than
     /// the margin.
-    fn draw(&self, turns: &Schedule, random: u64, context: &PickContext) -> Drawn {
+    fn draw(&self, turns: &Schedule, turn: u64, context: &PickContext) -> Drawn {
         // A verdict outweighs every cost.
         let rank =
             |index| ((self.verdict(index, context) as i64) << 32) + i64::from(self.cost(index));
-        let [first, rival] = turns.draw(random);
+        let [first, rival] = turns.draw(turn);
         if self.compares_all(turns) {
-            let least = turns.rotation(random).min_by_key(|index| rank(*index));
+            let least = turns.rotation(turn).min_by_key(|index| rank(*index));
             return [least.unwrap_or(first), first];
         }
         if rank(first) - rank(rival) > self.margin.into() {
@@ -887,5 +887,5 @@ fn is_warm_enough(warm_at: Time, context: &PickContext) -> bool {
     let left = warm_at.since(context.now).as_millis();
     // The caller may have read its clock before the node joined.
     let passed = 1000_u128.saturating_sub(left * 1000 / SLOW_START.as_millis());
-    u128::from(scramble(!context.random) % 1000) < passed.max(100)
+    u128::from(scramble(!context.turn) % 1000) < passed.max(100)
 }

@@ -230,7 +230,7 @@ fn idle_nodes_take_turns_under_every_strategy() {
 }
 
 #[test]
-fn same_table_and_random_number_lead_to_the_same_choice() {
+fn same_table_and_turn_lead_to_the_same_choice() {
     let table = Table::of(200);
     for word in 0..1000 {
         let (first, again) = (

@@ -173,9 +173,9 @@ pub struct RestartPlan {
 pub enum RestartEnd {
     /// All nodes have restarted and are healthy.
     Finished,
-    /// The cluster could not spare the next node.
+    /// The cluster could not spare a node.
     TooFewVoters {
-        /// The next node.
+        /// The next node, or the one whose turn it was. It has not restarted.
         node: NodeId,
         /// The healthy voters, not counting that node.
         healthy: u32,

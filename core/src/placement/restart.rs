@@ -10,8 +10,8 @@
 //! * I1. When a node's turn begins, a majority of the voters is healthy without it, in a cluster of
 //!   five or more with one to spare.
 //! * I2. The plan ends at the first condition that does not hold in time, and says which.
-//! * I3. The plan ends at once if a node has not stopped yet, and the live voters are no majority
-//!   without it.
+//! * I3. Outside a pause, the plan ends at once if a node has not stopped yet, and the live voters
+//!   are no majority without it.
 
 use core::time::Duration;
 

@@ -67,7 +67,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         };
         decided?;
         let context = &self.running()?.context;
-        // A node that has drained already sends no second `Drained`, even if it got work since.
+        // A node that has drained already may send no second `Drained`.
         let has_nothing = |view: &PublishedView| {
             let leads = view.status.role == Role::Leader;
             view.is_draining && !leads && view.roles_of(view.status.me).next().is_none()

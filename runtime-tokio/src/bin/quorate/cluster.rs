@@ -386,8 +386,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         .into());
     };
     Ok(Report::of_text(format!(
-        "{drained} leads nothing, holds no role and no session, and has answered all requests: \
-         {advice}\n"
+        "{drained} leads nothing, holds no role and no session, and has answered the requests \
+         from before its drain: {advice}\n"
     )))
 }
 
