@@ -23,7 +23,8 @@
 //! * I5. No message raises the term by more than [`TERM_LEAP_MAX`], from any sender. A node whose
 //!   own term is further ahead than that takes no part until it is rebuilt (`bootstrap`).
 //! * I6. A node without a vote cannot depose a leader. If its term is slightly higher, it was a
-//!   voter once. Then the leader is elected again, above that term, at most once a minute.
+//!   voter once. Then the leader is elected again, above that term, at most once a minute, and only
+//!   while a majority answers it.
 //! * I7. While voters reject a node, only a voter can confirm another node to it. Honest members
 //!   reject it too, so those that are still connected with it may all be liars.
 //!
@@ -207,7 +208,12 @@ impl Raft {
         if self.is_voter_in_log(from) {
             return self.adopt_term(now, term);
         }
-        if !self.is_leader() {
+        let RaftState::Leader(state) = &self.state else {
+            return;
+        };
+        // Without recent answers of a majority, the node may follow the successor of this leader.
+        let recent = 2 * self.config.heartbeat_interval;
+        if state.quorum_end(now, self.me, &self.voters, recent) <= Some(now) {
             return;
         }
         let reelected_at = self.eligibility.reelected_at;

@@ -576,6 +576,8 @@ impl Raft {
         if self.commit > before {
             self.out.push(Output::Committed { up_to: self.commit });
             self.answer_pending_reads();
+            // Another leader may have sent entries instead of the rest of a snapshot.
+            self.assembly.take_if(|it| it.meta().index <= self.commit);
         }
     }
 

@@ -233,9 +233,13 @@ fn voter_that_missed_a_change_helps_the_new_voters_to_elect_a_leader() {
 fn leader_is_elected_again_above_a_former_voter_once_a_minute() {
     let mut raft = leading();
     do_step(&mut raft, 1_000, Input::PeerUp { node: n(4) });
-    let refusal = |term| append_reply(term, 1, conflict(0, 0));
-    let out = receive(&mut raft, 2_000, 4, refusal(3));
-    assert!(out.contains(&Output::Promise {
+    // A voter answers, and then the learner refuses with a higher term.
+    let refuse = |raft: &mut Raft, at, term| {
+        let own = raft.soft_state().term.0;
+        receive(raft, at, 2, append_reply(own, 1, conflict(0, 0)));
+        receive(raft, at, 4, append_reply(term, 1, conflict(0, 0)))
+    };
+    assert!(refuse(&mut raft, 2_000, 3).contains(&Output::Promise {
         to: n(2),
         message: by_transfer(vote(4, (1, 1))),
     }));
@@ -243,11 +247,20 @@ fn leader_is_elected_again_above_a_former_voter_once_a_minute() {
     receive(&mut raft, 2_002, 2, vote_reply(4, true));
     assert_eq!(raft.soft_state().role, Role::Leader);
     for (at, term) in [(2_100, 5), (50_000, 5), (63_000, 105)] {
-        let out = receive(&mut raft, at, 4, refusal(term));
+        let out = refuse(&mut raft, at, term);
         assert_eq!(out, faulty(4, PeerFault::NoVoter), "{at}");
     }
-    receive(&mut raft, 63_000, 4, refusal(104));
+    refuse(&mut raft, 63_000, 104);
     assert_eq!(raft.soft_state().term, Term(105));
+}
+
+#[test]
+fn leader_that_is_cut_off_does_not_campaign_against_the_successor_that_a_learner_follows() {
+    let mut raft = leading();
+    do_step(&mut raft, 1_000, Input::PeerUp { node: n(4) });
+    receive(&mut raft, 2_000, 2, append_reply(1, 1, conflict(0, 0)));
+    let out = receive(&mut raft, 2_200, 4, append_reply(2, 1, conflict(0, 0)));
+    assert_eq!((out, raft.soft_state().term), (Vec::new(), Term(1)));
 }
 
 /// Whatever took it there, the others go on without it, and it comes back as a node without a past.
