@@ -209,8 +209,6 @@ metrics! {
         state_updates_applied: Counter in State,
         /// Changes of this node's own state.
         state_writes: Counter in State,
-        /// Gossip messages that broke a rule.
-        state_peer_faults: Counter in State,
     }
 }
 
@@ -610,7 +608,10 @@ impl Gossip {
             let owner = update.state.owner;
             // Each update costs a copy of its owner's state: thousands would stall this node.
             if !owners.insert(owner.node) {
-                self.report(from, PeerFault::OutsideBounds, out);
+                out.push(Output::PeerFault {
+                    from,
+                    fault: PeerFault::OutsideBounds,
+                });
                 break;
             }
             if owner.node == self.me.node || !members.is_live(owner) {
@@ -634,7 +635,10 @@ impl Gossip {
             }
             copy.apply(update);
             if !copy.is_within_bounds() {
-                self.report(from, PeerFault::OutsideBounds, out);
+                out.push(Output::PeerFault {
+                    from,
+                    fault: PeerFault::OutsideBounds,
+                });
             } else if copy.version > version || is_whole && held.is_some_and(|it| *it != copy) {
                 is_new = true;
                 self.stats.state_updates_applied += 1;
@@ -653,7 +657,10 @@ impl Gossip {
     /// backup. The true state is written above it, as SWIM refutes a false accusation; in steps, if
     /// it is far ahead.
     fn refute(&mut self, now: Time, from: NodeId, version: u64, out: &mut Vec<Output>) {
-        self.report(from, PeerFault::ForgedVersion, out);
+        out.push(Output::PeerFault {
+            from,
+            fault: PeerFault::ForgedVersion,
+        });
         self.change_own(now, |own| {
             let reachable = own.version.saturating_add(VERSION_LEAP_MAX);
             own.version = version.min(reachable).saturating_add(1);
@@ -730,11 +737,6 @@ impl Gossip {
         if !self.fresh.is_empty() {
             self.announce_timer.set(now + self.config.announce_interval);
         }
-    }
-
-    fn report(&mut self, from: NodeId, fault: PeerFault, out: &mut Vec<Output>) {
-        self.stats.state_peer_faults += 1;
-        out.push(Output::PeerFault { from, fault });
     }
 
     fn send(&mut self, to: NodeId, message: Message, out: &mut Vec<Output>) {

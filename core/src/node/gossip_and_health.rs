@@ -3,6 +3,7 @@
 //! host writes and reads all other keys.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::dispatch::{Work, send};
 use super::links;
@@ -44,7 +45,7 @@ impl Node {
                 self.notify(Notice::State(event));
             }
             gossip::Output::PeerFault { from, fault } => {
-                self.notify(Notice::GossipFault { from, fault });
+                self.report(Notice::GossipFault { from, fault }, Duration::ZERO);
             }
         }
     }
