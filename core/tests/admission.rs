@@ -167,6 +167,14 @@ fn learner_cannot_change_voters_or_roles_and_removes_only_itself() {
         };
         assert_eq!(outcome, Err(Refused::NeedsVoter { leader }), "{command:?}");
     }
+    let resolve = control::Command::Transactions(control::TransactionCommand::Resolve {
+        epoch: Epoch(1),
+        numbers: Vec::new(),
+        closes: true,
+    });
+    let answer = decide(&mut cluster, 4, resolve);
+    let is_taken = matches!(answer, Ok(Answer::Applied { outcome: Ok(_), .. }));
+    assert!(is_taken, "it asks without closing the epoch: {answer:?}");
     let control = cluster.node(1).view().control().state();
     assert!(control.removed().is_empty() && control.roles().is_empty());
     let command = control::Command::RemoveNode { node: NodeId(4) };

@@ -55,6 +55,7 @@ use self::leave::Leave;
 use self::links::Links;
 use self::machines::{BACKUPS_MAX, Saving};
 use crate::balance::{Balance, Snapshot};
+use crate::control::TransactionCommand::Resolve;
 use crate::control::{self, Control};
 use crate::durable::gate::Gate;
 use crate::durable::{self, Record};
@@ -522,8 +523,15 @@ impl Node {
             Command::Join { .. } | Command::Leave | Command::TransferLeadership { .. } => {
                 Err(Refusal::Pending)
             }
-            Command::Propose { request, command } => match command.check() {
+            Command::Propose {
+                request,
+                mut command,
+            } => match command.check() {
                 Ok(()) => {
+                    if let control::Command::Transactions(Resolve { closes, .. }) = &mut command {
+                        // The leader would refuse it from any other node, and report that node.
+                        *closes &= self.raft.voters().contains(self.config.node);
+                    }
                     let propose = control::Input::Propose {
                         ticket,
                         request,

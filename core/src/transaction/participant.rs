@@ -110,8 +110,6 @@ pub(super) struct Participant {
     /// The epochs about which a question is pending. Their other transactions wait for the answer
     /// and then share one entry: without a leader, each would otherwise become an entry of its own.
     asked: BTreeSet<Epoch>,
-    /// The log has refused to let this node close the epoch of a dead coordinator: only voters may.
-    is_close_refused: bool,
     gone: Vec<Peer>,
     epochs: Epochs,
 }
@@ -408,7 +406,7 @@ impl Participant {
             cx.propose(TransactionCommand::Resolve {
                 epoch,
                 numbers,
-                closes: closes && !self.is_close_refused,
+                closes,
             });
         }
         self.arm();
@@ -438,7 +436,6 @@ impl Participant {
         outcome: Option<Logged>,
     ) {
         self.asked.remove(&epoch);
-        self.is_close_refused |= matches!(outcome, Some(Err(Refused::NeedsVoter { .. })));
         let decisions = match outcome.and_then(Result::ok) {
             Some(Effect::Transactions(TransactionEffect::Decided { decisions, .. })) => decisions,
             Some(_) | None => Vec::new(),
