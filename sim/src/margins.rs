@@ -5,8 +5,8 @@
 //! and `expect gap <= 500ms` is met whatever the crash does.
 
 use crate::checkers::Checkers;
-use crate::expect::{Claim, Count, Expectation};
-use crate::plan::{Fault, NodeCommand, Plan};
+use crate::expect::{Claim, Count, Expectation, When};
+use crate::plan::{Fault, Hostile, NodeCommand, Plan, ScheduledFault, Who};
 use crate::span::Span;
 
 /// When the first reader begins.
@@ -18,8 +18,7 @@ pub(crate) const CLIENTS_MARGIN: Span = Span::from_ms(3_000);
 /// No transaction begins during this final part of a run.
 pub(crate) const TRANSACTIONS_MARGIN: Span = Span::from_ms(15_000);
 
-/// One sentence for each workload that has no time to run, one if the expectations about writes
-/// have no clients or cannot notice a fault, and one for each bound that has grown past the end.
+/// One sentence for each part of a plan that tests less than it seems to, or nothing.
 pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
     let (workload, end) = (&plan.workload, plan.end);
     let has_clients = workload.clients + workload.zombies > 0;
@@ -51,6 +50,12 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
             "`expect {it}` meets no write: there are no clients"
         ));
     }
+    if let Some(it) = plan.expect.iter().find(|it| is_met_at_once(it)) {
+        warnings.push(format!(
+            "`expect {it}` is met by its first moment: write `for` if it must hold all the time"
+        ));
+    }
+    warnings.extend(hostile_voter(plan));
     for (checker, from, bound) in Checkers::of(plan).grown_bounds(plan) {
         if from.plus(bound) >= end {
             warnings.push(format!(
@@ -60,6 +65,20 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Whether an expectation says that nothing happens, but only `within` a time.
+fn is_met_at_once(expectation: &Expectation) -> bool {
+    let is_negative = matches!(expectation.claim, Claim::SameLeader | Claim::Never(..));
+    is_negative && matches!(expectation.when, When::Within(_))
+}
+
+fn hostile_voter(plan: &Plan) -> Option<String> {
+    let may_vote = |it: &&ScheduledFault| matches!(it.fault, Fault::Hostile(Who::Role(_), kind) if kind != Hostile::Client);
+    let fault = plan.faults.iter().find(may_vote)?;
+    Some(format!(
+        "`{fault}` may hit a voter, and Raft does not tolerate one that lies"
+    ))
 }
 
 fn fault_without_writes(plan: &Plan) -> Option<String> {

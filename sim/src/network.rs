@@ -48,15 +48,16 @@ impl LinkSet {
 /// The state and quality of every directed link.
 #[derive(Clone, Debug)]
 pub struct NetworkLinks {
+    /// The links that each timed fault has cut, by its index; `None` for those without an end.
+    cuts: BTreeMap<Option<usize>, LinkSet>,
+    /// Their union, which each segment is checked against.
     cut: LinkSet,
     changes: u64,
-    /// The cut links that reopen when a fault ends, each with the index of that fault.
-    holders: BTreeMap<(usize, usize), usize>,
     base: Quality,
     /// Overrides of the base quality; later ones win. Usually empty, which is the fast path.
     layers: Vec<Layer>,
-    /// The stalled links, each with the index of the fault that stalls it.
-    stalled: BTreeMap<(usize, usize), usize>,
+    /// The stalled links, each with the indices of the faults that stall it.
+    stalled: BTreeSet<(usize, usize, usize)>,
     /// Until when each link with a bandwidth limit is busy, and under which limit.
     busy: BTreeMap<(usize, usize), (u64, u64)>,
 }
@@ -77,10 +78,10 @@ impl NetworkLinks {
         NetworkLinks {
             cut: LinkSet::empty(nodes),
             changes: 0,
-            holders: BTreeMap::new(),
+            cuts: BTreeMap::new(),
             base,
             layers: Vec::new(),
-            stalled: BTreeMap::new(),
+            stalled: BTreeSet::new(),
             busy: BTreeMap::new(),
         }
     }
@@ -104,50 +105,55 @@ impl NetworkLinks {
         }
         self.changes += 1;
         self.cut.set((from, to), true);
-        match until {
-            Some(fault) => self.holders.insert((from, to), fault),
-            None => self.holders.remove(&(from, to)),
-        };
+        let empty = || LinkSet::empty(self.cut.nodes);
+        let links = self.cuts.entry(until).or_insert_with(empty);
+        links.set((from, to), true);
     }
 
     /// Opens one directed link.
     pub fn open(&mut self, from: usize, to: usize) {
         self.changes += 1;
-        self.cut.set((from, to), false);
-        self.holders.remove(&(from, to));
-        self.stalled.remove(&(from, to));
+        for links in self.cuts.values_mut().chain([&mut self.cut]) {
+            links.set((from, to), false);
+        }
+        self.stalled.retain(|it| (it.0, it.1) != (from, to));
     }
 
     /// Opens every link.
     pub fn open_all(&mut self) {
-        self.changes += 1;
-        self.cut.bits.fill(0);
-        self.holders.clear();
+        self.end_cuts();
         self.stalled.clear();
     }
 
-    /// Ends a fault: opens the links that it was the last to cut, and undoes its other effects.
+    /// Ends all cuts. Stalled links stay stalled.
+    pub fn end_cuts(&mut self) {
+        self.changes += 1;
+        self.cut.bits.fill(0);
+        self.cuts.clear();
+    }
+
+    /// Ends a fault: opens the links that no other fault cuts, and undoes its other effects.
     pub fn end(&mut self, fault: usize) {
-        self.holders.retain(|link, by| {
-            if *by == fault {
-                self.changes += 1;
-                self.cut.set(*link, false);
+        if self.cuts.remove(&Some(fault)).is_some() {
+            self.changes += 1;
+            for (at, bits) in self.cut.bits.iter_mut().enumerate() {
+                *bits = self.cuts.values().fold(0, |all, it| all | it.bits[at]);
             }
-            *by != fault
-        });
+        }
         self.layers.retain(|layer| layer.fault != Some(fault));
-        self.stalled.retain(|_, by| *by != fault);
+        self.stalled.retain(|(.., by)| *by != fault);
     }
 
     /// Stalls a link until a fault ends.
     pub fn stall(&mut self, from: usize, to: usize, fault: usize) {
-        self.stalled.insert((from, to), fault);
+        self.stalled.insert((from, to, fault));
     }
 
     /// Whether a link holds back all segments.
     #[must_use]
     pub fn is_stalled(&self, from: usize, to: usize) -> bool {
-        !self.stalled.is_empty() && self.stalled.contains_key(&(from, to))
+        let faults = (from, to, 0)..=(from, to, usize::MAX);
+        !self.stalled.is_empty() && self.stalled.range(faults).next().is_some()
     }
 
     /// How often links were cut or opened.

@@ -358,6 +358,33 @@ fn run_warns_of_a_fault_that_no_write_meets() {
 }
 
 #[test]
+fn run_warns_of_an_expectation_that_cannot_fail_and_of_a_hostile_voter() {
+    let text = "expect no death within 5s\nat 6s hostile follower for 1ms\nend at 7s";
+    let out = printed(text, &["--quiet"]);
+    assert!(out.contains("is met by its first moment"), "{out}");
+    assert!(out.contains("may hit a voter"), "{out}");
+}
+
+#[test]
+fn cuts_overlap_and_events_of_one_moment_happen_in_the_order_of_the_text() {
+    for events in [
+        "at 2s isolate n5 for 20s\nat 3s isolate n4 for 100ms\nexpect dead n5 by 15s",
+        "at 2s isolate n5\nat 3s partition n1 | rest for 100ms\nexpect converged by 15s",
+        "at 2s crash n2 ; restart n2 at new address\nexpect running n2 by 3s",
+        "at 2s partition n1 | n2 | n3\nheal at 2s\nexpect leader by 5s",
+    ] {
+        for seed in 1..=6 {
+            let text = format!("seed {seed}\n{events}\nend at 15s");
+            let out = printed(&text, &["--quiet"]);
+            assert!(
+                out.contains("met") && !out.contains("UNMET"),
+                "{text}\n{out}"
+            );
+        }
+    }
+}
+
+#[test]
 fn run_warns_of_each_workload_that_has_no_time() {
     let scenario = "nodes 1\nsessions 1\ntransactions every 50ms\nend at 3s";
     let out = printed(scenario, &["--quiet"]);

@@ -27,8 +27,8 @@ struct SimNode {
 pub struct Cluster {
     machines: BTreeMap<u64, SimNode>,
     down: BTreeSet<u64>,
-    /// Each closed direction, and the fault that closed it last.
-    cuts: BTreeMap<(u64, u64), usize>,
+    /// Each closed direction, and the faults that keep it closed.
+    cuts: BTreeMap<(u64, u64), BTreeSet<usize>>,
     paused: BTreeSet<u64>,
     started: Instant,
     /// What has been observed.
@@ -182,7 +182,8 @@ impl Cluster {
         let (Some(a), Some(b)) = (self.machine(from), self.machine(to)) else {
             return;
         };
-        if from != to && self.cuts.insert((from, to), fault).is_none() {
+        if from != to {
+            self.cuts.entry((from, to)).or_default().insert(fault);
             NetSim::current().clog_link(a, b);
         }
     }
@@ -204,10 +205,12 @@ impl Cluster {
         }
     }
 
-    /// Opens the directions that a fault was the last to close.
+    /// Opens the directions that only this fault keeps closed.
     pub fn open_cuts_of(&mut self, fault: usize) {
-        let all = self.cuts.iter().filter(|(_, by)| **by == fault);
-        for (from, to) in all.map(|(pair, _)| *pair).collect::<Vec<_>>() {
+        let all = self.cuts.iter_mut();
+        let ended =
+            all.filter_map(|(pair, by)| (by.remove(&fault) && by.is_empty()).then_some(*pair));
+        for (from, to) in ended.collect::<Vec<_>>() {
             self.open(from, to);
         }
     }

@@ -162,6 +162,7 @@ fn partition(cluster: &mut Cluster, groups: &[Vec<PartitionMember>], number: usi
     {
         partition_groups[at].extend(free);
     }
+    cluster.heal_all();
     let nodes = cluster.nodes();
     for (a, b) in nodes
         .iter()
@@ -170,9 +171,8 @@ fn partition(cluster: &mut Cluster, groups: &[Vec<PartitionMember>], number: usi
         let together = partition_groups
             .iter()
             .any(|group| group.contains(&a) && group.contains(&b));
-        match together {
-            true => cluster.open(a, b),
-            false => cluster.close(a, b, number),
+        if !together {
+            cluster.close(a, b, number);
         }
     }
     Some(())

@@ -55,7 +55,7 @@ pub(super) struct Args {
     /// Stop after this many violations.
     #[arg(long, default_value_t = 10)]
     failures: usize,
-    /// Plant every bug in turn, each until it is caught.
+    /// Run each mutant in turn until it is caught.
     #[arg(long, conflicts_with_all = ["mutant", "seeds", "minutes", "start", "focus"])]
     mutants: bool,
     /// List the named situations that never occurred; with `all`, fail if there is one.

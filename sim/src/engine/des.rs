@@ -68,8 +68,8 @@ pub enum Due {
         /// The index into the process's dials.
         dial: usize,
     },
-    /// The plan's fault with this index starts.
-    Fault(usize),
+    /// The next fault of the plan, or its heal.
+    PlanEvent,
     /// A hostile peer sends a forged message.
     Attack {
         /// The fault that made it hostile.
@@ -98,8 +98,6 @@ pub enum Due {
         /// Its turn counter. The event is dropped if the counter has moved on.
         turn: u64,
     },
-    /// All faults end.
-    HealAll,
     /// The checkers inspect the whole cluster.
     PeriodicCheck,
 }

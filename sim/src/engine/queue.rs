@@ -185,11 +185,11 @@ mod tests {
     fn events_pop_in_time_order_and_the_seed_breaks_ties() {
         let order = |seed: u64| {
             let mut queue = Queue::new(&Seed::from_number(seed));
-            queue.push(9, Due::HealAll);
-            (0..20).for_each(|n| queue.push(5, Due::Fault(n)));
+            queue.push(9, Due::PlanEvent);
+            (0..20).for_each(|n| queue.push(5, Due::FaultEnd(n)));
             drained(&mut queue)
         };
-        assert_eq!(order(1).last(), Some(&(9, Due::HealAll)));
+        assert_eq!(order(1).last(), Some(&(9, Due::PlanEvent)));
         assert_eq!(order(1), order(1));
         assert_ne!(order(1), order(2));
     }
@@ -206,7 +206,7 @@ mod tests {
         let (mut now, mut pushed, mut popped) = (0, 0, 0);
         while pushed < 20_000 {
             for _ in 0..1 + pushed % 3 {
-                queue.push(draw(now), Due::Fault(pushed));
+                queue.push(draw(now), Due::FaultEnd(pushed));
                 pushed += 1;
             }
             let (at, _) = queue.pop().unwrap();

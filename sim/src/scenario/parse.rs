@@ -395,15 +395,18 @@ impl Draft {
         clause.require("to")?;
         let to = values::span(clause)?;
         if step == Span::ZERO || to < from {
-            return Err(place.problem("nothing is repeated so"));
+            return Err(place.problem("the interval is zero, or `to` lies before `from`"));
         }
         let mut at = from;
         while at <= to {
             let count = |draft: &Draft| draft.scheduled_faults.len() + draft.expects.len();
             let before = count(self);
             self.actions(Drawn::fixed(at), clause.rest(), clause.place())?;
-            if count(self) == before || self.expects.len() >= FAULTS_MAX {
+            if count(self) == before {
                 return Ok(());
+            }
+            if self.expects.len() > FAULTS_MAX {
+                return Err(place.problem(format!("more than {FAULTS_MAX} expectations")));
             }
             at = at.plus(step);
         }

@@ -94,7 +94,10 @@ impl Simulation {
             let since = tracker.expectation.since.ns();
             if !tracker.begun && since <= now {
                 tracker.begun = true;
-                tracker.leader = self.quorum_leader().map(|(leader, _)| leader);
+                let leader = self.resolve(Who::Role(RaftRole::Leader));
+                let paused = leader.map(|it| &self.hosts[it]).filter(|it| it.paused);
+                let leader = self.quorum_leader().map(|(leader, _)| leader);
+                tracker.leader = leader.or(paused.map(|it| it.id));
                 tracker.subject = self.subject_of(&tracker.expectation.claim);
             }
             if tracker.verdict.is_none() {
@@ -182,7 +185,10 @@ impl Simulation {
                 });
                 match seen.next() {
                     None => Ok("never".to_string()),
-                    Some((at, by, it, _)) => Err(format!("{by} did of {it} at {}", format_ms(*at))),
+                    Some((at, by, it, _)) => {
+                        let (state, at) = (expect::belief(*belief), format_ms(*at));
+                        Err(format!("{by} marked {it} as {state} at {at}"))
+                    }
                 }
             }
             Claim::Converged => self.check_converged(),
@@ -296,7 +302,7 @@ impl Simulation {
                 true => agree.push(host.id),
                 false => {
                     let held_as = held.map_or("unknown", |held| expect::belief(held.state));
-                    differ.push(format!("{} {held_as}", host.id));
+                    differ.push(format!("{held_as} on {}", host.id));
                 }
             }
         }
@@ -307,7 +313,7 @@ impl Simulation {
         match (holds, differ.is_empty()) {
             (true, _) => Ok(format!("on {} nodes", agree.len())),
             (false, true) => Err("no other node runs".to_string()),
-            (false, false) => Err(format!("{id} is held {}", differ.join(", "))),
+            (false, false) => Err(format!("{id} is {}", differ.join(", "))),
         }
     }
 

@@ -17,7 +17,17 @@ use crate::record::What;
 use crate::span::Span;
 
 impl Simulation {
-    pub(super) fn on_fault(&mut self, index: usize) {
+    /// Applies the next event of the plan. Events of one moment happen in the order of the text,
+    /// and the heal comes last.
+    pub(super) fn on_plan_event(&mut self) {
+        match self.plan_events.pop() {
+            Some(Some(fault)) => self.on_fault(fault),
+            Some(None) => self.on_heal_all(),
+            None => {}
+        }
+    }
+
+    fn on_fault(&mut self, index: usize) {
         let Some(scheduled) = self.plan.faults.get(index) else {
             return;
         };
@@ -204,7 +214,7 @@ impl Simulation {
         self.release_held();
     }
 
-    pub(super) fn on_heal_all(&mut self) {
+    fn on_heal_all(&mut self) {
         self.note(None, What::Healed);
         self.trace.note(self.now, &"heal");
         self.checkers.core_goes_on.disturbed();
@@ -316,6 +326,7 @@ impl Simulation {
         let Some(groups) = self.partition_groups(groups) else {
             return;
         };
+        self.links.end_cuts();
         for from in 0..self.hosts.len() {
             for to in 0..self.hosts.len() {
                 if groups[from].is_some() && groups[from] == groups[to] {

@@ -108,6 +108,8 @@ pub struct Simulation {
     pub now: u64,
     /// The scheduled events.
     pub queue: Queue,
+    /// The faults to come, by index, and `None` for the heal. The next one is the last.
+    plan_events: Vec<Option<usize>>,
     plan: Plan,
     hosts: Vec<Host>,
     conns: Vec<Option<Box<Conn>>>,
@@ -182,12 +184,14 @@ impl Simulation {
         let checkers = Checkers::new(plan, &configs);
         let mut queue = Queue::new(&seed);
         start_all(&mut queue, plan, &hosts);
-        for (index, scheduled) in plan.faults.iter().enumerate() {
-            queue.push(scheduled.at.ns(), Due::Fault(index));
+        let faults = plan.faults.iter().enumerate();
+        let faults = faults.map(|(index, it)| (it.at, Some(index)));
+        let mut plan_events: Vec<_> = faults.chain(plan.heal.map(|at| (at, None))).collect();
+        for (at, _) in &plan_events {
+            queue.push(at.ns(), Due::PlanEvent);
         }
-        if let Some(heal) = plan.heal {
-            queue.push(heal.ns(), Due::HealAll);
-        }
+        plan_events.sort_by_key(|(at, _)| *at);
+        let plan_events = plan_events.into_iter().rev().map(|(_, it)| it).collect();
         queue.push(CHECK_INTERVAL_NS, Due::PeriodicCheck);
         let workload = Workload::new(plan.workload, seed.stream(Stream::Workload));
         for client in 0..workload.count() {
@@ -206,6 +210,7 @@ impl Simulation {
             services: Services::start(&mut queue, plan, &seed),
             now: 0,
             queue,
+            plan_events,
             links: NetworkLinks::new(hosts.len(), plan.network),
             plan: plan.clone(),
             hosts,
@@ -302,7 +307,7 @@ impl Simulation {
             Due::Writable { conn, end } => self.flush(conn, end),
             Due::Session { client, turn } => self.on_session_client(client, turn),
             Due::Opened { from, boot, dial } => self.on_opened(from, boot, dial),
-            Due::Fault(index) => self.on_fault(index),
+            Due::PlanEvent => self.on_plan_event(),
             Due::Attack { fault } => self.on_attack(fault),
             Due::Restart { host, boot } => {
                 if self.hosts[host].boot == boot {
@@ -312,7 +317,6 @@ impl Simulation {
             Due::FaultEnd(fault) => self.on_fault_end(fault),
             Due::Client { client, turn } => self.on_client(client, turn),
             Due::Reader { reader, turn } => self.on_reader(reader, turn),
-            Due::HealAll => self.on_heal_all(),
             Due::PeriodicCheck => self.on_periodic_check(),
         }
     }

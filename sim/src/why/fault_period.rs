@@ -19,11 +19,16 @@ impl FaultPeriod<'_> {
     /// Whether a later event certainly ends the fault. A repair of single links may not.
     fn is_ended_by(&self, later: &Fault, hits: &[NodeId]) -> bool {
         let all = NetworkLinks::default();
+        let is_mended = !self.hits.is_empty() && self.hits.iter().all(|it| hits.contains(it));
         match (self.fault, later) {
             (Fault::Cut(_) | Fault::Partition(_), Fault::Partition(_)) => true,
             (Fault::Cut(_) | Fault::Partition(_), Fault::Heal(links))
             | (Fault::Network(..), Fault::Calm(links)) => *links == all,
             (Fault::Pause(_), Fault::Resume(_)) => self.hits == hits,
+            (Fault::Cut(links) | Fault::Network(links, _), Fault::Mend(_)) => {
+                is_mended && !links.from.is_empty() && !links.to.is_empty()
+            }
+            (fault, Fault::Mend(_)) => is_mended && !fault.is_of_network(),
             (_, _) => false,
         }
     }

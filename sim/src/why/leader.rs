@@ -26,7 +26,11 @@ fn knows_leader(this: &TraceEvent) -> bool {
 impl Explanation<'_> {
     pub(super) fn explain_leader(&mut self, number: usize, node: NodeId, term: Term) {
         let campaigns = |h: &TraceEvent| {
-            h.node == Some(node) && changes_role(h, |_, to| to == Role::PreCandidate)
+            // A transfer target skips the pre-vote.
+            let begins = |from, to| {
+                to == Role::PreCandidate || (from, to) == (Role::Follower, Role::Candidate)
+            };
+            h.node == Some(node) && changes_role(h, begins)
         };
         let begun = self.last(number, campaigns).unwrap_or(0);
         for (number, this) in self
