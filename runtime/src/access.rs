@@ -47,7 +47,7 @@ impl Access {
     ) -> Result<(), PeerRefusal> {
         let (kind, right) = (holder.kind(), operation.right());
         let ask_host = AssertUnwindSafe(|| (self.authorizer)(holder, operation));
-        let withheld_by = if !right.is_of(kind) {
+        let withheld_by = if !right.is_granted_to(kind) {
             None
         } else if let Some(key) = self.settings().withheld_by(kind, right) {
             Some(key)

@@ -197,7 +197,7 @@ impl Connection {
         let woken = peer.after_receiving(now, &self.peer, &self.inbox, received);
         // An acknowledgement may have made room on the link that carries the session.
         let session = &peer.traffic.session;
-        let has_room = !link.carries(session) && session.owed() > 0;
+        let has_room = !link.carries(session) && session.unacked_frames() > 0;
         let is_wanted = has_room || link.wants_transmit(session) || !wire.is_empty();
         let has_ended = |event: &ConnectionEvent| matches!(event, ConnectionEvent::Ended(_));
         if received.events.iter().any(has_ended) {

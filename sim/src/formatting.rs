@@ -84,7 +84,7 @@ pub fn trace_event(this: &TraceEvent) -> String {
 fn kind(fault: &Fault) -> &'static str {
     if matches!(fault, Fault::Ask(..) | Fault::Join(_)) {
         "command"
-    } else if fault.mends() {
+    } else if fault.is_benign() {
         "repair"
     } else {
         "fault"

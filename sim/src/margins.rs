@@ -113,5 +113,5 @@ fn may_delay_writes(fault: &Fault) -> bool {
             NodeCommand::Leave | NodeCommand::Transfer(_) | NodeCommand::RollingRestart
         )
     );
-    may_change_leader || !fault.mends()
+    may_change_leader || !fault.is_benign()
 }

@@ -412,7 +412,7 @@ mod tests {
         let plan = scenarios::find("leader-crash").unwrap().plan(3);
         let (report, record) = des::record(&plan);
         assert_eq!(
-            record.all.iter().filter(|h| h.event().is_some()).count() as u64,
+            record.all.iter().filter(|it| it.event().is_some()).count() as u64,
             { report.totals.events }
         );
         let (mut received, mut explained) = (0, 0);

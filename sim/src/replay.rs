@@ -75,7 +75,7 @@ pub fn step(
 ) -> io::Result<()> {
     let all = record.all.iter().enumerate();
     let stops: Vec<usize> = all
-        .filter(|(_, h)| window.holds(h))
+        .filter(|(_, it)| window.holds(it))
         .map(|(n, _)| n)
         .collect();
     writeln!(

@@ -62,7 +62,7 @@ pub struct Evidence {
 #[must_use]
 pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec<Evidence> {
     let all = record.all.iter().enumerate();
-    let mut facts = all.filter_map(|(number, h)| Some((number, finding(h, node, fact)?)));
+    let mut facts = all.filter_map(|(number, it)| Some((number, finding(it, node, fact)?)));
     let found = match after {
         // A leader is missing for a while, so that may have begun before.
         Some(after) if fact == Fact::NoLeader => facts.find(|(number, _)| {
@@ -267,11 +267,11 @@ mod tests {
     fn leader_is_explained_by_its_votes_and_the_end_of_its_predecessor() {
         let plan = crate::scenarios::find("leader-crash").unwrap().plan(3);
         let (_, record) = des::record(&plan);
-        let leads = |h: &TraceEvent| {
-            let node = h
+        let leads = |it: &TraceEvent| {
+            let node = it
                 .node
-                .filter(|node| finding(h, *node, Fact::Leader).is_some());
-            node.map(|node| (h.at_ns, node))
+                .filter(|node| finding(it, *node, Fact::Leader).is_some());
+            node.map(|node| (it.at_ns, node))
         };
         let (at, node) = record.all.iter().filter_map(leads).next_back().unwrap();
         let evidence = why(&record, node, Fact::Leader, Some(at));

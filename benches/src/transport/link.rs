@@ -187,7 +187,7 @@ pub fn urgent(
                     .submit(Time(now_ns()), Priority::Normal, message(b"over"))
             })
             .expect("room");
-        while end.session.owed() > 0 {
+        while end.session.unacked_frames() > 0 {
             if !end.poll(&mut |_, _| {}) {
                 end.wait().await;
             }

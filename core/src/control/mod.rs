@@ -51,7 +51,7 @@ use sessions::Bucket;
 pub use sessions::{SessionCommand, SessionEffect};
 pub use snapshot_item::SnapshotItem;
 pub use state::{
-    Applied, CLIENTS_MAX, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register, Remembered, RoleState,
+    Applied, CLIENTS_MAX, DedupEntry, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register, RoleState,
     State,
 };
 pub use strategy::{Strategy, Weights};

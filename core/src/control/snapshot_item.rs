@@ -14,7 +14,7 @@ use super::command::is_register;
 use super::machines::MACHINES_MAX;
 use super::sessions::{Bucket, Buckets};
 use super::state::{
-    CLIENTS_MAX, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register, Remembered, RoleState, State,
+    CLIENTS_MAX, DedupEntry, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register, RoleState, State,
 };
 use super::strategy::Strategy;
 use super::transactions::{COORDINATORS_MAX, Coordinator, Transactions};
@@ -31,7 +31,7 @@ pub enum SnapshotItem {
     /// A register.
     Register(String, Register),
     /// A client's last request and its outcome.
-    Client(ClientId, Remembered),
+    Client(ClientId, DedupEntry),
     /// A removed node, and the entry that removed it.
     Removed(NodeId, LogIndex),
     /// The feature level in force, unless it is the first. It comes first, so that a build that

@@ -68,7 +68,7 @@ pub struct Register {
 
 /// The last request of a client and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Remembered {
+pub struct DedupEntry {
     request: RequestId,
     /// Tells whether a repetition asks for the same.
     content: u64,
@@ -76,7 +76,7 @@ pub struct Remembered {
     outcome: Outcome,
 }
 
-impl Remembered {
+impl DedupEntry {
     /// The result for a request at `index` that is not its client's next one, and so must not take
     /// effect.
     fn repeated(&self, index: LogIndex, envelope: &Envelope) -> Option<Applied> {
@@ -105,7 +105,7 @@ pub struct State {
     pub(super) applied: LogIndex,
     pub(super) roles: BTreeMap<RoleName, RoleState>,
     pub(super) registers: BTreeMap<String, Register>,
-    pub(super) clients: IdMap<ClientId, Remembered>,
+    pub(super) clients: IdMap<ClientId, DedupEntry>,
     /// The removed nodes, and the entries that removed them.
     pub(super) removed: BTreeMap<NodeId, LogIndex>,
     pub(super) machines: BTreeSet<MachineName>,
@@ -152,7 +152,7 @@ impl State {
             // effect.
             let is_final = is_final_for_epoch(self.epoch_of(index), &envelope.command, &outcome);
             if !is_final || mutant!(RemembersStaleRefusals) {
-                let remembered = Remembered {
+                let remembered = DedupEntry {
                     request: envelope.request,
                     content: envelope.command.content(),
                     index,
@@ -285,7 +285,8 @@ impl State {
                 Ok(Effect::Granted { epoch })
             }
             Command::ReleaseRole { role, expected } => {
-                // The last holder's epoch also ends the wait for its lease.
+                // A release may name the expired holder's epoch. That confirms that it has stopped,
+                // so nobody waits for its lease.
                 let expected = match (self.placement.expired.get(role), self.role(role)) {
                     (Some(last), Some(current)) if last.epoch == *expected => current.epoch,
                     _ => *expected,

@@ -406,13 +406,13 @@ impl Transactions {
             if room > 0 {
                 return Ok(room);
             }
-            let is_meant = |it: &Coordinator| own < SHARE_MAX || Some(it.process.node) == node;
+            let is_evictable = |it: &Coordinator| own < SHARE_MAX || Some(it.process.node) == node;
             let aborted = |it: &Coordinator| {
                 let unsettled = it.decisions.range(it.settled..);
                 unsettled.filter(|(_, commits)| !**commits).count()
             };
             // An ended epoch need not list its aborts: all that it has not committed is aborted.
-            let all = self.coordinators.values_mut().filter(|it| is_meant(it));
+            let all = self.coordinators.values_mut().filter(|it| is_evictable(it));
             let most = all.max_by_key(|it| aborted(it));
             if let Some(most) = most.filter(|it| aborted(it) > 0) {
                 most.is_open = false;
@@ -422,7 +422,7 @@ impl Transactions {
                 continue;
             }
             let mut ended = self.coordinators.iter().filter(|(_, it)| !it.is_open);
-            let oldest = ended.find(|(_, it)| is_meant(it) && !it.decisions.is_empty());
+            let oldest = ended.find(|(_, it)| is_evictable(it) && !it.decisions.is_empty());
             self.forget(*oldest.ok_or(Refused::Full)?.0);
         }
     }

@@ -25,7 +25,7 @@ impl Membership {
 
     /// Sends queued updates to a few random live members when a gossip tick is due, and arms the
     /// timer exactly while it has work.
-    pub(super) fn settle_gossip(&mut self, now: Time) {
+    pub(super) fn poll_gossip(&mut self, now: Time) {
         if self.gossip_timer.fire(now) {
             for to in self.draw_live(self.config.gossip_fanout.max(1)) {
                 if !self.queue.is_empty() {

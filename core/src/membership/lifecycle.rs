@@ -103,7 +103,7 @@ impl Membership {
     }
 
     /// A leave ends when it was sent often enough, or at its timeout.
-    pub(super) fn settle_leave(&mut self, now: Time) {
+    pub(super) fn poll_leave(&mut self, now: Time) {
         if self.leave_timer.fire(now) || !self.has_gossip() {
             self.become_gone();
         }

@@ -232,10 +232,10 @@ impl Membership {
 
     /// Whether a third node reports the end of a live member that is connected and answers.
     fn is_contradicted(&self, now: Time, from: NodeId, update: &Update, known: &Known) -> bool {
-        let is_own_word = from == known.node || from == self.me.node;
+        let is_first_hand = from == known.node || from == self.me.node;
         let is_end = !update.state.is_live() || update.peer() != known.peer();
         let is_new_end = is_end && known.state.is_live() && update.incarnation >= known.incarnation;
-        if !is_new_end || is_own_word || mutant!(BelievesOthersOverAnswers) {
+        if !is_new_end || is_first_hand || mutant!(BelievesOthersOverAnswers) {
             return false;
         }
         let answers = known.state == State::Alive || !self.suspicions.is_silent(now, known.node);
@@ -446,9 +446,9 @@ impl Membership {
         !self.flap_damping.is_waiting()
     }
 
-    /// Whether this node has run in a later boot and lost the record of it, as `from` says. It
-    /// rises above that one then, which ends its present boot for all others. So most of them must
-    /// say so, or [`LATER_BOOT_REPORTS_MAX`] in a large cluster. A member that is gone no longer
+    /// Records that `from` reports a later boot of this node. Returns true once most members, or
+    /// [`LATER_BOOT_REPORTS_MAX`] in a large cluster, have reported one. This node then takes a
+    /// higher boot, which ends its present one for all others. A member that is gone no longer
     /// counts. An unknown one does, because a node with an empty disk knows nobody at first.
     fn has_forgotten_boot(&mut self, now: Time, from: NodeId) -> bool {
         let span = self.config.probe_interval * LATER_BOOT_PERIODS;

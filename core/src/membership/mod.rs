@@ -438,7 +438,7 @@ impl Membership {
             Input::Level(level) => self.on_level(now, level),
         }
         self.on_timers(now);
-        self.settle_views(now);
+        self.poll_views(now);
         self.deadline = self.earliest_timer();
         mem::swap(&mut self.out, out);
     }
@@ -615,13 +615,13 @@ impl Membership {
                 self.on_flap_damping_timer(now);
                 self.on_lost_link_timer(now);
                 self.on_rejoin_timer(now);
-                self.settle_gossip(now);
-                self.settle_probe(now);
-                self.settle_rejoin(now);
+                self.poll_gossip(now);
+                self.poll_probe(now);
+                self.poll_rejoin(now);
             }
             Lifecycle::Leaving => {
-                self.settle_gossip(now);
-                self.settle_leave(now);
+                self.poll_gossip(now);
+                self.poll_leave(now);
             }
         }
     }

@@ -240,8 +240,8 @@ impl Membership {
         }
     }
 
-    /// Nobody listens where a member was. A probe of it has failed, also one for another member;
-    /// without one, `settle_probe` starts it.
+    /// A member's address refuses connections. This fails the direct probe of it and all relayed
+    /// ones. If there is no probe, `poll_probe` starts one.
     pub(super) fn on_refused(&mut self, now: Time, node: NodeId) {
         let Some(known) = self.table.known_live(node).filter(|_| self.is_running()) else {
             return;
@@ -354,7 +354,7 @@ impl Membership {
 
     /// Arms the period exactly while there is someone to probe. The first one is drawn, so that
     /// nodes which start together do not probe together.
-    pub(super) fn settle_probe(&mut self, now: Time) {
+    pub(super) fn poll_probe(&mut self, now: Time) {
         if !self.table.live().is_empty() && !self.prober.period.is_set() {
             let low = self.config.probe_interval / 10;
             let wait = self.random.span(low, self.config.probe_interval);

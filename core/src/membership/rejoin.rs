@@ -290,7 +290,7 @@ impl Membership {
 
     /// Arms the timer exactly while someone is missing. Looks through the seeds only when something
     /// changed.
-    pub(super) fn settle_rejoin(&mut self, now: Time) {
+    pub(super) fn poll_rejoin(&mut self, now: Time) {
         let changes = self.table.changes();
         if self.rejoin.looked_at == Some(changes) {
             return;

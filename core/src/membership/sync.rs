@@ -35,12 +35,12 @@ use crate::id::{NodeId, Peer};
 use crate::time::Time;
 
 /// Differing answers in a row that start a sync.
-const UNLIKE_BEFORE_SYNC: u32 = 2;
+const MISMATCHES_BEFORE_SYNC: u32 = 2;
 
 /// When to compare.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Comparison {
-    unlike_in_a_row: u32,
+    mismatches_in_a_row: u32,
     allowed_at: Time,
 }
 
@@ -118,11 +118,12 @@ impl Membership {
     pub(super) fn compare(&mut self, now: Time, with: NodeId, fingerprint: u64) {
         let comparison = &mut self.comparison;
         if fingerprint == self.table.merkle_tree().root() || !self.table.is_live(with) {
-            comparison.unlike_in_a_row = 0;
+            comparison.mismatches_in_a_row = 0;
             return;
         }
-        comparison.unlike_in_a_row = comparison.unlike_in_a_row.saturating_add(1);
-        let is_due = self.health.score() > 0 || comparison.unlike_in_a_row >= UNLIKE_BEFORE_SYNC;
+        comparison.mismatches_in_a_row = comparison.mismatches_in_a_row.saturating_add(1);
+        let is_due =
+            self.health.score() > 0 || comparison.mismatches_in_a_row >= MISMATCHES_BEFORE_SYNC;
         if is_due && now >= comparison.allowed_at {
             comparison.allowed_at = now + self.config.probe_interval;
             self.send_sync(with);

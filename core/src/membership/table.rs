@@ -77,7 +77,7 @@ struct Entry {
     zone: Option<Box<Zone>>,
     is_witness: bool,
     levels: LevelRange,
-    rare: Option<Box<ColdFields>>,
+    cold: Option<Box<ColdFields>>,
     /// Its place in the probe order.
     slot: Option<u16>,
     state: State,
@@ -106,7 +106,7 @@ impl Known {
 
 impl Entry {
     fn written(&self) -> u64 {
-        self.rare.as_ref().map_or(0, |rare| rare.written)
+        self.cold.as_ref().map_or(0, |cold| cold.written)
     }
 
     fn known(&self, node: NodeId) -> Known {
@@ -139,7 +139,7 @@ impl Entry {
             zone: self.zone.as_deref().cloned(),
             is_witness: self.is_witness,
             levels: self.levels,
-            evidence: self.rare.as_ref().and_then(|rare| rare.evidence.clone()),
+            evidence: self.cold.as_ref().and_then(|cold| cold.evidence.clone()),
         }
     }
 }
@@ -317,13 +317,13 @@ impl Table {
 
     /// The evidence against a member that is suspect or dead.
     pub(super) fn evidence(&self, node: NodeId) -> Option<&Evidence> {
-        self.entries.get(&node)?.rare.as_ref()?.evidence.as_ref()
+        self.entries.get(&node)?.cold.as_ref()?.evidence.as_ref()
     }
 
     /// Replaces the evidence against a member.
     pub(super) fn set_evidence(&mut self, node: NodeId, evidence: Evidence) {
-        if let Some(rare) = self.entries.get_mut(&node).and_then(|it| it.rare.as_mut()) {
-            rare.evidence = Some(evidence);
+        if let Some(cold) = self.entries.get_mut(&node).and_then(|it| it.cold.as_mut()) {
+            cold.evidence = Some(evidence);
         }
     }
 
@@ -346,7 +346,7 @@ impl Table {
             zone: member.zone.map(Box::new),
             is_witness: member.is_witness,
             levels: member.levels,
-            rare: (!is_plain).then(|| Box::new(ColdFields { evidence, written })),
+            cold: (!is_plain).then(|| Box::new(ColdFields { evidence, written })),
             slot,
             state,
             is_hearsay,

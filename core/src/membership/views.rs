@@ -88,7 +88,7 @@ impl Views {
 
 impl Membership {
     /// Emits a view when it is due, unless the changes cancel each other out.
-    pub(super) fn settle_views(&mut self, now: Time) {
+    pub(super) fn poll_views(&mut self, now: Time) {
         if self.view_deadline().is_none_or(|due| due.at > now) {
             return;
         }

@@ -95,7 +95,7 @@ impl Right {
 
     /// Whether holders of a kind have the right.
     #[must_use]
-    pub fn is_of(self, kind: Kind) -> bool {
+    pub fn is_granted_to(self, kind: Kind) -> bool {
         self.rule().holders.contains(&kind)
     }
 
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn only_nodes_join_and_only_operators_change_the_cluster_from_outside() {
-        let may = |kind, command: &Command| Right::of(command).is_of(kind);
+        let may = |kind, command: &Command| Right::of(command).is_granted_to(kind);
         let propose = |command| Command::Propose {
             request: None,
             command,
@@ -210,7 +210,13 @@ mod tests {
     fn security_page_shows_the_table() {
         let page = include_str!("../../../docs/security.md");
         for rule in RULES {
-            let has = |kind| if rule.right.is_of(kind) { "yes" } else { "–" };
+            let has = |kind| {
+                if rule.right.is_granted_to(kind) {
+                    "yes"
+                } else {
+                    "–"
+                }
+            };
             let holders = [Kind::Node, Kind::Operator, Kind::Client].map(has);
             let row = format!(
                 "| `{}` | {} | {} |",

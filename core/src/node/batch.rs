@@ -5,7 +5,7 @@
 //! event is ready. A single proposal is not delayed, many share the cost, and no timer is needed.
 //!
 //! * I1. They reach consensus in the order in which they came, whatever else is proposed.
-//! * I2. A batch fits one message.
+//! * I2. A batch is flushed when it reaches the limits of one message. Raft splits any excess.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;

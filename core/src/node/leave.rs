@@ -72,14 +72,14 @@ impl Node {
     }
 
     /// After each step: goes on with a leave whose vote is handed over, or gives it up.
-    pub(super) fn settle_leave(&mut self) {
+    pub(super) fn poll_leave(&mut self) {
         let Some(mut leave) = self.leaving.filter(|leave| !leave.is_announced) else {
             return;
         };
         let (known, end) = self.leave_times(leave);
         let is_last = self.raft.is_only_voter() && !cluster!(self).has_others();
-        let is_succeeded = leave.had_vote && self.raft.soft_state().leader.is_some();
-        let is_free = !self.has_vote() && (is_succeeded || known <= self.now);
+        let has_new_leader = leave.had_vote && self.raft.soft_state().leader.is_some();
+        let is_free = !self.has_vote() && (has_new_leader || known <= self.now);
         if is_free || is_last || mutant!(LeavesWithVote) {
             leave.is_announced = true;
             self.leaving = Some(leave);

@@ -476,11 +476,11 @@ impl Links {
     /// one only those to keep.
     fn dial_if_in_mesh(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
         let (is_kept, am_kept) = (self.keep.contains(&node), self.keep.contains(&self.me));
-        let is_meant = match self.routes.len() <= MESH_MAX {
+        let should_dial = match self.routes.len() <= MESH_MAX {
             true => self.me < node,
             false => is_kept && (self.me < node || !am_kept),
         };
-        if is_meant {
+        if should_dial {
             self.dial(now, node, out);
         }
     }

@@ -44,7 +44,7 @@ impl Node {
         }
         let state = self.control.state();
         if state.applied() < index {
-            // What was just applied has led to this, such as a change of the voters.
+            // The read index is committed but not applied yet. The read is answered when it is.
             return self.early_reads.push((ticket, index));
         }
         let Some(read) = self.reading.remove(&ticket) else {

@@ -144,7 +144,7 @@ impl Node {
 
     /// Answers the backups whose entry a snapshot holds, or would hold if it were not too large.
     /// For the others one is taken as soon as none is under way, nor a change of the voters.
-    pub(super) fn settle_backups(&mut self) {
+    pub(super) fn poll_backups(&mut self) {
         if self.backups.is_empty() {
             return;
         }

@@ -346,8 +346,8 @@ impl Node {
             }
             Event::Command { ticket, command } => self.early.push((ticket, command)),
         }
-        self.settle_leave();
-        self.settle_backups();
+        self.poll_leave();
+        self.poll_backups();
         if self.other_deadline.is_none() {
             self.other_deadline = Some(self.find_other_deadline());
         }

@@ -321,9 +321,8 @@ impl Raft {
 /// node must commit it; then nobody relies on the lost promises. The node is a new learner, which
 /// can be promoted like any other once it has acknowledged that its rebuild is over.
 ///
-/// * R1. Nothing is answered before a leader, of the term it is in or a later one, has shown that
-///   the entry is committed: what is acknowledged then cannot help a leader that was deposed before
-///   that.
+/// * R1. The node answers nothing until a leader of its current or a later term reports the entry
+///   as committed. So its acknowledgements cannot help a leader that was deposed before that.
 /// * R2. No vote is given, and no election tried, before the own log holds the entry: an older log
 ///   may name voters that have been replaced, and this node may have been one that agreed to that.
 /// * R3. The node knows that it is being rebuilt until that is durably over. A snapshot that
@@ -336,7 +335,7 @@ pub(super) struct Rebuild {
     /// The entry that demoted this node, as the leader answered.
     demoted_at: Option<LogIndex>,
     /// A leader has shown that it is committed.
-    is_shown: bool,
+    is_demotion_committed: bool,
     /// A notice has reported that this node waits.
     is_reported: bool,
 }
@@ -434,7 +433,7 @@ impl Raft {
             | Message::VoterQuery(_)
             | Message::VoterInfo(_) => return false,
         };
-        if rebuild.is_shown {
+        if rebuild.is_demotion_committed {
             return false;
         }
         let is_old = term < self.term || self.is_second_leader(from, term) || from == self.me;
@@ -443,11 +442,11 @@ impl Raft {
         }
         self.on_leader_contact(now, from, term);
         self.request_demotion(from);
-        let is_shown = rebuild.demoted_at.is_some_and(|at| committed >= at);
+        let is_demotion_committed = rebuild.demoted_at.is_some_and(|at| committed >= at);
         if let Some(rebuild) = &mut self.rebuild {
-            rebuild.is_shown = is_shown;
+            rebuild.is_demotion_committed = is_demotion_committed;
         }
-        !is_shown
+        !is_demotion_committed
     }
 
     /// After a commit: the node may vote like any other once its log holds the entry (R2).

@@ -126,7 +126,8 @@ impl Raft {
             && self.log.is_no_newer_than(ask.last_term, ask.last_index)
             && self.is_eligible(now, from, ask.term);
         if granted && let RaftState::PreCandidate(votes) = &mut self.state {
-            // Of two pre-candidates one gives way. It sees the other's request before its answer.
+            // Of two pre-candidates, the one with the older log or the higher id yields. It
+            // receives the rival's request before the rival's reply.
             let log_end = (self.log.last_index(), self.log.last_term());
             votes.gives_way |= (ask.last_index, ask.last_term) != log_end || from < self.me;
         }
@@ -211,8 +212,7 @@ impl Raft {
     }
 
     /// A vote or a refusal that comes after its election is over, while still nobody leads, shows
-    /// that elections need more time. A voter that interrupts them learns the same when it
-    /// campaigns itself.
+    /// that elections need more time.
     fn measure_late_vote(&mut self, now: Time, term: Term) {
         let is_in_time = term == self.term && matches!(self.state, RaftState::Candidate(_));
         if !is_in_time
@@ -498,8 +498,8 @@ impl Raft {
     }
 }
 
-/// The least timeout in delays. Delays have a long tail: the next one may be several times as long
-/// as all before.
+/// The election timeout is at least this multiple of the longest recent delay. Delays have a long
+/// tail: the next one may be several times as long as all before.
 const MARGIN: u32 = 4;
 /// The longest timeout that delays can lead to. With 0.75-1.5 s a machine must stop for 750 ms
 /// to cause an election. What takes even longer is an outage and no delay.
@@ -531,8 +531,8 @@ const WINDOW: Duration = Duration::from_secs(5);
 ///
 /// * J1. A timeout is never shorter than configured, nor longer than [`TIMEOUT_MAX`] unless it is
 ///   configured so.
-/// * J2. Only a silence that has ended counts. One that lasts may be a failure, and a leader or a
-///   follower that waited for it to grow would wait up to the longest timeout each time.
+/// * J2. A gap between messages counts only once it has ended. An open gap may be a failure, and
+///   counting it would extend the timeout just when it is needed.
 /// * J3. Delays postpone a node's own campaign, not its vote for another node. Otherwise a follower
 ///   that paused seconds ago would keep a healthy one from replacing a leader that hangs.
 /// * J4. Delays do not extend the lease of a leader (`reads`).

@@ -95,7 +95,7 @@ impl Raft {
         self.log.may_vote(node, self.commit)
     }
 
-    /// Whether the word of one node is enough.
+    /// Whether this node accepts `node`, and its confirmations of others, without asking anybody.
     fn is_trusted(&self, node: NodeId) -> bool {
         let is_new = self.log.last_index() == LogIndex(0);
         self.is_voter_in_log(node) || is_new && self.eligibility.introducer == Some(node)
@@ -150,7 +150,7 @@ impl Raft {
 
     pub(super) fn on_voter_info(&mut self, from: NodeId, info: VoterInfo) {
         self.end_rejection_if_voter(from);
-        let last_change = self.log.settled_voters_at(self.commit);
+        let last_change = self.log.committed_config_index(self.commit);
         let can_tell = info.last_index >= last_change.max(LogIndex(1));
         let Some(pending) = self.eligibility.queries.get_mut(&info.node) else {
             return;

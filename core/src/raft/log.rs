@@ -71,7 +71,7 @@ impl Log {
     }
 
     /// The entry that established the last voters that are surely committed.
-    pub(super) fn settled_voters_at(&self, commit: LogIndex) -> LogIndex {
+    pub(super) fn committed_config_index(&self, commit: LogIndex) -> LogIndex {
         let first = self.possible_configurations(commit).first();
         first.map_or(LogIndex(0), |(index, _)| *index)
     }

@@ -40,10 +40,10 @@ pub(super) struct Progress {
     /// The highest index that any message claimed or carried: no honest answer exceeds it.
     pub(super) sent: LogIndex,
     /// The first round after the last step back.
-    since: u64,
-    /// The last round that was sent when `matched` was raised: only a later one can tell that the
-    /// match is lost.
-    proven: u64,
+    probe_round: u64,
+    /// The last round that was sent when `matched` rose. A conflict from a later round means that
+    /// the follower has lost its log.
+    match_round: u64,
     /// When it last said what its log holds.
     pub(super) last_contact: Option<Time>,
     /// When it last said that it waits for its disk.
@@ -132,14 +132,14 @@ impl Progress {
     pub(super) fn on_matched(&mut self, round: u64, index: LogIndex, round_last: u64) {
         if index > self.matched {
             self.matched = index;
-            self.proven = round_last;
+            self.match_round = round_last;
         }
         while self.in_flight.front().is_some_and(|last| *last <= index) {
             self.in_flight.pop_front();
         }
         self.next = self.next.max(self.matched.next());
         let is_caught_up = match &self.state {
-            ProgressState::Probe => round >= self.since,
+            ProgressState::Probe => round >= self.probe_round,
             ProgressState::Replicate => false,
             ProgressState::Snapshot(transfer) => index >= transfer.index(),
         };
@@ -170,11 +170,11 @@ impl Progress {
     /// The follower's log equals ours at most up to `hint`. True when a probe further back is worth
     /// sending now.
     pub(super) fn on_conflict(&mut self, round: u64, hint: LogIndex, round_last: u64) -> bool {
-        if round < self.since || matches!(self.state, ProgressState::Snapshot(_)) {
+        if round < self.probe_round || matches!(self.state, ProgressState::Snapshot(_)) {
             return false;
         }
         if hint < self.matched {
-            if round <= self.proven {
+            if round <= self.match_round {
                 return false;
             }
             // This round was sent after the acknowledgement came, so the follower lost what it had
@@ -199,7 +199,7 @@ impl Progress {
             ProgressState::Probe => {}
             ProgressState::Replicate => self.probe_from(self.matched.next(), round_last),
             // The follower must say again what it holds.
-            ProgressState::Snapshot(transfer) => transfer.is_asked = false,
+            ProgressState::Snapshot(transfer) => transfer.is_offset_known = false,
         }
     }
 
@@ -207,7 +207,7 @@ impl Progress {
         self.state = ProgressState::Probe;
         self.next = next;
         self.in_flight.clear();
-        self.since = round_last.saturating_add(1);
+        self.probe_round = round_last.saturating_add(1);
     }
 }
 
@@ -231,7 +231,7 @@ pub(super) struct SnapshotTransfer {
     /// The last message with bytes.
     round: u64,
     /// The follower has said what it holds, over this connection.
-    is_asked: bool,
+    is_offset_known: bool,
 }
 
 impl SnapshotTransfer {
@@ -241,7 +241,7 @@ impl SnapshotTransfer {
             held: 0,
             sent: 0,
             round: 0,
-            is_asked: false,
+            is_offset_known: false,
         }
     }
 
@@ -264,20 +264,20 @@ impl SnapshotTransfer {
         if held > self.snapshot.meta().len {
             return false;
         }
-        if round > self.round || !self.is_asked {
+        if round > self.round || !self.is_offset_known {
             // Asked after everything was sent: what is not there by now is lost.
             (self.held, self.sent) = (held, held);
         } else {
             self.held = self.held.max(held);
             self.sent = self.sent.max(self.held);
         }
-        self.is_asked = true;
+        self.is_offset_known = true;
         true
     }
 
     pub(super) fn next_part(&mut self, round: u64, bytes: usize) -> Option<SnapshotPart> {
         let window = PARTS_IN_FLIGHT.saturating_mul(bytes as u64);
-        let is_open = self.is_asked && self.sent < self.held.saturating_add(window);
+        let is_open = self.is_offset_known && self.sent < self.held.saturating_add(window);
         if !is_open || self.sent >= self.snapshot.meta().len {
             return None;
         }

@@ -22,8 +22,8 @@
 //!   that answers need not be able to write, and then the leader's first entry is not committed.
 //!
 //! A read costs a round trip and depends on no clock, unless the host trusts its clocks: then the
-//! leader answers by a lease. Reads that arrive at the same moment share the round trip: while the
-//! others are still to be asked the leader is due, and is ticked once nothing else is ready.
+//! leader answers by a lease. Concurrent reads share the round trip: a read sets the leader's
+//! deadline to now, and the next tick sends one heartbeat for all of them.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -205,8 +205,8 @@ const MILLION: u64 = 1_000_000;
 ///   since it may have had contact before.
 /// * L2. Only a leader may release its voters, by a leadership transfer. From `TimeoutNow` on it
 ///   has no lease, since the message may arrive at any time.
-/// * L3. The lease of a leader begins with what was sent before its voters were asked, by the
-///   voters in force, so both sets of a joint state.
+/// * L3. The lease starts when the leader sent the heartbeat that a quorum has acknowledged. A
+///   joint configuration needs both majorities.
 /// * L4. Each answer says for how long its voter elects nobody. One with leases off, or with a
 ///   shorter timeout than the leader's, does not count, so configurations may differ.
 ///

@@ -43,7 +43,7 @@ pub enum Record {
         /// Tells this loss from any other.
         token: u64,
     },
-    /// That has happened, and the log holds it.
+    /// The demotion is committed and in this log: the rebuild is over.
     Rebuilt,
     /// The log is new. Whether this node has lost an earlier one, and what it promised there, is
     /// not known: it takes no part before one of `Bootstrapped`, `Rebuild` and `Rebuilt` says so.
@@ -112,7 +112,7 @@ impl Recovered {
         *self == Recovered::default()
     }
 
-    /// The last entry, and its term before it.
+    /// The term and the index of the last entry.
     #[must_use]
     pub fn last(&self) -> (Term, LogIndex) {
         let snapshot = self.snapshot.as_ref().map(Snapshot::meta);

@@ -5,7 +5,7 @@ use alloc::collections::btree_map::Range;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{AGAIN, Abort, COORDINATED_MAX, Context, Logged, Message, Outcome, Vote};
+use super::{Abort, COORDINATED_MAX, Context, Logged, Message, Outcome, RETRANSMIT_INTERVAL, Vote};
 use crate::control::transactions::{Decision, NUMBERS_MAX};
 use crate::control::{Effect, Refused, TransactionCommand, TransactionEffect, TransactionId};
 use crate::id::{Epoch, NodeId, Peer, Ticket};
@@ -13,7 +13,7 @@ use crate::payload::Payload;
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
 
 /// A participant that has not voted by then makes the transaction fail.
-pub(super) const VOTE_MAX: Duration = Duration::from_secs(8);
+pub(super) const VOTE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Acknowledged decisions are forgotten in batches of this size. It is small, because a thousand
 /// coordinators may share the room in the log's state.
 const SETTLE_AFTER: u64 = 32;
@@ -120,7 +120,7 @@ impl Coordinator {
         while let Some(id) = self.again.fire(cx.now) {
             if let Some(running) = self.running.get(&id)
                 && running.phase == (Phase::Preparing { is_alone: false })
-                && cx.now >= running.since + VOTE_MAX
+                && cx.now >= running.since + VOTE_TIMEOUT
                 && let Some(node) = running.missing_vote()
             {
                 self.abort(cx, id, Abort::Late { node });
@@ -206,7 +206,7 @@ impl Coordinator {
                 cx.reply(ticket, Outcome::Busy);
             }
         } else {
-            self.opening.set(cx.now + AGAIN);
+            self.opening.set(cx.now + RETRANSMIT_INTERVAL);
         }
     }
 
@@ -243,10 +243,14 @@ impl Coordinator {
         let Some(running) = self.running.get_mut(&transaction) else {
             return;
         };
-        let backoff = (cx.now.since(running.since) / 8).clamp(AGAIN, BACKOFF_MAX);
+        let backoff = (cx.now.since(running.since) / 8).clamp(RETRANSMIT_INTERVAL, BACKOFF_MAX);
         match running.phase {
             Phase::Preparing { is_alone } => {
-                let pause = if is_alone { backoff } else { AGAIN };
+                let pause = if is_alone {
+                    backoff
+                } else {
+                    RETRANSMIT_INTERVAL
+                };
                 self.again.set(transaction, cx.now + pause);
                 for (to, part) in &running.participants {
                     let prepare = Message::Prepare {
@@ -345,7 +349,7 @@ impl Coordinator {
             }
             // The outcome is unknown, so the commit is proposed again.
             if self.running.contains_key(&id) {
-                self.again.set(id, cx.now + AGAIN);
+                self.again.set(id, cx.now + RETRANSMIT_INTERVAL);
             }
             return;
         };
@@ -440,7 +444,7 @@ impl Coordinator {
         if self.epoch != Some(id.epoch) || first.is_none_or(|(first, _)| *first != id) {
             return;
         }
-        // The latest transactions hold back nothing.
+        // Stop before the newest transactions that all still run: settling them frees nothing.
         let latest = own.rev().zip((0..self.next).rev());
         let latest = latest.take_while(|((id, _), number)| id.number == *number);
         let before = self.next - latest.count() as u64;

@@ -54,7 +54,7 @@ pub const COORDINATED_MAX: usize = 1024;
 /// Transactions that this node takes part in at a time.
 pub const PREPARED_MAX: usize = 16 * 1024;
 /// An unanswered message is retransmitted after this long.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What a participant says when it is asked to prepare.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -5,19 +5,19 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::coordinator::VOTE_MAX;
-use super::{AGAIN, Context, Logged, Message, Output, PREPARED_MAX, Vote};
+use super::coordinator::VOTE_TIMEOUT;
+use super::{Context, Logged, Message, Output, PREPARED_MAX, RETRANSMIT_INTERVAL, Vote};
 use crate::control::transactions::{Decision, NUMBERS_MAX};
-use crate::control::{Effect, Refused, TransactionCommand, TransactionEffect, TransactionId};
+use crate::control::{Effect, TransactionCommand, TransactionEffect, TransactionId};
 use crate::id::{Epoch, NodeId, Peer};
 use crate::payload::Payload;
 use crate::time::{Deadline, Time, Timer, Wake};
 
 /// A participant that hears nothing for this long asks the log.
-const DOUBT_MAX: Duration = Duration::from_secs(3);
+const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An ended transaction is forgotten after this long: its coordinator has stopped retransmitting.
-const STRAY_MAX: Duration = Duration::from_secs(24 * 3600);
+const ENDED_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The longest reason of a refusal. A vote that does not fit in a message would never arrive.
 const WHY_BYTES_MAX: usize = 4096;
@@ -166,7 +166,8 @@ impl Participant {
             Some(known) => match &mut known.phase {
                 // A vote was lost, or others are missing. The coordinator lives, and will decide.
                 Phase::InDoubt { since, ask_at } => {
-                    *ask_at = ask_at.map(|_| (*since + VOTE_MAX).min(cx.now + DOUBT_MAX));
+                    *ask_at =
+                        ask_at.map(|_| (*since + VOTE_TIMEOUT).min(cx.now + IN_DOUBT_TIMEOUT));
                     Vote::Yes
                 }
                 Phase::Finishing { .. } if is_alone && known.refused.is_some() => Vote::No {
@@ -201,7 +202,7 @@ impl Participant {
     }
 
     /// A coordinator may use as many slots of this participant as it leaves free. One that never
-    /// finishes its transactions would otherwise keep all others out for [`STRAY_MAX`].
+    /// finishes its transactions would otherwise keep all others out for [`ENDED_RETENTION`].
     fn is_full_for(&self, coordinator: NodeId) -> bool {
         let free = PREPARED_MAX.saturating_sub(self.known.len());
         let is_its = |known: &&Known| known.coordinator.is_some_and(|it| it.node == coordinator);
@@ -235,7 +236,11 @@ impl Participant {
             }
             Vote::Yes => {
                 let is_gone = self.gone.contains(&coordinator);
-                let at = if is_gone { since } else { since + DOUBT_MAX };
+                let at = if is_gone {
+                    since
+                } else {
+                    since + IN_DOUBT_TIMEOUT
+                };
                 let ask_at = Some(at);
                 known.phase = Phase::InDoubt { since, ask_at };
                 if self.deadline().is_none_or(|next| at < next.at) {
@@ -256,7 +261,7 @@ impl Participant {
                 known.phase = Phase::Ended { since };
                 // Whatever else the timer waits for comes earlier.
                 if !self.asking.is_set() {
-                    self.asking.set(since + STRAY_MAX);
+                    self.asking.set(since + ENDED_RETENTION);
                 }
             }
             Vote::No { .. } | Vote::ReadOnly => _ = self.known.remove(&transaction),
@@ -264,9 +269,9 @@ impl Participant {
         cx.send(coordinator.node, Message::Vote { transaction, vote });
     }
 
-    /// The host has failed in the middle of preparing it. The log must keep the decision until the
-    /// host has undone that. So only a lone participant refuses now: its coordinator would wait for
-    /// ever, and awaits a confirmation after the refusal. Others refuse when the host is done.
+    /// The host has panicked in `prepare` and is rolling back. A sole participant votes no at once,
+    /// because its coordinator has no vote timeout. Others vote no after the rollback, so that the
+    /// log keeps the decision until then.
     pub(super) fn on_undoing(&mut self, cx: &mut Context, transaction: TransactionId, why: String) {
         if let Some(known) = self.known.get_mut(&transaction)
             && let (Phase::Preparing { .. }, Some(coordinator)) = (known.phase, known.coordinator)
@@ -385,7 +390,8 @@ impl Participant {
     /// Asks the log about everything that has been in doubt for long enough, epoch by epoch.
     fn ask(&mut self, cx: &mut Context) {
         let now = cx.now;
-        let is_stray = |phase| matches!(phase, Phase::Ended { since } if now >= since + STRAY_MAX);
+        let is_stray =
+            |phase| matches!(phase, Phase::Ended { since } if now >= since + ENDED_RETENTION);
         self.known.retain(|_, known| !is_stray(known.phase));
         let mut due: BTreeMap<Epoch, (Vec<u64>, bool)> = BTreeMap::new();
         for (id, known) in &mut self.known {
@@ -418,7 +424,7 @@ impl Participant {
             .iter()
             .filter_map(|(id, known)| match known.phase {
                 Phase::InDoubt { ask_at, .. } => ask_at.filter(|_| !self.asked.contains(&id.epoch)),
-                Phase::Ended { since } => Some(since + STRAY_MAX),
+                Phase::Ended { since } => Some(since + ENDED_RETENTION),
                 Phase::Preparing { .. } | Phase::Finishing { .. } => None,
             });
         match next.min() {
@@ -455,7 +461,8 @@ impl Participant {
             let commits = match decisions.get(index) {
                 Some(Decision::Committed) => true,
                 Some(Decision::Aborted) => false,
-                // This process has confirmed nothing, so the `Prepare` was repeated or forged.
+                // The log settles only what all participants have confirmed. This boot has not, so
+                // the `Prepare` was repeated or forged.
                 Some(Decision::Settled | Decision::Unopened) if known.coordinator.is_some() => {
                     false
                 }
@@ -463,7 +470,7 @@ impl Participant {
                 // log.
                 Some(Decision::Settled | Decision::Unopened | Decision::Forgotten) => continue,
                 None => {
-                    *ask_at = Some(cx.now + AGAIN);
+                    *ask_at = Some(cx.now + RETRANSMIT_INTERVAL);
                     continue;
                 }
             };

@@ -795,7 +795,7 @@ fn many_silent_participants_neither_fill_the_coordinator_nor_stop_it() {
     cluster.begin(1, &[(1, YES), (2, YES)]);
     cluster.run();
     assert_eq!(cluster.outcomes.pop(), Some(Outcome::Committed));
-    cluster.now = cluster.now + AGAIN;
+    cluster.now = cluster.now + RETRANSMIT_INTERVAL;
     cluster.step(0, Input::Tick);
     assert!(cluster.messages.len() <= 4 * COORDINATED_MAX);
 }

@@ -68,7 +68,7 @@ pub(super) enum Kind {
     Data = 11,
     /// Raises a flow-control limit, or closes or refuses a stream.
     Credit = 12,
-    /// A message of the machines beside the node: transactions, sessions.
+    /// A message about transactions or sessions.
     Service = 13,
 }
 

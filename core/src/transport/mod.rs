@@ -14,7 +14,7 @@
 //! | Who splits a message into frames? | `SendQueue::push_message`, called by [`Session::submit`] |
 //! | Where does a frame wait? | in a `SendQueue`, until it is sent and then acknowledged |
 //! | And while that is full? | its sender in `Peer::when_taken`, a reply in `WaitingReplies` |
-//! | Who gets the next room? | the first in line: [`Traffic::join_line`] |
+//! | Who gets the next room? | the first waiter: [`Traffic::enqueue_waiter`] |
 //! | Who wakes those that wait? | the owner, after each write and at [`Output::Room`] |
 //! | Who picks the next frame? | [`Link::transmit`], by priority and `CongestionWindow` |
 //! | Who puts a message together again? | `frame::reassemble` |
@@ -86,7 +86,7 @@ pub use replies::{Reply, WAITING_REPLY_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 pub use session::{Lost, Session, Stall};
 pub use stats::{PathMeasurement, SessionStats, Stats};
-pub use traffic::{Outcome, Place, Traffic, TrafficOutput};
+pub use traffic::{Outcome, Traffic, TrafficOutput, WaiterKey};
 
 use self::handshake::Limits;
 use crate::settings::{ms, secs, settings};
@@ -94,7 +94,7 @@ use crate::time::Time;
 
 /// A peer's machine must answer within this time, or the dial has failed.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// While it does not, another attempt to connect begins every so often.
+/// While no attempt to connect has succeeded, another one begins at this interval.
 pub const CONNECT_INTERVAL: Duration = Duration::from_millis(250);
 
 settings! {
@@ -217,7 +217,7 @@ pub enum Outgoing<'a> {
         /// The host's bytes.
         body: &'a [u8],
     },
-    /// A message to the machines beside the other node. The host does not see it.
+    /// A message for the peer's transactions or sessions. The host does not see it.
     Service {
         /// Borrowed for this call only, without headers.
         body: &'a [u8],
@@ -275,7 +275,7 @@ pub enum Output<'a> {
         /// Borrowed for this call only, without headers.
         body: &'a [u8],
     },
-    /// A message to the machines beside this node.
+    /// A message for this node's transactions or sessions.
     Service {
         /// Borrowed for this call only, without headers.
         body: &'a [u8],
@@ -323,8 +323,8 @@ pub enum Output<'a> {
         /// Its id among our streams.
         stream: u16,
     },
-    /// Submissions that returned [`SubmitError::Full`] may succeed now. So they may after
-    /// [`Output::Resumed`], [`Output::Lost`] and each record of [`Link::transmit`], without this.
+    /// Submissions that returned [`SubmitError::Full`] may succeed now. Also retry after
+    /// [`Output::Resumed`], [`Output::Lost`] and each [`Link::transmit`]: they emit no `Room`.
     Room,
     /// The owner must close the socket. The last output, once.
     Closed(CloseReason),

@@ -46,7 +46,7 @@ pub(super) struct SendQueue {
     /// The last message was longer than the room there was.
     pub(super) is_exceeded: bool,
     pub(super) reservation: Reservation,
-    pub(super) turns: Turns,
+    pub(super) turns: StreamRoundRobin,
     /// Frames of stream bytes that it has taken so far.
     pub(super) stream_frames: u64,
 }
@@ -87,13 +87,13 @@ impl Reservation {
 /// Streams 2 and 1 find the queue full, in this order. A segment leaves. Stream 1 asks first, but
 /// the room is kept for stream 2, which takes it and then waits behind stream 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Turns {
+pub(super) struct StreamRoundRobin {
     waiting: VecDeque<u16>,
     /// Segments that have left since the first stream became the first.
     missed: u8,
 }
 
-impl Turns {
+impl StreamRoundRobin {
     /// The first stream loses its place after this many segments: its writer may have given up.
     const MISSED_MAX: u8 = 16;
 
@@ -118,7 +118,7 @@ impl Turns {
     fn on_segment_sent(&mut self) {
         if let Some(&first) = self.waiting.front() {
             self.missed += 1;
-            if self.missed == Turns::MISSED_MAX {
+            if self.missed == StreamRoundRobin::MISSED_MAX {
                 self.leave(first);
             }
         }

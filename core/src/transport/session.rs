@@ -473,8 +473,8 @@ impl Session {
         let window = &mut self.send_windows[priority.index()];
         let bytes_max = self.config.queue_bytes_max;
         let is_within = queue.has_room(needed, bytes_max);
-        // No sender waits with a reply until there is room for all of it. But others have a turn
-        // before the next one that exceeds the bound.
+        // A reply may exceed the bound, because no sender waits with it. Two messages in a row
+        // never exceed it.
         let may_exceed = kind == Kind::Reply && !queue.is_exceeded && queue.room(bytes_max) > 0;
         let has_room = is_within || may_exceed;
         let is_limited = has_window(kind);
@@ -916,7 +916,8 @@ impl Session {
         } else {
             let stream = self.send_streams.get_mut(&id);
             let stream = stream.ok_or(LinkFault::ImpossibleCredit)?;
-            // An id that was free before its frames have left would let them pile up.
+            // A stream cannot close before its last frame is sent. Otherwise a peer could free ids
+            // early, and make the queue grow without bound.
             let has_left = stream.last_frame <= self.send_queues[stream.class.index()].sent();
             match code {
                 0 => stream.window.on_limit(limit)?,
@@ -1019,7 +1020,7 @@ impl Session {
     /// or is in flight is lost, in both directions.
     pub fn give_up(&mut self) -> Lost {
         let lost = Lost {
-            frames: self.owed(),
+            frames: self.unacked_frames(),
             reached: self.sent(),
         };
         self.counters().dropped += lost.frames;
@@ -1090,11 +1091,11 @@ impl Session {
 
     /// Frames without an acknowledgement.
     #[must_use]
-    pub fn owed(&self) -> u64 {
+    pub fn unacked_frames(&self) -> u64 {
         self.send_queues.iter().map(SendQueue::unacked).sum()
     }
 
-    /// Frames that have arrived, in both directions: as long as they grow, connections are of use.
+    /// Counts the frames acknowledged or received. A connection made progress if this grew.
     pub(super) fn arrived(&self) -> u64 {
         let acked = self.send_queues.iter().map(SendQueue::acked).sum::<u64>();
         acked + self.received.iter().map(|it| it.number).sum::<u64>()
@@ -1132,7 +1133,7 @@ impl Session {
     #[must_use]
     pub fn is_unfinished(&self) -> bool {
         let (mut ours, mut theirs) = (self.send_streams.values(), self.receive_streams.values());
-        self.owed() > 0
+        self.unacked_frames() > 0
             || self.partials().next().is_some()
             || ours.any(|stream| stream.is_ended || !stream.is_refused)
             || theirs.any(|stream| !stream.is_ended && !stream.is_refused)

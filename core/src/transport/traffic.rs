@@ -42,17 +42,17 @@ pub struct Traffic<W> {
     /// Set for a class that has refused the last message.
     backlogs: PerClass<Option<Backlog>>,
     /// The senders that wait for room, with the lengths of their messages.
-    line: BTreeMap<Place, usize>,
-    /// How many senders have joined the line so far.
+    blocked: BTreeMap<WaiterKey, usize>,
+    /// How many senders have waited so far.
     joined: u64,
     /// The boot of the peer that was admitted last. The session is with that one.
     boot: u64,
     connections: usize,
     address: Option<SocketAddr>,
     /// Set while there is no connection.
-    absence: Option<Absence>,
+    absence: Option<Disconnected>,
     /// The absence that the present connection ended, when it did, and `Session::arrived` then.
-    last_absence: Option<(Absence, Time, u64)>,
+    last_absence: Option<(Disconnected, Time, u64)>,
 }
 
 /// How a send ended.
@@ -83,15 +83,15 @@ pub enum TrafficOutput<'a, W> {
     Ended(W, Outcome<'a>),
 }
 
-/// The place of a sender among those that wait for room in a class.
+/// The position of a sender among those that wait for room in a class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place(Priority, u64);
+pub struct WaiterKey(Priority, u64);
 
 /// A class is full.
 #[derive(Clone, Copy, Debug)]
 struct Backlog {
     /// Senders wait until then. `None` once they have given up. Others do not begin to wait then,
-    /// unless the line is empty and the peer has given credit.
+    /// unless nobody waits and the peer has given credit.
     until: Option<Time>,
     /// `Session::stream_frames` when the wait began.
     streamed: u64,
@@ -99,7 +99,7 @@ struct Backlog {
 
 /// There is no connection.
 #[derive(Clone, Copy, Debug)]
-struct Absence {
+struct Disconnected {
     /// When to connect, if anything is under way.
     dial: Time,
     /// When the session ends, if anything is under way.
@@ -130,7 +130,7 @@ impl<W> Traffic<W> {
             waiters: Waiters::new(),
             send_timeout: SendTimeout::default(),
             backlogs: PerClass::default(),
-            line: BTreeMap::new(),
+            blocked: BTreeMap::new(),
             joined: 0,
             boot: 0,
             connections: 0,
@@ -159,7 +159,7 @@ impl<W> Traffic<W> {
         priority: Priority,
         outgoing: Outgoing<'_>,
     ) -> Result<u64, SubmitError> {
-        let first = self.in_line(priority).next();
+        let first = self.waiters_of(priority).next();
         let is_line_empty = first.is_none();
         let first = first.filter(|_| !self.is_stuck(priority));
         let waiting_len = first.map_or(0, |(_, len)| *len);
@@ -169,7 +169,7 @@ impl<W> Traffic<W> {
             Ok(_) => self.backlogs[class] = None,
             Err(SubmitError::Full) => {
                 // A stream keeps the queue full while the peer takes everything. It leaves the next
-                // room to a message that waits. With nobody in line, the timer is from an earlier
+                // room to a message that waits. With no waiter, the timer is from an earlier
                 // refusal, perhaps hours ago.
                 let streamed = self.session.stream_frames(priority);
                 let has_credit = self.session.has_credit(priority);
@@ -184,33 +184,33 @@ impl<W> Traffic<W> {
         submitted
     }
 
-    /// A sender begins to wait for room for `len` bytes. While it is the first in line, shorter
+    /// A sender begins to wait for room for `len` bytes. While it is the first waiter, shorter
     /// messages leave that room free; otherwise they would take it bit by bit. They may take any
     /// further room, so a sender that does not ask again blocks nobody.
-    pub fn join_line(&mut self, priority: Priority, len: usize) -> Place {
+    pub fn enqueue_waiter(&mut self, priority: Priority, len: usize) -> WaiterKey {
         self.joined += 1;
-        let place = Place(priority, self.joined);
-        self.line.insert(place, len);
-        place
+        let key = WaiterKey(priority, self.joined);
+        self.blocked.insert(key, len);
+        key
     }
 
     /// A sender has queued its message, or has given up. Returns whether that frees room for the
-    /// others in line, which the owner then wakes.
-    pub fn leave_line(&mut self, place: Place) -> bool {
-        let len = self.line.remove(&place);
-        let first = self.in_line(place.0).next();
-        first.is_some_and(|(first, its_len)| place < *first && Some(*its_len) != len)
+    /// other waiters, which the owner then wakes.
+    pub fn dequeue_waiter(&mut self, key: WaiterKey) -> bool {
+        let len = self.blocked.remove(&key);
+        let first = self.waiters_of(key.0).next();
+        first.is_some_and(|(first, its_len)| key < *first && Some(*its_len) != len)
     }
 
-    /// Whether a sender in line is to give up, if it finds no room now.
+    /// Whether a waiter is to give up, if it finds no room now.
     #[must_use]
-    pub fn has_waited_in_vain(&self, place: Place) -> bool {
-        self.is_stuck(place.0) || !self.line.contains_key(&place)
+    pub fn has_timed_out(&self, key: WaiterKey) -> bool {
+        self.is_stuck(key.0) || !self.blocked.contains_key(&key)
     }
 
-    fn in_line(&self, priority: Priority) -> btree_map::Range<'_, Place, usize> {
-        let class = Place(priority, 0)..=Place(priority, u64::MAX);
-        self.line.range(class)
+    fn waiters_of(&self, priority: Priority) -> btree_map::Range<'_, WaiterKey, usize> {
+        let class = WaiterKey(priority, 0)..=WaiterKey(priority, u64::MAX);
+        self.blocked.range(class)
     }
 
     /// `waiter` learns whether everything of a class up to `number` has arrived.
@@ -408,7 +408,7 @@ impl<W> Traffic<W> {
             true => Duration::ZERO,
             false => retry_interval,
         };
-        let absence = Absence {
+        let absence = Disconnected {
             dial: now + pause,
             end: now + self.give_up_after(),
         };
@@ -450,9 +450,9 @@ impl<W> Traffic<W> {
             if let Some(backlog) = &mut self.backlogs[priority.index()]
                 && backlog.until.take_if(|at| *at <= now).is_some()
             {
-                // The reader may be too slow for the first in line, and not for shorter messages.
-                if let Some((&first, _)) = self.in_line(priority).next() {
-                    self.line.remove(&first);
+                // The reader may be too slow for the first waiter, and not for shorter messages.
+                if let Some((&first, _)) = self.waiters_of(priority).next() {
+                    self.blocked.remove(&first);
                 }
                 // Wakes the waiting senders, which then see `is_stuck` and give up.
                 sink(TrafficOutput::Link(&Output::Room));
@@ -474,8 +474,8 @@ impl<W> Traffic<W> {
             self.absence = None;
         }
         let has_failed = matches!(stall, Some(Stall::Failed(_)));
-        if has_failed || is_over && self.session.owed() > 0 {
-            // What was submitted during the absence has its own time.
+        if has_failed || is_over && self.session.unacked_frames() > 0 {
+            // Unacknowledged frames keep the session until its own retry timer gives up.
             return stall;
         }
         let is_awaited = self.is_awaited();

@@ -130,7 +130,7 @@ impl PeerState {
     /// The session answers each stream with frames that it queues without asking for room. A peer
     /// that opens stream after stream and acknowledges none of these loses the session.
     fn charge_frames(&mut self, peer: &Peer) {
-        let frames = usize::try_from(self.traffic.session.owed()).unwrap_or(usize::MAX);
+        let frames = usize::try_from(self.traffic.session.unacked_frames()).unwrap_or(usize::MAX);
         if frames > 0 {
             let len = frames.saturating_mul(FRAME_BYTES);
             self.reassembly.frames = Some(Charge::new(peer.usage(), Quota::Frames, len));

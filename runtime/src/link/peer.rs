@@ -18,8 +18,8 @@ use futures_channel::oneshot::{Receiver, channel};
 use quorate_core::id::NodeId;
 use quorate_core::time::Time;
 use quorate_core::transport::{
-    Config, Outgoing, Output, Place, Priority, SessionStats, Stall, Stats, SubmitError, Traffic,
-    TrafficOutput,
+    Config, Outgoing, Output, Priority, SessionStats, Stall, Stats, SubmitError, Traffic,
+    TrafficOutput, WaiterKey,
 };
 
 use super::external::External;
@@ -361,9 +361,9 @@ impl Peer {
             Err(SubmitError::Full) => {}
             done => return done,
         }
-        let place = self.lock().traffic.join_line(priority, len);
+        let place = self.lock().traffic.enqueue_waiter(priority, len);
         let _in_line = InLine { peer: self, place };
-        let gives_up = || self.lock().traffic.has_waited_in_vain(place);
+        let gives_up = || self.lock().traffic.has_timed_out(place);
         let submit_or_give_up = || match submit() {
             Err(SubmitError::Full) if gives_up() => Ok(Err(SubmitError::Full)),
             Err(SubmitError::Full) => Err(SubmitError::Full),
@@ -488,12 +488,12 @@ impl fmt::Debug for Peer {
 /// A sender that waits for room. Dropping it leaves the line.
 struct InLine<'a> {
     peer: &'a Peer,
-    place: Place,
+    place: WaiterKey,
 }
 
 impl Drop for InLine<'_> {
     fn drop(&mut self) {
-        let frees_room = self.peer.lock().traffic.leave_line(self.place);
+        let frees_room = self.peer.lock().traffic.dequeue_waiter(self.place);
         if frees_room {
             self.peer.wake_senders();
         }

@@ -145,7 +145,7 @@ impl Checkers {
         let crash = crash.filter(|_| plan.heal.is_none());
         let extra = self.crash_is_noticed.extra_ns.most();
         add("crash_is_noticed", crash, crash_is_noticed::BOUND_NS, extra);
-        let cut = last(|it| it.is_of_network() && !it.mends());
+        let cut = last(|it| it.is_of_network() && !it.is_benign());
         let extra = self.leader_steps_down.extra_ns.most();
         add("leader_steps_down", cut, leader_steps_down::BOUND_NS, extra);
         bounds

@@ -195,7 +195,7 @@ impl Fault {
 
     /// Whether it is a repair, a join or a command rather than a failure.
     #[must_use]
-    pub fn mends(&self) -> bool {
+    pub fn is_benign(&self) -> bool {
         matches!(
             self,
             Fault::Heal(_)

@@ -112,7 +112,9 @@ impl Draft {
             let at = at.high;
             if at > end {
                 problems.push(place.conflict(format!("{at} lies after the end at {end}")));
-            } else if let Some(heal) = heal.filter(|heal| at > *heal && !scheduled.fault.mends()) {
+            } else if let Some(heal) =
+                heal.filter(|heal| at > *heal && !scheduled.fault.is_benign())
+            {
                 let what = format!("{at} lies after the heal at {heal}, when nothing may be wrong");
                 problems.push(place.conflict(what));
             }

@@ -33,7 +33,7 @@ impl Simulation {
         };
         let (fault, lasts) = (scheduled.fault.clone(), scheduled.lasts);
         self.had_fault = true;
-        if !fault.mends() {
+        if !fault.is_benign() {
             self.checkers.core_goes_on.disturbed();
         }
         self.trace.note(self.now, &index);
@@ -69,12 +69,12 @@ impl Simulation {
                     self.execute_pending_crash(who);
                 }
             }
-            Fault::Restart(who, back) => {
+            Fault::Restart(who, options) => {
                 let hosts = match who {
                     None => 0..self.hosts.len(),
                     Some(who) => self.resolve(who).map_or(0..0, |host| host..host + 1),
                 };
-                hosts.for_each(|host| self.restart(host, back));
+                hosts.for_each(|host| self.restart(host, options));
             }
             Fault::HalfOpen(links) => self.half_open(&self.each_pair(&links)),
             Fault::Reset(links) => self.reset(&self.each_pair(&links)),
@@ -102,7 +102,7 @@ impl Simulation {
             }
             Fault::FlipBit(who) => self.flip_bit(self.resolve(who)?),
             Fault::Join(who) => self.join(self.resolve(who)?),
-            Fault::Ask(who, question) => self.ask(self.resolve(who)?, &question, index),
+            Fault::Ask(who, command) => self.ask(self.resolve(who)?, &command, index),
             Fault::Mend(core) => self.heal_core(&core),
             Fault::Hostile(who, kind) => self.become_hostile(who, kind, index),
         }
@@ -110,11 +110,11 @@ impl Simulation {
     }
 
     /// Restarts a crashed process, optionally with a different disk, build or address.
-    fn restart(&mut self, host: usize, back: RestartOptions) {
+    fn restart(&mut self, host: usize, options: RestartOptions) {
         if self.hosts[host].process.is_some() {
             return;
         }
-        if let Some(disk_outcome) = back.disk_outcome {
+        if let Some(disk_outcome) = options.disk_outcome {
             self.hosts[host]
                 .disk
                 .redo_crash(disk_outcome, &mut self.disks);
@@ -124,8 +124,8 @@ impl Simulation {
                 *condition = Condition::Ready;
             }
         }
-        self.hosts[host].is_older = back.older;
-        if back.moved {
+        self.hosts[host].is_older = options.older;
+        if options.moved {
             self.move_host(host);
         }
         self.on_restart(host);

@@ -234,7 +234,7 @@ impl Simulation {
                 ..
             }
         );
-        let is_allowed = Right::of(&command).is_of(Kind::Client) && !is_for_state;
+        let is_allowed = Right::of(&command).is_granted_to(Kind::Client) && !is_for_state;
         if is_allowed && self.hosts[host].is_up() && !self.hosts[host].paused {
             self.command(host, Ticket(0), command);
         }

@@ -122,7 +122,7 @@ impl ModelBuilder {
             scheduled, hits, ..
         } = &this.what
         {
-            let kind = match scheduled.fault.mends() {
+            let kind = match scheduled.fault.is_benign() {
                 true => "heal",
                 false => "fault",
             };

@@ -54,8 +54,8 @@ impl Explanation<'_> {
 
     /// The event that ended the node's process, if the node is down at `until`.
     fn end_of(&self, node: NodeId, until: usize) -> Option<usize> {
-        let starts_or_ends = |h: &TraceEvent| h.is_start() || h.is_end();
-        let last = self.last(until + 1, |h| h.node == Some(node) && starts_or_ends(h))?;
+        let starts_or_ends = |it: &TraceEvent| it.is_start() || it.is_end();
+        let last = self.last(until + 1, |it| it.node == Some(node) && starts_or_ends(it))?;
         self.record.all[last].is_end().then_some(last)
     }
 }

@@ -24,7 +24,7 @@ impl Explanation<'_> {
                 return number;
             };
             let node = self.record.all[sent].node;
-            let Some(earlier) = self.last(sent + 1, |h| h.node == node && is(h)) else {
+            let Some(earlier) = self.last(sent + 1, |it| it.node == node && is(it)) else {
                 return number;
             };
             self.add(sent, "told by");
@@ -34,14 +34,14 @@ impl Explanation<'_> {
     }
 
     pub(super) fn explain_death(&mut self, number: usize, peer: Peer) {
-        let died = |h: &TraceEvent| {
-            h.notices().any(|notice| {
+        let died = |it: &TraceEvent| {
+            it.notices().any(|notice| {
                 matches!(notice, Notice::Member(MemberEvent::Died { peer: p, .. }) if *p == peer)
             })
         };
         let origin = self.origin(number, "declared dead", died);
         let node = self.record.all[origin].node;
-        let is = |h: &TraceEvent| h.node == node && is_suspicion(h, peer);
+        let is = |it: &TraceEvent| it.node == node && is_suspicion(it, peer);
         if let Some(suspected) = self.last(origin + 1, is) {
             self.add(suspected, "suspicion");
             self.explain_suspicion(suspected, peer, origin);
@@ -54,36 +54,35 @@ impl Explanation<'_> {
     /// Explains a leave: the node was asked to leave, or a later boot replaced it.
     pub(super) fn explain_leave(&mut self, number: usize, peer: Peer) {
         let left = Notice::Member(MemberEvent::Left { peer });
-        let origin = self.origin(number, "seen to leave", |h| {
-            h.notices().any(|it| *it == left)
+        let origin = self.origin(number, "seen to leave", |it| {
+            it.notices().any(|notice| *notice == left)
         });
-        let is_its = |h: &TraceEvent| h.node == Some(peer.node);
-        let begins = |h: &TraceEvent| {
+        let is_its = |it: &TraceEvent| it.node == Some(peer.node);
+        let begins = |it: &TraceEvent| {
             matches!(
-                h.event(),
+                it.event(),
                 Some(Event::Command {
                     command: Command::Leave,
                     ..
                 })
-            ) || matches!(h.what, What::Started { boot, .. } if boot > 1)
+            ) || matches!(it.what, What::Started { boot, .. } if boot > 1)
         };
-        let Some(begun) = self.last(origin + 1, |h| is_its(h) && begins(h)) else {
+        let Some(begun) = self.last(origin + 1, |it| is_its(it) && begins(it)) else {
             return;
         };
         let is_asked = self.record.all[begun].event().is_some();
         self.add(begun, if is_asked { "command" } else { "process" });
         let node = peer.node;
-        let asks =
-            |h: &TraceEvent| matches!(&h.what, What::FaultInjected { hits, .. } if hits == &[node]);
+        let asks = |it: &TraceEvent| matches!(&it.what, What::FaultInjected { hits, .. } if hits == &[node]);
         if let Some(asked) = self.last(begun, asks) {
             self.add(asked, if is_asked { "command" } else { "fault" });
         }
-        let hands_over = |h: &TraceEvent| {
-            let mut notices = h.notices();
+        let hands_over = |it: &TraceEvent| {
+            let mut notices = it.notices();
             notices.any(|it| matches!(it, Notice::Voters(_) | Notice::Raft(_)))
         };
         let steps = self.between(begun, origin + 1);
-        let steps = steps.filter(|(_, h)| is_asked && is_its(h) && hands_over(h));
+        let steps = steps.filter(|(_, it)| is_asked && is_its(it) && hands_over(it));
         for (number, _) in steps {
             self.add(number, "hand-over");
         }
@@ -92,7 +91,7 @@ impl Explanation<'_> {
 
     /// Explains a suspicion, and adds further suspicions of the same peer up to `until`.
     pub(super) fn explain_suspicion(&mut self, number: usize, peer: Peer, until: usize) {
-        let origin = self.origin(number, "suspicion", |h| is_suspicion(h, peer));
+        let origin = self.origin(number, "suspicion", |it| is_suspicion(it, peer));
         for (number, this) in self.between(origin, until + 1) {
             if is_suspicion(this, peer) {
                 self.add(number, "also suspected");
@@ -107,15 +106,17 @@ impl Explanation<'_> {
         let Some(accuser) = self.record.all[origin].node else {
             return;
         };
-        let answered = self.last(origin, |h| {
-            h.node == Some(accuser) && is_ack_of(h, peer.node)
+        let answered = self.last(origin, |it| {
+            it.node == Some(accuser) && is_ack_of(it, peer.node)
         });
         if let Some(answered) = answered {
             self.add(answered, "last answer");
         }
-        let by = |h: &TraceEvent| h.node == Some(accuser);
-        let pinged = self.last(origin + 1, |h| by(h) && ping_of(h, peer.node).is_some());
-        let asked = self.last(origin + 1, |h| by(h) && ping_req_of(h, peer.node).is_some());
+        let by = |it: &TraceEvent| it.node == Some(accuser);
+        let pinged = self.last(origin + 1, |it| by(it) && ping_of(it, peer.node).is_some());
+        let asked = self.last(origin + 1, |it| {
+            by(it) && ping_req_of(it, peer.node).is_some()
+        });
         // The later of the two belongs to the probe that failed; without a connection there may
         // have been no ping at all.
         let probe = pinged.max(asked);

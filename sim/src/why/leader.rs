@@ -12,9 +12,9 @@ use crate::record::{Record, TraceEvent, What};
 
 /// The first event after `from` by which a node knows a leader, or its process has ended.
 pub(super) fn next_leader(record: &Record, from: usize, node: NodeId) -> Option<usize> {
-    let is_over = |h: &TraceEvent| knows_leader(h) || h.is_end();
+    let is_over = |it: &TraceEvent| knows_leader(it) || it.is_end();
     let mut later = record.all.iter().skip(from + 1);
-    let found = later.position(|h| h.node == Some(node) && is_over(h))?;
+    let found = later.position(|it| it.node == Some(node) && is_over(it))?;
     Some(from + 1 + found)
 }
 
@@ -25,17 +25,17 @@ fn knows_leader(this: &TraceEvent) -> bool {
 
 impl Explanation<'_> {
     pub(super) fn explain_leader(&mut self, number: usize, node: NodeId, term: Term) {
-        let campaigns = |h: &TraceEvent| {
+        let campaigns = |it: &TraceEvent| {
             // A transfer target skips the pre-vote.
             let begins = |from, to| {
                 to == Role::PreCandidate || (from, to) == (Role::Follower, Role::Candidate)
             };
-            h.node == Some(node) && changes_role(h, begins)
+            it.node == Some(node) && changes_role(it, begins)
         };
         let begun = self.last(number, campaigns).unwrap_or(0);
         for (number, this) in self
             .between(begun, number)
-            .filter(|(_, h)| h.node == Some(node))
+            .filter(|(_, it)| it.node == Some(node))
         {
             if changes_role(this, |_, _| true) {
                 self.add(number, "role");
@@ -64,17 +64,17 @@ impl Explanation<'_> {
 
     /// Explains why a node had no leader at `number`. Returns its last Raft event without a leader.
     pub(super) fn explain_no_leader(&mut self, number: usize, node: NodeId) -> usize {
-        let is_own = |h: &TraceEvent| h.node == Some(node);
-        let led = self.last(number + 1, |h| {
-            is_own(h) && (knows_leader(h) || h.is_start())
+        let is_own = |it: &TraceEvent| it.node == Some(node);
+        let led = self.last(number + 1, |it| {
+            is_own(it) && (knows_leader(it) || it.is_start())
         });
         let mut since = self.between(led.unwrap_or(number), number + 1);
-        let lost = since.find(|(_, h)| finding(h, node, Fact::NoLeader).is_some());
+        let lost = since.find(|(_, it)| finding(it, node, Fact::NoLeader).is_some());
         let lost = lost.map_or(number, |(lost, _)| lost);
         self.add(lost, "leader lost");
         let until = next_leader(self.record, number, node).unwrap_or(self.record.all.len());
         let is_raft = |it: &Notice| matches!(it, Notice::Raft(_));
-        let last = self.last(until, |h| is_own(h) && h.notices().any(is_raft));
+        let last = self.last(until, |it| is_own(it) && it.notices().any(is_raft));
         let last = last.map_or(lost, |last| last.max(lost));
         // Hundreds of elections may fail alike: the last one stands for them.
         let fails = |it: &Notice| {
@@ -83,7 +83,7 @@ impl Explanation<'_> {
                 Notice::Raft(raft::Notice::ElectionRepeated { .. } | raft::Notice::Waiting(_))
             )
         };
-        let failed = self.last(last + 1, |h| is_own(h) && h.notices().any(fails));
+        let failed = self.last(last + 1, |it| is_own(it) && it.notices().any(fails));
         if let Some(failed) = failed.filter(|failed| *failed > lost) {
             self.add(failed, "election");
         }
@@ -100,12 +100,12 @@ impl Explanation<'_> {
     fn voters_known_to(&self, node: NodeId, until: usize) -> Vec<NodeId> {
         let own = self
             .between(0, until + 1)
-            .filter(|(_, h)| h.node == Some(node));
-        let voters = own.filter_map(|(_, h)| {
-            if let What::Started { start, .. } = &h.what {
+            .filter(|(_, it)| it.node == Some(node));
+        let voters = own.filter_map(|(_, it)| {
+            if let What::Started { start, .. } = &it.what {
                 return Some(start.node().view().raft().voters().iter().collect());
             }
-            h.notices().find_map(|notice| {
+            it.notices().find_map(|notice| {
                 let Notice::Voters(voters) = notice else {
                     return None;
                 };
@@ -117,13 +117,13 @@ impl Explanation<'_> {
 
     /// Adds the node's last heartbeat up to `begun`, and what happened to the leader that sent it.
     fn add_former_leader(&mut self, begun: usize, number: usize, node: NodeId) {
-        let heartbeat = self.last(begun + 1, |h| h.node == Some(node) && is_append(h));
+        let heartbeat = self.last(begun + 1, |it| it.node == Some(node) && is_append(it));
         if let Some(heartbeat) = heartbeat {
             self.add(heartbeat, "last heartbeat");
             let former = self.record.all[heartbeat].peer.unwrap_or(node);
             // It may have ended while that heartbeat was on its way.
             let since = self.record.all[heartbeat].cause.unwrap_or(heartbeat);
-            let steps_down = |h: &TraceEvent| changes_role(h, |from, _| from == Role::Leader);
+            let steps_down = |it: &TraceEvent| changes_role(it, |from, _| from == Role::Leader);
             for (number, this) in self.between(since, number) {
                 if this.node == Some(former) && steps_down(this) {
                     self.add(number, "former leader");

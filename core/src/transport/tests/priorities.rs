@@ -75,7 +75,7 @@ fn low_gets_a_sixteenth_when_critical_is_busy() {
     }
     let mut order = Vec::new();
     for _ in 0..100 {
-        while a.session.owed() < 60 {
+        while a.session.unacked_frames() < 60 {
             a.send(Priority::Critical, &[2; 10_000]).unwrap();
         }
         order.extend(classes(&b.receive(&a.transmit())));

@@ -56,7 +56,7 @@ fn unacknowledged_frames_are_retransmitted_and_delivered_once() {
         (a.session.stats().retries, b.session.stats().duplicates),
         (1, 0)
     );
-    assert_eq!(a.session.owed(), 0);
+    assert_eq!(a.session.unacked_frames(), 0);
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn last_goodbye_reports_what_was_not_taken() {
     let acked = Event::Acked(Priority::Normal, 1);
     let events = a.receive(&goodbye);
     assert_eq!(events, [acked, Event::Lost([0, 0, 1, 0]), closed]);
-    assert_eq!(a.session.owed(), 0, "nothing is sent again");
+    assert_eq!(a.session.unacked_frames(), 0, "nothing is sent again");
 }
 
 #[test]
@@ -396,7 +396,10 @@ fn session_without_acks_probes_then_reconnects_then_gives_up() {
             reached: [0, 0, 1, 0]
         }))
     );
-    assert_eq!((a.session.owed(), a.session.deadline()), (0, None));
+    assert_eq!(
+        (a.session.unacked_frames(), a.session.deadline()),
+        (0, None)
+    );
     // A connection before the last attempt saves the message.
     let (_, at_b) = reconnected(&mut saved, &mut b.clone());
     assert_eq!(messages(&at_b), ["first"]);
@@ -529,7 +532,10 @@ fn messages_arrive_once_and_in_order_across_many_connections() {
             assert_eq!(account.arrived, arrived[..]);
             assert!(account.arrived.iter().all(|count| *count > 50));
         }
-        assert_eq!((a.session.owed(), b.session.owed()), (0, 0));
+        assert_eq!(
+            (a.session.unacked_frames(), b.session.unacked_frames()),
+            (0, 0)
+        );
         assert!(a.session.stats().retries > 0);
     }
 }

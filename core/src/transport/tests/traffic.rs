@@ -549,7 +549,7 @@ fn short_messages_leave_room_for_a_long_one_that_is_first_in_line() {
             let mut a = host();
             while a.offer(1000) {}
             if is_in_line {
-                a.traffic.join_line(Priority::Low, 18_000);
+                a.traffic.enqueue_waiter(Priority::Low, 18_000);
             }
             let is_queued = (0..12).any(|_| {
                 make_room(&mut a);
@@ -564,7 +564,7 @@ fn short_messages_leave_room_for_a_long_one_that_is_first_in_line() {
 #[test]
 fn sender_in_line_that_never_asks_again_blocks_nobody() {
     let mut a = Host::new();
-    a.traffic.join_line(Priority::Low, 20_000);
+    a.traffic.enqueue_waiter(Priority::Low, 20_000);
     for len in [19_999, 100, 7000].repeat(50) {
         assert!(a.offer(len));
         a.exchange();
@@ -575,16 +575,16 @@ fn sender_in_line_that_never_asks_again_blocks_nobody() {
 fn short_message_passes_a_long_one_that_has_left_the_line_or_is_stuck() {
     for is_stuck in [false, true] {
         let mut a = Host::with_full_window();
-        let [long, short] = [18_000, 1000].map(|len| a.traffic.join_line(Priority::Low, len));
+        let [long, short] = [18_000, 1000].map(|len| a.traffic.enqueue_waiter(Priority::Low, len));
         a.read_two();
-        assert!(!a.offer(1000) && !a.traffic.has_waited_in_vain(long));
+        assert!(!a.offer(1000) && !a.traffic.has_timed_out(long));
         match is_stuck {
             true => assert_eq!(a.tick(6000), None),
-            false => assert!(a.traffic.leave_line(long), "the short one is woken"),
+            false => assert!(a.traffic.dequeue_waiter(long), "the short one is woken"),
         }
         assert!(a.offer(1000) && a.offer(1000));
         assert_eq!(
-            [long, short].map(|it| a.traffic.has_waited_in_vain(it)),
+            [long, short].map(|it| a.traffic.has_timed_out(it)),
             [true, false]
         );
     }
@@ -594,7 +594,7 @@ fn short_message_passes_a_long_one_that_has_left_the_line_or_is_stuck() {
 fn stuck_class_keeps_no_room_for_the_second_in_line() {
     let mut a = Host::with_full_window();
     for len in [18_000, 18_000, 1000] {
-        a.traffic.join_line(Priority::Low, len);
+        a.traffic.enqueue_waiter(Priority::Low, len);
     }
     a.read_two();
     a.tick(6000);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::seed::Random;
-use quorate_core::transport::{Place, Priority};
+use quorate_core::transport::{Priority, WaiterKey};
 
 use crate::sends::Choice;
 
@@ -71,7 +71,7 @@ pub(super) struct QueuedSend {
     pub(super) id: u64,
     pub(super) choice: Choice,
     /// Its place in line, once it has found no room.
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<WaiterKey>,
     /// The index of its sender.
     pub(super) sender: usize,
 }

@@ -33,16 +33,19 @@ impl EndpointContext<'_> {
             }
             let submitted = self.submit(send.id, send.choice);
             if submitted == Err(SubmitError::Full) {
-                let join = || self.traffic.join_line(send.choice.class, send.choice.len);
+                let join = || {
+                    self.traffic
+                        .enqueue_waiter(send.choice.class, send.choice.len)
+                };
                 let place = *send.place.get_or_insert_with(join);
-                if !self.traffic.has_waited_in_vain(place) {
+                if !self.traffic.has_timed_out(place) {
                     self.endpoint.waiting.push_back(send);
                     continue;
                 }
             }
             if let Some(place) = send.place {
                 // The later ones in line are tried next anyway.
-                self.traffic.leave_line(place);
+                self.traffic.dequeue_waiter(place);
             }
             self.senders[send.sender].waiting -= 1;
             if let Err(error) = submitted {
