@@ -156,9 +156,11 @@ impl Machines {
                 }
             }
             // A caller may have come since: then it has told nobody.
-            let (is_left, driven) = (slot.settle(), self.of(&slot));
-            let is_answered_soon = driven.entries_in_flight > 0 || driven.is_confirming;
-            if !is_left || is_answered_soon {
+            let ((has_commands, has_reads), driven) = (slot.settle(), self.of(&slot));
+            // The next answer brings the driver back here.
+            if (!has_commands || driven.entries_in_flight > 0)
+                && (!has_reads || driven.is_confirming)
+            {
                 self.served.pop();
             }
         }
@@ -250,6 +252,25 @@ mod tests {
         type Reply = ();
 
         fn apply(&mut self, _: Entry<String>) {}
+    }
+
+    #[test]
+    fn read_does_not_wait_behind_commands() {
+        let (slots, mut machines) = (Slots::default(), Machines::default());
+        let slot = slots.get(&MachineName::new("texts").unwrap());
+        for nth in 0..=ENTRIES_IN_FLIGHT {
+            assert_eq!(slot.add_command(b"x", oneshot::channel().0, 1024), Ok(true));
+            machines.served.push(slot.clone());
+            let proposed = std::iter::from_fn(|| machines.next()).count();
+            assert_eq!(proposed, usize::from(nth < ENTRIES_IN_FLIGHT));
+        }
+        assert!(
+            slot.add_read(oneshot::channel().0),
+            "the driver must be told"
+        );
+        machines.served.push(slot);
+        assert!(matches!(machines.next(), Some((Command::ConfirmRead, _))));
+        assert!(machines.next().is_none());
     }
 
     #[test]

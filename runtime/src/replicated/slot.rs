@@ -138,15 +138,10 @@ pub(super) enum Unanswered {
 struct Waiting {
     commands: commands::Waiting,
     reads: Vec<ReadWaiter>,
-    /// The driver knows that there is something.
-    is_announced: bool,
-}
-
-impl Waiting {
-    /// True if the driver must be told.
-    fn announce(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_announced, true)
-    }
+    /// The driver knows that commands wait.
+    are_commands_announced: bool,
+    /// The same for reads, which must not wait for a commit.
+    are_reads_announced: bool,
 }
 
 impl Slot {
@@ -239,14 +234,17 @@ impl Slot {
         self.accepts_commands()?;
         let mut waiting = lock(&self.waiting);
         waiting.commands.add(data, waiter, batch_max)?;
-        Ok(waiting.announce())
+        Ok(!std::mem::replace(
+            &mut waiting.are_commands_announced,
+            true,
+        ))
     }
 
     /// Adds a read; true if the driver must be told.
     pub(super) fn add_read(&self, waiter: ReadWaiter) -> bool {
         let mut waiting = lock(&self.waiting);
         waiting.reads.push(waiter);
-        waiting.announce()
+        !std::mem::replace(&mut waiting.are_reads_announced, true)
     }
 
     /// Syncs the state on disk after all queued work, and returns whether that succeeded.
@@ -281,12 +279,13 @@ impl Slot {
         std::mem::take(&mut lock(&self.waiting).reads)
     }
 
-    /// Called when the driver has taken what it could. Returns whether work is left. If none is,
-    /// the next caller must notify the driver again.
-    pub(super) fn settle(&self) -> bool {
+    /// Called when the driver has taken what it could. Returns whether commands are left, and
+    /// whether reads are. If none are, the next caller must notify the driver again.
+    pub(super) fn settle(&self) -> (bool, bool) {
         let mut waiting = lock(&self.waiting);
-        waiting.is_announced = !(waiting.commands.is_empty() && waiting.reads.is_empty());
-        waiting.is_announced
+        waiting.are_commands_announced = !waiting.commands.is_empty();
+        waiting.are_reads_announced = !waiting.reads.is_empty();
+        (waiting.are_commands_announced, waiting.are_reads_announced)
     }
 
     /// Passes work on to the task.

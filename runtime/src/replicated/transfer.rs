@@ -525,9 +525,10 @@ async fn fetch_from<S: Runtime>(
         let Some(part) = parts.pop_front() else {
             return Err(refused());
         };
-        let limit = match arriving.len {
-            0 => COPY_TIMEOUT,
-            _ => PART_TIMEOUT,
+        // The host may copy its state when the first byte after the head is read.
+        let limit = match arriving.len <= size.head {
+            true => COPY_TIMEOUT,
+            false => PART_TIMEOUT,
         };
         let Answer::Part { bytes, sum } = wait(context, voter, part, limit).await? else {
             return Err(io::Error::other("it gave the state up"));
