@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use quorate_core::balance::{
     Affinity, Choice, Distance, HotSpot, HotSpots, InFlight, NoTarget, Pick, Report, Request,
-    Routes, Snapshot, Viewpoint,
+    Routes, Snapshot, Tried, Viewpoint,
 };
 use quorate_core::control::Strategy;
 use quorate_core::id::{Epoch, NodeId, Peer};
@@ -307,7 +307,7 @@ impl Router {
     pub(crate) fn pick(
         &self,
         request: &Request,
-        tried: Option<NodeId>,
+        tried: Tried,
         hot: &mut Vec<HotSpot>,
     ) -> Result<RoutedTarget, NoTarget> {
         let now = (self.clock)();

@@ -46,7 +46,7 @@ pub use hot_spots::{COUNTERS, HOT_PER_SECOND, HotSpot, HotSpots};
 pub use load::{InFlight, Report};
 pub use offer::{CAPACITY_DEFAULT, CAPACITY_MAX, Change, OFFER_KEY, Offer};
 pub use request::{NoTarget, Request};
-pub use routes::{Pick, Routes, Viewpoint};
+pub use routes::{Pick, Routes, Tried, Viewpoint};
 
 use crate::cluster::Cluster;
 use crate::control::Strategy;

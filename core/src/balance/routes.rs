@@ -178,9 +178,11 @@ struct PickContext {
     now: Time,
     turn: u64,
     priority: Priority,
-    /// The node that has just failed to serve the request.
-    tried: Option<NodeId>,
+    tried: Tried,
 }
+
+/// The last two nodes that failed to serve a request; twice the same after its first attempt.
+pub type Tried = Option<[NodeId; 2]>;
 
 /// How busy a node may be for a request of this priority.
 const fn busy_max(priority: Priority) -> u16 {
@@ -586,8 +588,8 @@ impl<H> Routes<H> {
         self.pick_excluding(request, now, turn, None, false)
     }
 
-    /// The same, for a request that `tried` has just failed to serve. If its table or key `is_hot`,
-    /// all nodes that have the table take part, the owner too.
+    /// The same, for a request that the `tried` nodes have failed to serve. If its table or key
+    /// `is_hot`, all nodes that have the table take part, the owner too.
     ///
     /// # Errors
     /// [`NoTarget`] says why there is none.
@@ -597,7 +599,7 @@ impl<H> Routes<H> {
         request: &Request,
         now: Time,
         turn: u64,
-        tried: Option<NodeId>,
+        tried: Tried,
         is_hot: bool,
     ) -> Result<Pick<'_, H>, NoTarget> {
         let context = |tried| PickContext {
@@ -863,7 +865,8 @@ impl<H> Routes<H> {
     /// What speaks against a node.
     fn verdict(&self, index: usize, context: &PickContext) -> Verdict {
         let node = &self.nodes[index];
-        let is_tried = |tried| self.snapshot.targets()[index].peer.node == tried;
+        let is_tried =
+            |tried: [NodeId; 2]| tried.contains(&self.snapshot.targets()[index].peer.node);
         let load = node.entry.load();
         if load.is_busier(busy_max(context.priority), context.now) {
             Verdict::Busy

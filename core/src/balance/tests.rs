@@ -892,7 +892,7 @@ fn other_zone_comes_before_another_data_centre_when_the_own_zone_is_avoided() {
             }
             table.use_strategy(Strategy::LocalityAware);
             assert_eq!(table.shares(&ANY(), 20, 3), [20, 0, 0]);
-            let tried = avoid(&mut table);
+            let tried = avoid(&mut table).map(|node| [node; 2]);
             for word in 0..20 {
                 let pick = table.routes.pick_excluding(&ANY(), NOW, word, tried, false);
                 let picked = pick.map(|it| it.target().peer);
@@ -1189,6 +1189,20 @@ fn owner_reads_while_its_only_replica_fails() {
     assert_eq!(table.shares(&Request::read("orders"), 10, 2), [0, 10]);
     (0..5).for_each(|_| table.begin_at(2).failed(table.now));
     assert_eq!(table.shares(&Request::read("orders"), 10, 2), [10, 0]);
+}
+
+#[test]
+fn owner_reads_when_both_replicas_were_tried() {
+    let mut table = Table::of(3);
+    table.learn([1, 2, 3].map(|node| offered(node, [has(Some("p"), &["orders"])])));
+    table.learn([granted("p", 1, 5)]);
+    let (request, tried) = (Request::read("orders"), Some([2, 3].map(NodeId)));
+    for turn in 0..10 {
+        let pick = table
+            .routes
+            .pick_excluding(&request, NOW, turn, tried, false);
+        assert_eq!(pick.map(|it| it.target().peer), Ok(peer(1)));
+    }
 }
 
 #[test]

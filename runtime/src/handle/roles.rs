@@ -414,9 +414,11 @@ impl<S: Runtime> HeldRole<S> {
     ///
     /// This node loses the role as soon as it proposes the move. If that fails, or the future is
     /// dropped, the node [releases](Self::release) the role in the background, so it may go to
-    /// another node than `to`. The node keeps the role after [`Error::Unreachable`], and if the
-    /// role is placed on the leader and leadership does not move: see
+    /// another node than `to`. The node keeps the role after [`Error::Unreachable`]: see
     /// [`acquired`](RoleHandle::acquired).
+    ///
+    /// A role that is placed on the leader stays here until leadership has moved. If the future is
+    /// dropped before that, the next leader takes an exclusive role only after its lease.
     ///
     /// # Errors
     /// As [`switch_over`](RoleHandle::switch_over).

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::balance::{Change, NoTarget, Request, Snapshot};
+use quorate_core::balance::{Change, NoTarget, Request, Snapshot, Tried};
 use quorate_core::control::{self, Strategy};
 use quorate_core::fixed::Permille;
 use quorate_core::id::{NodeId, RoleName};
@@ -83,16 +83,17 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error::NoTarget`] when no node can serve the request, with the reason. [`Error::NoVoters`]
     /// when the request needs a role's holder and the cluster has no voters to choose one.
+    /// [`Error`] when the node is not running.
     pub fn pick(&self, request: &Request) -> Result<RoutedTarget, Error> {
         self.pick_excluding(request, None)
     }
 
-    fn pick_excluding(
-        &self,
-        request: &Request,
-        tried: Option<NodeId>,
-    ) -> Result<RoutedTarget, Error> {
+    fn pick_excluding(&self, request: &Request, tried: Tried) -> Result<RoutedTarget, Error> {
         let context = &self.running()?.context;
+        if context.mailbox.is_closed() {
+            // The table would never change again.
+            return Err(self.stop_reason());
+        }
         let mut hot_spots = Vec::new();
         let picked = context.router.pick(request, tried, &mut hot_spots);
         for hot_spot in hot_spots {
@@ -125,7 +126,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ) -> Result<Payload, Error> {
         let router = &self.running()?.context.router;
         let until = self.now() + request.timeout;
-        let mut tried = None;
+        let mut tried: Tried = None;
         router.allow_retries();
         for left in (0..TRIES).rev() {
             let target = match self.pick_excluding(request, tried) {
@@ -167,7 +168,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             if !is_undone || left == 0 || self.now() >= until || !router.may_retry() {
                 return Err(error);
             }
-            tried = Some(node);
+            tried = Some([node, tried.map_or(node, |[last, _]| last)]);
         }
         Err(Error::NoTarget(NoTarget::NoNode))
     }

@@ -183,6 +183,7 @@ async fn drained_leader_has_handed_over_and_answered_its_requests<S: Runtime>() 
         assert_ne!(chosen, Ok(old), "requests avoid it");
     }
     all[index].shutdown().await;
+    assert_eq!(all[index].route(&Request::default()), Err(Error::Stopped));
     let sessions = others.sessions();
     for id in ids {
         let resumed = with_timeout(&runtime, "resume", sessions.resume(id)).await;
