@@ -245,7 +245,7 @@ fn same_table_and_turn_lead_to_the_same_choice() {
     }
     let explanation = table.pick(&ANY(), 7).unwrap().explain().to_string();
     assert!(
-        explanation.starts_with("routes v1, random 0x7, adaptive (30 %"),
+        explanation.starts_with("routes v1, turn 0x7, adaptive (30 %"),
         "{explanation}"
     );
     assert!(
