@@ -5,7 +5,7 @@ mod endpoints;
 
 use std::hint::black_box;
 
-use quorate_core::health::routes::{LinkTable, PeerPath, Routes};
+use quorate_core::health::routes::{DetourSelector, LinkTable, PeerPath};
 use quorate_core::health::{LINKS_MAX, PublishedLink};
 use quorate_core::id::NodeId;
 use quorate_core::seed::{Seed, Stream};
@@ -42,7 +42,11 @@ fn routes(rounds: u32) -> Vec<Figure> {
     let figure = |(nodes, most)| {
         let (links, table, paths) = published(nodes);
         let me = NodeId(1);
-        let check = |_| drop(black_box(Routes::default().check(me, &paths, &table)));
+        let check = |_| {
+            drop(black_box(
+                DetourSelector::default().check(me, &paths, &table),
+            ))
+        };
         let read = |_| {
             let all = links.iter().flatten();
             black_box(all.map(|link| u64::from(link.latency)).sum::<u64>());

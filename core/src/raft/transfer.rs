@@ -36,7 +36,7 @@ pub(super) struct Transfer {
     to: NodeId,
     why: TransferCause,
     /// The host waits for an answer.
-    is_offset_known: bool,
+    is_asked: bool,
     is_timeout_now_sent: bool,
     give_up_at: Time,
 }
@@ -61,7 +61,7 @@ impl Transfer {
     fn report_end(&self, outcome: Result<(), TransferRefused>, out: &mut Vec<Output>) {
         let to = self.to;
         out.push(Output::Note(Notice::TransferEnded { to, outcome }));
-        if self.is_offset_known {
+        if self.is_asked {
             out.push(Output::Transferred(outcome.map(|()| to)));
         }
     }
@@ -204,7 +204,7 @@ impl Raft {
             state.transfer = Some(Transfer {
                 to,
                 why,
-                is_offset_known: why == TransferCause::Asked,
+                is_asked: why == TransferCause::Asked,
                 is_timeout_now_sent: false,
                 give_up_at: now + self.config.election_timeout_max,
             });

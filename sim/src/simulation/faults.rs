@@ -329,9 +329,7 @@ impl Simulation {
         self.links.end_cuts();
         for from in 0..self.hosts.len() {
             for to in 0..self.hosts.len() {
-                if groups[from].is_some() && groups[from] == groups[to] {
-                    self.links.open(from, to);
-                } else {
+                if groups[from].is_none() || groups[from] != groups[to] {
                     self.links.close(from, to, until);
                 }
             }

@@ -28,6 +28,7 @@ impl FaultPeriod<'_> {
             (Fault::Cut(links) | Fault::Network(links, _), Fault::Mend(_)) => {
                 is_mended && !links.from.is_empty() && !links.to.is_empty()
             }
+            (Fault::Hostile(..), _) => false,
             (fault, Fault::Mend(_)) => is_mended && !fault.is_of_network(),
             (_, _) => false,
         }
