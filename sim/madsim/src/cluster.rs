@@ -29,7 +29,8 @@ pub struct Cluster {
     down: BTreeSet<u64>,
     /// Each closed direction, and the faults that keep it closed.
     cuts: BTreeMap<(u64, u64), BTreeSet<usize>>,
-    paused: BTreeSet<u64>,
+    /// Each paused node, and the fault that paused it last.
+    paused: BTreeMap<u64, usize>,
     started: Instant,
     /// What has been observed.
     pub record: Arc<Mutex<Record>>,
@@ -58,6 +59,7 @@ impl Cluster {
                 seed: plan.seed,
                 interval: duration(plan.workload.interval),
                 transfers: plan.workload.transactions.map(duration),
+                senders: plan.workload.senders,
                 bank: Bank::new(record.clone()),
                 certificates,
                 durable_log: Arc::default(),
@@ -87,7 +89,7 @@ impl Cluster {
                 madsim::task::spawn(client);
             }
         }
-        let (down, cuts, paused) = (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
+        let (down, cuts, paused) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
         Cluster {
             machines,
             down,
@@ -144,6 +146,13 @@ impl Cluster {
         !self.down.contains(&node)
     }
 
+    /// Runs a task on a node, whose connections it then dials from.
+    pub async fn run_on(&self, node: u64, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(machine) = self.machines.get(&node) {
+            let _killed = machine.handle.spawn(task).await;
+        }
+    }
+
     /// Kills a node's process.
     pub fn crash(&mut self, node: u64) {
         let Some(machine) = self.machines.get(&node) else {
@@ -165,14 +174,17 @@ impl Cluster {
         }
     }
 
-    /// Stops or resumes a node's tasks.
-    pub fn pause(&mut self, node: u64, paused: bool) {
-        let Some(machine) = self.machine(node) else {
-            return;
-        };
-        if paused && self.paused.insert(node) {
+    /// A fault stops a node's tasks.
+    pub fn pause(&mut self, node: u64, fault: usize) {
+        if let Some(machine) = self.machine(node) {
+            self.paused.insert(node, fault);
             Handle::current().pause(machine);
-        } else if !paused && self.paused.remove(&node) {
+        }
+    }
+
+    /// Lets a paused node go on.
+    pub fn resume(&mut self, node: u64) {
+        if let Some(machine) = self.paused.remove(&node).and(self.machine(node)) {
             Handle::current().resume(machine);
         }
     }
@@ -205,8 +217,11 @@ impl Cluster {
         }
     }
 
-    /// Opens the directions that only this fault keeps closed.
-    pub fn open_cuts_of(&mut self, fault: usize) {
+    /// Ends a fault's pause, and opens the directions that only it keeps closed.
+    pub fn end_fault(&mut self, fault: usize) {
+        if let Some((&node, _)) = self.paused.iter().find(|(_, by)| **by == fault) {
+            self.resume(node);
+        }
         let all = self.cuts.iter_mut();
         let ended =
             all.filter_map(|(pair, by)| (by.remove(&fault) && by.is_empty()).then_some(*pair));
@@ -218,8 +233,8 @@ impl Cluster {
     /// Opens every direction, starts and resumes every process.
     pub fn heal_everything(&mut self) {
         self.heal_all();
-        for node in self.paused.clone() {
-            self.pause(node, false);
+        for node in self.paused.clone().into_keys() {
+            self.resume(node);
         }
         for node in self.down.clone() {
             self.restart(node);
@@ -241,10 +256,11 @@ impl Cluster {
         }
     }
 
-    /// Whether a client still waits for an answer, or a host for the end of a transaction.
+    /// Whether a client still waits for an answer, or a host for a transaction or a send.
     pub fn clients_are_busy(&self) -> bool {
         let mut hosts = self.machines.values().map(|machine| &machine.node_fixture);
         hosts.any(|host| lock(&host.client).busy || host.bank.open_transactions() > 0)
+            || lock(&self.record).sends.are_pending()
     }
 
     fn machine(&self, node: u64) -> Option<Machine> {

@@ -15,8 +15,6 @@ pub enum Step {
     Over(usize),
     /// The return of a crashed node.
     Restart(u64),
-    /// The end of a pause.
-    Resume(u64),
 }
 
 /// Performs one step. Returns its follow-up steps, each with a delay in milliseconds.
@@ -30,15 +28,11 @@ pub fn take(cluster: &mut Cluster, step: &Step) -> Vec<(u64, Step)> {
             over.into_iter().chain(next).collect()
         }
         Step::Over(number) => {
-            cluster.open_cuts_of(*number);
+            cluster.end_fault(*number);
             Vec::new()
         }
         Step::Restart(node) => {
             cluster.restart(*node);
-            Vec::new()
-        }
-        Step::Resume(node) => {
-            cluster.pause(*node, false);
             Vec::new()
         }
     }
@@ -76,17 +70,8 @@ fn apply_fault(
                 cluster.restart(node);
             }
         }
-        Fault::Pause(who) => {
-            let node = cluster.resolve(*who)?;
-            cluster.pause(node, true);
-            return scheduled
-                .lasts
-                .map(|lasts| (lasts.ms(), Step::Resume(node)));
-        }
-        Fault::Resume(who) => {
-            let node = cluster.resolve(*who)?;
-            cluster.pause(node, false);
-        }
+        Fault::Pause(who) => cluster.pause(cluster.resolve(*who)?, number),
+        Fault::Resume(who) => cluster.resume(cluster.resolve(*who)?),
         Fault::Network(..)
         | Fault::Hostile(..)
         | Fault::Calm(_)

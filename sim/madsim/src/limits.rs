@@ -124,10 +124,7 @@ fn head(plan: &Plan) -> Vec<(&'static str, &'static str)> {
         found.push(("readers", "it has none"));
     }
     if plan.workload.messages != quiet.workload.messages {
-        found.push(("messages", "its hosts send none"));
-    }
-    if plan.workload.senders.is_some() {
-        found.push(("senders", "it has none"));
+        found.push(("messages", "its hosts send only what `senders` do"));
     }
     if plan.mutant.is_some() {
         found.push(("mutant", "its build has no mutants"));

@@ -22,6 +22,8 @@ mod run;
 #[cfg(madsim)]
 mod runtime;
 #[cfg(madsim)]
+mod senders;
+#[cfg(madsim)]
 mod services;
 #[cfg(madsim)]
 mod verdict;

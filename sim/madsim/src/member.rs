@@ -8,10 +8,12 @@ use madsim::time::sleep;
 use quorate_core::id::{ClientId, Epoch, RequestId, RoleName};
 use quorate_core::seed::Seed;
 use quorate_runtime::{ClusterEvent, NodeId, Placement, control};
+use quorate_sim::plan::Senders;
 
 use crate::certificates::Certificates;
 use crate::disk::{DurableLog, SimDisk};
 use crate::runtime::ClusterNetworkManager;
+use crate::senders;
 use crate::services::{self, Bank};
 use crate::verdict::Record;
 
@@ -37,6 +39,8 @@ pub struct NodeFixture {
     pub interval: Duration,
     /// The pause of the host between two transfers, if it makes any.
     pub transfers: Option<Duration>,
+    /// Its senders of messages, if it has any.
+    pub senders: Option<Senders>,
     /// Its account.
     pub bank: Bank,
     /// Its certificate and key.
@@ -108,6 +112,9 @@ pub async fn run_node(node_fixture: NodeFixture) {
         let transfers = services::transfer(node_fixture.clone(), manager.clone(), interval);
         madsim::task::spawn(transfers);
     }
+    if let Some(workload) = node_fixture.senders {
+        senders::start(&node_fixture, &manager, workload);
+    }
     write(&node_fixture, &manager).await;
     // The process ends with its first task, and the node must outlive its client.
     std::future::pending::<()>().await;
@@ -126,6 +133,7 @@ async fn start(node_fixture: &NodeFixture) -> Result<ClusterNetworkManager, Stri
         .identity(identity)
         .voters((1..=node_fixture.voters).map(NodeId))
         .role(primary(), Placement::Leader)
+        .configure(|config| config.transport.message_bytes_max = senders::MESSAGE_BYTES_MAX)
         .disk(Box::new(disk))
         .participant(node_fixture.bank.clone())
         .seed(Seed::from_number(node_fixture.seed).part(node_fixture.node))

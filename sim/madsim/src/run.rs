@@ -44,7 +44,7 @@ async fn run_plan(plan: Plan) -> Report {
     let (heal_ms, end_ms) = (plan.heal.unwrap_or(plan.end).ms(), plan.end.ms());
     let (mut now_ms, mut number) = (0, steps.len());
     while let Some(((at_ms, _), step)) = steps.pop_first() {
-        if at_ms >= heal_ms {
+        if at_ms > heal_ms {
             break;
         }
         cluster.advance(at_ms.saturating_sub(now_ms)).await;

@@ -14,6 +14,7 @@ use quorate_sim::trace::Trace;
 
 use crate::cluster::Cluster;
 use crate::member;
+use crate::senders::{self, Sends};
 
 /// How long after the end of the plan the last answers may take.
 pub const DRAIN_TIMEOUT_MS: u64 = 15_000;
@@ -33,6 +34,8 @@ pub struct Record {
     counted: u64,
     /// Whether each transaction was committed.
     transactions: BTreeMap<TransactionId, bool>,
+    /// What the hosts have sent each other.
+    pub sends: Sends,
     violations: Vec<(&'static str, String)>,
 }
 
@@ -48,6 +51,7 @@ impl Record {
             crashes: 0,
             counted: 0,
             transactions: BTreeMap::new(),
+            sends: Sends::default(),
             violations: Vec::new(),
         }
     }
@@ -119,7 +123,8 @@ impl Record {
         self.leaders.last_key_value().map(|(_, leader)| leader.0)
     }
 
-    fn trace(&mut self, line: &str) {
+    /// Adds a line to the trace hash.
+    pub fn trace(&mut self, line: &str) {
         let nanos = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);
         self.trace_hash.note(nanos, &line);
         self.events += 1;
@@ -137,6 +142,7 @@ pub struct Report {
     acknowledged: u64,
     committed: usize,
     counted: u64,
+    arrived: usize,
     /// Checker and text.
     pub violations: Vec<(&'static str, String)>,
 }
@@ -159,6 +165,7 @@ impl Report {
                 "acknowledged": self.acknowledged,
                 "transactions_committed": self.committed,
                 "session_requests": self.counted,
+                "sends_arrived": self.arrived,
                 "violations": violations,
             });
             println!("{report}");
@@ -166,14 +173,15 @@ impl Report {
         }
         println!(
             "{} seed {} on madsim: {} events, {} leaders, {} writes acknowledged, {} transactions \
-             committed, {} requests in sessions",
+             committed, {} requests in sessions, {} sends arrived",
             self.name,
             self.seed,
             self.events,
             self.leaders,
             self.acknowledged,
             self.committed,
-            self.counted
+            self.counted,
+            self.arrived
         );
         for (checker, what) in &self.violations {
             println!("violation of {checker}: {what}");
@@ -184,7 +192,7 @@ impl Report {
 }
 
 /// Runs the final checks: progress since the heal, no lost or repeated write, agreeing member
-/// lists, fencing of the first epoch, the accounts, and the plan's expectations.
+/// lists, fencing of the first epoch, the accounts, the sends, and the plan's expectations.
 pub async fn check_final_state(plan: &Plan, cluster: &Cluster, healed: u64) -> Report {
     let mut found = Vec::new();
     let acknowledged = cluster.acknowledged();
@@ -203,6 +211,7 @@ pub async fn check_final_state(plan: &Plan, cluster: &Cluster, healed: u64) -> R
     }
     check_fencing(cluster, &mut found).await;
     check_accounts(plan, cluster, &mut found);
+    check_sends(plan, cluster, &mut found).await;
     check_expectations(plan, cluster, acknowledged, &mut found);
     let mut record = member::lock(&cluster.record);
     record.violations.append(&mut found);
@@ -215,11 +224,26 @@ pub async fn check_final_state(plan: &Plan, cluster: &Cluster, healed: u64) -> R
         acknowledged,
         committed: record.transactions.values().filter(|it| **it).count(),
         counted: record.counted,
+        arrived: record.sends.arrived(),
         violations: std::mem::take(&mut record.violations),
     }
 }
 
 type Found = Vec<(&'static str, String)>;
+
+async fn check_sends(plan: &Plan, cluster: &Cluster, found: &mut Found) {
+    found.extend(member::lock(&cluster.record).sends.violation());
+    for node in cluster.nodes() {
+        if let Some(host) = cluster.node_fixture(node).filter(|it| it.senders.is_some())
+            && let Some(manager) = cluster.manager(node)
+        {
+            let filled = host.clone();
+            let to = node % plan.nodes + 1;
+            let fill = async move { senders::fill_inbox(&filled, &manager, to).await };
+            cluster.run_on(node, fill).await;
+        }
+    }
+}
 
 fn check_expectations(plan: &Plan, cluster: &Cluster, acknowledged: u64, found: &mut Found) {
     let record = member::lock(&cluster.record);
