@@ -124,6 +124,19 @@ async fn drain_fails_if_the_quorum_needs_the_node() {
 }
 
 #[tokio::test]
+async fn only_voter_is_not_drained() {
+    let cluster = Cluster::new(1).await;
+    let text = cluster
+        .ask("drain", "n1")
+        .await
+        .expect_err("nobody is left");
+    assert!(
+        text.contains("only voter") && !cluster.nodes[0].is_draining(),
+        "{text}"
+    );
+}
+
+#[tokio::test]
 async fn drain_of_a_holder_during_a_pause_needs_force() {
     let cluster = Cluster::new(2).await;
     let (first, role) = (&cluster.nodes[0], cluster.nodes[0].role("writer"));

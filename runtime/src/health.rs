@@ -99,6 +99,12 @@ impl HealthCheckResult {
         let mut problems = Vec::from_iter(view.rejection());
         problems.extend(problem_of_boot(status.me, members));
         problems.extend(problems_of_voters(status, quorum, members));
+        if view.is_disk_stalled {
+            let node = status.me.node;
+            problems.push(format!(
+                "the disk of {node} completes no write: check its device"
+            ));
+        }
         problems.extend_from_slice(state_problems);
         problems.extend(problems_of_members(members));
         problems.extend(problem_of_partition(&view.partition));

@@ -120,6 +120,9 @@ pub(crate) struct PublishedView {
     pub(crate) role_lease_end: Option<Time>,
     /// This node is to give its roles away.
     pub(crate) is_draining: bool,
+    /// This node drains, but the other voters reach a majority only through it.
+    pub(crate) is_only_bridge: bool,
+    pub(crate) is_disk_stalled: bool,
     /// The last rolling restart.
     pub(crate) restart_plan: Option<RestartPlan>,
     /// The boots that have asked to drain.
@@ -154,6 +157,7 @@ impl PublishedView {
             None => node.quorum(),
         };
         let placement = node.control().state().placement();
+        let is_draining = placement.is_draining(node.me());
         let specs = || node.config().roles.iter().chain(&placement.roles);
         let same_specs = before.filter(|before| before.role_specs.iter().eq(specs()));
         PublishedView {
@@ -177,7 +181,9 @@ impl PublishedView {
             },
             expired_roles: placement.expired.keys().cloned().collect(),
             role_lease_end: node.role_lease_end(),
-            is_draining: placement.is_draining(node.me()),
+            is_draining,
+            is_only_bridge: is_draining && node.is_only_bridge(),
+            is_disk_stalled: node.is_disk_stalled(),
             restart_plan: placement.restart.clone(),
             draining: placement.draining.clone(),
             pause: placement.pause.map(|(began, _)| began),
@@ -303,6 +309,8 @@ pub(crate) mod tests {
             expired_roles: BTreeSet::new(),
             role_lease_end: None,
             is_draining: false,
+            is_only_bridge: false,
+            is_disk_stalled: false,
             restart_plan: None,
             draining: BTreeMap::new(),
             pause: None,

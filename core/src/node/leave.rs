@@ -35,8 +35,7 @@ pub(super) struct Leave {
 impl Node {
     /// The host wants to leave.
     pub(super) fn on_leave(&mut self, ticket: Ticket) {
-        let others: Vec<NodeId> = self.raft.voters().except(self.me.node).collect();
-        if self.health.is_only_bridge(&others, &self.membership) {
+        if self.view().is_only_bridge() {
             return self.reply(ticket, Err(Refusal::OnlyBridge));
         }
         self.leaving = Some(Leave {

@@ -1,5 +1,7 @@
 //! Read-only getters over a node, for drivers, the simulator's checkers and tests.
 
+use alloc::vec::Vec;
+
 use super::{Node, Quorum, Status, ValidConfig};
 use crate::control::Control;
 use crate::gossip::Gossip;
@@ -139,6 +141,20 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.node.leaving.is_some()
+    }
+
+    /// Whether the other voters reach a majority only through this node.
+    #[must_use]
+    pub fn is_only_bridge(&self) -> bool {
+        let node = self.node;
+        let others: Vec<NodeId> = node.raft.voters().except(node.me.node).collect();
+        node.health.is_only_bridge(&others, &node.membership)
+    }
+
+    /// Whether the disk has completed no write since it was reported as stalled.
+    #[must_use]
+    pub fn is_disk_stalled(&self) -> bool {
+        self.node.is_disk_stalled
     }
 
     /// Which bootstrap and generation of the cluster the node's log belongs to.

@@ -228,6 +228,8 @@ impl<S: Runtime> Endpoints<S> {
             "requests": self.requests(),
             "unanswered": self.context.inbox.serving().pending(),
             "drained": self.context.inbox.serving().is_drained(),
+            "only_bridge": view.is_only_bridge,
+            "disk_stalled": view.is_disk_stalled,
             "strategy": self.context.router.strategy().to_string(),
             "sessions": {
                 "held": services.sessions.sessions,

@@ -617,6 +617,11 @@ async fn stalled_disk_is_reported_and_acknowledges_nothing() {
         () = stalled => {}
         answer = &mut proposal => panic!("acknowledged without a disk: {answer:?}"),
     }
+    let health = node.health_check().await.to_string();
+    assert!(
+        health.contains("the disk of n1 completes no write"),
+        "{health}"
+    );
     disk.is_stuck.store(false, Ordering::SeqCst);
     disk.unblock.notify_one();
     let barrier = with_timeout(&TokioRuntime::default(), "the answer", proposal).await;

@@ -53,7 +53,8 @@ pub(crate) struct Voters {
     /// Make a member a voter, such as n4.
     #[arg(long, value_name = "NODE", value_parser = node)]
     add: Vec<NodeId>,
-    /// Demote a voter to a learner.
+    /// Demote a voter to a learner. The leader promotes it again if too few voters are left for
+    /// `voter_management.target`.
     #[arg(long, value_name = "NODE", value_parser = node)]
     remove: Vec<NodeId>,
 }
@@ -307,6 +308,11 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             "{drained} may lead and hold roles again\n"
         )));
     }
+    // That node may not have applied a pause yet.
+    catch_up(&client).await?;
+    if client.status().await?.voters.is_only(drained) {
+        return Err(format!("{drained} is the only voter: no other node can take over").into());
+    }
     let before = cluster(&client).await?;
     let is_holder = members_of(&before).any(|it| it["node"] == drained.0 && holds_roles(it));
     if let Some(pause) = before["pause"]
@@ -349,13 +355,20 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
              on draining"
         )
     };
-    let cluster = timeout(options.timeout, handed_over)
+    let after = timeout(options.timeout, handed_over)
         .await
         .map_err(late)??;
+    if cluster(&itself).await?["only_bridge"] == true {
+        return Err(format!(
+            "{drained} is drained, but do not stop it: the other voters reach each other only \
+             through it. See `quorate links`; `--end` ends the drain"
+        )
+        .into());
+    }
     let stays = |voter: NodeId| {
         let is_well = |it: &Value| it["state"] == "alive" && it["drains"] != true;
-        let is_well = members_of(&cluster).any(|it| it["node"] == voter.0 && is_well(it));
-        is_well && voter != drained && cluster["restart"]["current"] != voter.0
+        let is_well = members_of(&after).any(|it| it["node"] == voter.0 && is_well(it));
+        is_well && voter != drained && after["restart"]["current"] != voter.0
     };
     let voters = client.status().await?.voters;
     let mut voting = Vec::new();
@@ -370,7 +383,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     let advice = if !voters.contains(drained) || voters.reached(|it| voting.contains(&it)) {
         "stop it"
     } else if voters.iter().count() < 3
-        && members_of(&cluster)
+        && members_of(&after)
             .filter(|it| it["state"] != "dead")
             .count()
             < 3
@@ -380,7 +393,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     } else {
         return Err(format!(
             "{drained} is drained, but do not stop it: the cluster would lose its quorum, because \
-             other voters are missing, silent, draining or without their disks. See `quorate \
+             other voters are missing, silent, draining or without working disks. See `quorate \
              status`; `--end` ends the drain"
         )
         .into());
@@ -391,14 +404,14 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     )))
 }
 
-/// Asks a voter itself: one that has lost its disk is alive, but does not vote.
+/// Asks a voter itself: one whose disk is lost or hangs is alive, but does not vote.
 async fn can_vote(target: &Target, voter: &Member) -> bool {
-    let status = async {
+    let asked = async {
         let client = target.connect_to([voter.address]).await.ok()?;
-        client.status().await.ok()
+        let is_stalled = cluster(&client).await.ok()?["disk_stalled"] == true;
+        Some(!is_stalled && client.status().await.ok()?.waiting.is_none())
     };
-    let status = timeout(Duration::from_secs(3), status).await;
-    matches!(status, Ok(Some(Status { waiting: None, .. })))
+    matches!(timeout(Duration::from_secs(3), asked).await, Ok(Some(true)))
 }
 
 pub(crate) async fn pause(options: &Pause) -> Result<Report> {
@@ -433,6 +446,7 @@ pub(crate) async fn level(options: &LevelOptions) -> Result<Report> {
     let client = options.target.connect().await?;
     if let Some(to) = options.raise.map(Level) {
         decide(&client, control::Command::RaiseLevel { to }).await?;
+        catch_up(&client).await?;
     }
     let status = client.status().await?;
     let (Level(level), Level(newest)) = (status.level, status.levels.max);

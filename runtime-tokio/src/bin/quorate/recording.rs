@@ -46,14 +46,17 @@ pub(crate) async fn run(options: &Recording) -> Result<Report> {
         Recording::Fetch { target, name, out } => (target, name, out),
     };
     let client = target.connect().await?;
-    let newest = match name {
-        Some(name) => Some(name.clone()),
-        None => list(&client)
-            .await?
-            .pop()
-            .and_then(|it| Some(it["name"].as_str()?.to_owned())),
-    };
-    let name = newest.ok_or("the node has no recordings")?;
+    let is_meant = |it: &Value| name.as_ref().is_none_or(|name| it["name"] == **name);
+    let listed = list(&client)
+        .await?
+        .into_iter()
+        .rfind(is_meant)
+        .unwrap_or_default();
+    let newest = listed["name"].as_str().map(str::to_owned);
+    let name = name
+        .clone()
+        .or(newest)
+        .ok_or("the node has no recordings")?;
     if Path::new(&name).file_name() != Some(name.as_ref()) {
         return Err(format!("{name:?} is no name of a recording").into());
     }
@@ -75,6 +78,13 @@ pub(crate) async fn run(options: &Recording) -> Result<Report> {
     while !piece.is_empty() {
         file.write_all(&piece)?;
         at += piece.len();
+        // Over a slow link, a recording that is being written grows between any two pieces.
+        if listed["bytes"]
+            .as_u64()
+            .is_some_and(|bytes| at as u64 >= bytes)
+        {
+            break;
+        }
         piece = client.page(&format!("/recordings/{name}/{at}")).await?;
     }
     fs::rename(part, &path)?;
