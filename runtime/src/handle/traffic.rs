@@ -422,6 +422,7 @@ fn shared_dial<S: Runtime>(
             // `dial` also serves the connection, so it outlives the attempt in a task of its own.
             let (sender, ended) = async_channel::bounded(1);
             let dial = connecting::dial(shared.clone(), address, Some(target), false);
+            let dial = Box::pin(dial);
             shared
                 .tasks
                 .spawn(async move { sender.try_send(dial.await) });
