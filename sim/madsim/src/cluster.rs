@@ -159,8 +159,8 @@ impl Cluster {
             return;
         };
         if self.down.insert(node) {
-            lock(&machine.node_fixture.client).manager = None;
-            lock(&self.record).crashes += 1;
+            let manager = lock(&machine.node_fixture.client).manager.take();
+            lock(&self.record).failed.extend(manager.map(|it| it.me()));
             Handle::current().kill(machine.handle.id());
         }
     }
