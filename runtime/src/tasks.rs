@@ -38,7 +38,7 @@ impl<S: Runtime> Tasks<S> {
     pub(crate) fn spawn<T: Send>(&self, task: impl Future<Output = T> + Send + 'static) {
         let token = self.token().clone();
         if let Some(token) = token {
-            // The block would hold an unboxed task twice, and that of a connection has 20 KB.
+            // The async block would store an unboxed future twice, and a connection's has 20 KB.
             let task = Box::pin(task);
             self.runtime.spawn(async move {
                 let _result = task.await;

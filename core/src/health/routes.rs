@@ -66,8 +66,8 @@ impl MemberLinks {
     }
 }
 
-/// How the members are linked, as they publish it. Each member has an index, so
-/// that comparing routes needs no search.
+/// How the members are linked, as they publish it. Each member has an index, so that comparing
+/// routes needs no search.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LinkTable {
     indices: IdMap<NodeId, u16>,

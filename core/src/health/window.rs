@@ -123,7 +123,7 @@ impl Window {
             sum += u64::from(took);
             (longest, second) = (longest.max(took), second.max(longest.min(took)));
         }
-        // By nearest rank, one of a hundred may be longer, and none of fewer.
+        // By nearest rank, p99 is the second longest of 100 samples, and the longest of fewer.
         let count = self.ring.len();
         let p99 = if count < WINDOW { longest } else { second };
         Latency {

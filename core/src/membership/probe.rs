@@ -247,7 +247,7 @@ impl Membership {
             return;
         };
         let is_new = !self.is_refused(now, node);
-        // From now on the word of others counts.
+        // From now on the reports of others count.
         self.lost_links.set(node, now);
         self.relays.end(now, node);
         let prober = &mut self.prober;

@@ -370,7 +370,7 @@ impl Table {
         }
     }
 
-    /// Adds an entry to the fingerprints, the addresses and the tombstones. The entry that it
+    /// Adds an entry to the Merkle tree, the addresses and the tombstones. The entry that it
     /// replaces may be taken out afterwards.
     fn index(&mut self, node: NodeId, entry: &Entry) {
         if entry.state.is_live() {

@@ -473,8 +473,7 @@ impl Session {
         let window = &mut self.send_windows[priority.index()];
         let bytes_max = self.config.queue_bytes_max;
         let is_within = queue.has_room(needed, bytes_max);
-        // A reply may exceed the bound, because no sender waits with it. Two messages in a row
-        // never exceed it.
+        // A reply may exceed the bound, because no sender waits with it. The next one may not.
         let may_exceed = kind == Kind::Reply && !queue.is_exceeded && queue.room(bytes_max) > 0;
         let has_room = is_within || may_exceed;
         let is_limited = has_window(kind);

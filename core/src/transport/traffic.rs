@@ -50,9 +50,9 @@ pub struct Traffic<W> {
     connections: usize,
     address: Option<SocketAddr>,
     /// Set while there is no connection.
-    absence: Option<Disconnected>,
-    /// The absence that the present connection ended, when it did, and `Session::arrived` then.
-    last_absence: Option<(Disconnected, Time, u64)>,
+    disconnected: Option<Disconnected>,
+    /// The disconnection before the present connection, its end, and `Session::arrived` then.
+    last_disconnected: Option<(Disconnected, Time, u64)>,
 }
 
 /// How a send ended.
@@ -135,8 +135,8 @@ impl<W> Traffic<W> {
             boot: 0,
             connections: 0,
             address: None,
-            absence: None,
-            last_absence: None,
+            disconnected: None,
+            last_disconnected: None,
         }
     }
 
@@ -160,7 +160,7 @@ impl<W> Traffic<W> {
         outgoing: Outgoing<'_>,
     ) -> Result<u64, SubmitError> {
         let first = self.waiters_of(priority).next();
-        let is_line_empty = first.is_none();
+        let has_no_waiter = first.is_none();
         let first = first.filter(|_| !self.is_stuck(priority));
         let waiting_len = first.map_or(0, |(_, len)| *len);
         let submitted = (self.session).submit_behind(now, priority, outgoing, waiting_len);
@@ -173,7 +173,7 @@ impl<W> Traffic<W> {
                 // refusal, perhaps hours ago.
                 let streamed = self.session.stream_frames(priority);
                 let has_credit = self.session.has_credit(priority);
-                let is_stale = |it: Backlog| is_line_empty || it.streamed != streamed;
+                let is_stale = |it: Backlog| has_no_waiter || it.streamed != streamed;
                 if self.backlogs[class].is_none_or(|it| has_credit && is_stale(it)) {
                     let until = Some(now + self.give_up_after());
                     self.backlogs[class] = Some(Backlog { until, streamed });
@@ -386,8 +386,8 @@ impl<W> Traffic<W> {
     pub fn on_connected(&mut self, now: Time, address: SocketAddr) {
         self.connections += 1;
         self.address = Some(address);
-        if let Some(absence) = self.absence.take() {
-            self.last_absence = Some((absence, now, self.session.arrived()));
+        if let Some(disconnected) = self.disconnected.take() {
+            self.last_disconnected = Some((disconnected, now, self.session.arrived()));
         }
     }
 
@@ -403,16 +403,16 @@ impl<W> Traffic<W> {
         let arrived = self.session.arrived();
         let is_useless =
             |(_, end, before): &_| now.since(*end) < retry_interval && arrived == *before;
-        let last = self.last_absence.take().filter(is_useless);
+        let last = self.last_disconnected.take().filter(is_useless);
         let pause = match is_lost {
             true => Duration::ZERO,
             false => retry_interval,
         };
-        let absence = Disconnected {
+        let disconnected = Disconnected {
             dial: now + pause,
             end: now + self.give_up_after(),
         };
-        self.absence = Some(last.map_or(absence, |(absence, ..)| absence));
+        self.disconnected = Some(last.map_or(disconnected, |(disconnected, ..)| disconnected));
     }
 
     /// A boot of the peer is declared dead. Unless a later one has them, the requests that have
@@ -463,15 +463,15 @@ impl<W> Traffic<W> {
         if let Some(Stall::Failed(lost)) = stall {
             self.waiters.pass_on(Output::Lost(lost), sink);
         }
-        let Some(absence) = &mut self.absence else {
+        let Some(disconnected) = &mut self.disconnected else {
             return stall;
         };
-        let (is_due, is_over) = (absence.dial <= now, absence.end <= now);
+        let (is_due, is_over) = (disconnected.dial <= now, disconnected.end <= now);
         if is_due {
-            absence.dial = now + self.session.config().retry_interval;
+            disconnected.dial = now + self.session.config().retry_interval;
         }
         if is_over {
-            self.absence = None;
+            self.disconnected = None;
         }
         let has_failed = matches!(stall, Some(Stall::Failed(_)));
         if has_failed || is_over && self.session.unacked_frames() > 0 {
@@ -514,8 +514,8 @@ impl<W> Traffic<W> {
         if let Some((at, _)) = self.waiters.deadlines.first() {
             include(*at);
         }
-        if let Some(absence) = &self.absence {
-            include(absence.dial.min(absence.end));
+        if let Some(disconnected) = &self.disconnected {
+            include(disconnected.dial.min(disconnected.end));
         }
         if let Some(at) = self.send_timeout.round_end {
             include(at);

@@ -20,9 +20,9 @@ use crate::runtime::Runtime;
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Joins a cluster through `seeds`, the addresses of some of its members. Returns when one of
-    /// them, or another node that connects meanwhile, has sent its members, and keeps trying in the
-    /// background. This node's own addresses are ignored, so all nodes can use the same list. If no
-    /// other address remains, it returns at once.
+    /// them, or another node that connects meanwhile, has sent its members. This node keeps trying
+    /// in the background. This node's own addresses are ignored, so all nodes can use the same
+    /// list. If no other address remains, it returns at once.
     ///
     /// The nodes of `voters` may be started in any order, even minutes apart. Until they have
     /// bootstrapped the cluster, this returns `Ok` after `membership.join_timeout` even if no seed

@@ -153,8 +153,8 @@ impl<S: Runtime> Sessions<S> {
     ///
     /// A bucket of sessions moves when its backup has them all, which
     /// [`Status::copied_in`](sessions::Status::copied_in) estimates. Requests go on meanwhile.
-    /// Without a quorum it waits for one. If the future is dropped, the moves that have begun go
-    /// on.
+    /// Without a quorum the call waits for one. If the future is dropped, the moves that have begun
+    /// go on.
     ///
     /// # Errors
     /// [`Error::NoSessionBackup`] when no other node can take the sessions for

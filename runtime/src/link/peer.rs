@@ -361,9 +361,9 @@ impl Peer {
             Err(SubmitError::Full) => {}
             done => return done,
         }
-        let place = self.lock().traffic.enqueue_waiter(priority, len);
-        let _in_line = InLine { peer: self, place };
-        let gives_up = || self.lock().traffic.has_timed_out(place);
+        let key = self.lock().traffic.enqueue_waiter(priority, len);
+        let _blocked = BlockedSender { peer: self, key };
+        let gives_up = || self.lock().traffic.has_timed_out(key);
         let submit_or_give_up = || match submit() {
             Err(SubmitError::Full) if gives_up() => Ok(Err(SubmitError::Full)),
             Err(SubmitError::Full) => Err(SubmitError::Full),
@@ -485,15 +485,15 @@ impl fmt::Debug for Peer {
     }
 }
 
-/// A sender that waits for room. Dropping it leaves the line.
-struct InLine<'a> {
+/// A sender that waits for room. Dropping it dequeues the waiter.
+struct BlockedSender<'a> {
     peer: &'a Peer,
-    place: WaiterKey,
+    key: WaiterKey,
 }
 
-impl Drop for InLine<'_> {
+impl Drop for BlockedSender<'_> {
     fn drop(&mut self) {
-        let frees_room = self.peer.lock().traffic.dequeue_waiter(self.place);
+        let frees_room = self.peer.lock().traffic.dequeue_waiter(self.key);
         if frees_room {
             self.peer.wake_senders();
         }

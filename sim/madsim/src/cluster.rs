@@ -161,6 +161,7 @@ impl Cluster {
         if self.down.insert(node) {
             let manager = lock(&machine.node_fixture.client).manager.take();
             lock(&self.record).failed.extend(manager.map(|it| it.me()));
+            lock(&self.record).sends.on_crash(node);
             Handle::current().kill(machine.handle.id());
         }
     }

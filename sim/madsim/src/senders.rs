@@ -4,9 +4,9 @@
 //! buffers of long messages and streams. Each send has a number, and bytes that follow from it.
 //!
 //! * I1: a send arrives at most once, and whole.
-//! * I2: one that failed as certainly not done never arrives. One that succeeded does, unless its
-//!   receiver crashes.
-//! * I3: every send ends, and afterwards each inbox has all its room again.
+//! * I2: a send whose error says that it was not done never arrives. One that succeeded arrives,
+//!   unless its receiver crashes.
+//! * I3: every send ends, and afterwards the shared room of each inbox is free again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +32,7 @@ const CANCEL_MAX: Duration = Duration::from_millis(20);
 pub struct Sends {
     /// By their numbers.
     all: Vec<Tracked>,
-    /// How often each node has started.
+    /// How often each node has crashed. A send to a node that is down is meant for its next boot.
     boots: BTreeMap<u64, u64>,
 }
 
@@ -63,11 +63,16 @@ impl Sends {
         self.all.len() - 1
     }
 
+    /// A node's process ends.
+    pub fn on_crash(&mut self, node: u64) {
+        *self.boots.entry(node).or_default() += 1;
+    }
+
     fn boot(&self, node: u64) -> u64 {
         self.boots.get(&node).copied().unwrap_or(0)
     }
 
-    /// Whether a process has not crashed since. Boot 0 is a node that had not started yet.
+    /// Whether a process has not crashed since.
     fn runs(&self, (node, boot): (u64, u64)) -> bool {
         self.boot(node) == boot
     }
@@ -101,7 +106,6 @@ impl Sends {
 
 /// Starts the senders and the readers of one boot of a host.
 pub fn start(host: &NodeFixture, manager: &ClusterNetworkManager, senders: Senders) {
-    *lock(&host.record).sends.boots.entry(host.node).or_default() += 1;
     for _ in 0..senders.per_node {
         spawn(keep_sending(host.clone(), manager.clone(), senders));
     }
@@ -186,7 +190,7 @@ pub async fn fill_inbox(host: &NodeFixture, manager: &ClusterNetworkManager, to:
         )
     });
     for (number, sent) in sends {
-        let result = sent.await.ok();
+        let result = timeout(ATTEMPT * 10, sent).await.ok().and_then(Result::ok);
         if result != Some(Ok(())) {
             let what = format!("the idle n{to} takes no long message: {result:?}");
             lock(&host.record).violate("link_memory_bounded", what);
@@ -224,7 +228,7 @@ fn on_ended(host: &NodeFixture, number: usize, result: Option<Result<(), Error>>
     });
 }
 
-/// The number of a send, and then a count that goes on from it.
+/// `len` bytes in blocks of 512. Each block begins with a counter, which starts at `number`.
 fn bytes_of(number: usize, len: usize) -> Vec<u8> {
     // Blocks, because the engine may be built without optimization.
     let mut bytes = Vec::with_capacity(len + 512);

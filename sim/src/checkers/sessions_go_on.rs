@@ -120,7 +120,7 @@ impl Checker {
     /// of `replica`, if it has one, has `done` requests applied.
     ///
     /// # Errors
-    /// The client has replies to more, and no later owner has given them.
+    /// The replica lacks an acknowledged request, and no later owner has saved the session.
     pub fn switches_over(
         &self,
         client: usize,

@@ -232,7 +232,7 @@ impl Simulation {
         context.endpoint.waiting.push_back(QueuedSend {
             id,
             choice,
-            place: None,
+            waiter: None,
             sender,
         });
     }

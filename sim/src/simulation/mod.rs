@@ -108,7 +108,7 @@ pub struct Simulation {
     pub now: u64,
     /// The scheduled events.
     pub queue: Queue,
-    /// The faults to come, by index, and `None` for the heal. The next one is the last.
+    /// The faults to come, by index, and `None` for the heal; in reverse order.
     plan_events: Vec<Option<usize>>,
     plan: Plan,
     hosts: Vec<Host>,

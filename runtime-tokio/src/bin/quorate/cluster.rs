@@ -19,6 +19,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::output::{Report, Result};
 
+/// A node knows that its disk hangs when a write has taken 500 ms.
+const STALL_NOTICED: Duration = Duration::from_millis(600);
+
 /// Whom to ask, and as whom.
 #[derive(Args)]
 pub(crate) struct Target {
@@ -308,7 +311,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             "{drained} may lead and hold roles again\n"
         )));
     }
-    // That node may not have applied a pause yet.
+    // The node that answers may not have applied a pause yet.
     catch_up(&client).await?;
     if client.status().await?.voters.is_only(drained) {
         return Err(format!("{drained} is the only voter: no other node can take over").into());
@@ -331,18 +334,20 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         control::Command::Placement(PlacementCommand::Drain { peer }),
     )
     .await?;
+    let decided_at = Instant::now();
     let itself = options.target.connect_to([member.address]).await?;
     let handed_over = async {
         loop {
             let own = cluster(&itself).await?;
             let sessions = &own["sessions"];
             let has_sessions = sessions["buckets"] != 0 || sessions["backups"].as_u64() > Some(0);
-            // This question is one of them. Those that clients send after the drain do not count.
+            // This query is itself an unanswered request. Those after the drain do not count.
             let has_requests = own["unanswered"].as_u64() > Some(1) && own["drained"] != true;
             let cluster = cluster(&client).await?;
             let is_busy =
                 |it: &Value| it["node"] == drained.0 && (it["leads"] == true || holds_roles(it));
-            let is_current = cluster["applied"].as_u64() >= Some(index);
+            let is_current =
+                [&cluster, &own].map(|it| it["applied"].as_u64() >= Some(index)) == [true; 2];
             if is_current && !has_sessions && !has_requests && !members_of(&cluster).any(is_busy) {
                 return Ok::<_, Box<dyn std::error::Error>>(cluster);
             }
@@ -371,6 +376,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         is_well && voter != drained && after["restart"]["current"] != voter.0
     };
     let voters = client.status().await?.voters;
+    // In an idle cluster, the drain's entry is the first write that a disk can hang on.
+    sleep(STALL_NOTICED.saturating_sub(decided_at.elapsed())).await;
     let mut voting = Vec::new();
     for other in client.members().await? {
         if voters.contains(other.node)

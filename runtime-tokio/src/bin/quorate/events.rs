@@ -36,7 +36,7 @@ pub(crate) struct Restart {
     /// Restart only these nodes, such as n1,n2.
     #[arg(long, value_name = "NODES", value_parser = node, value_delimiter = ',')]
     nodes: Vec<NodeId>,
-    /// How long a restarted node must be well before the next one's turn.
+    /// How long a restarted node must be healthy before the next one's turn.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     verify: Duration,
     /// How long one node may take.

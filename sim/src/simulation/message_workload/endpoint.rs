@@ -70,8 +70,8 @@ pub(super) struct Endpoint {
 pub(super) struct QueuedSend {
     pub(super) id: u64,
     pub(super) choice: Choice,
-    /// Its place in line, once it has found no room.
-    pub(super) place: Option<WaiterKey>,
+    /// Its key among the waiters, once it has found no room.
+    pub(super) waiter: Option<WaiterKey>,
     /// The index of its sender.
     pub(super) sender: usize,
 }

@@ -25,7 +25,7 @@ impl EndpointContext<'_> {
         self.write_streams();
     }
 
-    /// Submits waiting sends. Those that find no room wait in line.
+    /// Submits waiting sends. Those that find no room become waiters.
     fn send_waiting(&mut self) {
         for mut send in mem::take(&mut self.endpoint.waiting) {
             if !matches!(send.choice.kind, Kind::Stream | Kind::Long) {
@@ -37,15 +37,15 @@ impl EndpointContext<'_> {
                     self.traffic
                         .enqueue_waiter(send.choice.class, send.choice.len)
                 };
-                let place = *send.place.get_or_insert_with(join);
-                if !self.traffic.has_timed_out(place) {
+                let waiter = *send.waiter.get_or_insert_with(join);
+                if !self.traffic.has_timed_out(waiter) {
                     self.endpoint.waiting.push_back(send);
                     continue;
                 }
             }
-            if let Some(place) = send.place {
-                // The later ones in line are tried next anyway.
-                self.traffic.dequeue_waiter(place);
+            if let Some(waiter) = send.waiter {
+                // The later waiters are tried next anyway.
+                self.traffic.dequeue_waiter(waiter);
             }
             self.senders[send.sender].waiting -= 1;
             if let Err(error) = submitted {
