@@ -167,6 +167,8 @@ fn learner_cannot_change_voters_or_roles_and_removes_only_itself() {
         };
         assert_eq!(outcome, Err(Refused::NeedsVoter { leader }), "{command:?}");
     }
+    let control = cluster.node(1).view().control().state();
+    assert!(control.removed().is_empty() && control.roles().is_empty());
     let resolve = control::Command::Transactions(control::TransactionCommand::Resolve {
         epoch: Epoch(1),
         numbers: Vec::new(),
@@ -175,8 +177,6 @@ fn learner_cannot_change_voters_or_roles_and_removes_only_itself() {
     let answer = decide(&mut cluster, 4, resolve);
     let is_taken = matches!(answer, Ok(Answer::Applied { outcome: Ok(_), .. }));
     assert!(is_taken, "it asks without closing the epoch: {answer:?}");
-    let control = cluster.node(1).view().control().state();
-    assert!(control.removed().is_empty() && control.roles().is_empty());
     let command = control::Command::RemoveNode { node: NodeId(4) };
     let request = None;
     cluster.command(4, Command::Propose { request, command });
