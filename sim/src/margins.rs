@@ -6,7 +6,7 @@
 
 use crate::checkers::Checkers;
 use crate::expect::{Claim, Count, Expectation, When};
-use crate::plan::{Fault, Hostile, NodeCommand, Plan, ScheduledFault, Who};
+use crate::plan::{Fault, Hostile, NodeCommand, Plan, Who};
 use crate::span::Span;
 
 /// When the first reader begins.
@@ -74,8 +74,12 @@ fn is_met_at_once(expectation: &Expectation) -> bool {
 }
 
 fn hostile_voter(plan: &Plan) -> Option<String> {
-    let may_vote = |it: &&ScheduledFault| matches!(it.fault, Fault::Hostile(Who::Role(_), kind) if kind != Hostile::Client);
-    let fault = plan.faults.iter().find(may_vote)?;
+    let fault = plan.faults.iter().find(|it| {
+        let Fault::Hostile(who, kind) = it.fault else {
+            return false;
+        };
+        matches!(who, Who::Role(_)) && kind != Hostile::Client
+    })?;
     Some(format!(
         "`{fault}` may hit a voter, and Raft does not tolerate one that lies"
     ))

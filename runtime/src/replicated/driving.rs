@@ -258,8 +258,11 @@ mod tests {
     fn read_does_not_wait_behind_commands() {
         let (slots, mut machines) = (Slots::default(), Machines::default());
         let slot = slots.get(&MachineName::new("texts").unwrap());
+        let mut callers = Vec::new();
         for nth in 0..=ENTRIES_IN_FLIGHT {
-            assert_eq!(slot.add_command(b"x", oneshot::channel().0, 1024), Ok(true));
+            let (waiter, caller) = oneshot::channel();
+            callers.push(caller);
+            assert_eq!(slot.add_command(b"x", waiter, 1024), Ok(true));
             machines.served.push(slot.clone());
             let proposed = std::iter::from_fn(|| machines.next()).count();
             assert_eq!(proposed, usize::from(nth < ENTRIES_IN_FLIGHT));

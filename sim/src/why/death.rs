@@ -73,7 +73,12 @@ impl Explanation<'_> {
         let is_asked = self.record.all[begun].event().is_some();
         self.add(begun, if is_asked { "command" } else { "process" });
         let node = peer.node;
-        let asks = |it: &TraceEvent| matches!(&it.what, What::FaultInjected { hits, .. } if hits == &[node]);
+        let asks = |it: &TraceEvent| {
+            let What::FaultInjected { hits, .. } = &it.what else {
+                return false;
+            };
+            hits == &[node]
+        };
         if let Some(asked) = self.last(begun, asks) {
             self.add(asked, if is_asked { "command" } else { "fault" });
         }
