@@ -159,8 +159,8 @@ impl Cluster {
             return;
         };
         if self.down.insert(node) {
-            let manager = lock(&machine.node_fixture.client).manager.take();
-            lock(&self.record).failed.extend(manager.map(|it| it.me()));
+            lock(&machine.node_fixture.client).manager = None;
+            lock(&self.record).crashes += 1;
             lock(&self.record).sends.on_crash(node);
             Handle::current().kill(machine.handle.id());
         }

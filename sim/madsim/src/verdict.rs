@@ -3,10 +3,10 @@
 //! The checkers of `des` see inside the state machines. These checks see only what a host sees, and
 //! report violations under the same names.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use madsim::time::Instant;
-use quorate_core::id::{Peer, Term};
+use quorate_core::id::Term;
 use quorate_runtime::{ClusterEvent, NodeId, TransactionId, control};
 use quorate_sim::expect::{Claim, Count};
 use quorate_sim::plan::Plan;
@@ -28,9 +28,8 @@ pub struct Record {
     leaders: BTreeMap<Term, NodeId>,
     /// Writes refused for their epoch.
     refused: u64,
-    /// The processes that have crashed, or that the leader has declared dead. A session must
-    /// survive a single one.
-    pub failed: BTreeSet<Peer>,
+    /// The number of crashes so far. A session must survive a single one.
+    pub crashes: u64,
     /// Requests that sessions counted.
     counted: u64,
     /// Whether each transaction was committed.
@@ -49,7 +48,7 @@ impl Record {
             events: 0,
             leaders: BTreeMap::new(),
             refused: 0,
-            failed: BTreeSet::new(),
+            crashes: 0,
             counted: 0,
             transactions: BTreeMap::new(),
             sends: Sends::default(),
@@ -61,11 +60,6 @@ impl Record {
     pub fn note(&mut self, node: u64, event: &ClusterEvent) {
         if member::is_traced(event) {
             self.trace(&format!("n{node} {event:?}"));
-        }
-        if let ClusterEvent::Died { peer, .. } = event
-            && self.leader() == Some(node)
-        {
-            self.failed.insert(*peer);
         }
         let ClusterEvent::LeaderChanged {
             term,
@@ -110,9 +104,11 @@ impl Record {
     /// A session is lost.
     pub fn lost(&mut self, client: u64) {
         self.trace(&format!("client {client} lost its session"));
-        if self.failed.len() < 2 {
-            let failed = &self.failed;
-            let text = format!("the session of client {client} is lost with only {failed:?}");
+        if self.crashes < 2 {
+            let text = format!(
+                "the session of client {client} is lost after {} crashes",
+                self.crashes
+            );
             self.violate("sessions_go_on", text);
         }
     }
