@@ -280,7 +280,8 @@ impl<S: Runtime> Client<S> {
     /// As [`ask`](Self::ask). [`Error::Timeout`] also when the host of that node does not run one
     /// of the replicated states: ask another node. `Refusal::Busy` when the cluster writes faster
     /// than the backup is read. [`Error::TooLargeForBackup`] when a state has more than 16 MiB on
-    /// disk, which a backup cannot hold.
+    /// disk, which a backup cannot hold. [`Error::WrongAnswer`] when this version cannot read the
+    /// cluster's snapshot.
     pub async fn backup(&self) -> Result<Backup, Error> {
         for _ in 0..BACKUP_ATTEMPTS {
             let mut part = self.backup_part(0).await?;
@@ -290,9 +291,9 @@ impl<S: Runtime> Client<S> {
                 if assembly.is_whole() {
                     let cluster = self.inner.context.name.cluster.clone();
                     let snapshot = assembly.finish().ok_or(Error::WrongAnswer)?;
-                    // A snapshot of a later version is checked when it is restored.
-                    let states = durable::read(&snapshot).map(|it| it.machines);
-                    for (name, state) in states.unwrap_or_default() {
+                    // A later version may have written it, and left a large state out.
+                    let read = durable::read(&snapshot).map_err(|_| Error::WrongAnswer)?;
+                    for (name, state) in read.machines {
                         if let Some(KeptApart { len: bytes, .. }) = kept_apart(&state) {
                             return Err(Error::TooLargeForBackup { name, bytes });
                         }

@@ -402,8 +402,8 @@ pub enum Error {
         /// The log index at which the command took effect.
         index: LogIndex,
     },
-    /// The node returned the wrong kind of answer. This is a bug in this library.
-    #[error("the node gave an answer to another question; please report this")]
+    /// This version cannot use the node's answer. If the node's is the same, that is a bug.
+    #[error("cannot use the node's answer; if both sides run the same version, please report this")]
     WrongAnswer,
 }
 

@@ -2,9 +2,8 @@
 
 use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -82,8 +81,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) halted: OnceLock<String>,
     pub(crate) registry: Registry,
     pub(crate) limiter: Arc<ConnectionLimiter>,
-    /// Connections of others that this node forwards.
-    pub(crate) relayed: Arc<AtomicUsize>,
+    /// The caller's host and the target of each connection that this node forwards.
+    pub(crate) relayed: Mutex<Vec<(IpAddr, NodeId)>>,
     pub(crate) refusals: Refusals,
 }
 
@@ -145,7 +144,7 @@ impl<S: Runtime> NodeContext<S> {
             halted: OnceLock::new(),
             registry: Registry::default(),
             limiter,
-            relayed: Arc::default(),
+            relayed: Mutex::default(),
             refusals: Refusals::default(),
         };
         (Arc::new(context), finished)

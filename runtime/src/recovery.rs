@@ -63,11 +63,16 @@ impl Survivor {
     }
 }
 
-/// A later number than that of any generation before.
-fn next_generation(last: Generation) -> Generation {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    let since = since.map_or(0, |since| since.as_micros());
-    Generation(u64::try_from(since).unwrap_or(0)).max(last.next())
+/// A later number than any epoch before, lost ones included. An epoch is a generation plus a log
+/// index, and a cluster writes less than an entry a microsecond, so the time is such a number.
+/// Where the clock is behind the last generation, it goes further than any log.
+fn next_generation(last: Generation, now: SystemTime) -> Generation {
+    let since = now.duration_since(UNIX_EPOCH);
+    let micros = since.map_or(0, |it| u64::try_from(it.as_micros()).unwrap_or(0));
+    Generation(match micros > last.0 {
+        true => micros,
+        false => last.0.saturating_add(1 << 40),
+    })
 }
 
 /// Reads a log, and changes nothing.
@@ -80,7 +85,7 @@ pub(crate) async fn examine(log: &mut dyn Disk, name: &Name) -> Result<Survivor,
 pub(crate) async fn recover(log: &mut dyn Disk, name: &Name) -> Result<Survivor, DiskError> {
     let loaded = disk::recover(log, name).await?;
     let survivor = Survivor::of(name, &loaded, log)?;
-    let generation = next_generation(survivor.generation);
+    let generation = next_generation(survivor.generation, SystemTime::now());
     disk::write(log, recovery::recover(&loaded, name.node, generation)).await?;
     Ok(survivor)
 }
@@ -102,8 +107,24 @@ pub(crate) async fn restore(
     if state.state.removed().contains_key(&name.node) {
         return Err(DiskError::Removed { node: name.node });
     }
-    let generation = next_generation(state.state.generation());
+    let generation = next_generation(state.state.generation(), SystemTime::now());
     disk::recover(log, name).await?;
     let writes = recovery::restore(&backup.snapshot, boot_by_clock(), name.node, generation);
     disk::write(log, writes).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn generation_exceeds_lost_epochs_although_the_clock_is_not_set() {
+        let (day, last) = (Duration::from_secs(86_400), Generation(86_400_000_000));
+        let lost_epoch = last.0 + 1_000_000_000;
+        for now in [UNIX_EPOCH - day, UNIX_EPOCH, UNIX_EPOCH + 2 * day] {
+            assert!(next_generation(last, now).0 > lost_epoch, "{now:?}");
+        }
+    }
 }

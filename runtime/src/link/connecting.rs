@@ -91,10 +91,17 @@ async fn serve_accepted<S: Runtime>(
         Some(Ok(Some(Preamble::Forwarded(relay)))) => Some(relay),
         Some(Ok(Some(Preamble::Forward { to, is_detour }))) => {
             permit.on_authenticated();
-            let first = socket.read_buffer.bytes().to_vec();
-            let ends = (socket.reader, socket.writer);
-            let to = (to, is_detour);
-            return relay::forward(&context, address.ip(), to, &first, ends).await;
+            let (node, from) = (context.name.node, address.ip());
+            let Some(target) = relay::admit(&context, (from, to), is_detour) else {
+                return tracing::debug!(%node, %from, %to, "a connection was not forwarded");
+            };
+            if context.limiter.is_at(to, target.ip()) {
+                return relay::forward(&context, (from, to), is_detour, target, socket).await;
+            }
+            // A dial shows whether the target is there (`relay`, I2). The caller tries again.
+            drop(socket);
+            dial(context, target, Some(to), false).await;
+            return;
         }
         Some(Err(error)) => {
             return tracing::debug!(node = %context.name.node, %address, %error, "no handshake");
@@ -234,7 +241,8 @@ async fn run_connection<S: Runtime>(
     // Behind a relay it is somewhere else.
     if connection.peer().external().is_none() && origin.relay().is_none() {
         let limiter = &context.limiter;
-        limiter.on_authenticated(connection.node(), address.ip());
+        let is_dialed = matches!(origin, Origin::Dialed { .. });
+        limiter.on_authenticated(connection.node(), address.ip(), is_dialed);
     }
     context.registry.register(&connection);
     // A change of the settings in between has not found it in the registry.

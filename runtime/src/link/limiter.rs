@@ -43,8 +43,9 @@ struct Counts {
     waiting: BTreeMap<u64, Waiting>,
     next: u64,
     addresses: BTreeMap<IpAddr, PerAddress>,
-    /// Where each node was last authenticated.
-    members: BTreeMap<NodeId, IpAddr>,
+    /// Where each node was last authenticated, in a connection that this node accepted (`false`) or
+    /// dialled (`true`). A node may listen on one address and connect from another.
+    members: BTreeMap<(NodeId, bool), IpAddr>,
     rejected: u64,
 }
 
@@ -147,17 +148,19 @@ impl ConnectionLimiter {
         self.lock().rejected
     }
 
-    /// Whether this is the address where a node was last authenticated.
+    /// Whether this is an address where a node was last authenticated.
     pub(crate) fn is_at(&self, node: NodeId, at: IpAddr) -> bool {
-        self.lock().members.get(&node) == Some(&at.to_canonical())
+        let counts = self.lock();
+        let mut known = counts.members.range((node, false)..=(node, true));
+        known.any(|(_, known)| *known == at.to_canonical())
     }
 
     /// A node was authenticated at an address.
-    pub(crate) fn on_authenticated(&self, node: NodeId, at: IpAddr) {
+    pub(crate) fn on_authenticated(&self, node: NodeId, at: IpAddr, is_dialed: bool) {
         // An IPv4 address has another form where a socket takes both kinds.
         let at = at.to_canonical();
         let mut counts = self.lock();
-        counts.members.insert(node, at);
+        counts.members.insert((node, is_dialed), at);
         if let Some(it) = counts.addresses.get_mut(&at) {
             it.is_member = true;
         }
@@ -165,7 +168,7 @@ impl ConnectionLimiter {
 
     /// A node is gone, so its address has no places of its own for its sake.
     pub(crate) fn forget(&self, node: NodeId) {
-        self.lock().members.remove(&node);
+        self.lock().members.retain(|(it, _), _| *it != node);
     }
 
     fn lock(&self) -> MutexGuard<'_, Counts> {
@@ -288,13 +291,26 @@ mod tests {
         let limiter = limiter();
         let unknown: Vec<Permit> = (1..=6).map(|last| admit(&limiter, last)).collect();
         assert!(limiter.admit(NOW, address(7)).is_err());
-        limiter.on_authenticated(NodeId(7), address(7));
+        limiter.on_authenticated(NodeId(7), address(7), false);
         let member = [7, 7, 7].map(|last| admit(&limiter, last));
         assert!(limiter.admit(NOW, address(7)).is_err());
         assert!(!unknown.iter().chain(&member).any(is_revoked));
         // They do not count among the unknown either.
         drop(unknown);
         let _unauthenticated: Vec<Permit> = (1..=6).map(|last| admit(&limiter, last)).collect();
+    }
+
+    #[test]
+    fn node_that_listens_on_one_address_and_connects_from_another_is_at_both() {
+        let (limiter, node) = (limiter(), NodeId(7));
+        let is_at = || [1, 2, 3].map(|last| limiter.is_at(node, address(last)));
+        limiter.on_authenticated(node, address(1), false);
+        limiter.on_authenticated(node, address(2), true);
+        assert_eq!(is_at(), [true, true, false]);
+        limiter.on_authenticated(node, address(3), false);
+        assert_eq!(is_at(), [false, true, true]);
+        limiter.forget(node);
+        assert_eq!(is_at(), [false; 3]);
     }
 
     #[test]

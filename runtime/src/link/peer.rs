@@ -228,6 +228,11 @@ impl Peer {
         Ok(())
     }
 
+    /// Changes when a session ends, and with it all that was under way.
+    pub(crate) fn session_generation(&self) -> SessionGeneration {
+        self.lock().reassembly.generation
+    }
+
     /// The longest message or request in one piece.
     pub(crate) fn plain_bytes_max(&self) -> usize {
         self.lock().traffic.session.plain_bytes_max()

@@ -11,27 +11,37 @@
 //! These 13 bytes come before the first TLS record, which begins with another byte. They are a hint
 //! and protect nothing: who is at the other end is known from its certificate alone.
 //!
-//! A relay forwards for hosts where a live member has authenticated, to live members, at most
-//! [`RELAYED_MAX`] connections at a time, and none while it leaves the cluster. While it drains, it
-//! forwards only for nodes that have no direct route.
+//! A relay cannot authenticate the caller, so it goes by addresses:
+//!
+//! * I1: it forwards from a host where a live member has authenticated, and ends the connection
+//!   when that is no longer so. A removed node keeps none.
+//! * I2: it connects only to a host where the target has authenticated. Otherwise a member could
+//!   announce the address of any service and send bytes to it.
+//! * I3: it forwards at most [`RELAYED_MAX`] connections, and [`RELAYED_PER_ROUTE_MAX`] from one
+//!   host to one node. They count against the relay's address there, which needs room for its own.
+//!
+//! It accepts none while it leaves the cluster. While it drains, it forwards only for nodes that
+//! have no direct route.
 
 use std::io;
-use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_lite::future::try_zip;
+use futures_lite::future::{or, try_zip};
 use quorate_core::health::Relay;
 use quorate_core::id::NodeId;
 use quorate_core::transport::Config;
 
+use super::connection_task::Socket;
 use super::read_buffer::ReadBuffer;
 use crate::node_context::NodeContext;
 use crate::runtime::{Reader, Runtime, Writer};
 
 /// Connections that a node forwards at a time.
 const RELAYED_MAX: usize = 64;
+/// Connections that it forwards from one host to one node.
+const RELAYED_PER_ROUTE_MAX: usize = 8;
 /// The first bytes of a preamble. No TLS record starts with them.
 const MAGIC: &[u8; 4] = b"QRLY";
 const LEN: usize = MAGIC.len() + 1 + 8;
@@ -105,45 +115,63 @@ pub(super) async fn read_preamble(
     }
 }
 
-/// Counts one connection, for as long as it is forwarded.
-struct Relayed(Arc<AtomicUsize>);
+/// The caller's host and the target of a forwarded connection.
+type Route = (IpAddr, NodeId);
 
-impl Relayed {
-    fn count(count: &Arc<AtomicUsize>) -> Option<Relayed> {
-        let relayed = Relayed(count.clone());
-        (count.fetch_add(1, Ordering::Relaxed) < RELAYED_MAX).then_some(relayed)
+/// Counts one connection, for as long as it is forwarded (I3).
+struct Relayed<'a>(&'a Mutex<Vec<Route>>, Route);
+
+impl<'a> Relayed<'a> {
+    fn count(all: &'a Mutex<Vec<Route>>, route: Route) -> Option<Relayed<'a>> {
+        let mut routes = all.lock().unwrap_or_else(PoisonError::into_inner);
+        let same = routes.iter().filter(|it| **it == route).count();
+        (routes.len() < RELAYED_MAX && same < RELAYED_PER_ROUTE_MAX).then(|| {
+            routes.push(route);
+            Relayed(all, route)
+        })
     }
 }
 
-impl Drop for Relayed {
+impl Drop for Relayed<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        let mut routes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(at) = routes.iter().position(|it| *it == self.1) {
+            routes.swap_remove(at);
+        }
     }
 }
 
-/// Forwards a connection to a member until both of its ends have closed it. `first` is what has
-/// arrived of it already.
+/// The address of the target, if it is a live member, and the caller's host has one, too (I1).
+fn target_of<S: Runtime>(context: &NodeContext<S>, (from, to): Route) -> Option<SocketAddr> {
+    let view = context.published.view()?;
+    let mut live = view.members.iter().filter(|it| it.state.is_live());
+    let target = live.clone().find(|it| it.node == to)?;
+    let is_member = live.any(|it| context.limiter.is_at(it.node, from));
+    is_member.then_some(target.address)
+}
+
+/// The address to forward to, if this node takes another connection. The caller checks I2.
+pub(super) fn admit<S: Runtime>(
+    context: &NodeContext<S>,
+    route: Route,
+    is_detour: bool,
+) -> Option<SocketAddr> {
+    let view = context.published.view()?;
+    let is_closed = view.is_leaving || is_detour && view.is_draining;
+    target_of(context, route).filter(|_| !is_closed)
+}
+
+/// Forwards a connection to a member until both of its ends have closed it.
 pub(super) async fn forward<S: Runtime>(
     context: &NodeContext<S>,
-    from: IpAddr,
-    (to, is_detour): (NodeId, bool),
-    first: &[u8],
-    (mut reader, mut writer): (S::Reader, S::Writer),
+    (from, to): Route,
+    is_detour: bool,
+    target: SocketAddr,
+    mut caller: Socket<S>,
 ) {
     let node = context.name.node;
-    let view = context.published.view();
-    let members = view
-        .iter()
-        .filter(|view| !(view.is_leaving || is_detour && view.is_draining));
-    let members = members.flat_map(|view| view.members.iter());
-    let mut live = members.filter(|member| member.state.is_live());
-    let target = live.clone().find(|member| member.node == to);
-    let (Some(target), Some(_relayed), true) = (
-        target.map(|target| target.address),
-        Relayed::count(&context.relayed),
-        live.any(|member| context.limiter.is_at(member.node, from)),
-    ) else {
-        return tracing::debug!(%node, %from, %to, "a connection was not forwarded");
+    let Some(_relayed) = Relayed::count(&context.relayed, (from, to)) else {
+        return tracing::debug!(%node, %from, %to, "a connection was not forwarded: too many");
     };
     let limit = context.transport.hello_timeout;
     let connecting = context.runtime.connect(target);
@@ -151,18 +179,24 @@ pub(super) async fn forward<S: Runtime>(
         return tracing::debug!(%node, %from, %to, "a connection was not forwarded: no answer");
     };
     tracing::debug!(%node, %from, %to, "forwards a connection");
-    let (mut their_reader, mut their_writer) = context.runtime.split(stream);
+    let mut callee = Socket::new(context, stream);
     let there = async {
-        their_writer
-            .write_all(&Preamble::Forwarded(Relay { node, is_detour }).encode())
-            .await?;
-        their_writer.write_all(first).await?;
-        copy(context, &mut reader, &mut their_writer).await
+        let preamble = Preamble::Forwarded(Relay { node, is_detour }).encode();
+        callee.writer.write_all(&preamble).await?;
+        callee.writer.write_all(caller.read_buffer.bytes()).await?;
+        copy(context, &mut caller.reader, &mut callee.writer).await
     };
-    let back = copy(context, &mut their_reader, &mut writer);
+    let back = copy(context, &mut callee.reader, &mut caller.writer);
+    let revoked = async {
+        while target_of(context, (from, to)).is_some() {
+            context.runtime.sleep(context.transport.idle_timeout).await;
+        }
+        Err(io::ErrorKind::PermissionDenied.into())
+    };
     // Both directions end by themselves: a socket that is closed with unread bytes resets the
     // connection, and the last words on their way there are lost.
-    let _ended = context.tasks.until_stopped(try_zip(there, back)).await;
+    let forwarded = or(try_zip(there, back), revoked);
+    let _ended = context.tasks.until_stopped(forwarded).await;
 }
 
 async fn copy<S: Runtime>(
@@ -239,6 +273,20 @@ mod tests {
         ] {
             assert!(read(wrong).0.is_err(), "{}", wrong.escape_ascii());
         }
+    }
+
+    #[test]
+    fn one_host_gets_few_of_the_connections_to_one_node() {
+        let all = Mutex::default();
+        let take = |host, node| {
+            let route = (IpAddr::from([10, 0, 0, host]), NodeId(node));
+            std::iter::from_fn(|| Relayed::count(&all, route)).collect::<Vec<_>>()
+        };
+        let mut taken: Vec<_> = (1..=9).map(|host| take(host, 1)).collect();
+        let counts: Vec<usize> = taken.iter().map(Vec::len).collect();
+        assert_eq!(counts, [8, 8, 8, 8, 8, 8, 8, 8, 0]);
+        taken.remove(0);
+        assert_eq!((take(2, 1).len(), take(2, 2).len()), (0, 8));
     }
 
     #[test]

@@ -42,6 +42,7 @@ use super::slot::{Fetched, Opened, Slot};
 use crate::error::Error;
 use crate::link::connecting;
 use crate::link::peer::Peer;
+use crate::link::reassembly::SessionGeneration;
 use crate::node_context::NodeContext;
 use crate::private;
 use crate::runtime::Runtime;
@@ -82,7 +83,8 @@ pub(crate) fn receive<S: Runtime>(
         }
         Err(_) => return false,
     };
-    let Some(peer) = context.directory.connected(from) else {
+    // The answer waits in the session if the connection has just ended.
+    let Some(peer) = context.directory.get(from) else {
         return true;
     };
     let (machine, wanted) = match request {
@@ -292,31 +294,40 @@ async fn reach<S: Runtime>(context: &Arc<NodeContext<S>>, node: NodeId) -> io::R
     reached.ok_or_else(|| io::ErrorKind::NotConnected.into())
 }
 
+/// A request that is not answered yet.
+struct Pending {
+    answer: oneshot::Receiver<Answer>,
+    /// The session that carries the request and its answer. They are lost when it ends.
+    session: SessionGeneration,
+}
+
 /// Asks a node something; the answer is awaited by [`wait`].
 async fn ask<S: Runtime>(
     context: &NodeContext<S>,
     peer: &Arc<Peer>,
     request: Request,
-) -> io::Result<oneshot::Receiver<Answer>> {
+) -> io::Result<Pending> {
     // No other process of this node has had the same one: a late answer to that finds nobody.
     let mut ticket = [0; 8];
     ticket.copy_from_slice(&context.runtime.entropy()[..8]);
     let ticket = u64::from_le_bytes(ticket);
     let answer = context.transfers.expect(ticket, peer.node());
+    let session = peer.session_generation();
     send(context, peer, Message::Ask { ticket, request }).await?;
-    Ok(answer)
+    Ok(Pending { answer, session })
 }
 
-/// Waits for an answer, as long as the process that was asked lives and is connected.
+/// Waits for an answer, as long as the process that was asked lives and its session goes on.
 async fn wait<S: Runtime>(
     context: &NodeContext<S>,
     asked: Process,
-    mut answer: oneshot::Receiver<Answer>,
+    mut pending: Pending,
     limit: Duration,
 ) -> io::Result<Answer> {
     let end = context.runtime.now() + limit;
     loop {
-        if let Some(answer) = context.runtime.within(LOOK_AGAIN, &mut answer).await {
+        let answer = context.runtime.within(LOOK_AGAIN, &mut pending.answer);
+        if let Some(answer) = answer.await {
             return answer.map_err(|_| io::ErrorKind::NotConnected.into());
         }
         let view = context.published.view();
@@ -324,7 +335,8 @@ async fn wait<S: Runtime>(
             let mut members = view.members.iter();
             members.any(|it| it.state.is_live() && it.peer() == asked)
         });
-        if !is_there || context.directory.connected(asked.node).is_none() {
+        let peer = context.directory.connected(asked.node);
+        if !is_there || peer.is_none_or(|it| it.session_generation() != pending.session) {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
         if context.runtime.now() >= end {
