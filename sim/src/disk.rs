@@ -32,6 +32,8 @@ pub struct Disk {
     is_lost: bool,
     /// It was lost or wiped at some time.
     was_replaced: bool,
+    /// It was lost or wiped since a process last started from it.
+    is_replaced: bool,
 }
 
 impl Disk {
@@ -67,7 +69,8 @@ impl Disk {
     /// Simulates a crash: keeps as much of the unsynced writes as `disk_outcome` says.
     pub fn crash(&mut self, disk_outcome: DiskOutcome, random: &mut Random) {
         let bytes = self.unsynced.iter().map(Write::len).sum();
-        self.was_replaced |= matches!(disk_outcome, DiskOutcome::Rebuilt | DiskOutcome::Wiped);
+        self.is_replaced |= matches!(disk_outcome, DiskOutcome::Rebuilt | DiskOutcome::Wiped);
+        self.was_replaced |= self.is_replaced;
         self.has_hole = disk_outcome == DiskOutcome::Torn && random.chance(500);
         let survives = match disk_outcome {
             DiskOutcome::Kept => bytes,
@@ -134,6 +137,11 @@ impl Disk {
     #[must_use]
     pub fn was_replaced(&self) -> bool {
         self.was_replaced
+    }
+
+    /// Whether it was lost or wiped since the last call.
+    pub fn take_replaced(&mut self) -> bool {
+        std::mem::take(&mut self.is_replaced)
     }
 
     /// Whether a sync is under way.

@@ -1,10 +1,12 @@
 //! State machine safety: no two nodes apply different entries at one index (Raft thesis §3.6.3,
 //! figure 3.2). A node that applies again after a restart must apply the same.
 
+use quorate_core::control::State;
 use quorate_core::id::{ClientId, LogIndex, NodeId, RequestId};
 use quorate_core::raft::Entry;
 use quorate_core::wire::codec;
 
+use super::Verdict;
 use crate::trace::digest;
 
 /// What was applied at each index, from 1.
@@ -54,6 +56,18 @@ impl Checker {
         let slot = usize::try_from(index.0.checked_sub(1)?).ok()?;
         self.applied.get(slot)?.request
     }
+}
+
+/// Two nodes have applied the log up to the same index, or restored a snapshot of it.
+///
+/// # Errors
+/// Their states differ.
+pub fn same_state((one, state): (NodeId, &State), (other, theirs): (NodeId, &State)) -> Verdict {
+    let at = state.applied();
+    must!(
+        state == theirs,
+        "{one} and {other} have different states at entry {at}"
+    )
 }
 
 #[cfg(test)]

@@ -1,12 +1,15 @@
-//! A model of the durable state of each node, for the checkers of promises. Not a checker itself:
-//! it tracks records written, records synced, and what a start found.
+//! A model of the durable state of each node, for the checkers of promises. It tracks records
+//! written and synced, and checks that a start finds them.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 
 use quorate_core::durable::{Durable, Record};
 use quorate_core::id::{LogIndex, Lsn, NodeId, Term};
 use quorate_core::id_map::IdMap;
 use quorate_core::raft;
+
+use super::Verdict;
 
 /// A change that no completed sync covers.
 #[derive(Clone, Debug)]
@@ -22,6 +25,7 @@ struct Pending {
 enum Change {
     Boot(u64),
     Vote(Term, Option<NodeId>),
+    Rebuild(Option<u64>),
     Entry(LogIndex, Term),
     SnapshotPart {
         index: LogIndex,
@@ -35,6 +39,8 @@ enum Change {
 struct Disk {
     boot: u64,
     vote: (Term, Option<NodeId>),
+    /// The token of a rebuild that is not over.
+    rebuild: Option<u64>,
     /// The last entry that the snapshot covers.
     base: (LogIndex, Term),
     /// The terms of the entries after it.
@@ -43,10 +49,23 @@ struct Disk {
 }
 
 impl Disk {
+    fn of(found: &Durable) -> Disk {
+        let snapshot = found.raft.snapshot.as_ref().map(|it| it.meta());
+        Disk {
+            boot: found.boot,
+            vote: (found.raft.term, found.raft.vote),
+            rebuild: found.raft.rebuild,
+            base: snapshot.map(|it| (it.index, it.term)).unwrap_or_default(),
+            log: found.raft.log.iter().map(|entry| entry.term).collect(),
+            pending: VecDeque::new(),
+        }
+    }
+
     fn apply(&mut self, change: Change) {
         match change {
             Change::Boot(boot) => self.boot = boot,
             Change::Vote(term, vote) => self.vote = (term, vote),
+            Change::Rebuild(token) => self.rebuild = token,
             Change::Entry(index, term) => {
                 self.log.truncate(self.slot(index));
                 self.log.push(term);
@@ -82,6 +101,17 @@ impl Disk {
     }
 }
 
+impl fmt::Display for Disk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ((term, vote), base) = (self.vote, self.base.0);
+        let (entries, rebuild) = (self.log.len(), self.rebuild);
+        write!(
+            f,
+            "term {term}, vote {vote:?}, {entries} entries after {base}, rebuild {rebuild:?}"
+        )
+    }
+}
+
 /// All disks.
 #[derive(Clone, Debug, Default)]
 pub struct DurableState {
@@ -91,17 +121,27 @@ pub struct DurableState {
 }
 
 impl DurableState {
+    /// A node has read the disk that it wrote to before.
+    ///
+    /// # Errors
+    /// It does not find what was synced, followed by a prefix of what was not.
+    pub fn recovered(&mut self, node: NodeId, found: &Durable) -> Verdict {
+        let (found, synced) = (Disk::of(found), self.disk(node));
+        let mut model = synced.clone();
+        while (model.vote, model.rebuild, model.base, &model.log)
+            != (found.vote, found.rebuild, found.base, &found.log)
+        {
+            let Some(next) = model.pending.pop_front() else {
+                return Err(format!("{node} has synced {synced}, and recovers {found}"));
+            };
+            model.apply(next.change);
+        }
+        Ok(())
+    }
+
     /// A process has started with this state. `lost` is the rebuild token if it lost its disk.
     pub fn started(&mut self, node: NodeId, found: &Durable, lost: Option<u64>) {
-        let snapshot = found.raft.snapshot.as_ref().map(|it| it.meta());
-        let disk = Disk {
-            boot: found.boot,
-            vote: (found.raft.term, found.raft.vote),
-            base: snapshot.map(|it| (it.index, it.term)).unwrap_or_default(),
-            log: found.raft.log.iter().map(|entry| entry.term).collect(),
-            pending: VecDeque::new(),
-        };
-        let before = self.disks.insert(node, disk).unwrap_or_default();
+        let before = self.disks.insert(node, Disk::of(found)).unwrap_or_default();
         let Some(token) = lost else {
             self.lost.remove(&node);
             return;
@@ -129,7 +169,13 @@ impl DurableState {
                 term: part.of.term,
                 is_last: part.offset + part.bytes.len() as u64 == part.of.len,
             }),
-            Record::BootstrapId(_) | Record::Raft(_) => {}
+            &Record::Raft(raft::Record::Rebuild { token } | raft::Record::NewLog { id: token }) => {
+                push(Change::Rebuild(Some(token)));
+            }
+            Record::Raft(raft::Record::Rebuilt | raft::Record::Bootstrapped { .. }) => {
+                push(Change::Rebuild(None));
+            }
+            Record::BootstrapId(_) | Record::Raft(raft::Record::LogTail { .. }) => {}
         }
     }
 
@@ -159,12 +205,6 @@ impl DurableState {
         self.disks
             .get(&node)
             .map_or_else(Default::default, |disk| disk.vote)
-    }
-
-    /// The term of the durable entry at `index`, unless it was compacted away.
-    #[must_use]
-    pub fn entry(&self, node: NodeId, index: LogIndex) -> Option<Term> {
-        self.disks.get(&node)?.entry(index)
     }
 
     /// Whether the entry at `index` of this term is durable, or was on a disk that has since been
@@ -199,7 +239,7 @@ impl DurableState {
             Change::Entry(at, _) => at <= index,
             // A snapshot of the node's own log only repeats entries that are durable.
             Change::SnapshotPart { index: at, .. } => at <= index && disk.entry(at).is_none(),
-            Change::Boot(_) | Change::Vote(..) => false,
+            Change::Boot(_) | Change::Vote(..) | Change::Rebuild(_) => false,
         };
         disk.pending.iter().any(|it| it.term <= term && touches(it))
     }
@@ -224,6 +264,12 @@ mod tests {
     use quorate_core::payload::Payload;
     use quorate_core::raft::{Entry, Snapshot};
     use std::collections::BTreeSet;
+
+    impl DurableState {
+        fn entry(&self, node: NodeId, index: LogIndex) -> Option<Term> {
+            self.disks.get(&node)?.entry(index)
+        }
+    }
 
     fn entries(term: u64, index: u64) -> Record {
         let (term, index, data) = (Term(term), LogIndex(index), Payload::default());
@@ -275,6 +321,25 @@ mod tests {
         durable_state.started(node, &Durable::default(), None);
         assert_eq!(durable_state.entry(node, LogIndex(1)), None);
         assert!(!durable_state.has_unsynced(node, Term(9), LogIndex(9)));
+    }
+
+    #[test]
+    fn recovery_must_find_what_was_synced_and_may_find_more() {
+        let (mut state, node) = (DurableState::default(), NodeId(1));
+        let rebuild = Record::Raft(raft::Record::Rebuild { token: 7 });
+        let records = [rebuild, entries(1, 1), entries(1, 2), entries(1, 3)];
+        for (lsn, record) in (1..).zip(&records[..3]) {
+            state.wrote(node, Lsn(lsn), Term(1), record);
+        }
+        state.synced(node, Lsn(2));
+        let is_taken = [0..1, 0..2, 0..3, 0..4, 1..2].map(|found| {
+            let mut durable = Durable::default();
+            for record in &records[found] {
+                durable.apply(record.clone());
+            }
+            state.recovered(node, &durable).is_ok()
+        });
+        assert_eq!(is_taken, [false, true, true, false, false]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Election restriction: a voter votes only for a candidate whose log is at least as up to date as
-//! its own (Raft thesis §3.6.1; for pre-votes §9.6).
+//! its own (Raft thesis §3.6.1; for pre-votes §9.6). So a leader holds every entry that was
+//! committed in an earlier term (leader completeness, §3.6.3).
 
 use quorate_core::id::{LogIndex, NodeId, Term};
 
@@ -24,6 +25,18 @@ pub fn check(voter: NodeId, own: End, candidate: NodeId, theirs: End) -> Verdict
     )
 }
 
+/// A node is elected in `term`, after the entry `committed` was committed in its own term.
+///
+/// # Errors
+/// That term is an earlier one, and the node does not hold the entry.
+pub fn leads(leader: NodeId, term: Term, committed: End, holds_it: bool) -> Verdict {
+    let (of, at) = committed;
+    must!(
+        holds_it || of >= term,
+        "{leader} leads in term {term} without entry {at}, which was committed in term {of}"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -37,5 +50,13 @@ mod tests {
         assert!(check(end(2, 5), end(2, 6)));
         assert!(!check(end(2, 5), end(2, 4)));
         assert!(!check(end(2, 5), end(1, 9)));
+    }
+
+    #[test]
+    fn leader_without_a_committed_entry_of_an_earlier_term_is_rejected() {
+        let leads = |term, holds| leads(NodeId(1), Term(term), (Term(3), LogIndex(5)), holds);
+        assert!(leads(4, false).is_err());
+        assert_eq!(leads(4, true), Ok(()));
+        assert_eq!(leads(2, false), Ok(()), "its votes were late");
     }
 }

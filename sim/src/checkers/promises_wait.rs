@@ -41,8 +41,10 @@ pub fn acknowledges(
     term: Term,
     index: LogIndex,
 ) -> Verdict {
+    // A later leader may have replaced them since.
+    let holds = durable_state.holds(node, index) || durable_state.vote(node).0 > term;
     must!(
-        !durable_state.has_unsynced(node, term, index),
+        holds && !durable_state.has_unsynced(node, term, index),
         "{node} acknowledges entries up to {index} in term {term} before they are durable"
     )
 }
@@ -90,5 +92,7 @@ mod tests {
         durable_state.synced(node, Lsn(3));
         assert!(all(&durable_state).iter().all(Result::is_ok));
         assert!(votes(&durable_state, node, term, NodeId(3)).is_err());
+        let never_written = acknowledges(&durable_state, node, term, LogIndex(2));
+        assert!(never_written.is_err());
     }
 }

@@ -35,6 +35,13 @@ impl Checker {
         }
     }
 
+    /// The term and the index of the last entry that any node has applied.
+    #[must_use]
+    pub fn last(&self) -> (Term, LogIndex) {
+        let term = self.terms.last().copied().unwrap_or_default();
+        (term, LogIndex(self.terms.len() as u64))
+    }
+
     /// For a snapshot at `index`, a host saves a state that it recovered from its disk and that is
     /// ahead of that index.
     pub fn saves_newer_state(&mut self, index: LogIndex) {

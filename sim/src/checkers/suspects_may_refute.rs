@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::id::{NodeId, Peer};
+use quorate_core::id::{Incarnation, NodeId, Peer};
 
 use super::Verdict;
 
@@ -13,10 +13,10 @@ pub const TIMEOUT_NS: u64 = 1_000_000_000;
 
 const MILLION: u64 = 1_000_000;
 
-/// When each boot of a node was suspected first, by anybody.
+/// When each incarnation of a node was suspected first, by anybody.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    since: BTreeMap<Peer, u64>,
+    since: BTreeMap<(Peer, Incarnation), u64>,
     /// The fastest clock drift so far, in parts per million.
     fast_ppm: u64,
     /// When a clock last jumped ahead, which ends a suspicion early.
@@ -44,17 +44,17 @@ impl Checker {
     }
 
     /// Some node suspects `peer`.
-    pub fn suspected(&mut self, peer: Peer, now: u64) {
-        self.since.entry(peer).or_insert(now);
+    pub fn suspected(&mut self, peer: Peer, incarnation: Incarnation, now: u64) {
+        self.since.entry((peer, incarnation)).or_insert(now);
     }
 
     /// `by` declares `peer` dead.
     ///
     /// # Errors
     /// It had no time to refute.
-    pub fn died(&self, by: NodeId, peer: Peer, now: u64) -> Verdict {
+    pub fn died(&self, by: NodeId, peer: Peer, incarnation: Incarnation, now: u64) -> Verdict {
         let least = (TIMEOUT_NS - self.less_ns) / (MILLION + self.fast_ppm) * MILLION;
-        match self.since.get(&peer) {
+        match self.since.get(&(peer, incarnation)) {
             _ if self.ended.contains(&peer) => Ok(()),
             Some(since) if now - since >= least || self.jumped >= Some(*since) => Ok(()),
             Some(since) => Err(format!(
@@ -70,6 +70,8 @@ impl Checker {
 mod tests {
     use super::*;
 
+    const FIRST: Incarnation = Incarnation(0);
+
     #[test]
     fn death_before_the_suspicion_timeout_is_rejected() {
         let (mut checker, by) = (Checker::default(), NodeId(1));
@@ -77,15 +79,21 @@ mod tests {
             node: NodeId(2),
             boot: 1,
         };
-        assert!(checker.died(by, peer, TIMEOUT_NS).is_err());
-        checker.suspected(peer, 10);
-        checker.suspected(peer, 20);
-        assert!(checker.died(by, peer, 9 + TIMEOUT_NS).is_err());
-        assert_eq!(checker.died(by, peer, 10 + TIMEOUT_NS), Ok(()));
+        assert!(checker.died(by, peer, FIRST, TIMEOUT_NS).is_err());
+        checker.suspected(peer, FIRST, 10);
+        checker.suspected(peer, FIRST, 20);
+        assert!(checker.died(by, peer, FIRST, 9 + TIMEOUT_NS).is_err());
+        assert_eq!(checker.died(by, peer, FIRST, 10 + TIMEOUT_NS), Ok(()));
+        let after_refuting = Incarnation(1);
+        assert!(
+            checker
+                .died(by, peer, after_refuting, 10 + TIMEOUT_NS)
+                .is_err()
+        );
         let ended = Peer { boot: 2, ..peer };
-        assert!(checker.died(by, ended, 10).is_err());
+        assert!(checker.died(by, ended, FIRST, 10).is_err());
         checker.ended(ended);
-        assert_eq!(checker.died(by, ended, 10), Ok(()));
+        assert_eq!(checker.died(by, ended, FIRST, 10), Ok(()));
     }
 
     #[test]
@@ -96,14 +104,18 @@ mod tests {
             boot: 1,
         };
         checker.jumps(9);
-        checker.suspected(peer, 10);
-        assert!(checker.died(by, peer, TIMEOUT_NS).is_err());
+        checker.suspected(peer, FIRST, 10);
+        assert!(checker.died(by, peer, FIRST, TIMEOUT_NS).is_err());
         checker.drifts(-50_000);
-        assert!(checker.died(by, peer, TIMEOUT_NS).is_err());
+        assert!(checker.died(by, peer, FIRST, TIMEOUT_NS).is_err());
         checker.drifts(50_000);
-        assert_eq!(checker.died(by, peer, TIMEOUT_NS), Ok(()));
-        assert!(checker.died(by, peer, TIMEOUT_NS / 100 * 94).is_err());
+        assert_eq!(checker.died(by, peer, FIRST, TIMEOUT_NS), Ok(()));
+        assert!(
+            checker
+                .died(by, peer, FIRST, TIMEOUT_NS / 100 * 94)
+                .is_err()
+        );
         checker.jumps(11);
-        assert_eq!(checker.died(by, peer, 20), Ok(()));
+        assert_eq!(checker.died(by, peer, FIRST, 20), Ok(()));
     }
 }

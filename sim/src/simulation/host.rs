@@ -11,6 +11,7 @@ use quorate_core::membership::State;
 use quorate_core::node::{Command, Node, ValidConfig, View};
 use quorate_core::raft::SoftState;
 use quorate_core::seed::Seed;
+use quorate_core::time::Time;
 use quorate_core::transport;
 use quorate_core::voters::Voters;
 
@@ -54,6 +55,8 @@ pub(super) struct Process {
     pub(super) contacts: IdMap<NodeId, u64>,
     /// The epoch of the exclusive role that this process last released and no longer acts under.
     pub(super) released: Epoch,
+    /// The end of its lease when that was last checked.
+    pub(super) lease_end: Option<Time>,
     /// The node's voters. While a step is being checked, these are the voters before that step.
     pub(super) voters: Voters,
     /// The last committed entry a checker has seen of this boot.

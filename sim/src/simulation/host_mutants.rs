@@ -187,6 +187,28 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
+        "candidate-overstates-log",
+        "A candidate claims entries that it lacks.",
+        HostFault::AltersSent(|_, message| match message {
+            Raft(raft::Message::Vote(ask)) => ask.last_index.0 += 1000,
+            Raft(raft::Message::PreVote(ask)) => ask.last_index.0 += 1000,
+            _ => {}
+        }),
+    ),
+    (
+        "snapshot-drops-log-tail",
+        "The entries after a snapshot are not written again, so a restart loses them.",
+        HostFault::AltersActions(|actions| {
+            for action in actions {
+                if let Action::Persist { record, .. } = action
+                    && let Record::Raft(raft::Record::LogTail { entries, .. }) = record
+                {
+                    entries.clear();
+                }
+            }
+        }),
+    ),
+    (
         "vote-ignores-leader",
         "A vote is given despite contact with a leader.",
         HostFault::AltersReceived(|_, message| {

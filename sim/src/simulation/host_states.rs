@@ -184,8 +184,8 @@ impl Simulation {
     pub(super) fn check_reply(&mut self, index: usize, at: LogIndex) {
         let host = &self.hosts[index];
         let is_forgotten = host.process.as_ref().is_some_and(|process| {
-            let state = &process.host_state;
-            state.applied() >= at && state.reply(at).is_none()
+            let (state, log) = (&process.host_state, process.node.view().control().state());
+            state.applied().max(log.applied()) >= at && state.reply(at).is_none()
         });
         if is_forgotten {
             let what = format!("{} has no reply to the command of {at}", host.id);

@@ -19,6 +19,9 @@ impl Simulation {
             rise.concluded(id, peer.node, is_own_alone);
         }
         self.observe_belief(index, event.peer().node);
+        let view = self.hosts[index].view();
+        let member = view.and_then(|it| it.membership().member(event.peer().node));
+        let incarnation = member.map(|it| it.incarnation).unwrap_or_default();
         match *event {
             MemberEvent::Suspected { peer, ref evidence } => {
                 let config = &self.hosts[index].config.membership;
@@ -28,14 +31,16 @@ impl Simulation {
                 }
                 let belief = (self.now, id, peer.node, State::Suspect);
                 self.history.beliefs.push(belief);
-                self.checkers.suspects_may_refute.suspected(peer, self.now);
+                self.checkers
+                    .suspects_may_refute
+                    .suspected(peer, incarnation, self.now);
                 let is_quiet = !self.had_fault && self.plan.is_calm();
                 verify!(self: no_suspicion_without_faults::check(id, peer, is_quiet));
             }
             MemberEvent::Died { peer, .. } => {
                 let belief = (self.now, id, peer.node, State::Dead);
                 self.history.beliefs.push(belief);
-                verify!(self: suspects_may_refute.died(id, peer, self.now));
+                verify!(self: suspects_may_refute.died(id, peer, incarnation, self.now));
                 self.observe_gone(id, peer);
                 if self.is_running(peer) {
                     self.marks.hit(Mark::FalseDeath);

@@ -6,7 +6,7 @@
 //! convergence is checked only twice a second. The observers still see every step, and the end of a
 //! run reads everything once more.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::id::{LogIndex, NodeId, Peer};
 use quorate_core::membership::{Membership, State};
@@ -67,7 +67,20 @@ impl Simulation {
         }
         self.check_member_lists(0, self.hosts.len());
         self.check_acknowledged();
+        self.check_control_states();
         self.check_sum();
+    }
+
+    /// Checks that nodes at one index of the log have one state, however they got there.
+    fn check_control_states(&mut self) {
+        let mut first = BTreeMap::new();
+        let mut views = self.hosts.iter().filter_map(Host::view);
+        let compared = views.try_for_each(|view| {
+            let (id, state) = (view.me().node, view.control().state());
+            let (other, theirs) = *first.entry(state.applied()).or_insert((id, state));
+            applied_agree::same_state((id, state), (other, theirs))
+        });
+        self.verify("applied_agree", compared);
     }
 
     fn check_leaders(&mut self) {

@@ -49,6 +49,10 @@ impl Simulation {
             let what = "a flipped bit was not noticed".to_string();
             return self.verify("disk", Err(what));
         }
+        let recovered = match host.disk.take_replaced() {
+            true => Ok(()),
+            false => (self.checkers.durable_state).recovered(host.id, &found.durable),
+        };
         host.is_silent = false;
         if found.torn > 0 {
             self.marks.hit(Mark::TornTail);
@@ -95,6 +99,7 @@ impl Simulation {
             soft_state,
             contacts: IdMap::default(),
             released: Epoch(0),
+            lease_end: None,
             voters,
             seen: commit,
             snapshot_seen: commit,
@@ -112,6 +117,7 @@ impl Simulation {
             let start = Box::new(start);
             self.note(Some(id), What::Started { boot, start });
         }
+        self.verify("disk", recovered);
         if let (term, Some(to)) = vote {
             self.checkers.elected_by_majority.voted(id, term, to);
             verify!(self: one_vote_per_term.voted(id, term, to));

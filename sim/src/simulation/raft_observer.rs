@@ -1,7 +1,6 @@
 //! Shows the checkers how a step changed a node's Raft state and roles; keeps the first violation.
 
 use quorate_core::control::{Command, Envelope, PlacementCommand};
-use quorate_core::durable::Record;
 use quorate_core::id::{Epoch, LogIndex, NodeId, RoleName, Term};
 use quorate_core::node::Action;
 use quorate_core::notice::Notice;
@@ -52,9 +51,6 @@ impl Simulation {
     /// Checks a step's changes to leadership, the log, the commit index and the voters.
     pub(super) fn observe_raft(&mut self, index: usize, actions: &[Action]) {
         self.observe_soft_state(index);
-        for action in actions {
-            self.observe_votes_and_entries(index, action);
-        }
         let granted = self.observe_committed(index);
         self.observe_leave(index);
         self.observe_snapshot(index);
@@ -74,6 +70,19 @@ impl Simulation {
             self.forget_unknown_holder(&command);
             self.observe_role(at, &command);
         }
+        self.observe_lease(index);
+    }
+
+    /// Checks that a renewed lease does not revive an exclusive role that has moved.
+    fn observe_lease(&mut self, index: usize) -> Option<()> {
+        let process = self.hosts[index].process.as_mut()?;
+        let end = process.node.view().role_lease_end();
+        end.filter(|_| std::mem::replace(&mut process.lease_end, end) != end)?;
+        let role = RoleName::new(EXCLUSIVE).ok()?;
+        let holder = self.checkers.no_stale_epoch_write.role(&role).1?;
+        let (now, beliefs) = (self.now, self.beliefs_of(&role));
+        verify!(self: exclusive_roles_wait.granted(now, &role, holder, &beliefs));
+        Some(())
     }
 
     fn observe_soft_state(&mut self, index: usize) -> Option<()> {
@@ -88,20 +97,6 @@ impl Simulation {
             let (has_left, voters) = (process.has_left(), raft.voters().clone());
             verify!(self: one_leader_per_term.leads(id, soft_state.term));
             verify!(self: leavers_hand_over.leads(id, has_left, &voters));
-        }
-        Some(())
-    }
-
-    /// Checks the vote that an action sends, or the entries that it writes.
-    fn observe_votes_and_entries(&mut self, index: usize, action: &Action) -> Option<()> {
-        let id = Host::id_of(index);
-        if let Some((term, to)) = vote_sent(action) {
-            verify!(self: one_vote_per_term.voted(id, term, to));
-        }
-        for entry in entries_written(action) {
-            let before = LogIndex(entry.index.0.saturating_sub(1));
-            let before = self.hosts[index].view()?.raft().term_at(before);
-            verify!(self: log_matching.wrote(id, entry, before.unwrap_or_default()));
         }
         Some(())
     }
@@ -268,16 +263,4 @@ pub(super) fn vote_sent(action: &Action) -> Option<(Term, NodeId)> {
         return None;
     };
     reply.granted.then_some((reply.term, *to))
-}
-
-/// The entries an action makes durable.
-fn entries_written(action: &Action) -> &[raft::Entry] {
-    let Action::Persist {
-        record: Record::Raft(raft::Record::Append { entries }),
-        ..
-    } = action
-    else {
-        return &[];
-    };
-    entries
 }

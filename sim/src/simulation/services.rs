@@ -844,6 +844,11 @@ impl Simulation {
         match answer {
             sessions::Answer::Held(record) => {
                 verify!(self: sessions_go_on.resumed(client, record.holder, record.sequence));
+                let is_saved = *record.state == record.sequence.to_le_bytes();
+                if !is_saved && record.sequence > 0 && !self.had_hostile_peer {
+                    let what = format!("client {client} finds the state of another request");
+                    self.verify("sessions_go_on", Err(what));
+                }
                 if let Some(at) = &mut self.services.clients[client].at {
                     at.record = Some(record);
                 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::durable::Record;
 use quorate_core::gossip;
 use quorate_core::health::PartitionStatus;
-use quorate_core::id::{LinkId, Lsn, NodeId, Ticket};
+use quorate_core::id::{LinkId, LogIndex, Lsn, NodeId, Ticket};
 use quorate_core::id_map::IdSet;
 use quorate_core::membership::{self, MemberEvent};
 use quorate_core::node::{Action, Arrival, Refusal};
@@ -169,6 +169,11 @@ impl Simulation {
                     self.marks.hit(Mark::ConflictCut);
                 }
                 verify!(self: removes_only_conflicts.wrote(id, entries));
+                for entry in entries {
+                    let previous = LogIndex(entry.index.0.saturating_sub(1));
+                    let previous = self.hosts[index].view()?.raft().term_at(previous);
+                    verify!(self: log_matching.wrote(id, entry, previous.unwrap_or_default()));
+                }
                 if role == Role::Leader {
                     for entry in entries.iter().filter(|entry| entry.term == term) {
                         self.observe_own_entry(index, entry);
@@ -188,6 +193,7 @@ impl Simulation {
         match message {
             Message::Raft(raft::Message::VoteReply(reply)) if reply.granted => {
                 verify!(self: promises_wait::votes(durable, id, reply.term, to));
+                verify!(self: one_vote_per_term.voted(id, reply.term, to));
                 self.checkers.elected_by_majority.voted(id, reply.term, to);
             }
             Message::Raft(raft::Message::Vote(ask)) => {
@@ -419,6 +425,9 @@ impl Simulation {
                 .elected_by_majority
                 .leads(id, term, &process.voters);
             let waited = promises_wait::votes(&checkers.durable_state, id, term, id);
+            let (of, at) = checkers.snapshots_match_the_log.last();
+            let holds = at <= raft.base() || raft.term_at(at) == Some(of);
+            verify!(self: election_restriction::leads(id, term, (of, at), holds));
             self.verify("elected_by_majority", elected);
             self.verify("promises_wait", waited);
         } else if raft.commit() > before.commit {
