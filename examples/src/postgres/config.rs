@@ -109,6 +109,9 @@ impl Config {
         if config.data == home.join(DATA_DIRECTORY) {
             return Err(named(&"`data` is the directory where the node keeps its own log").into());
         }
+        if config.listen.ip().is_unspecified() {
+            return Err(named(&"`listen` must be the address that other nodes connect to").into());
+        }
         Ok(config)
     }
 

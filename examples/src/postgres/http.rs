@@ -122,7 +122,11 @@ async fn check(node: &Node, path: &str, lag_max: Option<&str>) -> (bool, Value) 
         (own.is_primary, own.state) = (false, State::Stopped);
     }
     let decided = node.decided();
-    let told = node.told().await;
+    let mut told = node.told().await;
+    for it in &mut told {
+        // A dead primary's last status stays for a while.
+        it.is_primary &= decided.primary.is_some_and(|(last, _)| last == it.node);
+    }
     let primary = told.iter().find(|it| it.is_primary);
     let lag = primary.map_or(0, |it| it.position.saturating_sub(own.position));
     let is_up = matches!(own.state, State::Running | State::Streaming);
@@ -202,6 +206,16 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
         "/reinitialize" => (named.unwrap_or(node.me), Order::Reinitialise),
         _ => return Err("there is no such order".into()),
     };
+    let decided = node.decided();
+    let is_primary = decided.primary.is_some_and(|(last, _)| last == to);
+    let alive = node.manager.get_alive_members().await?;
+    if order == Order::Reinitialise && is_primary {
+        return Err(format!("{to} is the primary, so it has nothing to copy").into());
+    } else if to != node.me && !alive.iter().any(|it| it.node == to) {
+        return Err(format!("{to} is down").into());
+    } else if decided.pause.is_some() && !is_primary {
+        return Err("the cluster is paused: `resume` first".into());
+    }
     let epoch = node.role.state().unwrap_or_default().epoch;
     node.decisions.apply(Decision::Order(to, order)).await?;
     let mut changes = node.decisions.changes();

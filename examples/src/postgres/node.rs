@@ -50,8 +50,6 @@ pub(crate) struct Node {
     fence: AtomicU64,
     /// How far the log of the last primary went, as it told, in bytes.
     pub(crate) last_position: AtomicU64,
-    /// Until then the role does not go back to the last primary again: it may be unable to start.
-    pub(crate) next_return: Mutex<Instant>,
     /// Held while it is decided whom to follow.
     following: Mutex<()>,
     pub(crate) status: watch::Sender<Status>,
@@ -122,7 +120,6 @@ impl Node {
             is_primary: AtomicBool::new(false),
             fence: AtomicU64::new(0),
             last_position: AtomicU64::new(0),
-            next_return: Mutex::new(Instant::now()),
             following: Mutex::new(()),
             status: watch::Sender::new(status),
             config,
@@ -366,7 +363,7 @@ impl Node {
         if primary.is_none() || look.is_streaming || !look.is_complete {
             *followed = Instant::now();
         }
-        // What a node tells is gone when it is dead.
+        // The status of a dead node is forgotten after a while.
         *last = primary.or(last.take());
         if let Some(last) = last.as_ref().filter(|_| !look.is_streaming) {
             self.look_for(last).await?;
@@ -414,6 +411,10 @@ impl Node {
         if self.server.runs() && !has_strayed {
             return Ok(());
         }
+        if !self.server.runs() {
+            // An operator may have started the old primary during a pause.
+            self.server.stop_foreign().await?;
+        }
         let fits = self.server.has_data() && self.server.is_standby() && !has_strayed;
         if !fits {
             // Data of a primary stays as it is until there is another one.
@@ -425,7 +426,6 @@ impl Node {
             }
             self.change(|it| it.state = State::Creating);
             self.server.stop().await;
-            self.server.stop_foreign().await?;
             let rewound = match self.server.may_rewind() {
                 true => self.server.rewind(primary.server).await,
                 false => Err("rewinding would not help".into()),

@@ -36,6 +36,8 @@ type Held = HeldRole<TokioRuntime>;
 const TICK: Duration = Duration::from_millis(100);
 /// A standby may be away for this long before commits no longer count on it.
 const ABSENCE: Duration = Duration::from_secs(1);
+/// A holder that cannot be promoted for this long offers the role to the last primary.
+const RETURN_AFTER: Duration = Duration::from_secs(5);
 
 /// What commits wait for.
 struct Waiting {
@@ -118,7 +120,7 @@ impl Node {
 
     /// Returns who is to get the role next, once this node has stopped.
     async fn serve(self: &Arc<Self>, held: &Held) -> Result<Option<NodeId>, Failure> {
-        let mut said = String::new();
+        let (mut said, mut waits_since) = (String::new(), Instant::now());
         let (synchronous, logged) = loop {
             self.await_resume().await?;
             if self.server.has_data() && self.server.is_standby() && !self.server.runs() {
@@ -139,6 +141,13 @@ impl Node {
                     eprintln!("holds the role, and waits: {why}");
                     said = why;
                 }
+            }
+            if waits_since.elapsed() >= RETURN_AFTER {
+                if let Some(last) = self.returned_primary(held.epoch()).await {
+                    eprintln!("{last}, the last primary, is back and gets the role");
+                    return Ok(Some(last));
+                }
+                waits_since = Instant::now();
             }
             sleep(4 * POLL_INTERVAL).await;
         };
@@ -184,6 +193,12 @@ impl Node {
             last_seen: BTreeMap::new(),
         };
         self.look_after(held, waiting).await
+    }
+
+    /// The last primary, if that is another node, answers, and still has its data.
+    async fn returned_primary(&self, epoch: Epoch) -> Option<NodeId> {
+        let (last, _) = self.decided().primary.filter(|it| it.0 != self.me)?;
+        self.ask(last, epoch).await.ok()?.position.map(|_| last)
     }
 
     /// Waits during a pause unless PostgreSQL runs. An operator may have stopped it to work on its
@@ -269,14 +284,6 @@ impl Node {
         if is_asynchronous {
             if lag <= self.config.lag_max.unwrap_or(1 << 20) {
                 return Ok(Verdict::Promote(BTreeSet::new(), BTreeSet::new()));
-            }
-            let mut next_return = self.next_return.lock().await;
-            if let Some(last) = last.filter(|_| Instant::now() >= *next_return)
-                && let Ok(data) = self.ask(last, epoch).await
-                && data.position.is_some()
-            {
-                *next_return = Instant::now() + 30 * ABSENCE;
-                return Ok(Verdict::HandOver(last));
             }
             return Ok(Verdict::Wait(format!(
                 "it lacks {lag} bytes of the last primary"

@@ -30,7 +30,8 @@ const OWN: [&str; 4] = [
     "synchronous_standby_names",
     "wal_retrieve_retry_interval",
 ];
-/// Settings that `parameters` may change.
+/// Settings that `parameters` may change. They keep enough WAL to rewind most old primaries, and
+/// a standby that is gone for good fills no disk.
 const DEFAULTS: &str = "wal_keep_size = '256MB'
 max_slot_wal_keep_size = '8GB'
 min_wal_size = '80MB'
@@ -120,7 +121,14 @@ impl Server {
 
     /// Exists while the data is changed by something that may be interrupted.
     fn partial(&self) -> PathBuf {
-        self.config.data.with_extension("partial")
+        self.beside_data("partial")
+    }
+
+    /// `main.old` for `main`, and `db.shop.old` for `db.shop`.
+    fn beside_data(&self, ending: &str) -> PathBuf {
+        let mut name = self.config.data.file_name().unwrap_or_default().to_owned();
+        name.push(format!(".{ending}"));
+        self.config.data.with_file_name(name)
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -264,8 +272,6 @@ impl Server {
         let parameters = parameters.map(|(key, value)| (key.as_str(), value));
         let lines = parameters.chain(own);
         let lines = lines.map(|(key, value)| format!("{key} = '{}'\n", value.replace('\'', "''")));
-        // Enough for most old primaries to be rewound; and a standby that is gone for good fills no
-        // disk.
         let text = format!("{DEFAULTS}{}", lines.collect::<String>());
         let file = self.file(SETTINGS);
         if fs::read_to_string(&file).is_ok_and(|old| old == text) {
@@ -296,7 +302,7 @@ impl Server {
         )
     }
 
-    /// Tells the watchdog something. One that has ended hears nothing.
+    /// Sends a line to the watchdog, unless it has ended.
     pub(crate) async fn order(&self, order: &str) {
         if let Some(watchdog) = &mut *self.orders.lock().await {
             let _ended = watchdog.write_all(format!("{order}\n").as_bytes()).await;
@@ -354,7 +360,7 @@ impl Server {
 
     /// Makes an empty database.
     pub(crate) async fn initialise(&self) -> Result<(), Failure> {
-        let new = self.config.data.with_extension("new");
+        let new = self.beside_data("new");
         remove(&new)?;
         let mut program = Command::new(self.config.programs.join("initdb"));
         program.arg("-D").arg(&new).arg("--data-checksums");
@@ -367,7 +373,7 @@ impl Server {
 
     /// Takes new data into use. What was there stays, with the ending `old`, until the next time.
     fn replace(&self, new: &Path) -> Result<(), Failure> {
-        let (data, old) = (&self.config.data, self.config.data.with_extension("old"));
+        let (data, old) = (&self.config.data, self.beside_data("old"));
         if data.exists() {
             remove(&old)?;
             fs::rename(data, old)?;
@@ -386,7 +392,7 @@ impl Server {
         program.args(["--source-server", &source]);
         let said = succeeded(program.env("LC_ALL", "C").kill_on_drop(true)).await?;
         if was_primary && said.contains("on the same timeline") {
-            // The other was promoted before it heard of this one's promotion.
+            // The other was promoted before it learned of this one's promotion.
             return Err("both have begun a timeline of this number".into());
         }
         if self.file("backup_label").exists() && self.has_fork(&said) == Some(false) {
@@ -428,10 +434,10 @@ impl Server {
 
     /// Copies another server.
     pub(crate) async fn copy_from(&self, source: SocketAddr) -> Result<(), Failure> {
-        let new = self.config.data.with_extension("new");
+        let new = self.beside_data("new");
         remove(&new)?;
         // Two copies need room, not three.
-        remove(&self.config.data.with_extension("old"))?;
+        remove(&self.beside_data("old"))?;
         let mut program = Command::new(self.config.programs.join("pg_basebackup"));
         let source = self.address_of(Some(source), "copy");
         program.arg("-D").arg(&new);
@@ -593,10 +599,10 @@ impl Server {
             questions: questions.ok_or("no input")?,
             answers: BufReader::new(answers.ok_or("no output")?).lines(),
         };
-        // What the nodes ask for waits for no standby.
-        session
-            .ask("SET synchronous_commit = local; SET statement_timeout = 0;")
-            .await?;
+        // These queries wait for no standby, and call no function that a user has defined.
+        let settings = "SET synchronous_commit = local; SET statement_timeout = 0;
+                        SET search_path = pg_catalog;";
+        session.ask(settings).await?;
         Ok(session)
     }
 }
