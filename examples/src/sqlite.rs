@@ -5,6 +5,10 @@
 //! cargo run -p quorate-examples --features sqlite --bin sqlite -- \
 //!     127.0.0.1:7001 127.0.0.1:7002 n1.db
 //! ```
+//!
+//! Two things are not checked. Every node runs each statement to its end, however long that takes.
+//! And after a row with the rowid 9223372036854775807, SQLite numbers rows at random, so the
+//! copies differ.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -18,7 +22,7 @@ use quorate_tokio::sql::SQLITE_VOLATILE;
 use quorate_tokio::{ClusterNetworkManager, Entry, StateMachine, StateOnDisk};
 use rusqlite::Connection;
 use rusqlite::backup::Backup;
-use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_ENABLE_FKEY};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{ErrorCode, Statement};
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
@@ -43,6 +47,8 @@ impl Sqlite {
     /// Opens the file, or begins an empty one.
     pub(crate) fn open(file: &Path) -> rusqlite::Result<Sqlite> {
         let database = Connection::open(file)?;
+        // Otherwise a statement can corrupt a full-text index, which would halt every node.
+        database.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, true)?;
         // Not every commit waits for the disk: what a power failure takes away the log has.
         database.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
@@ -152,7 +158,8 @@ fn is_within(action: AuthAction<'_>) -> bool {
 /// Whether a table differs from node to node. `pragma_database_list`, for one, names the file.
 fn is_of_this_node(table: &str) -> bool {
     let table = table.to_lowercase();
-    table == OWN_TABLE || table == "dbstat" || table.starts_with("pragma_")
+    // A node that restarts has lost the temporary objects.
+    [OWN_TABLE, "dbstat", "sqlite_temp_master"].contains(&&*table) || table.starts_with("pragma_")
 }
 
 /// Whether a change gives the same on every node, and leaves the log's own table alone.
@@ -171,11 +178,8 @@ fn is_the_same_everywhere(action: AuthAction<'_>) -> bool {
         | AuthAction::CreateIndex { table_name, .. }
         | AuthAction::CreateTrigger { table_name, .. } => !is_of_this_node(table_name),
         AuthAction::CreateVtable { module_name, .. } => !is_of_this_node(module_name),
-        // A node that restarts has lost them.
-        AuthAction::CreateTempIndex { .. }
-        | AuthAction::CreateTempTable { .. }
-        | AuthAction::CreateTempTrigger { .. }
-        | AuthAction::CreateTempView { .. } => false,
+        // It may never end, and would run again after each restart.
+        AuthAction::Recursive => false,
         _ => true,
     };
     is_equal && is_within(action)
@@ -253,6 +257,10 @@ impl StateMachine for Sqlite {
         if text.contains("ROLLBACK") || text.contains("INITIALLY") && text.contains("DEFERRED") {
             return Err("the log alone ends transactions".into());
         }
+        // At the last number SQLite reports a full disk, which would halt every node.
+        if text.contains("AUTOINCREMENT") {
+            return Err("AUTOINCREMENT is not supported; INTEGER PRIMARY KEY numbers rows".into());
+        }
         let database = own(&mut self.database);
         let done = execute(database, &sql);
         // A row that is too large has SQLite undo the whole transaction, with earlier statements.
@@ -299,7 +307,7 @@ impl StateOnDisk for Sqlite {
     }
 
     fn size(&self) -> io::Result<u64> {
-        self.number("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size")
+        Ok(self.number("PRAGMA page_count")? * self.number("PRAGMA page_size")?)
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {

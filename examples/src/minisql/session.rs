@@ -23,7 +23,7 @@ use crate::database::Database;
 use crate::protocol::{
     Answer, Ask, SERIALIZATION, SqlError, Statement, Step, Value, decode, encode, type_of,
 };
-use crate::table::run_alone;
+use crate::table::{run_alone, try_table};
 
 /// How deep a statement may nest: the parser's stack is that of a task.
 const DEPTH_MAX: usize = 30;
@@ -164,10 +164,9 @@ fn parse_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<Parsed>, SqlError>
         } = it
             && *kind == CastKind::DoubleColon
         {
-            // SQLite has few types: as a number, a date would be its year. A column has its own.
-            let is_column = matches!(**expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
+            // SQLite has few types: as a number, a date would be its year.
             match type_of(Some(&to.to_string())) {
-                Type::INT8 | Type::FLOAT8 if !is_column => {
+                Type::INT8 | Type::FLOAT8 => {
                     *kind = CastKind::Cast;
                     *it = Expr::Nested(Box::new(it.clone()));
                 }
@@ -200,20 +199,21 @@ impl Session {
         }
     }
 
-    /// Does what the statements of a text say: all or none, if there are several and they do not
-    /// begin or end transactions themselves.
+    /// Does what the statements of a text say: all or none, unless they begin or end transactions
+    /// themselves, or create or drop tables.
     pub(crate) async fn execute_all(
         &mut self,
         sql: &str,
         parameters: &[Value],
     ) -> Result<Vec<Done>, SqlError> {
-        if sql.contains("pg_catalog.") && sql.ends_with("LIMIT 1000") {
+        let is_catalog = sql.starts_with("SELECT") && sql.contains("FROM pg_catalog.");
+        if is_catalog && sql.ends_with("LIMIT 1000") {
             // psql asks that at each Tab, and there is no such catalog.
             return Ok(vec![Done::Rows(Answer::default())]);
         }
         let statements = parse(sql)?;
         let is_one = self.transaction.is_none() && statements.len() > 1;
-        let is_one = is_one && statements.iter().all(is_about_rows);
+        let is_one = is_one && statements.iter().all(fits_in_transaction);
         if is_one {
             self.transaction = Some(Transaction::default());
         }
@@ -258,6 +258,9 @@ impl Session {
             Parsed::StartTransaction { .. } => {
                 self.transaction.get_or_insert_default();
                 Ok(Done::Began)
+            }
+            Parsed::Commit { chain: true, .. } | Parsed::Rollback { chain: true, .. } => {
+                Err(SqlError::unsupported("AND CHAIN"))
             }
             Parsed::Commit { .. } => self.commit().await,
             Parsed::Rollback {
@@ -328,7 +331,7 @@ impl Session {
             }
             // Drivers and their pools say these by themselves.
             Parsed::Set(Set::SetTransaction { .. } | Set::SetTimeZone { .. }) => command("SET"),
-            Parsed::Query(it) if it.to_string().contains("pg_advisory_unlock_") => {
+            Parsed::Query(it) if it.to_string() == "SELECT pg_advisory_unlock_all()" => {
                 command("SELECT")
             }
             Parsed::UNLISTEN { .. } => command("UNLISTEN"),
@@ -531,6 +534,17 @@ pub(crate) fn is_about_rows(statement: &Parsed) -> bool {
     )
 }
 
+fn fits_in_transaction(statement: &Parsed) -> bool {
+    !matches!(
+        statement,
+        Parsed::StartTransaction { .. }
+            | Parsed::Commit { .. }
+            | Parsed::Rollback { .. }
+            | Parsed::CreateTable(_)
+            | Parsed::Drop { .. }
+    )
+}
+
 /// Whether the copies can keep a table. `sql` is as the parser prints it.
 fn check_table(sql: &str) -> Result<(), SqlError> {
     // A trial never commits, so such a key would fail only after the log has decided. A pragma
@@ -543,9 +557,7 @@ fn check_table(sql: &str) -> Result<(), SqlError> {
     if sql.to_lowercase().contains("minisql_") {
         return Err(SqlError::new("42939", "names with `minisql_` are reserved"));
     }
-    // SQLite must understand it, too.
-    let (sql, parameters) = (sql.to_owned(), Vec::new());
-    run_alone(&Statement { sql, parameters }).map(drop)
+    try_table(sql)
 }
 
 /// The values of constant expressions.
@@ -607,6 +619,29 @@ mod tests {
     fn statements_after_a_stray_end_are_not_dropped() {
         assert!(parse("select 1 end; delete from a").is_err());
         assert_eq!(parse("begin; select 1; end;").unwrap().len(), 3);
+    }
+
+    #[test]
+    fn column_is_cast_to_a_number() {
+        let parsed = parse("SELECT a::float / b FROM t").unwrap();
+        assert_eq!(
+            parsed[0].to_string(),
+            "SELECT (CAST(a AS FLOAT)) / b FROM t"
+        );
+    }
+
+    #[test]
+    fn table_that_could_take_no_row_is_refused() {
+        let columns = [
+            "u int references users (id)",
+            "a text, b int as (a like 'x') stored",
+        ];
+        for columns in columns {
+            assert!(
+                check_table(&format!("create table t ({columns})")).is_err(),
+                "{columns}"
+            );
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ use quorate_tokio::{NodeId, TransactionId};
 use rusqlite::backup::Backup;
 use rusqlite::config::DbConfig;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OptionalExtension, params};
 use tokio::sync::watch;
@@ -25,6 +26,8 @@ use crate::protocol::{
 
 /// Longest answer to a statement, in bytes.
 const ANSWER_BYTES_MAX: usize = 512 << 10;
+/// Longest value or row, in bytes. SQLite's own limit would let one statement fill the memory.
+const VALUE_BYTES_MAX: i32 = 1 << 20;
 /// How long statements may run before they are decided. It is less than `database::ASK`, after
 /// which the other copy would be asked the same.
 const RUN_MAX: Duration = Duration::from_secs(2);
@@ -61,11 +64,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Table {
     /// Opens a copy, or begins an empty one. What was prepared has it locked.
     pub(crate) fn open(file: &Path) -> Result<Table, SqlError> {
-        let mut database = Connection::open(file)?;
-        database.authorizer(Some(authorize))?;
+        let mut database = restricted(Connection::open(file)?)?;
         database.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
-             PRAGMA case_sensitive_like = ON;
              CREATE TABLE IF NOT EXISTS minisql_epoch (seen INTEGER NOT NULL);
              INSERT INTO minisql_epoch SELECT 0 WHERE NOT EXISTS (SELECT * FROM minisql_epoch);
              CREATE TABLE IF NOT EXISTS minisql_prepared (id TEXT PRIMARY KEY, part BLOB NOT NULL);
@@ -304,9 +305,29 @@ fn run_all(database: &Connection, part: &Part) -> Result<(), SqlError> {
 
 /// Runs one statement in an empty database.
 pub(crate) fn run_alone(statement: &Statement) -> Result<Answer, SqlError> {
-    let mut database = Connection::open_in_memory()?;
-    database.authorizer(Some(authorize))?;
+    let mut database = restricted(Connection::open_in_memory()?)?;
     block_in_place(|| limited(&mut database, |it| run(it, statement)))
+}
+
+/// Creates a table in an empty database, and checks that it can take rows there.
+pub(crate) fn try_table(sql: &str) -> Result<(), SqlError> {
+    let work = |database: &Connection| {
+        database.execute(sql, [])?;
+        let find = "SELECT format('INSERT INTO \"%w\" DEFAULT VALUES', name) FROM sqlite_schema";
+        let insert: String = database.query_row(find, [], |row| row.get(0))?;
+        // This fails if a foreign key names another table, which is in another file.
+        Ok(database.prepare(&insert).map(drop)?)
+    };
+    let mut database = restricted(Connection::open_in_memory()?)?;
+    block_in_place(|| limited(&mut database, work))
+}
+
+/// Sets a connection up for the statements of clients.
+fn restricted(mut database: Connection) -> Result<Connection, SqlError> {
+    database.authorizer(Some(authorize))?;
+    database.set_limit(Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX)?;
+    database.execute_batch("PRAGMA case_sensitive_like = ON")?;
+    Ok(database)
 }
 
 /// Refuses the tables in which SQLite describes the file, such as `pragma_database_list()`: they
@@ -342,14 +363,17 @@ fn run(database: &Connection, statement: &Statement) -> Result<Answer, SqlError>
     let (before, mut bytes) = (database.total_changes(), 0);
     let mut rows = prepared.raw_query();
     while let Some(row) = rows.next()? {
-        let value = |column| Ok(Value::from(row.get_ref(column)?));
-        let row = (0..answer.columns.len()).map(value);
-        answer.rows.push(row.collect::<rusqlite::Result<_>>()?);
-        bytes += answer.rows.last().map_or(0, |row| encode(row).len());
-        if bytes > ANSWER_BYTES_MAX {
-            let message = format!("the answer has more than {ANSWER_BYTES_MAX} bytes: use LIMIT");
-            return Err(SqlError::new("54000", message));
+        let mut values = Vec::new();
+        for column in 0..answer.columns.len() {
+            let value = Value::from(row.get_ref(column)?);
+            bytes += encode(&value).len();
+            if bytes > ANSWER_BYTES_MAX {
+                let why = format!("the answer has more than {ANSWER_BYTES_MAX} bytes: use LIMIT");
+                return Err(SqlError::new("54000", why));
+            }
+            values.push(value);
         }
+        answer.rows.push(values);
     }
     drop(rows);
     answer.changed = database.total_changes() - before;
@@ -399,6 +423,17 @@ mod tests {
         // `finish` runs like this, and the limit that has just passed must not hold for it.
         let answer = table.atomically(|it| run(it, &count(10_000))).unwrap();
         assert_eq!(answer.rows, [[Value::Integer(10_000)]]);
+    }
+
+    #[test]
+    fn huge_value_is_refused_before_it_is_made() {
+        let length = |bytes| {
+            let sql = format!("SELECT length(zeroblob({bytes}))");
+            let parameters = Vec::new();
+            run_alone(&Statement { sql, parameters })
+        };
+        assert!(length(VALUE_BYTES_MAX).is_ok());
+        assert!(!length(VALUE_BYTES_MAX + 1).unwrap_err().is_transient());
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -106,6 +106,31 @@ fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
         ),
         ("INSERT INTO u SELECT sum(unused) FROM dbstat", false),
         ("CREATE VIRTUAL TABLE pages USING dbstat", false),
+        ("CREATE TEMP TABLE t (a)", false),
+        ("CREATE TEMP VIEW t AS SELECT 1", false),
+        (
+            "CREATE TEMP TRIGGER t INSERT ON u BEGIN DELETE FROM u; END",
+            false,
+        ),
+        (
+            "CREATE TRIGGER temp.t INSERT ON u BEGIN DELETE FROM u; END",
+            false,
+        ),
+        ("CREATE VIRTUAL TABLE temp.t USING fts5(a)", false),
+        (
+            "CREATE TABLE t (a INTEGER PRIMARY KEY AUTOINCREMENT)",
+            false,
+        ),
+        ("CREATE VIRTUAL TABLE f USING fts5(a)", true),
+        ("INSERT INTO f VALUES ('word')", true),
+        ("DELETE FROM f_data WHERE id > 1", false),
+        (
+            "INSERT INTO u WITH n(i) AS (SELECT 1 UNION SELECT i FROM n) SELECT i FROM n",
+            false,
+        ),
+        ("CREATE TABLE pragma_page_count (a)", true),
+        ("ALTER TABLE v RENAME TO w", true),
+        ("DROP TABLE w", true),
     ];
     for (index, (sql, is_taken)) in (1..).map(LogIndex).zip(statements) {
         let (number, command) = (0, sql.to_owned());
@@ -116,6 +141,7 @@ fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
         });
         assert_eq!(done.is_ok(), is_taken, "{sql}: {done:?}");
         database.commit(index).expect(sql);
+        database.size().expect(sql);
     }
 }
 
