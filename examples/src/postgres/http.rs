@@ -92,7 +92,7 @@ async fn answer(node: Arc<Node>, stream: impl AsyncRead + AsyncWrite + Unpin, ma
         let mut pairs = query.split('&').filter_map(|it| it.split_once('='));
         pairs.find(|(name, _)| *name == key).map(|(_, value)| value)
     };
-    let (is_well, body) = match method {
+    let (is_ok, body) = match method {
         "GET" | "HEAD" | "OPTIONS" => check(&node, path, of_query("lag")).await,
         "POST" if may_order => match order(&node, path, of_query("node")).await {
             Ok(()) => (true, json!({})),
@@ -100,7 +100,7 @@ async fn answer(node: Arc<Node>, stream: impl AsyncRead + AsyncWrite + Unpin, ma
         },
         _ => (false, json!({ "error": "orders are taken on the node" })),
     };
-    let status = ["503 Service Unavailable", "200 OK"][usize::from(is_well)];
+    let status = ["503 Service Unavailable", "200 OK"][usize::from(is_ok)];
     let mut body = body.to_string();
     if matches!(method, "HEAD" | "OPTIONS") {
         body.clear();
@@ -122,18 +122,18 @@ async fn check(node: &Node, path: &str, lag_max: Option<&str>) -> (bool, Value) 
         (own.is_primary, own.state) = (false, State::Stopped);
     }
     let decided = node.decided();
-    let mut told = node.told().await;
-    for it in &mut told {
+    let mut statuses = node.statuses().await;
+    for it in &mut statuses {
         // A dead primary's last status stays for a while.
         it.is_primary &= decided.primary.is_some_and(|(last, _)| last == it.node);
     }
-    let primary = told.iter().find(|it| it.is_primary);
+    let primary = statuses.iter().find(|it| it.is_primary);
     let lag = primary.map_or(0, |it| it.position.saturating_sub(own.position));
     let is_up = matches!(own.state, State::Running | State::Streaming);
     let is_near = lag_max.is_none_or(|max| bytes(max).is_some_and(|max| lag <= max));
     let is_replica = own.state == State::Streaming && !own.tags.noloadbalance && is_near;
     let is_synchronous = decided.synchronous.contains(&own.node);
-    let is_well = match path {
+    let is_ok = match path {
         "/" | "/primary" | "/leader" | "/master" | "/read-write" => own.is_primary,
         "/replica" => is_replica,
         "/read-only" => own.is_primary || is_replica,
@@ -143,13 +143,13 @@ async fn check(node: &Node, path: &str, lag_max: Option<&str>) -> (bool, Value) 
         "/liveness" | "/patroni" => true,
         "/cluster" => {
             let member = |it: &Status| describe(it, primary, &decided.synchronous);
-            let members: Vec<Value> = told.iter().map(member).collect();
+            let members: Vec<Value> = statuses.iter().map(member).collect();
             let pause = decided.pause.is_some();
             return (true, json!({ "members": members, "pause": pause }));
         }
         _ => return (false, json!({ "error": "there is no such path" })),
     };
-    (is_well, describe(&own, primary, &decided.synchronous))
+    (is_ok, describe(&own, primary, &decided.synchronous))
 }
 
 fn describe(it: &Status, primary: Option<&Status>, synchronous: &BTreeSet<NodeId>) -> Value {

@@ -1,4 +1,4 @@
-//! What a node does while another one is the primary, and what all nodes tell each other.
+//! What a node does while another one is the primary, and the status that all nodes publish.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -24,14 +24,14 @@ use crate::decisions::{Decision, Decisions, Order};
 use crate::server::{POLL_INTERVAL, Server};
 
 pub(crate) const ROLE: &str = "postgres/primary";
-/// The key under which a node tells the others about its PostgreSQL.
+/// The key under which a node publishes the status of its PostgreSQL.
 const STATUS: &str = "postgres";
-/// Without anything new, nodes look again after this long.
+/// Without anything new, nodes check again after this long.
 const TICK: Duration = Duration::from_millis(100);
-/// Positions are told this often, and questions answered within this time.
-const TELL: Duration = Duration::from_secs(1);
+/// Positions are published this often, and questions answered within this time.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// A standby that receives nothing for this long, though there is a primary, has other data.
-const STRAYED: Duration = Duration::from_secs(10);
+const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The placement of roles goes on after a day.
 const PAUSE_MAX: Duration = Duration::from_secs(86_400);
 /// Nodes within 16 MiB count as equally advanced: before a promotion they compare in detail.
@@ -48,14 +48,14 @@ pub(crate) struct Node {
     pub(crate) is_primary: AtomicBool,
     /// This node follows no primary of an earlier epoch: a later holder of the role has asked.
     fence: AtomicU64,
-    /// How far the log of the last primary went, as it told, in bytes.
+    /// The last WAL position that the last primary published, in bytes.
     pub(crate) last_position: AtomicU64,
     /// Held while it is decided whom to follow.
     following: Mutex<()>,
     pub(crate) status: watch::Sender<Status>,
 }
 
-/// What a node tells about its PostgreSQL.
+/// What a node publishes about its PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) node: NodeId,
@@ -129,9 +129,9 @@ impl Node {
 
     /// Runs until the node is stopped.
     pub(crate) async fn run(self: &Arc<Self>) -> Result<(), Failure> {
-        self.server.stop_foreign().await?;
+        self.server.stop_unmanaged().await?;
         tokio::spawn(self.clone().answer());
-        tokio::spawn(self.clone().tell());
+        tokio::spawn(self.clone().publish());
         tokio::spawn(self.clone().create_role());
         loop {
             let held = tokio::select! {
@@ -150,7 +150,7 @@ impl Node {
                 .role
                 .create_with(Placement::Voter, |it| it.exclusive = true);
             let _next_time = create.await;
-            sleep(TELL).await;
+            sleep(PUBLISH_INTERVAL).await;
         }
     }
 
@@ -176,27 +176,27 @@ impl Node {
         Ok(decisions.apply(decision).await?)
     }
 
-    /// What the nodes have told of themselves; also the dead.
-    pub(crate) async fn told(&self) -> Vec<Status> {
-        let told = self.manager.state(STATUS).await.unwrap_or_default();
-        let told = told.iter().filter(|entry| entry.key == STATUS);
-        let told = told.map(|it| serde_json::from_slice(&it.value));
-        told.filter_map(Result::ok).collect()
+    /// The published statuses, also those of nodes that have died lately.
+    pub(crate) async fn statuses(&self) -> Vec<Status> {
+        let statuses = self.manager.state(STATUS).await.unwrap_or_default();
+        let statuses = statuses.iter().filter(|entry| entry.key == STATUS);
+        let statuses = statuses.map(|it| serde_json::from_slice(&it.value));
+        statuses.filter_map(Result::ok).collect()
     }
 
     pub(crate) fn change(&self, change: impl FnOnce(&mut Status)) {
         self.status.send_modify(change);
     }
 
-    /// Tells the others of changes, at once when they matter.
-    async fn tell(self: Arc<Self>) {
+    /// Publishes the status, at once when a change matters.
+    async fn publish(self: Arc<Self>) {
         let mut statuses = self.status.subscribe();
-        let (mut told, mut at, mut reported) = (None, Instant::now(), None);
+        let (mut published, mut at, mut reported) = (None, Instant::now(), None);
         loop {
             let status = statuses.borrow_and_update().clone();
-            let is_told = told.as_ref().is_some_and(|old: &Status| {
+            let is_published = published.as_ref().is_some_and(|old: &Status| {
                 let mut new = status.clone();
-                if at.elapsed() < TELL {
+                if at.elapsed() < PUBLISH_INTERVAL {
                     new.position = old.position;
                 }
                 new == *old
@@ -206,14 +206,14 @@ impl Node {
             if reported != Some(candidate) && self.role.report(candidate).await.is_ok() {
                 reported = Some(candidate);
             }
-            if !is_told {
+            if !is_published {
                 let text = serde_json::to_vec(&status).unwrap_or_default();
                 match self.manager.set_state(STATUS, text).await {
-                    Ok(_) => (told, at) = (Some(status), Instant::now()),
+                    Ok(_) => (published, at) = (Some(status), Instant::now()),
                     Err(error) => eprintln!("{error}"),
                 }
             }
-            let _nothing_new = timeout(TELL, statuses.changed()).await;
+            let _nothing_new = timeout(PUBLISH_INTERVAL, statuses.changed()).await;
         }
     }
 
@@ -256,7 +256,7 @@ impl Node {
         self.follow_primary().await?;
         let begun = Instant::now();
         while self.server.runs()
-            && let Some(receiver) = self.server.look().await?.receiver
+            && let Some(receiver) = self.server.inspect().await?.receiver
         {
             if begun.elapsed() > TICK {
                 // PostgreSQL does not end it itself while a query holds the recovery up.
@@ -275,11 +275,11 @@ impl Node {
         let (mut position, is_standby) = (None, self.server.is_standby());
         let timeline = || self.server.newest_timeline();
         if self.server.runs() {
-            let look = self.server.look().await?;
-            if !look.is_complete {
+            let server = self.server.inspect().await?;
+            if !server.is_complete {
                 return Err("it still reads its own log".into());
             }
-            position = Some((timeline()?, look.position));
+            position = Some((timeline()?, server.position));
         } else if self.server.has_data() {
             if is_standby {
                 return Err("it has not started yet".into());
@@ -301,7 +301,9 @@ impl Node {
     /// Asks another node to follow nobody of before this epoch, and how much it has.
     pub(crate) async fn ask(&self, node: NodeId, epoch: Epoch) -> Result<DataState, Failure> {
         let (question, urgent) = (serde_json::to_vec(&epoch)?, MessagePriority::Critical);
-        let asked = self.manager.request(node, question, urgent, TELL);
+        let asked = self
+            .manager
+            .request(node, question, urgent, PUBLISH_INTERVAL);
         Ok(serde_json::from_slice(&asked.await?)?)
     }
 
@@ -313,8 +315,8 @@ impl Node {
             *node != self.me && epoch.0 >= self.fence.load(Ordering::SeqCst)
         };
         let primary = primary.filter(allowed).map(|(node, _)| node);
-        let mut told = self.told().await.into_iter();
-        let primary = told.find(|it| Some(it.node) == primary);
+        let mut statuses = self.statuses().await.into_iter();
+        let primary = statuses.find(|it| Some(it.node) == primary);
         if self.server.has_data() {
             let address = primary.as_ref().map(|it| it.server);
             // Once it is promoted its commits wait for standbys from the first one on: PostgreSQL
@@ -345,12 +347,12 @@ impl Node {
         let (followed, last) = known;
         let decided = self.decided();
         let primary = self.follow_primary().await?;
-        // After a restart, the primary tells the position 0.
+        // After a restart, the primary publishes the position 0.
         if let Some(primary) = primary.as_ref().filter(|it| it.position > 0) {
             self.last_position.store(primary.position, Ordering::SeqCst);
         }
         if decided.pause.is_none() {
-            self.obey(&decided, primary.as_ref()).await?;
+            self.run_order(&decided, primary.as_ref()).await?;
             self.bring_up(primary.as_ref(), followed).await?;
         }
         if !self.server.runs() {
@@ -358,25 +360,25 @@ impl Node {
             self.change(|it| (it.state, it.is_primary) = (State::Stopped, false));
             return Ok(());
         }
-        let look = self.server.look().await?;
+        let server = self.server.inspect().await?;
         // A standby begins to stream only when it has replayed what it has.
-        if primary.is_none() || look.is_streaming || !look.is_complete {
+        if primary.is_none() || server.is_streaming || !server.is_complete {
             *followed = Instant::now();
         }
         // The status of a dead node is forgotten after a while.
         *last = primary.or(last.take());
-        if let Some(last) = last.as_ref().filter(|_| !look.is_streaming) {
-            self.look_for(last).await?;
+        if let Some(last) = last.as_ref().filter(|_| !server.is_streaming) {
+            self.confirm_if_stopped(last).await?;
         }
         self.change(|it| {
             it.is_primary = false;
             it.is_source = false;
             it.state = State::Running;
-            if look.is_streaming {
+            if server.is_streaming {
                 it.state = State::Streaming;
             }
-            (it.position, it.timeline) = (look.position, look.timeline);
-            it.pending_restart = look.pending_restart;
+            (it.position, it.timeline) = (server.position, server.timeline);
+            it.pending_restart = server.pending_restart;
         });
         self.follow_up(&decided).await
     }
@@ -384,7 +386,7 @@ impl Node {
     /// Lets the role move at once when all of the primary has stopped: its machine refuses
     /// connections to both programs. Should that deceive, for example because of a firewall, the
     /// old primary still gets no acknowledgement of a synchronous standby.
-    async fn look_for(&self, primary: &Status) -> Result<(), Failure> {
+    async fn confirm_if_stopped(&self, primary: &Status) -> Result<(), Failure> {
         let state = self.role.state().unwrap_or_default();
         let members = self.manager.get_cluster_members().await?;
         let last = members.iter().find(|it| it.node == primary.node);
@@ -407,15 +409,15 @@ impl Node {
         primary: Option<&Status>,
         followed: &mut Instant,
     ) -> Result<(), Failure> {
-        let has_strayed = self.server.runs() && followed.elapsed() > STRAYED;
-        if self.server.runs() && !has_strayed {
+        let has_diverged = self.server.runs() && followed.elapsed() > DIVERGENCE_TIMEOUT;
+        if self.server.runs() && !has_diverged {
             return Ok(());
         }
         if !self.server.runs() {
             // An operator may have started the old primary during a pause.
-            self.server.stop_foreign().await?;
+            self.server.stop_unmanaged().await?;
         }
-        let fits = self.server.has_data() && self.server.is_standby() && !has_strayed;
+        let fits = self.server.has_data() && self.server.is_standby() && !has_diverged;
         if !fits {
             // Data of a primary stays as it is until there is another one.
             let Some(primary) = primary.filter(|it| it.is_source) else {
@@ -457,7 +459,11 @@ impl Node {
     }
 
     /// Does what an operator wants of this standby.
-    async fn obey(&self, decided: &Decisions, primary: Option<&Status>) -> Result<(), Failure> {
+    async fn run_order(
+        &self,
+        decided: &Decisions,
+        primary: Option<&Status>,
+    ) -> Result<(), Failure> {
         match (decided.orders.get(&self.me), primary) {
             (None, _) | (Some(Order::Reinitialise), None) => return Ok(()),
             (Some(Order::SwitchOver(_)), _) => {}
@@ -465,7 +471,7 @@ impl Node {
             (Some(Order::Reinitialise), Some(primary)) => {
                 self.change(|it| it.state = State::Creating);
                 self.server.stop().await;
-                self.server.stop_foreign().await?;
+                self.server.stop_unmanaged().await?;
                 self.server.copy_from(primary.server).await?;
                 self.follow_primary().await?;
             }

@@ -120,7 +120,7 @@ impl Node {
 
     /// Returns who is to get the role next, once this node has stopped.
     async fn serve(self: &Arc<Self>, held: &Held) -> Result<Option<NodeId>, Failure> {
-        let (mut said, mut waits_since) = (String::new(), Instant::now());
+        let (mut last_reason, mut waits_since) = (String::new(), Instant::now());
         let (synchronous, logged) = loop {
             self.await_resume().await?;
             if self.server.has_data() && self.server.is_standby() && !self.server.runs() {
@@ -130,16 +130,16 @@ impl Node {
                     eprintln!("{error}");
                 }
             }
-            match self.judge(held.epoch()).await? {
+            match self.check_promotion(held.epoch()).await? {
                 Verdict::Promote(synchronous, logged) => break (synchronous, logged),
                 Verdict::HandOver(node) => {
                     eprintln!("{node} has more of the data, and gets the role");
                     return Ok(Some(node));
                 }
-                Verdict::Wait(why) if why == said => {}
+                Verdict::Wait(why) if why == last_reason => {}
                 Verdict::Wait(why) => {
                     eprintln!("holds the role, and waits: {why}");
-                    said = why;
+                    last_reason = why;
                 }
             }
             if waits_since.elapsed() >= RETURN_AFTER {
@@ -192,7 +192,7 @@ impl Node {
             in_force: None,
             last_seen: BTreeMap::new(),
         };
-        self.look_after(held, waiting).await
+        self.supervise(held, waiting).await
     }
 
     /// The last primary, if that is another node, answers, and still has its data.
@@ -219,7 +219,7 @@ impl Node {
     }
 
     /// Whether this node has every row that was acknowledged.
-    async fn judge(self: &Arc<Self>, epoch: Epoch) -> Result<Verdict, Failure> {
+    async fn check_promotion(self: &Arc<Self>, epoch: Epoch) -> Result<Verdict, Failure> {
         let decided = self.decisions.read(Decisions::clone).await?;
         let others = self.others().await?;
         let last = decided.primary.map(|(node, _)| node);
@@ -270,13 +270,16 @@ impl Node {
             };
             (Verdict::Promote(synchronous, logged), 0)
         } else {
-            let told = self.told().await;
-            let end = told.iter().find(|it| Some(it.node) == last);
+            let statuses = self.statuses().await;
+            let end = statuses.iter().find(|it| Some(it.node) == last);
             let end = end.map_or(0, |it| it.position);
-            // What a dead node has told is forgotten after a while.
+            // The status of a dead node is forgotten after a while.
             let end = end.max(self.last_position.fetch_max(end, Ordering::SeqCst));
             let lag = end.saturating_sub(own.position.map_or(0, |(_, bytes)| bytes));
-            (weigh(own, &answers, &needed, last.is_none()), lag)
+            (
+                compare_positions(own, &answers, &needed, last.is_none()),
+                lag,
+            )
         };
         let Verdict::Promote(standbys, logged) = verdict else {
             return Ok(verdict);
@@ -326,7 +329,7 @@ impl Node {
     }
 
     /// Keeps the primary up, and does what operators want. Returns who replaces it.
-    async fn look_after(
+    async fn supervise(
         self: &Arc<Self>,
         held: &Held,
         mut waiting: Waiting,
@@ -336,7 +339,7 @@ impl Node {
             let decided = self.decided();
             if !self.server.runs() && decided.pause.is_none() {
                 // An operator may have started it during a pause.
-                self.server.stop_foreign().await?;
+                self.server.stop_unmanaged().await?;
                 // A standby is there sooner than its own recovery from the crash.
                 if !waiting.logged.is_empty()
                     && let Some(to) = self.successor(None, &waiting.logged).await
@@ -369,8 +372,8 @@ impl Node {
                     self.server.start(Some(until)).await?;
                 }
             }
-            let tended = self.tend(held.epoch(), &mut waiting);
-            if let Err(error) = tended.await.and(self.follow_up(&decided).await) {
+            let updated = self.update_standbys(held.epoch(), &mut waiting);
+            if let Err(error) = updated.await.and(self.follow_up(&decided).await) {
                 eprintln!("{error}");
             }
             tokio::select! {
@@ -387,8 +390,8 @@ impl Node {
         wanted: Option<NodeId>,
         synchronous: &BTreeSet<NodeId>,
     ) -> Option<NodeId> {
-        let told = self.told().await;
-        let fit = told.iter().filter(|it| {
+        let statuses = self.statuses().await;
+        let fit = statuses.iter().filter(|it| {
             let is_wanted = wanted.is_none_or(|wanted| wanted == it.node);
             let is_asynchronous = self.config.synchronous == Synchronous::Off;
             let is_safe = is_asynchronous || synchronous.contains(&it.node);
@@ -413,7 +416,7 @@ impl Node {
             let names = synchronous.iter().chain([&to]).map(NodeId::to_string);
             self.server.stop_quickly(&names.collect()).await;
         } else {
-            self.server.stop_foreign().await?;
+            self.server.stop_unmanaged().await?;
         }
         self.is_primary.store(false, Ordering::SeqCst);
         self.change(|it| (it.is_primary, it.state) = (false, State::Stopped));
@@ -435,23 +438,23 @@ impl Node {
         self.server.is_retired.store(true, Ordering::SeqCst);
         self.server.stop().await;
         // One that was started by hand has no watchdog, and would stay a primary.
-        if let Err(error) = self.server.stop_foreign().await {
+        if let Err(error) = self.server.stop_unmanaged().await {
             eprintln!("{error}");
         }
     }
 
     /// Counts the standbys that commits may wait for.
-    async fn tend(&self, epoch: Epoch, waiting: &mut Waiting) -> Result<(), Failure> {
+    async fn update_standbys(&self, epoch: Epoch, waiting: &mut Waiting) -> Result<(), Failure> {
         let Waiting {
             synchronous,
             logged,
             in_force,
             last_seen,
         } = waiting;
-        let look = self.server.look().await?;
+        let server = self.server.inspect().await?;
         self.change(|it| {
-            (it.position, it.timeline) = (look.position, look.timeline);
-            it.pending_restart = look.pending_restart;
+            (it.position, it.timeline) = (server.position, server.timeline);
+            it.pending_restart = server.pending_restart;
         });
         if self.config.synchronous == Synchronous::Off {
             return Ok(());
@@ -469,7 +472,7 @@ impl Node {
         let (mut fit, now) = (BTreeSet::new(), Instant::now());
         let alive = self.manager.get_alive_members().await?;
         let streaming = self.server.standbys_at(0).await?;
-        for it in self.told().await {
+        for it in self.statuses().await {
             let is_there = alive.iter().any(|member| member.node == it.node);
             if is_there && it.tags.priority() > 0 && streaming.contains(&it.node.to_string()) {
                 fit.insert(it.node);
@@ -489,7 +492,7 @@ impl Node {
             return Ok(());
         }
         if logged.is_empty() && !fit.is_empty() && is_certain && has_names {
-            let position = self.server.look().await?.position;
+            let position = self.server.inspect().await?.position;
             sleep(POLL_INTERVAL).await;
             let there = self.server.standbys_at(position).await?;
             if synchronous.iter().any(|it| there.contains(&it.to_string())) {
@@ -516,7 +519,7 @@ impl Node {
                 while !self.server.counted().await?.is_subset(&names) {
                     sleep(POLL_INTERVAL).await;
                 }
-                let position = self.server.look().await?.position;
+                let position = self.server.inspect().await?.position;
                 while !names.is_subset(&self.server.standbys_at(position).await?) {
                     sleep(POLL_INTERVAL).await;
                 }
@@ -571,7 +574,7 @@ fn standbys(answers: &BTreeMap<NodeId, DataState>) -> BTreeSet<NodeId> {
 
 /// Compares what a node has with all answers that it needs. The node was not the last primary;
 /// before the first one, any data counts.
-fn weigh(
+fn compare_positions(
     own: DataState,
     answers: &BTreeMap<NodeId, DataState>,
     needed: &BTreeSet<NodeId>,
@@ -621,7 +624,7 @@ mod tests {
     fn log_names_every_standby_that_commits_wait_for() {
         let answers = [(3, 500), (4, 480), (5, 500)];
         let answers = answers.map(|(node, bytes)| (NodeId(node), standby(1, bytes)));
-        let verdict = weigh(standby(1, 500), &answers.into(), &BTreeSet::new(), false);
+        let verdict = compare_positions(standby(1, 500), &answers.into(), &BTreeSet::new(), false);
         let Verdict::Promote(synchronous, logged) = verdict else {
             panic!("it has as much as the others");
         };
@@ -632,7 +635,7 @@ mod tests {
     #[test]
     fn log_names_no_standby_while_all_lack_something() {
         let answers = BTreeMap::from([(NodeId(3), standby(1, 480))]);
-        let verdict = weigh(standby(1, 500), &answers, &BTreeSet::new(), false);
+        let verdict = compare_positions(standby(1, 500), &answers, &BTreeSet::new(), false);
         assert!(matches!(verdict, Verdict::Promote(_, logged) if logged.is_empty()));
     }
 
@@ -644,7 +647,7 @@ mod tests {
             ..standby(2, 900)
         };
         for own in [standby(1, 900), old_primary] {
-            let verdict = weigh(own, &answers, &BTreeSet::new(), false);
+            let verdict = compare_positions(own, &answers, &BTreeSet::new(), false);
             assert!(matches!(verdict, Verdict::HandOver(NodeId(3))));
         }
     }
@@ -657,7 +660,7 @@ mod tests {
         };
         let answers = BTreeMap::from([(NodeId(3), nofailover)]);
         let needed = BTreeSet::from([NodeId(3)]);
-        let verdict = |bytes, needed| weigh(standby(1, bytes), &answers, needed, false);
+        let verdict = |bytes, needed| compare_positions(standby(1, bytes), &answers, needed, false);
         assert!(matches!(verdict(480, &needed), Verdict::Wait(_)));
         assert!(matches!(verdict(500, &needed), Verdict::Promote(..)));
         let nobody = BTreeSet::new();

@@ -56,7 +56,7 @@ pub(crate) struct Server {
     /// The standard input of the watchdog.
     orders: Mutex<Option<ChildStdin>>,
     session: Mutex<Option<Session>>,
-    /// The process that received from a primary at the last look, or 0.
+    /// The process that received from a primary at the last inspection, or 0.
     receiver: AtomicU32,
     /// The data was rewound, and nothing was received since.
     is_rewound: AtomicBool,
@@ -74,7 +74,7 @@ struct Session {
 
 /// What a running PostgreSQL says about itself.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Look {
+pub(crate) struct ServerStatus {
     /// It has read all that it has on disk, so that `position` is all that it has.
     pub(crate) is_complete: bool,
     /// How far its write-ahead log goes, in bytes.
@@ -82,13 +82,14 @@ pub(crate) struct Look {
     pub(crate) timeline: u64,
     /// The process that receives from a primary, or tries to.
     pub(crate) receiver: Option<u32>,
-    /// It was there at the last look already. One that finds nothing ends within milliseconds.
+    /// It was there at the last inspection already. One that finds nothing ends within
+    /// milliseconds.
     pub(crate) is_streaming: bool,
     /// Some changed settings wait for a restart.
     pub(crate) pending_restart: bool,
 }
 
-const LOOK: &str = "SELECT NOT r OR pg_last_wal_receive_lsn() IS NOT NULL,
+const SERVER_STATUS: &str = "SELECT NOT r OR pg_last_wal_receive_lsn() IS NOT NULL,
   CASE WHEN r THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())
        ELSE pg_current_wal_flush_lsn() END - '0/0',
   CASE WHEN r THEN coalesce((SELECT received_tli FROM pg_stat_wal_receiver),
@@ -162,7 +163,7 @@ impl Server {
     /// Starts PostgreSQL, as a primary whose lease ends then, or as a standby. Returns when it
     /// accepts connections.
     pub(crate) async fn start(self: &Arc<Self>, until: Option<u64>) -> Result<(), Failure> {
-        self.stop_foreign().await?;
+        self.stop_unmanaged().await?;
         if self.is_retired.load(Ordering::SeqCst) {
             return Err("the node stops".into());
         }
@@ -327,7 +328,7 @@ impl Server {
             while !self.ask(end).await?.is_empty() {
                 sleep(POLL_INTERVAL).await;
             }
-            let position = self.look().await?.position;
+            let position = self.inspect().await?.position;
             while !standbys.is_subset(&self.standbys_at(position).await?) {
                 sleep(POLL_INTERVAL).await;
             }
@@ -339,7 +340,7 @@ impl Server {
     }
 
     /// Stops one that somebody else has started, or an earlier run of this program.
-    pub(crate) async fn stop_foreign(&self) -> Result<(), Failure> {
+    pub(crate) async fn stop_unmanaged(&self) -> Result<(), Failure> {
         loop {
             let (mut status, mut stop) = (self.program("pg_ctl"), self.program("pg_ctl"));
             if !status.arg("status").output().await?.status.success() {
@@ -390,12 +391,12 @@ impl Server {
         let source = self.address_of(Some(source), "copy");
         program.arg("--target-pgdata").arg(&self.config.data);
         program.args(["--source-server", &source]);
-        let said = succeeded(program.env("LC_ALL", "C").kill_on_drop(true)).await?;
-        if was_primary && said.contains("on the same timeline") {
+        let stderr = succeeded(program.env("LC_ALL", "C").kill_on_drop(true)).await?;
+        if was_primary && stderr.contains("on the same timeline") {
             // The other was promoted before it learned of this one's promotion.
             return Err("both have begun a timeline of this number".into());
         }
-        if self.file("backup_label").exists() && self.has_fork(&said) == Some(false) {
+        if self.file("backup_label").exists() && self.has_fork(&stderr) == Some(false) {
             // PostgreSQL would wait for it for ever, without accepting connections.
             return Err("the primary no longer has the log since the timelines forked".into());
         }
@@ -403,9 +404,10 @@ impl Server {
         Ok(fs::remove_file(self.partial())?)
     }
 
-    /// Whether `pg_rewind`, which printed `said`, has copied the first segment of the new timeline.
-    fn has_fork(&self, said: &str) -> Option<bool> {
-        let (_, rest) = said.split_once("diverged at WAL location ")?;
+    /// Whether `pg_rewind`, which printed `stderr`, has copied the first segment of the new
+    /// timeline.
+    fn has_fork(&self, stderr: &str) -> Option<bool> {
+        let (_, rest) = stderr.split_once("diverged at WAL location ")?;
         let (place, old) = rest.lines().next()?.split_once(" on timeline ")?;
         let (high, low) = place.split_once('/')?;
         let (low, old) = (u64::from_str_radix(low, 16).ok()?, old.parse().ok()?);
@@ -464,8 +466,8 @@ impl Server {
         Ok(timelines.max().unwrap_or(0))
     }
 
-    pub(crate) async fn look(&self) -> Result<Look, Failure> {
-        let rows = self.ask(LOOK).await?;
+    pub(crate) async fn inspect(&self) -> Result<ServerStatus, Failure> {
+        let rows = self.ask(SERVER_STATUS).await?;
         let row = rows.first().map(Vec::as_slice);
         let Some([complete, position, timeline, receiver, pending]) = row else {
             return Err("one row of five columns was expected".into());
@@ -474,7 +476,7 @@ impl Server {
         let last = self.receiver.swap(receiver.unwrap_or(0), Ordering::SeqCst);
         let is_streaming = receiver == Some(last);
         self.is_rewound.fetch_and(!is_streaming, Ordering::SeqCst);
-        Ok(Look {
+        Ok(ServerStatus {
             is_complete: complete == "t",
             position: position.parse().unwrap_or(0),
             timeline: timeline.parse().unwrap_or(0),
@@ -662,12 +664,12 @@ fn remove(path: &Path) -> Result<(), Failure> {
 /// Runs a program to its end, and returns its messages.
 async fn succeeded(program: &mut Command) -> Result<String, Failure> {
     let output = program.stdin(Stdio::null()).output().await?;
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     if output.status.success() {
-        return Ok(said);
+        return Ok(stderr);
     }
     let name = program.as_std().get_program().display().to_string();
-    Err(format!("{name}: {said}").into())
+    Err(format!("{name}: {stderr}").into())
 }
 
 /// A missing file counts as empty. An unreadable one must not, or it would be overwritten.
