@@ -393,7 +393,7 @@ impl State {
             None if is_full => return Err(Refused::Full),
             None => self.registers.entry(key.into()).or_default(),
         };
-        let version = register.version + 1;
+        let version = register.version.saturating_add(1);
         (register.version, register.epoch, register.value) = (version, epoch, value.clone());
         Ok(Effect::Written { version })
     }

@@ -97,7 +97,11 @@ mod tests {
     use crate::id::{LogIndex, NodeId, Term};
 
     fn backup() -> Backup {
-        let (index, voters) = (LogIndex(7), BTreeSet::from([NodeId(1), NodeId(2)]));
+        backup_at(LogIndex(7))
+    }
+
+    fn backup_at(index: LogIndex) -> Backup {
+        let voters = BTreeSet::from([NodeId(1), NodeId(2)]);
         let control = snapshot_encoding::encode(&State::empty_at(index));
         let state = Payload::from(contents::join(&control, &BTreeMap::new()));
         Backup {
@@ -130,6 +134,12 @@ mod tests {
         "0c00000000000000",
         "010000000700000000000000",
     );
+
+    #[test]
+    fn backup_that_leaves_no_index_for_further_entries_is_refused() {
+        let bytes = backup_at(LogIndex(u64::MAX - 2)).encode();
+        assert_eq!(Backup::decode(&bytes), Err(BackupError::Damaged));
+    }
 
     #[test]
     fn any_damage_is_noticed() {

@@ -55,7 +55,8 @@ impl SnapshotMeta {
     pub(super) fn is_possible(&self) -> bool {
         let voters = self.voters.len();
         self.index > LogIndex(0)
-            && self.index.0 < u64::MAX
+            // The entries that follow need indexes, too.
+            && self.index.0 < 1 << 63
             && self.term > Term(0)
             && (1..=VOTERS_MAX).contains(&voters)
             && self.len <= SNAPSHOT_BYTES_MAX

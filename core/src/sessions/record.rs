@@ -1,7 +1,6 @@
 //! One session: its name, its holder, its state and its last replies.
 
 use alloc::collections::BTreeMap;
-use core::cmp::Ordering;
 use core::fmt;
 use core::ops::RangeInclusive;
 use core::str::FromStr;
@@ -140,11 +139,11 @@ impl Record {
     #[must_use]
     pub fn turn(&self, sequence: u64) -> Turn {
         let next = self.sequence.saturating_add(1);
-        match (sequence.cmp(&next), self.replies.get(&sequence)) {
-            (Ordering::Greater, _) => Turn::Early { next },
-            (Ordering::Equal, _) => Turn::New,
-            (Ordering::Less, Some(reply)) => Turn::Done(reply.clone()),
-            (Ordering::Less, None) => Turn::Forgotten,
+        match self.replies.get(&sequence) {
+            _ if sequence > next => Turn::Early { next },
+            _ if sequence > self.sequence => Turn::New,
+            Some(reply) => Turn::Done(reply.clone()),
+            None => Turn::Forgotten,
         }
     }
 
@@ -207,6 +206,8 @@ mod tests {
         }
         assert_eq!(record.turn(1), Turn::Forgotten);
         assert_eq!(record.replies.len(), REPLIES_MAX);
+        record.save(u64::MAX, &bytes("7"), &bytes("seven"));
+        assert_eq!(record.turn(u64::MAX), Turn::Done(bytes("seven")));
     }
 
     #[test]

@@ -227,7 +227,7 @@ impl<S: Runtime> Session<S> {
     /// theirs.
     #[must_use]
     pub fn next_sequence(&self) -> u64 {
-        self.record.sequence + 1
+        self.record.sequence.saturating_add(1)
     }
 
     /// Saves the new state and the reply of request `sequence`, so that both survive a failure of
