@@ -110,16 +110,18 @@ pub(crate) async fn hand_over<S: Runtime>(
 ) {
     while !context.mailbox.is_closed() {
         let status = context.services.stats().sessions;
-        let is_draining = context
-            .published
-            .view()
-            .is_some_and(|view| view.is_draining);
+        let view = context.published.view();
+        let (is_draining, is_paused) =
+            view.map_or((false, false), |it| (it.is_draining, it.pause.is_some()));
         if status.is_handed_over(is_draining) {
             return;
         }
         progress(&status);
-        let input = sessions::Input::HandOver;
-        context.services.tell(ServiceEvent::Sessions(input));
+        // The leader could not take them from a node that the pause is for.
+        if !(is_draining && is_paused) {
+            let input = sessions::Input::HandOver;
+            context.services.tell(ServiceEvent::Sessions(input));
+        }
         context.runtime.sleep(HAND_OVER_AGAIN).await;
     }
 }

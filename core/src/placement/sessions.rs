@@ -9,7 +9,8 @@
 //! their owners make it the backup. After 10 s more it does so again, and they make n1 the owner.
 //!
 //! * I1: the leader takes no bucket from a living owner. The owner hands it over by itself, when it
-//!   drains or the bucket has a target. A drained node gets nothing, and its copies go to others.
+//!   drains or the bucket has a target. A draining node gets nothing. As a backup it is replaced
+//!   by a target, so that the bucket never has a single copy, unless no node can be the target.
 //! * I2: an owner that the leader does not know may live: a leader that has just started knows
 //!   nobody yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
@@ -18,7 +19,8 @@
 //!   it keeps its buckets, and becomes their owner when that one drains or dies.
 //! * I5: buckets move only while all replicas are healthy, because saves may wait for a target. The
 //!   leader cancels all moves at the first trouble, and when none has ended for [`STABLE_FOR`]. It
-//!   cannot do so while placement is paused.
+//!   cannot do so while placement is paused. A target that replaces a draining backup is exempt:
+//!   it stays while it is healthy.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -203,6 +205,16 @@ impl<'a> Plan<'a> {
             let cancelled = bucket.filter(|it| it.target.is_some() && self.cancels_moves);
             return cancelled.map(|it| with_target(number, it, None));
         }
+        if let (Some(owner), Some(_draining), Some(bucket)) = (owner, backup, bucket)
+            && let Some(best) = self.candidate(number, AS_BACKUP, Some(owner))
+        {
+            let target = bucket.target.map(|it| it.peer);
+            if target.is_some_and(|it| self.is_as_fit(it, best)) {
+                return None;
+            }
+            self.held.entry(best).or_default()[AS_TARGET] += 1;
+            return Some(with_target(number, bucket, Some(best)));
+        }
         let is_owned = owner.is_some();
         let kept = owner.or(backup);
         let may_come_back = |bucket: &Bucket| {
@@ -288,7 +300,8 @@ impl<'a> Plan<'a> {
         let cost = |peer: &Peer| {
             let is_near = beside.is_some_and(|owner| self.is_near(owner, *peer));
             let draw = scramble(scramble(peer.node.0) ^ u64::from(number));
-            let held = self.held(*peer)[part];
+            let held = self.held(*peer);
+            let held = held[part] + usize::from(part == AS_BACKUP) * held[AS_TARGET];
             (self.lagging.contains(peer), is_near, held, draw)
         };
         let eligible = self.members.values().filter(|it| self.is_eligible(it));
@@ -304,6 +317,13 @@ impl<'a> Plan<'a> {
     /// Whether it also follows the log.
     fn is_healthy(&self, member: &Member) -> bool {
         self.is_eligible(member) && !self.lagging.contains(&member.peer())
+    }
+
+    /// Whether a target is still eligible, and follows the log if the best candidate does.
+    fn is_as_fit(&self, target: Peer, best: Peer) -> bool {
+        let member = self.members.get(&target.node);
+        member.is_some_and(|it| it.peer() == target && self.is_eligible(it))
+            && self.lagging.contains(&target) <= self.lagging.contains(&best)
     }
 
     /// Whether two members are in the same zone.
@@ -428,30 +448,59 @@ mod tests {
         assert!(state.buckets().all().values().all(|it| it.backup.is_some()));
     }
 
-    #[test]
-    fn draining_node_gets_no_bucket_and_keeps_no_copy() {
-        let mut state = ControlState::default();
-        let members = members(&[1, 2, 3], &[]);
-        settle(&mut state, &members);
-        let draining = members[&NodeId(1)].peer();
-        let place = |state: &ControlState| {
-            let buckets = state.buckets();
-            let mut plan = Plan::new(&members, buckets, true);
-            plan.draining.insert(draining);
-            plan.placements(buckets)
-        };
-        let before = owners(&state);
-        loop {
-            let buckets = place(&state);
+    /// Places until nothing is left to place, while n1 drains.
+    fn settle_draining(state: &mut ControlState, members: &BTreeMap<NodeId, Member>) {
+        for _ in 0..10 {
+            let mut plan = Plan::new(members, state.buckets(), true);
+            plan.draining.insert(members[&NodeId(1)].peer());
+            plan.cancels_moves = true;
+            let buckets = plan.placements(state.buckets());
             if buckets.is_empty() {
-                break;
+                return;
             }
-            apply(&mut state, SessionCommand::Place { buckets });
+            apply(state, SessionCommand::Place { buckets });
         }
-        assert_eq!(owners(&state), before, "it hands them over by itself");
-        let backups = count(&state, |bucket| bucket.backup.map(|it| it.peer));
-        assert_eq!(backups.get(&1), None);
-        assert_eq!(backups.values().sum::<usize>(), usize::from(BUCKETS));
+        panic!("it does not settle");
+    }
+
+    fn backups(state: &ControlState) -> BTreeMap<u64, usize> {
+        count(state, |bucket| bucket.backup.map(|it| it.peer))
+    }
+
+    #[test]
+    fn draining_backup_stays_until_a_target_has_its_copies() {
+        let (mut state, all) = (ControlState::default(), [1, 3, 5, 7]);
+        settle(&mut state, &members(&all, &[]));
+        let before = (owners(&state), backups(&state));
+        settle_draining(&mut state, &members(&all, &[]));
+        assert_eq!((owners(&state), backups(&state)), before);
+        let targets = |state: &ControlState| count(state, |it| it.target.map(|it| it.peer));
+        assert_eq!(targets(&state).values().sum::<usize>(), before.1[&1]);
+
+        let mut members = members(&all, &[]);
+        members.get_mut(&NodeId(7)).unwrap().state = State::Suspect;
+        settle_draining(&mut state, &members);
+        assert!(targets(&state).into_keys().eq([3, 5]));
+        for (number, bucket) in state.buckets().all().clone() {
+            let (from, buckets) = (bucket.owner.peer, [(number, bucket.epoch)].into());
+            if bucket.target.is_some() {
+                apply(&mut state, SessionCommand::Switchover { from, buckets });
+            }
+        }
+        assert_eq!(owners(&state), before.0, "it hands them over by itself");
+        assert_eq!(backups(&state).get(&1), None);
+        assert_eq!(
+            backups(&state).values().sum::<usize>(),
+            usize::from(BUCKETS)
+        );
+    }
+
+    #[test]
+    fn draining_backup_goes_at_once_if_no_node_can_replace_it() {
+        let (mut state, members) = (ControlState::default(), members(&[1, 2], &[]));
+        settle(&mut state, &members);
+        settle_draining(&mut state, &members);
+        assert_eq!(backups(&state), [(2, 512)].into());
     }
 
     #[test]
@@ -460,8 +509,7 @@ mod tests {
         assert_eq!(settle(&mut state, &members(&[1], &[])), 4);
         assert_eq!(settle(&mut state, &members(&[1, 2], &[])), 4);
         assert_eq!(owners(&state), [(1, 1024)].into());
-        let backups = count(&state, |bucket| bucket.backup.map(|it| it.peer));
-        assert_eq!(backups, [(2, 1024)].into());
+        assert_eq!(backups(&state), [(2, 1024)].into());
     }
 
     /// Ends every move as its owner would, until there is none; how many rounds that took.

@@ -19,7 +19,7 @@
 //!    From n2's first confirmation on, answers wait for n2 as well as for the backup. When n2 has
 //!    all earlier changes, n3 proposes the switchover, and n2 replaces the backup.
 //! 5. n3 drains, and moves the bucket to its backup in the same way. After that switchover n2 is
-//!    the owner.
+//!    the owner, and a target replaces n3 as the backup.
 //!
 //! * I1: owner and backup both hold every change that was confirmed as saved, unless no other node
 //!   lives.
@@ -375,7 +375,7 @@ impl Sessions {
                 self.asks.remove(&ticket);
                 self.ask_again.stop(&ticket);
             }
-            Input::HandOver => self.on_hand_over(now),
+            Input::HandOver => self.on_hand_over(now, out),
             Input::Received { from, message } => self.on_message(now, from, message, out),
             Input::Placed(buckets) => self.on_placed(now, buckets, out),
         }
@@ -411,7 +411,8 @@ impl Sessions {
     pub fn status(&self, now: Time) -> Status {
         let stores = self.owned().filter_map(|(number, _)| self.held.get(number));
         let backups = self.buckets.values().flat_map(Bucket::receivers);
-        let moving = self.owned().filter(|(_, it)| it.target.is_some());
+        let moving =
+            (self.owned()).filter(|(n, it)| it.target.is_some() || self.moves.contains_key(n));
         let only_for_target = moving.map(|(number, bucket)| {
             let ids = SessionId::all_of(*number);
             let all = self.copies.range(ids.clone());
@@ -577,7 +578,8 @@ impl Sessions {
         if !self.idle_scan.is_set() {
             self.idle_scan.set(now + IDLE_SCAN);
         }
-        let waits = !may_lag && !is_refused && !mutant!(SavesWithoutBackup);
+        let waits =
+            !(may_lag && answer == Answer::Saved) && !is_refused && !mutant!(SavesWithoutBackup);
         if waits && let Some(copying) = self.copies.get_mut(&session) {
             // A repeated request gets one answer, the latest.
             copying.waiting.retain(|(_, other, _)| *other != asker);
@@ -724,12 +726,24 @@ impl Sessions {
     // Moves.
 
     /// A bucket that has a target finishes that move first.
-    fn on_hand_over(&mut self, now: Time) {
-        let movable = (self.owned()).filter(|(_, it)| it.backup.is_some() && it.target.is_none());
-        for number in movable.map(|(number, _)| *number).collect::<Vec<_>>() {
+    fn on_hand_over(&mut self, now: Time, out: &mut Vec<Output>) {
+        let movable = self.owned().filter(|(number, it)| {
+            it.backup.is_some() && it.target.is_none() && !self.moves.contains_key(number)
+        });
+        for (number, bucket) in movable.map(|(n, it)| (*n, *it)).collect::<Vec<_>>() {
+            self.queue_marker(number, bucket);
             self.begin_move(number);
-            self.advance_move(now, number);
         }
+        self.send_queued(now, out);
+    }
+
+    /// Even an empty bucket moves only to a node that has just confirmed a copy, because that node
+    /// may have died unnoticed. So the owner copies the first id, which need not be a session.
+    fn queue_marker(&mut self, number: u16, bucket: Bucket) {
+        let first = *SessionId::all_of(number).start();
+        self.copies.entry(first).or_default().stamp = self.next_stamp(bucket);
+        self.changes += 1;
+        self.queue.insert(first);
     }
 
     /// From now until its next placement, the answers of a bucket wait for all its replicas.
@@ -876,12 +890,7 @@ impl Sessions {
             self.queue.insert(session);
         }
         if bucket.target.is_some() {
-            // Even an empty bucket moves only after the target has confirmed a copy under this
-            // epoch. So the owner copies the bucket's first id, which need not be a session.
-            let first = *SessionId::all_of(number).start();
-            self.copies.entry(first).or_default().stamp = self.next_stamp(bucket);
-            self.changes += 1;
-            self.queue.insert(first);
+            self.queue_marker(number, bucket);
         }
     }
 

@@ -354,10 +354,38 @@ fn bucket_is_handed_over_once_its_backup_has_everything() {
 }
 
 #[test]
+fn bucket_is_not_handed_to_a_silent_backup() {
+    let mut cluster = Cluster::new();
+    cluster.held(1, holder(1, 1), Request::Open);
+    cluster.cut.insert(2);
+    cluster.step(1, Input::HandOver);
+    cluster.tick(20);
+    assert_eq!(cluster.proposed, []);
+    cluster.cut.clear();
+    cluster.tick(100);
+    cluster.tick(20);
+    assert_eq!(cluster.proposed.len(), 1);
+}
+
+#[test]
+fn lagging_save_reports_a_loss_only_when_the_backup_agrees() {
+    let mut cluster = Cluster::new();
+    cluster.held(1, holder(1, 1), Request::Open);
+    cluster.cut.insert(2);
+    (0..62).for_each(|_| cluster.tick(60_000));
+    let ticket = cluster.ask(1, holder(1, 1), lazy(1));
+    assert_eq!(cluster.answers.get(&ticket), None);
+    cluster.cut.clear();
+    cluster.tick(100);
+    assert_eq!(cluster.answers[&ticket], Answer::Lost);
+}
+
+#[test]
 fn owner_answers_and_proposes_again_until_the_log_decides_its_handover() {
     let mut cluster = Cluster::new();
     cluster.held(1, holder(1, 1), Request::Open);
     cluster.step(1, Input::HandOver);
+    cluster.run();
     for sequence in 1..=60 {
         cluster.tick(1000);
         assert_eq!(cluster.proposed.len() as u64, sequence);

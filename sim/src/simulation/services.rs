@@ -613,7 +613,8 @@ impl Simulation {
     pub(super) fn hand_over_sessions(&mut self, index: usize) -> bool {
         let status = self.sessions_of(index).map(|it| it.status(Time::ZERO));
         let has_any = status.is_some_and(|it| !it.is_handed_over(true));
-        if has_any {
+        let view = self.hosts[index].view();
+        if has_any && view.is_some_and(|it| it.control().state().placement().pause.is_none()) {
             self.queue_service_input(index, Input::Sessions(sessions::Input::HandOver));
         }
         has_any

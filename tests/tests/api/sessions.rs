@@ -7,7 +7,9 @@ use futures_lite::future::{or, poll_once, yield_now, zip};
 use quorate_runtime::core::node::{Answer, Command};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Error, Session, SessionId, Turn};
-use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status, with_timeout};
+use quorate_tests::cluster::{
+    TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
+};
 use quorate_tokio::TokioRuntime;
 
 use crate::identities::connect;
@@ -18,6 +20,7 @@ on_both_runtimes!(
     hand_over_fails_when_no_other_node_can_take_the_sessions,
     no_session_is_lost_when_its_owner_and_its_backup_leave_at_once,
     leave_during_a_pause_does_not_drain,
+    drain_during_a_pause_moves_no_session,
     leave_of_an_operator_hands_over_the_sessions,
     refused_leave_ends_its_drain_after_its_future_is_dropped,
     drain_fails_when_the_node_stops_with_sessions,
@@ -191,6 +194,27 @@ async fn leave_during_a_pause_does_not_drain<S: Runtime>() {
     while let Some(event) = events.next().await {
         let event = event.expect("few events").event;
         assert!(!matches!(event, ClusterEvent::Drained { .. }), "{event:?}");
+    }
+}
+
+async fn drain_during_a_pause_moves_no_session<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<S>(&TestCluster::new(directory.path())).await;
+    let first = leader(&all[0]).await;
+    let follower = all.iter().find(|it| it.me().node != first);
+    let follower = follower.expect("two follow");
+    open(follower).await;
+    let sessions = follower.sessions();
+    let owns = || sessions.status().ok().filter(|it| it.buckets > 0);
+    wait_for_status(follower, |_| owns()).await;
+    let paused = follower.pause_placement(Duration::from_secs(600)).await;
+    let drained = follower.drain(Duration::from_secs(2)).await;
+    assert!(drained.is_err() && owns().is_some(), "{drained:?}");
+    let resumed = follower.resume_placement(paused.expect("a pause")).await;
+    resumed.expect("a quorum decides");
+    follower.drain(TIMEOUT).await.expect("it drains");
+    for manager in &all {
+        manager.shutdown().await;
     }
 }
 
