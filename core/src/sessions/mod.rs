@@ -578,8 +578,8 @@ impl Sessions {
         if !self.idle_scan.is_set() {
             self.idle_scan.set(now + IDLE_SCAN);
         }
-        let waits =
-            !(may_lag && answer == Answer::Saved) && !is_refused && !mutant!(SavesWithoutBackup);
+        let lags = may_lag && answer == Answer::Saved;
+        let waits = !lags && !is_refused && !mutant!(SavesWithoutBackup);
         if waits && let Some(copying) = self.copies.get_mut(&session) {
             // A repeated request gets one answer, the latest.
             copying.waiting.retain(|(_, other, _)| *other != asker);

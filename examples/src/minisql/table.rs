@@ -64,7 +64,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Table {
     /// Opens a copy, or begins an empty one. What was prepared has it locked.
     pub(crate) fn open(file: &Path) -> Result<Table, SqlError> {
-        let mut database = restricted(Connection::open(file)?)?;
+        let database = restricted(Connection::open(file)?)?;
         database.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
              CREATE TABLE IF NOT EXISTS minisql_epoch (seen INTEGER NOT NULL);

@@ -390,8 +390,10 @@ mod tests {
                     config raft.heartbeat_interval 10ms\nconfig raft.election_timeout_min 40ms";
         turns(text, 600, false, |it, now| {
             let peer = Peer { node: N2, boot: 1 };
-            it.suspects_may_refute.suspected(peer, 0);
-            it.suspects_may_refute.died(N1, peer, now)
+            it.suspects_may_refute
+                .suspected(peer, Default::default(), 0);
+            it.suspects_may_refute
+                .died(N1, peer, Default::default(), now)
         });
         turns(text, 40, false, |it, now| {
             it.leader_is_kept.heard(N1, N2, 0);

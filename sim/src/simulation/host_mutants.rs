@@ -189,10 +189,12 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "candidate-overstates-log",
         "A candidate claims entries that it lacks.",
-        HostFault::AltersSent(|_, message| match message {
-            Raft(raft::Message::Vote(ask)) => ask.last_index.0 += 1000,
-            Raft(raft::Message::PreVote(ask)) => ask.last_index.0 += 1000,
-            _ => {}
+        HostFault::AltersSent(|_, message| {
+            if let Raft(raft::Message::Vote(ask)) = message {
+                ask.last_index.0 += 1000;
+            } else if let Raft(raft::Message::PreVote(ask)) = message {
+                ask.last_index.0 += 1000;
+            }
         }),
     ),
     (
