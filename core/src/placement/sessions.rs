@@ -19,8 +19,8 @@
 //!   it keeps its buckets, and becomes their owner when that one drains or dies.
 //! * I5: buckets move only while all replicas are healthy, because saves may wait for a target. The
 //!   leader cancels all moves at the first trouble, and when none has ended for [`STABLE_FOR`]. It
-//!   cannot do so while placement is paused. A target that replaces a draining backup is exempt:
-//!   it stays while it is healthy.
+//!   cannot do so while placement is paused. A target for a draining backup is never cancelled for
+//!   another node's trouble. If it fails or is stuck, the leader names another one.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -46,7 +46,7 @@ const AFTER_STUCK: Duration = Duration::from_secs(60);
 pub(super) struct SessionPlacement {
     /// The pending proposal: its time, its first bucket, and that bucket's epoch then.
     proposed: Option<(Time, u16, Epoch)>,
-    /// What each member held at the last review; empty if buckets could not move then.
+    /// What each member held at the last review; empty if no bucket could move then.
     held: BTreeMap<Peer, BucketCounts>,
     /// Fires when `held` has not changed for [`STABLE_FOR`]. Then moves begin, or stuck ones are
     /// cancelled.
@@ -84,7 +84,8 @@ impl SessionPlacement {
         plan.lagging = members.values().map(Member::peer).filter(lags).collect();
         let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
         let may_move = placement.running_restart().is_none() && plan.are_holders_healthy();
-        let held = match may_move {
+        let is_replacing = plan.draining.iter().any(|it| plan.held(*it)[AS_BACKUP] > 0);
+        let held = match may_move || is_replacing {
             true => plan.held_by_all(),
             false => BTreeMap::new(),
         };
@@ -95,6 +96,8 @@ impl SessionPlacement {
         let is_due = self.stable.fire(now);
         if is_due && self.held.values().any(|held| held[AS_TARGET] > 0) {
             self.resumes_at = now + AFTER_STUCK;
+            let stuck = self.held.iter().filter(|(_, held)| held[AS_TARGET] > 0);
+            plan.lagging.extend(stuck.map(|(peer, _)| *peer));
         }
         plan.cancels_moves = is_due || !may_move || now < self.resumes_at;
         let mut placements = plan.placements(buckets);
@@ -205,15 +208,20 @@ impl<'a> Plan<'a> {
             let cancelled = bucket.filter(|it| it.target.is_some() && self.cancels_moves);
             return cancelled.map(|it| with_target(number, it, None));
         }
-        if let (Some(owner), Some(_draining), Some(bucket)) = (owner, backup, bucket)
-            && let Some(best) = self.candidate(number, AS_BACKUP, Some(owner))
-        {
-            let target = bucket.target.map(|it| it.peer);
-            if target.is_some_and(|it| self.is_as_fit(it, best)) {
-                return None;
+        if let (Some(owner), Some(_draining), Some(bucket)) = (owner, backup, bucket) {
+            let (best, target) = (
+                self.candidate(number, AS_BACKUP, Some(owner)),
+                bucket.target,
+            );
+            // A suspect refutes and can be the target, or it dies and the backup may be needed.
+            let is_in_doubt = |it: &Member| it.state == State::Suspect && !it.is_witness;
+            if let Some(best) = best {
+                let stays = target.is_some_and(|it| self.is_as_fit(it.peer, best));
+                self.held.entry(best).or_default()[AS_TARGET] += usize::from(!stays);
+                return (!stays).then(|| with_target(number, bucket, Some(best)));
+            } else if self.members.values().any(is_in_doubt) {
+                return target.map(|_| with_target(number, bucket, None));
             }
-            self.held.entry(best).or_default()[AS_TARGET] += 1;
-            return Some(with_target(number, bucket, Some(best)));
         }
         let is_owned = owner.is_some();
         let kept = owner.or(backup);
@@ -496,10 +504,14 @@ mod tests {
     }
 
     #[test]
-    fn draining_backup_goes_at_once_if_no_node_can_replace_it() {
-        let (mut state, members) = (ControlState::default(), members(&[1, 2], &[]));
-        settle(&mut state, &members);
-        settle_draining(&mut state, &members);
+    fn draining_backup_that_no_node_can_replace_goes_unless_a_member_is_suspected() {
+        let (mut state, alive) = (ControlState::default(), members(&[1, 2], &[]));
+        settle(&mut state, &alive);
+        let mut in_doubt = alive.clone();
+        in_doubt.get_mut(&NodeId(2)).unwrap().state = State::Suspect;
+        settle_draining(&mut state, &in_doubt);
+        assert_eq!(backups(&state), [(1, 512), (2, 512)].into());
+        settle_draining(&mut state, &alive);
         assert_eq!(backups(&state), [(2, 512)].into());
     }
 

@@ -1454,6 +1454,58 @@ fn quorum_must_be_missing_at_two_looks_before_a_node_is_advised_to_stop() {
     assert_eq!(advised_at.collect::<Vec<_>>(), [21]);
 }
 
+mod sessions {
+    use super::*;
+    use crate::control::SessionCommand;
+
+    /// Applies all that the leader proposes for the buckets at that time. Returns the targets.
+    fn targets(fixture: &mut Fixture, millis: u64) -> BTreeSet<NodeId> {
+        let is_placing = |it: &Command| matches!(it, Command::Sessions(_));
+        let next = |fixture: &mut Fixture| {
+            let proposed = step(fixture, millis, leading);
+            proposed.into_iter().find(is_placing)
+        };
+        while let Some(command) = next(fixture) {
+            apply_next(fixture, command);
+        }
+        let buckets = fixture.owners.state.buckets().all().values();
+        buckets
+            .filter_map(|it| Some(it.target?.peer.node))
+            .collect()
+    }
+
+    fn apply_next(fixture: &mut Fixture, command: Command) {
+        let index = fixture.owners.state.applied().0 + 1;
+        fixture.owners.apply(index, command);
+    }
+
+    #[test]
+    fn target_that_is_stuck_replacing_a_draining_backup_is_replaced() {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+        for node in 1..=4 {
+            step(&mut fixture, 0, alive(peer(node, 1)));
+        }
+        apply_next(&mut fixture, Command::Sessions(SessionCommand::Start));
+        assert_eq!(targets(&mut fixture, 0), set(&[]));
+        let peer = peer(2, 1);
+        apply_next(
+            &mut fixture,
+            Command::Placement(PlacementCommand::Drain { peer }),
+        );
+        assert_eq!(targets(&mut fixture, 1000), set(&[1, 3, 4]));
+        for (number, bucket) in fixture.owners.state.buckets().all().clone() {
+            if bucket.target.is_some_and(|it| it.peer.node != NodeId(4)) {
+                let (from, buckets) = (bucket.owner.peer, [(number, bucket.epoch)].into());
+                let switchover = SessionCommand::Switchover { from, buckets };
+                apply_next(&mut fixture, Command::Sessions(switchover));
+            }
+        }
+        assert_eq!(targets(&mut fixture, 2000), set(&[4]));
+        assert_eq!(targets(&mut fixture, 11_000), set(&[4]));
+        assert_eq!(targets(&mut fixture, 12_000), set(&[1, 3]));
+    }
+}
+
 mod restarts {
     use super::*;
     use crate::control::{RestartEnd, RestartSchedule};

@@ -95,12 +95,10 @@ async fn serve_accepted<S: Runtime>(
             let Some(target) = relay::admit(&context, (from, to), is_detour) else {
                 return tracing::debug!(%node, %from, %to, "a connection was not forwarded");
             };
-            if context.limiter.is_at(to, target.ip()) {
-                return relay::forward(&context, (from, to), is_detour, target, socket).await;
+            let verified = context.runtime.within(limit, verify(&context, to, target));
+            if let Some(Some(())) = context.tasks.until_stopped(verified).await {
+                relay::forward(&context, (from, to), is_detour, target, socket).await;
             }
-            // A dial shows whether the target is there (`relay`, I2). The caller tries again.
-            drop(socket);
-            dial(context, target, Some(to), false).await;
             return;
         }
         Some(Err(error)) => {
@@ -110,6 +108,19 @@ async fn serve_accepted<S: Runtime>(
     };
     let origin = Origin::Accepted { relay };
     run_connection(context, socket, address, origin, Some(permit)).await;
+}
+
+/// Completes when a node has authenticated at the host of the address that it announces. It dials
+/// the address if all connections so far have come from another host.
+async fn verify<S: Runtime>(context: &Arc<NodeContext<S>>, node: NodeId, address: SocketAddr) {
+    let is_there = || context.limiter.is_at(node, address.ip());
+    if !is_there() {
+        let dialing = dial(context.clone(), address, Some(node), false);
+        context.tasks.spawn(dialing);
+    }
+    while !is_there() {
+        context.runtime.sleep(CONNECT_INTERVAL / 10).await;
+    }
 }
 
 /// Reaches a node through another one, which forwards the bytes.

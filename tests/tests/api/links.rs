@@ -1,7 +1,7 @@
 //! Link quality measurements, and relaying around broken or slow links; on tokio and on smol.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
 use quorate_runtime::runtime::Runtime;
@@ -13,6 +13,7 @@ use quorate_tests::broken_link::BrokenLink;
 use quorate_tests::cluster::{
     TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
+use quorate_tokio::TokioRuntime;
 
 async fn start<S: Runtime>(builder: Builder<S>) -> ClusterNetworkManager<S> {
     let measured = builder.configure(|config| {
@@ -212,6 +213,61 @@ async fn relay_forwards_the_answer_to_the_last_bytes_of_a_connection<S: Runtime>
     assert!(matches!(read, Ok(1..)) && answer[0] == 21, "{read:?}");
     relay.shutdown().await;
     one.shutdown().await;
+}
+
+/// A relay, and its member n2, which announces the address of a listener that is no node.
+async fn relay_with_a_lying_member(
+    cluster: &TestCluster,
+    listener: &TcpListener,
+) -> ([ClusterNetworkManager<TokioRuntime>; 2], TcpStream) {
+    let announced = listener.local_addr().expect("it listens");
+    let relay = start(cluster.node(1, 1)).await;
+    let liar = start(cluster.node(2, 1).advertise(announced)).await;
+    let address = relay.local_addr().expect("it listens");
+    liar.join_cluster(vec![address]).await.expect("it joins");
+    members(&relay, 2).await;
+    let mut caller = TcpStream::connect(address).expect("a socket");
+    let preamble = [&b"QRLY\0"[..], &2_u64.to_le_bytes()].concat();
+    caller.write_all(&preamble).expect("it listens");
+    ([relay, liar], caller)
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_forwards_nothing_to_a_host_where_the_target_has_not_authenticated() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let service = TcpListener::bind("127.0.0.2:0").expect("a port");
+    let cluster = TestCluster::new(directory.path());
+    let (_nodes, mut caller) = relay_with_a_lying_member(&cluster, &service).await;
+    let mut first = [0];
+    let (mut reached, _) = service.accept().expect("the relay dials");
+    reached.read_exact(&mut first).expect("it speaks first");
+    assert_eq!(first, [22], "the relay's own TLS handshake");
+    assert!(!matches!(caller.read(&mut first), Ok(1..)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_ends_a_busy_connection_when_its_target_has_left() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let cluster = TestCluster::new(directory.path());
+    let ([_relay, liar], mut caller) = relay_with_a_lying_member(&cluster, &listener).await;
+    let (mut callee, _) = listener.accept().expect("the relay forwards");
+    callee.read_exact(&mut [0; 13]).expect("the preamble");
+    let mut exchange = || {
+        caller.write_all(b"?")?;
+        callee.read_exact(&mut [0])?;
+        callee.write_all(b"!")?;
+        caller.read_exact(&mut [0])
+    };
+    exchange().expect("it is forwarded");
+    liar.leave().await.expect("it has no vote");
+    let ended = async {
+        while exchange().is_ok() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "the end", ended).await;
 }
 
 on_both_runtimes!(
