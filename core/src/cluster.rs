@@ -19,7 +19,7 @@ use crate::control::State;
 use crate::gossip::Gossip;
 use crate::id::{LogIndex, NodeId, Peer};
 use crate::id_map::IdSet;
-use crate::membership::{Member, Membership};
+use crate::membership::{self, Member, Membership};
 use crate::payload::Payload;
 use crate::raft::{self, Raft};
 use crate::time::Time;
@@ -130,10 +130,11 @@ impl<'a> Cluster<'a> {
         self.state.removed().contains_key(&node) || self.leaving.contains(&node)
     }
 
-    /// Whether any other live member stays, which could take over this node's vote.
+    /// Whether any other member stays, which could take over this node's vote. A dead one may come
+    /// back, and would then need a voter.
     pub(crate) fn has_others(&self) -> bool {
-        let mut others = self.live().filter(|member| member.node != self.me.node);
-        others.any(|member| !self.is_removed_or_leaving(member.node))
+        let mut others = (self.membership.members()).filter(|it| it.node != self.me.node);
+        others.any(|it| it.state != membership::State::Left && !self.is_removed_or_leaving(it.node))
     }
 
     /// Whether this boot holds a role.

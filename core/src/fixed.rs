@@ -11,11 +11,6 @@ use serde::{Deserialize, Serialize};
 pub struct Permille(u16);
 
 impl Permille {
-    /// Nothing.
-    pub const ZERO: Permille = Permille(0);
-    /// The whole.
-    pub const ONE: Permille = Permille(1000);
-
     /// Clamps to the whole.
     #[must_use]
     pub const fn new(value: u16) -> Permille {
@@ -26,13 +21,6 @@ impl Permille {
     #[must_use]
     pub const fn get(self) -> u16 {
         self.0
-    }
-
-    /// This share of `value`, rounded down.
-    #[must_use]
-    pub fn of(self, value: u64) -> u64 {
-        let part = u128::from(value) * u128::from(self.0) / 1000;
-        u64::try_from(part).unwrap_or(u64::MAX)
     }
 }
 
@@ -72,9 +60,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_clamp_and_round_down() {
-        assert_eq!(Permille::new(1001), Permille::ONE);
-        assert_eq!(Permille::new(250).of(u64::MAX), u64::MAX / 4);
+    fn shares_clamp_and_print_as_percent() {
+        assert_eq!(Permille::new(1001).get(), 1000);
         assert_eq!(alloc::format!("{}", Permille::new(125)), "12.5%");
     }
 

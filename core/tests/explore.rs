@@ -17,7 +17,7 @@
 //! | the same, optimised | 3 | 2 | 3 | 0 | | 741 244 |
 //! | `two_terms_with_a_crash` | 3 | 2 | 2 | 1 | | 426 195 |
 //! | `two_nodes_in_two_terms_with_a_crash` | 2 | 2 | any | 1 | suspicions | 116 641 |
-//! | `a_change_of_the_voters` | 3 | 1 | 1 | 0 | a voter is replaced | 3 655 |
+//! | `a_change_of_the_voters` | 3 | 1 | 1 | 0 | a voter is replaced | 6 601 |
 //! | the same, optimised | 3 | 1 | 1 | 1 | a voter is replaced | 898 495 |
 //! | `an_entry_of_an_old_term`, optimised only | 3 | 5, from 3 | 2 | 0 | suspicions | 608 802 |
 //!

@@ -197,3 +197,32 @@ fn leader_stops_dialling_a_node_that_connected_after_it_had_left() {
     cluster.run_for(20_000);
     assert_eq!(cluster.node(leader).view().outboxes().count(), 0);
 }
+
+#[test]
+fn leave_keeps_the_quorum_if_a_disk_has_failed_while_the_log_was_idle() {
+    let mut cluster = formed_cluster(3, 3, 1);
+    let leader = cluster.leader().expect("gathered");
+    let (broken, leaver) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.run_for(5_000);
+    cluster.hang_disk(broken);
+    cluster.run_for(10_000);
+    cluster.command(leaver, Command::Leave);
+    cluster.run_for(6_000);
+    assert_commits(&mut cluster, leader);
+}
+
+#[test]
+fn only_voter_does_not_leave_while_its_successor_is_down() {
+    let mut cluster = formed_cluster(1, 2, 1);
+    cluster.kill(2);
+    cluster.run_for(30_000);
+    let ticket = cluster.command(1, Command::Leave);
+    cluster.run_until(11_000, "it is answered", |c| {
+        c.answers.contains_key(&ticket)
+    });
+    let answer = &cluster.answers[&ticket];
+    assert!(
+        matches!(answer, Err(Refusal::StillVotes { .. })),
+        "{answer:?}"
+    );
+}

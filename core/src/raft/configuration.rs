@@ -23,6 +23,8 @@
 //! * I5. A change begins only while a majority of the new voters is reachable, unless it is forced.
 //! * I6. A node becomes a voter only when its join or rebuild is durably over. Until then it
 //!   ignores elections and needs a leader to go on, which might not be elected without its vote.
+//! * I7. A change to one or two voters begins only when each has stored a recent entry, unless it
+//!   is forced. Otherwise a disk that failed in an idle cluster would end the quorum for good.
 //!
 //! An idle learner answers too seldom to be judged by that. So the first attempt to promote it is
 //! refused with `LearnerNotReady`, and the learner gets every heartbeat for a while. When the
@@ -42,7 +44,7 @@ use crate::voters::{ChangeRefused, VoterChange, Voters};
 const LAG_MAX: u64 = 256;
 
 /// For this many maximal election timeouts a learner that is to become a voter gets every
-/// heartbeat: until the change is proposed again.
+/// heartbeat, and a test of the disks counts: until the change is proposed again.
 const LEARNER_PROBE_TIMEOUTS: u32 = 10;
 
 impl Raft {
@@ -68,7 +70,7 @@ impl Raft {
         }
         let timeout = self.config.election_timeout_max;
         let is_reachable = |it: &Progress| it.is_reachable(now, timeout);
-        // A follower rejects an append without a sync, so only a match shows that its disk works.
+        // A follower rejects an append without a sync, so only a match shows that it keeps up.
         let is_ready =
             |it: &Progress| is_reachable(it) && !it.is_disconnected && !it.is_catching_up();
         match self.check_change(now, change) {
@@ -76,13 +78,14 @@ impl Raft {
                 let why = ChangeRefused::NoMajority;
                 self.out.push(Output::ChangeRefused { data, why });
             }
-            // The majority needs a voter that catches up, or whose connection has just broken.
-            // The change is proposed again until that voter is ready or counts as unreachable.
-            Ok(joint) if !is_forced && !self.has_new_majority(&joint, is_ready) => {
-                let why = Rejection::VoterNotReady;
-                self.out.push(Output::Rejected { data, why });
-            }
             Ok(joint) => {
+                let is_safe = self.has_new_majority(&joint, is_ready);
+                if !(is_forced || is_safe && self.test_disks(now, &joint)) {
+                    // The majority needs a voter that catches up, or whose connection has just
+                    // broken. The change is proposed again until that one is ready or unreachable.
+                    let why = Rejection::VoterNotReady;
+                    return self.out.push(Output::Rejected { data, why });
+                }
                 self.stats.voter_changes += 1;
                 self.append_own(now, data, Some(joint));
                 self.stream_to_all();
@@ -153,6 +156,34 @@ impl Raft {
             return false;
         };
         state.reached(&joint.settled(), (self.me, true), counts)
+    }
+
+    /// Whether the new voters can spare one, or have all stored a recent entry (I7). Appends such
+    /// an entry if there is none.
+    fn test_disks(&mut self, now: Time, joint: &Voters) -> bool {
+        let RaftState::Leader(state) = &self.state else {
+            return false;
+        };
+        let (new, (index, until)) = (joint.settled(), state.disk_test);
+        if new.now().len() > 2 {
+            return true;
+        }
+        if now < until {
+            return state.reached(&new, (self.me, state.matched), |it| it.matched) >= index;
+        }
+        self.append_own(now, Payload::default(), None);
+        self.stream_to_all();
+        false
+    }
+
+    /// This leader has appended an entry. It is the next test of the disks, if the last one is old.
+    pub(super) fn renew_disk_test(&mut self, now: Time, index: LogIndex) {
+        if let RaftState::Leader(state) = &mut self.state
+            && now >= state.disk_test.1
+        {
+            let until = now + self.config.election_timeout_max * LEARNER_PROBE_TIMEOUTS;
+            state.disk_test = (index, until);
+        }
     }
 
     /// Takes the voters that the log ends with into force.

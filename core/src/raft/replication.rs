@@ -68,6 +68,8 @@ pub(super) struct LeaderState {
     /// A leader that should not lead transfers leadership only after this: the last target did not
     /// take over, and during a transfer no proposal is accepted.
     pub(super) transfer_after: Time,
+    /// A recent entry, which shows whose disks work, and until when it counts as recent.
+    pub(super) disk_test: (LogIndex, Time),
     pub(super) lease: Lease,
     pub(super) heartbeat: Timer,
     /// Heartbeats so far.
@@ -438,6 +440,7 @@ impl Raft {
             next = entries.last().map_or(last, |entry| entry.index).next();
             self.persist(Record::Append { entries });
         }
+        self.renew_disk_test(now, from);
         if self.log.voters_at_end().0 >= from {
             self.adopt_voters(now);
         }

@@ -153,7 +153,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// prepared or is preparing.
     ///
     /// To stop a node for a while, such as for an upgrade, call only `shutdown`: it keeps its vote.
-    /// If all nodes leave, the last one remains the only voter: start that one first.
+    /// If all nodes leave, the last one remains the only voter: start that one first. It does
+    /// not leave while it knows a dead member, which would return to no voter: remove that first.
     ///
     /// A node with a [state on disk](crate::StateOnDisk) first waits until all other members have
     /// that state on their disks.

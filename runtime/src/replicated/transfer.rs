@@ -29,7 +29,7 @@ use async_channel::Receiver;
 use futures_channel::oneshot;
 use futures_lite::FutureExt;
 use quorate_core::id::{LogIndex, MachineName, NodeId, Peer as Process};
-use quorate_core::membership::Member;
+use quorate_core::membership::{Member, State};
 use quorate_core::quorum::Verdict;
 use quorate_core::raft::SNAPSHOT_BYTES_MAX;
 use quorate_core::replicated::checksum_with;
@@ -436,12 +436,14 @@ fn next_to_hold<S: Runtime>(
     }
 }
 
-/// Another voter, if this node may give it a state (I2).
+/// Another voter, or a dead member that may return and get the vote, if this node may give it a
+/// state (I2).
 fn dependent_voter<S: Runtime>(context: &NodeContext<S>) -> Option<NodeId> {
     let (view, me) = (context.published.view()?, context.name.node);
     let has_voted = view.status.voters.contains(me) || view.former_voters.contains(&me);
-    let mut voters = view.status.voters.now().iter().copied();
-    voters.find(|it| has_voted && *it != me)
+    let voters = view.status.voters.now().iter().copied();
+    let dead = view.members.iter().filter(|it| it.state == State::Dead);
+    (voters.chain(dead.map(|it| it.node))).find(|it| has_voted && *it != me)
 }
 
 fn is_majority<S: Runtime>(context: &NodeContext<S>, holders: &BTreeSet<NodeId>) -> bool {
