@@ -58,7 +58,9 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
     } else if matches!(
         answer,
         Err(Refusal::StillVotes { .. } | Refusal::OnlyBridge)
-    ) && let Some(view) = before_drain.filter(|view| !view.is_draining)
+    ) && let Some(view) = before_drain
+        // Unlike `is_draining`, this leaves out a turn in a rolling restart, which ends by itself.
+        && view.draining.get(&view.status.me.node) != Some(&view.status.me.boot)
     {
         let peer = view.status.me;
         let ended = decide(context, PlacementCommand::EndDrain { peer });

@@ -41,6 +41,8 @@ const ABORTED_MAX: usize = 4096;
 /// How many of a node's latest epochs keep their aborts. Without this limit one node could fill a
 /// quarter of the largest snapshot with them.
 const EPOCHS_WITH_ABORTED: usize = 16;
+/// How many ended epochs of all nodes keep their aborts. Nodes that are gone would fill it, too.
+const ENDED_WITH_ABORTED: usize = 128;
 /// A node with more ended epochs than this loses them before other nodes do.
 const USUAL_EPOCHS: usize = 16;
 /// Transactions that one command names.
@@ -386,6 +388,9 @@ impl Transactions {
         let own = latest_first.filter(|it| it.process.node == node);
         own.skip(EPOCHS_WITH_ABORTED)
             .for_each(|it| it.aborted.clear());
+        let latest_first = self.coordinators.values_mut().rev();
+        let ended = latest_first.filter(|it| !it.is_open && !it.aborted.is_empty());
+        (ended.skip(ENDED_WITH_ABORTED)).for_each(|it| it.aborted.clear());
         let _full = self.make_room(epoch);
     }
 
@@ -529,6 +534,27 @@ mod tests {
         assert_eq!(commit(&mut state, 0), Decision::Committed, "another node");
         assert!(state.apply(Epoch(21), &open(1, 5)).is_ok());
         assert_eq!(commit(&mut state, 1), Decision::Aborted, "the next boot");
+    }
+
+    #[test]
+    fn aborts_of_nodes_that_are_gone_do_not_add_up() {
+        let mut state = Transactions::default();
+        for node in 1..=200 {
+            let (epoch, before, except) = (Epoch(node), 5, Vec::new());
+            assert!(state.apply(epoch, &open(node, 1)).is_ok());
+            let settle = TransactionCommand::Settle {
+                epoch,
+                before,
+                except,
+            };
+            assert!(state.apply(epoch, &settle).is_ok());
+            state.close(NodeId(node));
+        }
+        let lists = state
+            .coordinators
+            .values()
+            .filter(|it| !it.aborted.is_empty());
+        assert_eq!(lists.count(), ENDED_WITH_ABORTED + 1);
     }
 
     #[test]

@@ -97,8 +97,8 @@ impl Membership {
     /// A page of the sender's table. After the last one, this node answers with its own.
     pub(super) fn on_join(&mut self, now: Time, from: NodeId, join: Join) {
         self.merge_page(now, from, join.updates);
-        self.end_join(JoinOutcome::Accepted);
         if !join.more {
+            self.end_join(JoinOutcome::Accepted);
             for (updates, more) in self.all_pages() {
                 self.send(from, Message::JoinReply(JoinReply { updates, more }));
             }
@@ -108,9 +108,10 @@ impl Membership {
     /// A page of the answer to this node's full sync.
     pub(super) fn on_join_reply(&mut self, now: Time, from: NodeId, reply: JoinReply) {
         let about_me = self.merge_page(now, from, reply.updates);
-        self.joining_through
-            .take_if(|it| *it == from && !reply.more);
-        self.end_join(JoinOutcome::Accepted);
+        if !reply.more {
+            self.joining_through.take_if(|it| *it == from);
+            self.end_join(JoinOutcome::Accepted);
+        }
         self.send_answer(now, from, about_me, true);
     }
 

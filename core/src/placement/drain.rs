@@ -54,7 +54,7 @@ impl DrainCleanup {
         let mut draining = draining.map(|(&node, &boot)| Peer { node, boot });
         let has_left = |peer: &Peer| {
             let member = cluster.membership.member(peer.node);
-            member.is_some_and(|it| it.peer() == *peer && it.state == State::Left)
+            member.is_some_and(|it| it.peer().boot >= peer.boot && it.state == State::Left)
         };
         let is_over = |peer: &Peer| has_left(peer) || is_half_full && !cluster.is_live(*peer);
         let Some(peer) = draining.find(is_over) else {

@@ -660,6 +660,16 @@ mod voters {
     }
 
     #[test]
+    fn draining_learner_gets_no_vote() {
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        (2..=5).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        let drain = PlacementCommand::Drain { peer: peer(4, 1) };
+        fixture.owners.apply(5, Command::Placement(drain));
+        assert_eq!(step(&mut fixture, 1, leading), None);
+        assert_eq!(step(&mut fixture, 2, leaving(3, true)), change(&[3], &[5]));
+    }
+
+    #[test]
     fn leader_is_the_last_voter_to_leave() {
         let mut fixture = voter_management(&[1, 2, 3], 3);
         (2..=3).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
@@ -1090,6 +1100,8 @@ mod leases_and_drains {
         assert_eq!(step(&mut fixture, 2, ended(peer, MemberState::Left)), end);
         assert_eq!(step(&mut fixture, 3, tick), [], "one proposal at a time");
         assert_eq!(step(&mut fixture, 2002, tick), end, "repeated");
+        let later_boot = ended(Peer { boot: 2, ..peer }, MemberState::Left);
+        assert_eq!(step(&mut fixture, 5000, later_boot), end);
     }
 
     #[test]

@@ -248,7 +248,9 @@ impl VoterManagement {
             let is_voter = cluster.voters.contains(it.node);
             let is_ready =
                 !self.not_ready.contains_key(&it.node) && !cluster.membership.is_hearsay(it.node);
-            !is_voter && !cluster.is_removed_or_leaving(it.node) && is_ready
+            // A node that drains is about to stop.
+            let stays = !cluster.is_removed_or_leaving(it.node) && !cluster.is_draining(it.peer());
+            !is_voter && stays && is_ready
         });
         learners.collect()
     }

@@ -85,8 +85,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// fail. Use it for maintenance during which healthy nodes look dead. The roles and sessions of
     /// a node that really dies are unavailable until the pause ends, and a rolling restart waits.
     ///
-    /// The leader ends the pause when the time is up. Returns the log index of the pause, which
-    /// [`resume_placement`](Self::resume_placement) takes to end it early. If the future is
+    /// A new pause replaces the one in force, even a longer one; resuming that one then does
+    /// nothing. The leader ends the pause when the time is up. Returns the log index of the pause,
+    /// which [`resume_placement`](Self::resume_placement) takes to end it early. If the future is
     /// dropped, the pause may still begin.
     ///
     /// # Errors

@@ -451,3 +451,27 @@ fn any_input(random: &mut Random) -> Input {
         message,
     }
 }
+
+/// The first page may hold nothing but nodes that have left.
+#[test]
+fn join_ends_with_the_last_page() {
+    let mut machine = machine(1, 1);
+    let (peer, address, dialed) = (peer(2, 1), address(2), true);
+    let (seeds, up) = (
+        [address].into(),
+        Input::LinkUp {
+            peer,
+            address,
+            dialed,
+        },
+    );
+    for input in [Input::Started, Input::Join { seeds }, up] {
+        step(&mut machine, Time(0), input);
+    }
+    for (node, more) in [(2, true), (900, false)] {
+        let updates = [update(node, 1, State::Alive)].into();
+        let page = received(2, Message::JoinReply(JoinReply { updates, more }));
+        let out = step(&mut machine, Time(0), page);
+        assert_eq!(out.contains(&Output::Joined(JoinOutcome::Accepted)), !more);
+    }
+}
