@@ -119,7 +119,7 @@ pub(crate) async fn hand_over<S: Runtime>(
             return;
         }
         progress(&status);
-        // The leader could not take them from a node that the pause is for.
+        // During a pause the new owner may be stopped, and the leader would not replace it.
         if !(is_draining && is_paused) {
             let input = sessions::Input::HandOver;
             context.services.tell(ServiceEvent::Sessions(input));

@@ -12,7 +12,7 @@
 //! * I2: a decision is dropped once all participants have acknowledged it, or to make room. A later
 //!   request to commit is told that it is forgotten, never that it is aborted. The last aborted
 //!   ones of a node's latest epochs are remembered: a participant that has refused can be asked
-//!   again, prepare, and die.
+//!   again, prepare, and die. Of all ended epochs, only the latest 128 keep them.
 //! * I3: no member stops the others by filling the state. The epochs of one node hold a share of
 //!   all decisions. To make room the epoch with the most aborted transactions ends, which implies
 //!   them; then ended epochs are forgotten, the oldest first. For a new epoch, the node with the

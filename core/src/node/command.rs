@@ -346,7 +346,8 @@ fn fmt_still_votes(
         _ if live < needed => write!(
             f,
             "this node stays a member: it votes, {live} of the other voters live, and without it \
-             {needed} must; start more of them and leave again"
+             {needed} must; start more of them and leave again. The only voter needs a live \
+             member that does not drain, or all other members removed"
         ),
         None => f.write_str(
             "this node stays a member: it votes, and no leader is known that could hand its vote \

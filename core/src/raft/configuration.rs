@@ -23,14 +23,16 @@
 //! * I5. A change begins only while a majority of the new voters is reachable, unless it is forced.
 //! * I6. A node becomes a voter only when its join or rebuild is durably over. Until then it
 //!   ignores elections and needs a leader to go on, which might not be elected without its vote.
-//! * I7. A change to one or two voters begins only when each has stored a recent entry, unless it
-//!   is forced. Otherwise a disk that failed in an idle cluster would end the quorum for good.
+//! * I7. If the new voters are one or two, or one of them is unreachable, a change begins only when
+//!   a majority of them has stored a recent entry, unless it is forced. Otherwise a disk that
+//!   failed in an idle cluster could end the quorum for good.
 //!
 //! An idle learner answers too seldom to be judged by that. So the first attempt to promote it is
 //! refused with `LearnerNotReady`, and the learner gets every heartbeat for a while. When the
 //! change is proposed again, the learner has answered or counts as unreachable.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::progress::Progress;
 use super::{Cause, Message, Notice, Output, Raft, RaftState, Rejection, TimeoutNow};
@@ -44,8 +46,11 @@ use crate::voters::{ChangeRefused, VoterChange, Voters};
 const LAG_MAX: u64 = 256;
 
 /// For this many maximal election timeouts a learner that is to become a voter gets every
-/// heartbeat, and a test of the disks counts: until the change is proposed again.
+/// heartbeat: until the change is proposed again. An entry counts as recent for as long.
 const LEARNER_PROBE_TIMEOUTS: u32 = 10;
+
+/// A rejected change is proposed again within this time, however the cluster is configured.
+const RETRY_MAX: Duration = Duration::from_secs(120);
 
 impl Raft {
     pub(super) fn on_change(
@@ -158,22 +163,35 @@ impl Raft {
         state.reached(&joint.settled(), (self.me, true), counts)
     }
 
-    /// Whether the new voters can spare one, or have all stored a recent entry (I7). Appends such
-    /// an entry if there is none.
+    /// Whether the new voters can spare one, or a majority of them has stored a recent entry (I7).
+    /// Appends such an entry if there is none.
     fn test_disks(&mut self, now: Time, joint: &Voters) -> bool {
-        let RaftState::Leader(state) = &self.state else {
+        let (new, next) = (joint.settled(), self.log.last_index().next());
+        let RaftState::Leader(state) = &mut self.state else {
             return false;
         };
-        let (new, (index, until)) = (joint.settled(), state.disk_test);
-        if new.now().len() > 2 {
+        let timeout = self.config.election_timeout_max;
+        let answers = |node| {
+            state
+                .followers
+                .get(&node)
+                .is_some_and(|it| it.is_reachable(now, timeout))
+        };
+        if new.now().len() > 2 && new.except(self.me).all(answers) {
             return true;
         }
-        if now < until {
-            return state.reached(&new, (self.me, state.matched), |it| it.matched) >= index;
+        let (index, until) = state.disk_test;
+        if now >= until {
+            state.disk_test = (next, now + RETRY_MAX);
+            self.append_own(now, Payload::default(), None);
+            self.stream_to_all();
+            return false;
         }
-        self.append_own(now, Payload::default(), None);
-        self.stream_to_all();
-        false
+        let has_passed = state.reached(&new, (self.me, state.matched), |it| it.matched) >= index;
+        if has_passed {
+            state.disk_test.1 = now;
+        }
+        has_passed
     }
 
     /// This leader has appended an entry. It is the next test of the disks, if the last one is old.

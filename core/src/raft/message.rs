@@ -18,7 +18,7 @@ pub struct Entry {
     pub term: Term,
     /// Its position.
     pub index: LogIndex,
-    /// The command; empty for the no-op a new leader begins with.
+    /// The command; empty in a new leader's first entry, and in one that tests the voters' disks.
     pub data: Payload,
     /// The voters from this entry on, if it changes them; in force as soon as it is appended.
     pub voters: Option<Box<Voters>>,

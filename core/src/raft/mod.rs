@@ -377,8 +377,8 @@ pub enum Rejection {
     /// The leader first probes learners that are to become voters, since an idle learner answers
     /// rarely. Propose the change again.
     LearnerNotReady,
-    /// The new voters need one that catches up, or whose connection has just broken. Propose the
-    /// change again.
+    /// The new voters need one that catches up, has just lost its connection, or has stored no
+    /// recent entry. Propose the change again.
     VoterNotReady,
 }
 

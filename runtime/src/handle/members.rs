@@ -154,7 +154,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// To stop a node for a while, such as for an upgrade, call only `shutdown`: it keeps its vote.
     /// If all nodes leave, the last one remains the only voter: start that one first. It does
-    /// not leave while it knows a dead member, which would return to no voter: remove that first.
+    /// not leave while another member is dead, because that member would find no voter when it
+    /// returns: remove it first. A node that drains cannot take the vote.
     ///
     /// A node with a [state on disk](crate::StateOnDisk) first waits until all other members have
     /// that state on their disks.

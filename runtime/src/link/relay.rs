@@ -14,8 +14,8 @@
 //! A relay cannot authenticate the caller, so it goes by addresses:
 //!
 //! * I1: it forwards from a host where a live member has authenticated, and ends the connection
-//!   when that is no longer so. A removed node keeps none.
-//! * I2: it connects only to a host where the target has authenticated. Otherwise a member could
+//!   when that is no longer so. A removed node keeps none, unless a live member shares its host.
+//! * I2: it forwards only to a host where the target has authenticated. Otherwise a member could
 //!   announce the address of any service and send bytes to it.
 //! * I3: it forwards at most [`RELAYED_MAX`] connections, and [`RELAYED_PER_ROUTE_MAX`] from one
 //!   host to one node. They count against the relay's address there, which needs room for its own.

@@ -383,12 +383,15 @@ pub(crate) async fn until_others_hold<S: Runtime>(
     let mut slots = context.machines.all();
     let is_here = |it: &Slot| !it.is_missing.load(Ordering::Relaxed);
     slots.retain(|it| it.is_on_disk.load(Ordering::Relaxed) && is_here(it));
+    let (view, me) = (|| context.published.view(), context.name.node);
+    let is_only_voter = || view().is_some_and(|it| it.status.voters.is_only(me));
     let held = async {
         let end = context.runtime.now() + context.leave_timeout;
         for slot in slots {
             // A node that has just started knows no live member yet.
             while dependent_voter(context).is_some()
                 && voters(context).is_empty()
+                && !is_only_voter()
                 && context.runtime.now() < end
             {
                 context.runtime.sleep(ASK_AGAIN).await;
