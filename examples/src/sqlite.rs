@@ -158,8 +158,7 @@ fn is_within(action: AuthAction<'_>) -> bool {
 /// Whether a table differs from node to node. `pragma_database_list`, for one, names the file.
 fn is_of_this_node(table: &str) -> bool {
     let table = table.to_lowercase();
-    // A node that restarts has lost the temporary objects.
-    [OWN_TABLE, "dbstat", "sqlite_temp_master"].contains(&&*table) || table.starts_with("pragma_")
+    table == OWN_TABLE || table == "dbstat" || table.starts_with("pragma_")
 }
 
 /// Whether a change gives the same on every node, and leaves the log's own table alone.
@@ -185,13 +184,22 @@ fn is_the_same_everywhere(action: AuthAction<'_>) -> bool {
     is_equal && is_within(action)
 }
 
+/// Whether a statement creates something temporary, which a node loses when it restarts.
+fn is_temporary(context: &AuthContext<'_>) -> bool {
+    let AuthAction::Insert { table_name } = context.action else {
+        return false;
+    };
+    table_name == "sqlite_temp_master" || context.database_name == Some("temp")
+}
+
 /// Prepares a statement that does only what `may` allows.
 fn prepare<'a>(
     database: &'a mut Connection,
     sql: &str,
     may: fn(AuthAction<'_>) -> bool,
 ) -> rusqlite::Result<Statement<'a>> {
-    let judge = move |context: AuthContext<'_>| match may(context.action) {
+    let judge = move |context: AuthContext<'_>| match may(context.action) && !is_temporary(&context)
+    {
         true => Authorization::Allow,
         false => Authorization::Deny,
     };

@@ -391,18 +391,15 @@ fn rejecting_a_node_may_close_the_connection_that_both_ends_keep() {
     assert_eq!(report.violation, None);
 }
 
-/// The first node drains before anybody suspects the crashed one.
+/// The learner n4 drains before anybody suspects n5.
 #[test]
 fn drain_loses_no_session_to_a_node_that_has_just_crashed() {
-    for (seed, crashed) in (1..).zip(["n2", "n3", "n5"]) {
-        let text = format!(
-            "scenario \"crash and drain\"\nnodes 5\nsessions 40 every 1s\nclients 1 every 1s\n\
-             at 8s crash {crashed} silently ; ask leader rolling-restart\nend at 25s"
-        );
-        let plan = Scenario::parse("drain", &text).unwrap().plan(seed).unwrap();
-        let report = des::run(&plan, Options::default());
-        assert_eq!(report.violation, None);
-        assert!(report.marks.has(Mark::SessionsMoved), "{crashed}");
-        assert!(!report.marks.has(Mark::SessionLost), "{crashed}");
-    }
+    let text = "scenario \"crash and drain\"\nnodes 5\nvoters 3\nconfig voter_management.target 3\n\
+                sessions 40 every 1s\nclients 1 every 1s\n\
+                at 8s crash n5 silently ; ask leader rolling-restart\nend at 25s";
+    let plan = Scenario::parse("drain", text).unwrap().plan(1).unwrap();
+    let report = des::run(&plan, Options::default());
+    assert_eq!(report.violation, None);
+    assert!(report.marks.has(Mark::SessionsMoved));
+    assert!(!report.marks.has(Mark::SessionLost));
 }

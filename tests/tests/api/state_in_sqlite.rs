@@ -107,6 +107,7 @@ fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
         ("INSERT INTO u SELECT sum(unused) FROM dbstat", false),
         ("CREATE VIRTUAL TABLE pages USING dbstat", false),
         ("CREATE TEMP TABLE t (a)", false),
+        ("CREATE TABLE temp.t (a)", false),
         ("CREATE TEMP VIEW t AS SELECT 1", false),
         (
             "CREATE TEMP TRIGGER t INSERT ON u BEGIN DELETE FROM u; END",
