@@ -198,15 +198,15 @@ fn prepare<'a>(
     sql: &str,
     may: fn(AuthAction<'_>) -> bool,
 ) -> rusqlite::Result<Statement<'a>> {
-    let judge = move |context: AuthContext<'_>| match may(context.action) && !is_temporary(&context)
-    {
+    let is_allowed = move |it: &AuthContext<'_>| may(it.action) && !is_temporary(it);
+    let judge = move |context: AuthContext<'_>| match is_allowed(&context) {
         true => Authorization::Allow,
         false => Authorization::Deny,
     };
     database.authorizer(Some(judge))?;
-    let is_allowed = database.prepare(sql).map(drop);
+    let judged = database.prepare(sql).map(drop);
     database.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
-    is_allowed?;
+    judged?;
     database.prepare(sql)
 }
 
