@@ -50,6 +50,8 @@ pub(crate) struct Node {
     fence: AtomicU64,
     /// The last WAL position that the last primary published, in bytes.
     pub(crate) last_position: AtomicU64,
+    /// Until then the role does not go back to the last primary again: it may be unable to start.
+    pub(crate) next_return: Mutex<Instant>,
     /// Held while it is decided whom to follow.
     following: Mutex<()>,
     pub(crate) status: watch::Sender<Status>,
@@ -120,6 +122,7 @@ impl Node {
             is_primary: AtomicBool::new(false),
             fence: AtomicU64::new(0),
             last_position: AtomicU64::new(0),
+            next_return: Mutex::new(Instant::now()),
             following: Mutex::new(()),
             status: watch::Sender::new(status),
             config,

@@ -197,8 +197,14 @@ impl Node {
 
     /// The last primary, if that is another node, answers, and still has its data.
     async fn returned_primary(&self, epoch: Epoch) -> Option<NodeId> {
-        let (last, _) = self.decided().primary.filter(|it| it.0 != self.me)?;
-        self.ask(last, epoch).await.ok()?.position.map(|_| last)
+        let mut next_return = self.next_return.lock().await;
+        let (last, _) = self.decided().primary?;
+        if last == self.me || Instant::now() < *next_return {
+            return None;
+        }
+        self.ask(last, epoch).await.ok()?.position?;
+        *next_return = Instant::now() + 30 * ABSENCE;
+        Some(last)
     }
 
     /// Waits during a pause unless PostgreSQL runs. An operator may have stopped it to work on its
@@ -287,6 +293,9 @@ impl Node {
         if is_asynchronous {
             if lag <= self.config.lag_max.unwrap_or(1 << 20) {
                 return Ok(Verdict::Promote(BTreeSet::new(), BTreeSet::new()));
+            }
+            if let Some(last) = self.returned_primary(epoch).await {
+                return Ok(Verdict::HandOver(last));
             }
             return Ok(Verdict::Wait(format!(
                 "it lacks {lag} bytes of the last primary"
