@@ -318,6 +318,8 @@ pub struct Sessions {
     /// Those that have had their turn and are not confirmed. Copies of fresh changes do not count:
     /// under load they would take all turns.
     dequeued: BTreeSet<SessionId>,
+    /// The copies that only show whether their receivers are alive; see `queue_marker`.
+    markers: BTreeMap<SessionId, Stamp>,
     /// When copying to new backups began, and how many copies were confirmed since.
     copying_since: Time,
     copied: u32,
@@ -348,6 +350,7 @@ impl Sessions {
             copy_again: Timers::default(),
             queue: BTreeSet::new(),
             dequeued: BTreeSet::new(),
+            markers: BTreeMap::new(),
             copying_since: Time::ZERO,
             copied: 0,
             changes: 0,
@@ -643,8 +646,35 @@ impl Sessions {
         }
     }
 
-    /// The backup or the target has confirmed the changes of a session up to `stamp`.
+    /// The backup or the target has confirmed the changes of a session up to `stamp`. For a marker
+    /// that shows that it is alive and has applied the log so far, which all earlier markers ask.
     fn on_copied(
+        &mut self,
+        now: Time,
+        session: SessionId,
+        by: Replica,
+        stamp: Stamp,
+        out: &mut Vec<Output>,
+    ) {
+        if self.markers.get(&session).is_none_or(|it| *it > stamp) {
+            return self.confirm(now, session, by, stamp, out);
+        }
+        let earlier = self
+            .markers
+            .iter()
+            .filter(|(id, it)| **it <= stamp && **id != session);
+        let earlier = earlier.filter_map(|(&id, &stamp)| {
+            let replica = self.own_bucket(id)?.replica(by.peer)?;
+            Some((id, replica, stamp))
+        });
+        for (id, by, stamp) in earlier.chain([(session, by, stamp)]).collect::<Vec<_>>() {
+            self.confirm(now, id, by, stamp, out);
+        }
+        self.send_markers(now, out);
+    }
+
+    /// Records one confirmation.
+    fn confirm(
         &mut self,
         now: Time,
         session: SessionId,
@@ -699,6 +729,7 @@ impl Sessions {
     fn forget_copy(&mut self, session: SessionId) -> Option<Copying> {
         self.copy_again.stop(&session);
         self.dequeued.remove(&session);
+        self.markers.remove(&session);
         self.copies.remove(&session)
     }
 
@@ -734,6 +765,7 @@ impl Sessions {
             self.queue_marker(number, bucket);
             self.begin_move(number);
         }
+        self.send_markers(now, out);
         self.send_queued(now, out);
     }
 
@@ -741,9 +773,35 @@ impl Sessions {
     /// may have died unnoticed. So the owner copies the first id, which need not be a session.
     fn queue_marker(&mut self, number: u16, bucket: Bucket) {
         let first = *SessionId::all_of(number).start();
-        self.copies.entry(first).or_default().stamp = self.next_stamp(bucket);
+        let stamp = self.next_stamp(bucket);
         self.changes += 1;
-        self.queue.insert(first);
+        let pending = self.copies.get(&first).map(|it| it.stamp);
+        if self.record(first).is_none() && pending == self.markers.remove(&first) {
+            self.markers.insert(first, stamp);
+        } else {
+            self.queue.insert(first);
+        }
+        self.copies.entry(first).or_default().stamp = stamp;
+    }
+
+    /// Sends each node its latest marker. Its confirmation also counts for the earlier ones.
+    fn send_markers(&mut self, now: Time, out: &mut Vec<Output>) {
+        let mut latest = BTreeMap::new();
+        for (&id, &stamp) in &self.markers {
+            let receivers = self
+                .own_bucket(id)
+                .into_iter()
+                .flat_map(|it| it.receivers());
+            for to in receivers.filter(|it| self.copies.get(&id).is_some_and(|c| !c.is_at([*it]))) {
+                let known = latest.entry(to.peer).or_insert((stamp, id));
+                *known = (stamp, id).max(*known);
+            }
+        }
+        for (_, id) in latest.into_values() {
+            if self.copy_again.moment(&id).is_none() {
+                self.send_copy(now, id, out);
+            }
+        }
     }
 
     /// From now until its next placement, the answers of a bucket wait for all its replicas.
@@ -797,6 +855,7 @@ impl Sessions {
                 self.on_bucket_changed(now, number, before, bucket, out);
             }
         }
+        self.send_markers(now, out);
         self.send_queued(now, out);
         let mut affected = Vec::new();
         for (ticket, (ask, since)) in &mut self.asks {

@@ -1,11 +1,10 @@
 //! A session delivers each host message once, in order within its class and before it acknowledges
-//! it, across any number of connections. Of messages queued together, the most urgent goes first,
-//! unless `Low` is due its sixteenth of the bytes. A connection never reports a protocol error
-//! against an honest peer.
+//! it, across any number of connections. Of messages queued together, the most urgent goes first. A
+//! connection never reports a protocol error against an honest peer.
 
 use std::collections::VecDeque;
 
-use quorate_core::transport::{Priority, SEGMENT_BYTES};
+use quorate_core::transport::Priority;
 
 use super::Verdict;
 
@@ -22,18 +21,12 @@ struct Sent {
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     in_flight: VecDeque<Sent>,
-    /// The bytes that the connection has sent, of all classes. Its owner keeps this current.
-    pub bytes_sent: u64,
-    /// What `bytes_sent` was when messages of `Low` began to wait.
-    low_since: u64,
 }
 
 impl Checker {
-    /// The host has submitted a message. Messages of one batch are queued together.
+    /// The host has submitted a message. Messages of one batch are queued together, with no other
+    /// traffic that could give the least urgent class its turn.
     pub fn submitted(&mut self, batch: Option<u64>, priority: Priority, number: u64) {
-        if priority == Priority::Low && self.in_flight.iter().all(|it| it.priority != priority) {
-            self.low_since = self.bytes_sent;
-        }
         self.in_flight.push_back(Sent {
             batch,
             priority,
@@ -61,9 +54,7 @@ impl Checker {
             "a connection delivers message {number} of {priority:?}, due was {due:?}"
         )?;
         let sent = first.and_then(|at| self.in_flight.remove(at));
-        let waited = self.bytes_sent.saturating_sub(self.low_since);
-        let is_due = priority == Priority::Low && waited >= 15 * SEGMENT_BYTES as u64;
-        let batch = sent.and_then(|sent| sent.batch).filter(|_| !is_due);
+        let batch = sent.and_then(|sent| sent.batch);
         let is_passed_over =
             |other: &&Sent| batch.is_some() && other.batch == batch && other.priority < priority;
         if let Some(urgent) = self.in_flight.iter().find(is_passed_over) {
@@ -110,20 +101,6 @@ mod tests {
             assert_eq!(checker.delivered(priority, number), Ok(()));
             assert_eq!(checker.acknowledged(priority, number), Ok(()));
             assert!(checker.delivered(priority, number).is_err(), "doubled");
-        }
-    }
-
-    #[test]
-    fn low_may_go_first_only_after_fifteen_segments_of_others() {
-        let mut checker = Checker::default();
-        for (since, number) in [(1000, 1), (1_000_000, 2)] {
-            checker.bytes_sent = since;
-            checker.submitted(Some(number), Low, number);
-            checker.submitted(Some(number), Critical, number);
-            checker.bytes_sent += 15 * SEGMENT_BYTES as u64 - 1;
-            assert!(checker.clone().delivered(Low, number).is_err());
-            checker.bytes_sent += 1;
-            assert_eq!(checker.delivered(Low, number), Ok(()));
         }
     }
 

@@ -276,21 +276,17 @@ impl Simulation {
         session_output: SessionOutput,
     ) {
         let [outward @ (host, _, to, _), inward] = directions;
+        let checkers = &mut self.checkers.link_delivers;
         if let SessionOutput::Message {
             priority,
             number: Some(number),
             ..
         } = session_output
         {
-            let is_low = priority == Priority::Low;
-            let bytes_sent = is_low.then(|| self.bytes_sent(inward)).flatten();
-            let checker = self.checkers.link_delivers.entry(inward).or_default();
-            checker.bytes_sent = bytes_sent.unwrap_or(checker.bytes_sent);
-            let verdict = checker.delivered(priority, number);
+            let verdict = (checkers.entry(inward).or_default()).delivered(priority, number);
             self.verify("link_delivers", verdict);
         } else if let SessionOutput::Acked { priority, number } = session_output {
-            let checker = self.checkers.link_delivers.entry(outward).or_default();
-            let verdict = checker.acknowledged(priority, number);
+            let verdict = (checkers.entry(outward).or_default()).acknowledged(priority, number);
             self.verify("link_delivers", verdict);
         }
         if let Some(mut context) = self.endpoint_context(host, to) {

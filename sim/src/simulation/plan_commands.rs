@@ -22,8 +22,6 @@ const TICKETS: u64 = 0xffff << 48;
 
 /// How long each node may take in a rolling restart.
 pub(crate) const RESTART_MS: u64 = 3_000;
-/// How much longer if it has sessions to hand over, which takes dozens of round trips.
-const HAND_OVER_MS: u64 = 7_000;
 
 /// Whether a ticket belongs to a command of the plan rather than of a workload.
 pub(crate) fn is_plan_ticket(ticket: Ticket) -> bool {
@@ -159,11 +157,10 @@ impl Simulation {
         let members = self.hosts[index].view().map(|it| it.membership().members());
         let alive = members.into_iter().flatten();
         let alive = alive.filter(|member| member.state == State::Alive);
-        let hand_over_ms = self.plan.workload.sessions.map_or(0, |_| HAND_OVER_MS);
         RestartSchedule {
             nodes: alive.map(|member| member.peer()).collect(),
             verify: Duration::from_millis(500),
-            timeout: Duration::from_millis(RESTART_MS + hand_over_ms),
+            timeout: Duration::from_millis(RESTART_MS),
         }
     }
 

@@ -73,13 +73,11 @@ impl Simulation {
             .as_ref()
             .filter(|conn| conn.ends[end].open)?;
         let (from, to) = (state.ends[end].host, state.ends[1 - end].host);
-        let bytes_sent = state.ends[end].link.stats().bytes_sent;
         let process = self.hosts[from].process.as_mut()?;
         let boot = process.node.view().me().boot;
         let session = &mut process.sessions.get_mut(to)?.session;
         let direction = (from, boot, to, session.id());
         let checker = self.checkers.link_delivers.entry(direction).or_default();
-        checker.bytes_sent = bytes_sent;
         // The message workload may interleave its sends, so the batch order is not checked then.
         let batch = self.plan.workload.senders.is_none().then_some(self.now);
         for class in CLASSES {
@@ -91,12 +89,6 @@ impl Simulation {
         }
         self.unflushed.push((conn, end));
         Some(())
-    }
-
-    /// The bytes sent over the connection that carries a direction.
-    pub(super) fn bytes_sent(&self, (from, _, to, _): Direction) -> Option<u64> {
-        let (conn, end) = self.carrier(from, to)?;
-        Some(self.conns[conn].as_ref()?.ends[end].link.stats().bytes_sent)
     }
 
     /// The outgoing and the incoming direction of a host's session.
