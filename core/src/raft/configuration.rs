@@ -46,7 +46,7 @@ use crate::voters::{ChangeRefused, VoterChange, Voters};
 const LAG_MAX: u64 = 256;
 
 /// For this many maximal election timeouts a learner that is to become a voter gets every
-/// heartbeat: until the change is proposed again. An entry counts as recent for as long.
+/// heartbeat: until the change is proposed again. An entry is recent for as long (I7).
 const LEARNER_PROBE_TIMEOUTS: u32 = 10;
 
 /// A rejected change is proposed again within this time, however the cluster is configured.
@@ -86,8 +86,9 @@ impl Raft {
             Ok(joint) => {
                 let is_safe = self.has_new_majority(&joint, is_ready);
                 if !(is_forced || is_safe && self.test_disks(now, &joint)) {
-                    // The majority needs a voter that catches up, or whose connection has just
-                    // broken. The change is proposed again until that one is ready or unreachable.
+                    // The majority needs a voter that catches up, has just lost its connection, or
+                    // lacks a recent entry. The change is proposed again until that voter is ready
+                    // or unreachable.
                     let why = Rejection::VoterNotReady;
                     return self.out.push(Output::Rejected { data, why });
                 }

@@ -646,8 +646,8 @@ impl Sessions {
         }
     }
 
-    /// The backup or the target has confirmed the changes of a session up to `stamp`. For a marker
-    /// that shows that it is alive and has applied the log so far, which all earlier markers ask.
+    /// The backup or the target has confirmed the changes of a session up to `stamp`. A node that
+    /// confirms a marker is alive and has applied its epoch, so it confirms earlier markers, too.
     fn on_copied(
         &mut self,
         now: Time,
@@ -673,7 +673,7 @@ impl Sessions {
         self.send_markers(now, out);
     }
 
-    /// Records one confirmation.
+    /// Records that a replica has one copy, and sends the answers and copies that waited for that.
     fn confirm(
         &mut self,
         now: Time,
@@ -770,7 +770,8 @@ impl Sessions {
     }
 
     /// Even an empty bucket moves only to a node that has just confirmed a copy, because that node
-    /// may have died unnoticed. So the owner copies the first id, which need not be a session.
+    /// may have died unnoticed. So the owner queues a *marker*: a copy of the bucket's first id.
+    /// If that id is a real session, it goes through the ordinary queue.
     fn queue_marker(&mut self, number: u16, bucket: Bucket) {
         let first = *SessionId::all_of(number).start();
         let stamp = self.next_stamp(bucket);

@@ -439,8 +439,8 @@ fn next_to_hold<S: Runtime>(
     }
 }
 
-/// Another voter, or a dead member that may return and get the vote, if this node may give it a
-/// state (I2).
+/// A node that may need a state from this one (I2): another voter, or a dead member that may return
+/// and get the vote.
 fn dependent_voter<S: Runtime>(context: &NodeContext<S>) -> Option<NodeId> {
     let (view, me) = (context.published.view()?, context.name.node);
     let has_voted = view.status.voters.contains(me) || view.former_voters.contains(&me);
