@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, RwLock};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cpu_time::ThreadTime;
 use quorate_core::balance::{Holders, Request, Routes, Snapshot, Target, Viewpoint};
@@ -74,6 +74,19 @@ fn ours_counted(routes: &Routes<()>, choices: u64) -> f64 {
         let now = Time(1_000_000_000 + nth);
         let pick = routes.pick(&request, now, nth).expect("somebody is there");
         drop(black_box(pick.begin(now)));
+    })
+}
+
+/// Also reads the clock and records the latency, as tower's peak-EWMA does.
+fn ours_measured(routes: &Routes<()>, choices: u64) -> f64 {
+    let (request, start) = (Request::default(), Instant::now());
+    let now = || Time(1_000_000_000) + start.elapsed();
+    timed(choices, |nth| {
+        let begun = now();
+        let pick = routes
+            .pick(&request, begun, nth)
+            .expect("somebody is there");
+        pick.begin(begun).done(now(), None);
     })
 }
 
@@ -157,11 +170,19 @@ pub fn run(rounds: u32, mut show: impl FnMut(Figure)) {
                 contender_of("tower, P2C", || tower(pending(), CHOICES / 4)),
                 contender_of("tower, P2C peak-EWMA", || tower(peak(), CHOICES / 4)),
                 contender_of("locked scan", || locked_scan(&map, scans)),
+                contender_of("ours, measured", || {
+                    ours_measured(&routes(nodes), CHOICES / 4)
+                }),
             ],
         );
-        for figure in results.compare_with_all(BENCH, &format!("{nodes} nodes"), &[NANOS]) {
-            show(figure.with_goal(Goal::AtMost(10.0)));
+        for peer in 1..5 {
+            for figure in results.compare(BENCH, &format!("{nodes} nodes"), &[NANOS], (0, peer)) {
+                show(figure.with_goal(Goal::AtMost(10.0)));
+            }
         }
+        let case = format!("{nodes} nodes, with the clock and the latency");
+        let figures = results.compare(BENCH, &case, &[NANOS], (5, 3));
+        figures.into_iter().for_each(&mut show);
         for peer in 2..5 {
             let case = format!("{nodes} nodes, counted in flight");
             for figure in results.compare(BENCH, &case, &[NANOS], (1, peer)) {

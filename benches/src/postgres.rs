@@ -13,9 +13,10 @@ const FAULTS: [(&str, Option<f64>); 6] = [
     ("crash", Some(1_500.0)),
     ("postgres", Some(2_000.0)),
     ("switchover", Some(500.0)),
-    ("hang", None),
     ("freeze", None),
     ("isolate", None),
+    // Last, because Patroni does not always recover from it.
+    ("hang", None),
 ];
 
 /// One JSON line of the script's output: the result of one fault, or of the noise phase.
@@ -36,10 +37,15 @@ pub fn run(rounds: u32, minutes: u32, only: &str, mut show: impl FnMut(Figure)) 
         let mut script = Command::new(SCRIPT);
         script.args(["--json", "--system", system, "--settings", settings]);
         script.args(["--faults", &names.join(","), "--runs", &rounds.to_string()]);
-        script.args(["--noise", &minutes.to_string()]);
+        script.args(["--noise", &minutes.to_string(), "--frozen", "45"]);
         let output = script.stderr(Stdio::inherit()).output();
-        let output = output.expect("it runs").stdout;
-        let lines = String::from_utf8_lossy(&output).into_owned();
+        let output = output.expect("it runs");
+        // Patroni may lose rows or fail to recover; its gaps up to then still count.
+        assert!(
+            output.status.success() || system != "quorate",
+            "our run failed"
+        );
+        let lines = String::from_utf8_lossy(&output.stdout).into_owned();
         let rows = lines.lines().filter(|line| line.starts_with('{'));
         let rows = rows.map(|row| serde_json::from_str(row).expect("a row"));
         rows.collect::<Vec<ScriptRow>>()
@@ -51,7 +57,8 @@ pub fn run(rounds: u32, minutes: u32, only: &str, mut show: impl FnMut(Figure)) 
     let paired = |case: &str, unit, of: &dyn Fn(&ScriptRow) -> Option<f64>| {
         let (ours, theirs) = (ours.iter().filter_map(of), theirs.iter().filter_map(of));
         let pairs: Vec<_> = ours.zip(theirs).collect();
-        let figure = Paired::new("postgres", case.to_owned(), unit, "Patroni");
+        let case = format!("{case}, {} runs", pairs.len());
+        let figure = Paired::new("postgres", case, unit, "Patroni");
         (!pairs.is_empty()).then(|| figure.fewer_is_better(&pairs))
     };
     for (name, goal) in faults {

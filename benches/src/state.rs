@@ -74,6 +74,11 @@ pub fn run(rounds: u32, seconds: f64, only: &str, mut show: impl FnMut(Figure)) 
             clients,
             duration: Duration::from_secs_f64(seconds),
         };
+        if kind == Kind::Read {
+            let kind = Kind::Write;
+            ours.run_load(&Load { kind, ..load });
+            theirs.run_load(&Load { kind, ..load });
+        }
         let results = compare(rounds, &load, &mut ours, &mut theirs);
         let goals = [Some(goal), Some(4.0).filter(|_| clients > 1), None];
         let figures = results.compare_with_all("state", &case, &MEASURES);

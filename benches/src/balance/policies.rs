@@ -165,10 +165,11 @@ impl Model {
         }
     }
 
-    fn random_member(&mut self) -> usize {
+    /// Draws a member that is not in `drawn`. Every scenario keeps more than three members.
+    fn random_member(&mut self, drawn: &[usize]) -> usize {
         loop {
             let server = self.random.below(self.is_member.len());
-            if self.is_member[server] {
+            if self.is_member[server] && !drawn.contains(&server) {
                 return server;
             }
         }
@@ -189,12 +190,13 @@ impl Model {
         }
     }
 
-    fn choose(&mut self, router: usize, loads: &ServerLoads<'_>) -> usize {
+    fn choose(&mut self, now: Nanos, router: usize, loads: &ServerLoads<'_>) -> usize {
         let members = |is_member: &[bool]| {
             let all = is_member.iter().enumerate().filter(|it| *it.1);
             all.map(|it| it.0).collect::<Vec<_>>()
         };
-        let (a, b) = (self.random_member(), self.random_member());
+        let a = self.random_member(&[]);
+        let b = self.random_member(&[a]);
         let stats = &self.stats[router];
         match self.rule {
             Rule::Oracle => {
@@ -220,11 +222,17 @@ impl Model {
                 }
             }
             Rule::TwoByPeakEwma => {
-                let cost = |it: usize| (stats[it].0 as f64 + 1.0) * stats[it].1;
+                // As in tower and Finagle, an estimate decays whenever it is read.
+                let mut cost = |it: usize| {
+                    let (in_flight, ewma, at) = &mut self.stats[router][it];
+                    *ewma *= (-((now - *at) as f64) / DECAY).exp();
+                    *at = now;
+                    (*in_flight as f64 + 1.0) * *ewma
+                };
                 if cost(b) < cost(a) { b } else { a }
             }
             Rule::Prequal => {
-                let c = self.random_member();
+                let c = self.random_member(&[a, b]);
                 let stats = &self.stats[router];
                 let probes = [a, b, c].map(|it| ((loads.pending)(it), stats[it].1, it));
                 // A server is hot if its requests in flight exceed the 60th percentile.
@@ -246,7 +254,7 @@ impl Model {
 
 impl Policy for Model {
     fn pick(&mut self, now: Nanos, router: usize, loads: &ServerLoads<'_>) -> (usize, Token) {
-        let server = self.choose(router, loads);
+        let server = self.choose(now, router, loads);
         self.stats[router][server].0 += 1;
         (server, Token::Theirs { server, since: now })
     }

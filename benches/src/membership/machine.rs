@@ -107,9 +107,7 @@ pub trait Machine: Sized {
     fn live(&self) -> usize;
 }
 
-/// CPU time of this thread, from the kernel's scheduler.
+/// CPU time of this thread.
 pub fn cpu_time() -> Duration {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let nanos = text.split_whitespace().next().and_then(|n| n.parse().ok());
-    Duration::from_nanos(nanos.unwrap_or(0))
+    cpu_time::ThreadTime::now().as_duration()
 }

@@ -143,6 +143,8 @@ impl Case {
         let settled =
             |network: &SimulatedNetwork<M>| network.alive().all(|(_, it)| it.commit() > 0);
         assert!(network.run(Time::ZERO + Duration::from_secs(60), settled));
+        // The cut meets the leader's periodic check of its quorum at any phase.
+        load(&mut network, Duration::from_millis(1000 + seed * 37 % 300));
         let (leader, _) = network.leader().expect("somebody committed something");
         let node_at = |position: Node| (leader + position) % self.nodes;
         if let Some(stale) = self.stale_node {

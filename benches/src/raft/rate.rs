@@ -1,8 +1,8 @@
 //! Proposals per second in memory, and what each costs in messages and allocations.
 //!
-//! There are four contenders: our machine, raft-rs, openraft and our full node. One thread steps
-//! the machines, while openraft runs tasks on all processors. Our full node is the closest match
-//! for openraft: it applies entries and answers each client, but has no async runtime here.
+//! The contenders are our machine, raft-rs in two settings, openraft and our full node. One thread
+//! steps the machines, while openraft runs tasks on all processors. Our full node is the closest
+//! match for openraft: it applies entries and answers each client, but has no async runtime here.
 
 use std::time::Instant;
 
@@ -18,6 +18,7 @@ use crate::comparison::{Contender, Figure, Goal, Measure, Paired, run_interleave
 /// Proposals of one measurement, of small entries and of large ones.
 const PROPOSALS: [u64; 2] = [20_000, 5_000];
 const LARGE_BYTES: usize = 4096;
+const SKIPPING_PEER: &str = "raft-rs, skip_bcast_commit";
 
 struct Case {
     nodes: usize,
@@ -135,6 +136,7 @@ pub fn rates(effort: &Effort, show: &mut dyn FnMut(Figure)) {
             case.machine::<Theirs>(PEER),
             case.openraft(),
             case.node(),
+            case.machine::<Theirs<true>>(SKIPPING_PEER),
         ];
         let results = run_interleaved(effort.rounds, contenders);
         for figure in results.compare("raft", &case.name(), &RATE, (0, 1)) {
@@ -143,8 +145,10 @@ pub fn rates(effort: &Effort, show: &mut dyn FnMut(Figure)) {
                 _ => figure,
             });
         }
-        let figures = results.compare("raft", &case.name(), &RATE, (0, 2));
-        figures.into_iter().for_each(&mut *show);
+        for peer in [4, 2] {
+            let figures = results.compare("raft", &case.name(), &RATE, (0, peer));
+            figures.into_iter().for_each(&mut *show);
+        }
         let name = format!("{}, whole node", case.name());
         let figures = results.compare("raft", &name, &RATE, (3, 2));
         figures.into_iter().for_each(&mut *show);
@@ -161,13 +165,14 @@ pub fn costs(_: &Effort, show: &mut dyn FnMut(Figure)) {
         let whole = format!("{name}, whole node");
         let pairs = [
             (&name, PEER, ours, theirs),
+            (&name, SKIPPING_PEER, ours, case.cost::<Theirs<true>>()),
             (&name, openraft_cluster::NAME, ours, openraft),
             (&whole, openraft_cluster::NAME, node, openraft),
         ];
         for (name, peer, ours, theirs) in pairs {
             let figure = |what: &str, pair| {
                 let case = format!("{name}, {what} per proposal");
-                Paired::new("raft", case, "", peer).fewer_is_better(&[pair])
+                Paired::new("raft", case, "", peer).less_is_better(&[pair])
             };
             if case.nodes > 1 {
                 let messages = figure("messages", (ours.0, theirs.0));

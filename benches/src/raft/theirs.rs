@@ -17,7 +17,9 @@ use super::machine::{IN_FLIGHT, MESSAGE_BYTES, Machine, Node, Outbox, Setup};
 
 const TICK: Duration = Duration::from_millis(1);
 
-pub struct Theirs {
+/// With `SKIPS_COMMIT`, followers learn of a commit only with the next append or heartbeat. That is
+/// not the default of raft-rs, and saves it half of its messages.
+pub struct Theirs<const SKIPS_COMMIT: bool = false> {
     node: RawNode<MemStorage>,
     next_tick: Time,
     timeout: (Duration, Duration),
@@ -34,7 +36,7 @@ fn ticks(span: Duration) -> usize {
     usize::try_from(span.as_millis()).expect("a short span")
 }
 
-impl Theirs {
+impl<const SKIPS_COMMIT: bool> Theirs<SKIPS_COMMIT> {
     fn draw_timeout(&mut self) {
         let (low, high) = self.timeout;
         let longest = high.saturating_sub(TICK);
@@ -50,12 +52,12 @@ impl Theirs {
     }
 }
 
-impl Machine for Theirs {
+impl<const SKIPS_COMMIT: bool> Machine for Theirs<SKIPS_COMMIT> {
     type Message = Message;
 
     const NAME: &'static str = "raft-rs 0.7";
 
-    fn new(node: Node, setup: &Setup) -> Theirs {
+    fn new(node: Node, setup: &Setup) -> Self {
         let (low, high) = setup.timeout;
         let config = Config {
             id: node_id(node),
@@ -66,6 +68,7 @@ impl Machine for Theirs {
             max_size_per_msg: MESSAGE_BYTES as u64,
             max_inflight_msgs: IN_FLIGHT,
             batch_append: true,
+            skip_bcast_commit: SKIPS_COMMIT,
             pre_vote: setup.has_pre_vote,
             check_quorum: setup.has_pre_vote,
             ..Config::default()

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use futures_lite::future::{Boxed, or};
 use http::uri::PathAndQuery;
 use tokio::runtime::Runtime;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -25,6 +26,11 @@ pub struct Etcd {
     /// One channel per node.
     each: Vec<Channel>,
 }
+
+/// So long that no request of a run under load is repeated.
+const LOAD_PAUSE: Duration = Duration::from_secs(2);
+/// A client may notice a new leader this much too late, which would count as a part of the gap.
+const FAILOVER_PAUSE: Duration = Duration::from_millis(50);
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -162,7 +168,7 @@ impl Etcd {
             .iter()
             .map(|url| endpoint(url).connect_lazy())
             .collect();
-        runtime.block_on(operate(all.clone(), Kind::Write, 0, 0));
+        runtime.block_on(operate(all.clone(), LOAD_PAUSE, Kind::Write, 0, 0));
         drop(entered);
         Some(Etcd {
             processes,
@@ -221,28 +227,39 @@ fn command(home: &Path, node: u64, (client, peers): (&str, &[String])) -> Comman
     command
 }
 
-/// Retries with a short timeout: followers forward writes to a dead leader until they detect it.
-async fn operate(all: Channel, kind: Kind, id: u64, number: u64) {
-    loop {
-        let (mut body, path) = (Vec::new(), if kind == Kind::Write { PUT } else { RANGE });
-        field(1, &key(id), &mut body);
-        if kind == Kind::Write {
-            field(2, &value(number), &mut body);
-        }
-        let called = call(all.clone(), path, body);
-        let done = tokio::time::timeout(Duration::from_millis(500), called).await;
-        if let Ok(Some(reply)) = done {
-            assert!(kind == Kind::Write || reply.len() > 256, "it was written");
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
+/// Begins another attempt after each `pause`, because followers forward writes to a dead leader
+/// until they detect it. Earlier attempts go on, so a slow cluster still answers.
+async fn operate(channel: Channel, pause: Duration, kind: Kind, id: u64, number: u64) {
+    let (mut body, path) = (Vec::new(), if kind == Kind::Write { PUT } else { RANGE });
+    field(1, &key(id), &mut body);
+    if kind == Kind::Write {
+        field(2, &value(number), &mut body);
     }
+    let attempt = async {
+        loop {
+            match call(channel.clone(), path, body.clone()).await {
+                Some(reply) => break assert!(kind == Kind::Write || reply.len() > 256),
+                None => tokio::time::sleep(Duration::from_millis(5)).await,
+            }
+        }
+    };
+    let later = async {
+        tokio::time::sleep(pause).await;
+        again(channel.clone(), pause, kind, id, number).await;
+    };
+    or(attempt, later).await;
+}
+
+fn again(channel: Channel, pause: Duration, kind: Kind, id: u64, number: u64) -> Boxed<()> {
+    Box::pin(operate(channel, pause, kind, id, number))
 }
 
 impl Store for Etcd {
     fn run_load(&mut self, load: &Load) -> Outcome {
-        let (client, processes) = (self.all.clone(), self.processes.clone());
-        let client = move |kind, id, number| operate(client.clone(), kind, id, number);
+        // Our client talks to the leader, too.
+        let leader = usize::try_from(self.runtime.block_on(self.leader())).expect("small");
+        let (client, processes) = (self.each[leader - 1].clone(), self.processes.clone());
+        let client = move |kind, id, number| operate(client.clone(), LOAD_PAUSE, kind, id, number);
         self.runtime
             .block_on(load::run(load, || processes.processor(), client))
     }
@@ -251,7 +268,8 @@ impl Store for Etcd {
         let leader = self.runtime.block_on(self.leader());
         let (client, processes) = (self.all.clone(), self.processes.clone());
         let kill = move || processes.kill(leader);
-        let client = move |kind, id, number| operate(client.clone(), kind, id, number);
+        let client =
+            move |kind, id, number| operate(client.clone(), FAILOVER_PAUSE, kind, id, number);
         let gap = load::longest_gap(kill, Duration::from_secs(5), client);
         let gap = self.runtime.block_on(gap);
         self.processes.spawn(leader);

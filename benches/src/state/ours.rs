@@ -157,6 +157,8 @@ impl Ours {
             client,
             map,
         };
+        // The client looks for the leader once, at its first write.
+        ours.leader();
         ours.runtime
             .block_on(operate(ours.map.clone(), Kind::Write, 0, 0));
         ours

@@ -224,10 +224,7 @@ impl Runner<'_> {
                 api::ping_pong::<SmolRuntime>(certificates, LEN, n)
             }),
         ]);
-        let mut figures = with_api(&results, row, &LATENCIES, (5, 6));
-        let case = format!("{}, api on tokio", row.name());
-        figures.extend(results.compare("transport", &case, &LATENCIES, (5, 1)));
-        figures
+        with_api(&results, row, &LATENCIES, (5, 6))
     }
 
     fn urgent(&self, row: Row, rate: Option<u32>) -> Vec<Figure> {
@@ -298,7 +295,7 @@ fn in_bytes(contender: Contender<'_>, len: usize) -> Contender<'_> {
     self::contender(name, move || vec![run()[0] * len as f64])
 }
 
-/// Compares `link` with all others, the API on tokio with `link`, and smol with tokio.
+/// Compares `link` with all others, the API on tokio with those before it, and smol with tokio.
 fn with_api(
     results: &Results,
     row: Row,
@@ -307,7 +304,9 @@ fn with_api(
 ) -> Vec<Figure> {
     let mut figures = results.compare_with_all("transport", row.name(), by);
     let case = format!("{}, api on tokio", row.name());
-    figures.extend(results.compare("transport", &case, by, (tokio, 0)));
+    for other in 0..tokio {
+        figures.extend(results.compare("transport", &case, by, (tokio, other)));
+    }
     let case = format!("{}, api on smol", row.name());
     figures.extend(results.compare("transport", &case, by, (smol, tokio)));
     figures

@@ -1,5 +1,6 @@
 //! Calls by `tarpc`, over its usual transport: length-delimited bincode.
 
+use bytes::Bytes;
 use futures_lite::StreamExt;
 use rustls::pki_types::ServerName;
 use tarpc::context::Context;
@@ -17,14 +18,14 @@ use super::run_concurrently;
 
 #[tarpc::service]
 pub trait Echo {
-    async fn echo(body: Vec<u8>) -> Vec<u8>;
+    async fn echo(body: Bytes) -> Bytes;
 }
 
 #[derive(Clone)]
 struct EchoServer;
 
 impl Echo for EchoServer {
-    async fn echo(self, _context: Context, body: Vec<u8>) -> Vec<u8> {
+    async fn echo(self, _context: Context, body: Bytes) -> Bytes {
         body
     }
 }
@@ -64,7 +65,7 @@ pub fn requests(certificates: &Certificates, len: usize, count: u64, concurrency
             let asking = || {
                 let client = client.clone();
                 async move {
-                    let (body, mut latencies) = (vec![7; len], Vec::new());
+                    let (body, mut latencies) = (Bytes::from(vec![7; len]), Vec::new());
                     for _ in 0..count / concurrency {
                         let since = now_ns();
                         let reply = client.echo(context::current(), body.clone()).await;

@@ -20,13 +20,17 @@ fn local() -> SocketAddr {
     ([127, 0, 0, 1], 0).into()
 }
 
-/// Both ends, each on its own thread and its own runtime; the connection ends with `work`.
+/// Both ends, each on its own thread and its own runtime; the connection ends with `work`. Each
+/// runtime goes on until the other end is done. `Endpoint::wait_idle` would add at least 75 ms.
 fn both<T: Send, U: Send>(
     certificates: &Certificates,
     work: impl AsyncFnOnce(Connection) -> T + Send,
     other: impl AsyncFnOnce(Connection) -> U + Send,
 ) -> (T, U) {
     let (address_tx, address) = oneshot::channel();
+    // Each end drops its sender when it is done, or panics.
+    let (server_runs, server_done) = oneshot::channel::<()>();
+    let (client_runs, client_done) = oneshot::channel::<()>();
     std::thread::scope(|scope| {
         let other = scope.spawn(|| {
             runtime().block_on(async {
@@ -38,7 +42,8 @@ fn both<T: Send, U: Send>(
                 address_tx.send(address).expect("the other end waits");
                 let incoming = endpoint.accept().await.expect("a connection");
                 let result = other(incoming.await.expect("a connection")).await;
-                endpoint.wait_idle().await;
+                drop(server_runs);
+                let _closed = client_done.await;
                 result
             })
         });
@@ -51,7 +56,8 @@ fn both<T: Send, U: Send>(
             let connection = connecting.expect("in order").await.expect("it listens");
             let result = work(connection.clone()).await;
             connection.close(0_u32.into(), b"over");
-            endpoint.wait_idle().await;
+            drop(client_runs);
+            let _closed = server_done.await;
             result
         });
         (result, other.join().expect("the other end"))
