@@ -64,7 +64,8 @@ mod failover {
                 () = held.lost() => {}
             }
             stop_serving().await;
-            if held.deadline().is_some() {
+            let is_revoked = role.state().is_some_and(|it| it.epoch != held.epoch());
+            if held.deadline().is_some() || is_revoked {
                 let _has_moved = held.release().await;
             }
         }

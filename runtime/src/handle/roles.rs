@@ -231,6 +231,10 @@ impl<S: Runtime> RoleHandle<S> {
             self.manager.catch_up().await?;
         }
         let state = self.state().unwrap_or_default();
+        if let Some(ended) = ended.filter(|it| *it != state.epoch) {
+            // If the role was revoked, the next holder need not wait for the lease.
+            let _has_moved = self.confirm_stopped(ended).await;
+        }
         let view = self.manager.view().await?;
         let spec = view.role_spec(&role);
         if spec.is_some_and(|it| it.placement == Placement::Leader) {
@@ -382,6 +386,9 @@ impl<S: Runtime> HeldRole<S> {
     /// Waits until this node must stop acting on the role: another node was granted it, the
     /// deadline has passed, the node has stopped or given the role up, or the role is exclusive and
     /// the node is draining. Dropping the future changes nothing.
+    ///
+    /// Another node may get an exclusive role a fifth of `control.role_lease` after the
+    /// [`deadline`](Self::deadline). Work that takes longer to stop must begin to stop before that.
     pub async fn lost(&self) {
         let manager = &self.role.manager;
         let Ok(running) = manager.running() else {

@@ -24,6 +24,7 @@ on_both_runtimes!(
     role_is_lost_from_the_moment_that_its_holder_gives_it_up,
     role_is_released_when_its_hand_over_is_refused,
     exclusive_role_on_the_leader_is_handed_over_without_waiting_for_its_lease,
+    hand_over_of_a_revoked_role_ends_the_wait_for_its_lease,
     draining_node_releases_an_exclusive_role_while_it_stands_by,
     role_stays_with_its_dead_holder_until_a_pause_ends,
     node_takes_roles_again_after_the_end_of_its_drain,
@@ -209,6 +210,23 @@ async fn exclusive_role_on_the_leader_is_handed_over_without_waiting_for_its_lea
     let next = &all[(old + 1) % 3];
     let handed = acquired(&all[old]).await.hand_over(next.me().node).await;
     assert_eq!(handed, Ok(acquired(next).await.epoch()));
+}
+
+async fn hand_over_of_a_revoked_role_ends_the_wait_for_its_lease<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<S>(&TestCluster::new(directory.path())).await;
+    let role = all[0].role(ROLE);
+    let created = role.create_with(Placement::Leader, |spec| spec.exclusive = true);
+    created.await.expect("a quorum decides");
+    let old = holder(&all).await;
+    let (held, next) = (acquired(&all[old]).await, &all[(old + 1) % 3]);
+    let transferred = all[old].transfer_leadership(Some(next.me().node)).await;
+    transferred.expect("it is up to date");
+    with_timeout(&S::default(), "the revocation", held.lost()).await;
+    let epoch = held.epoch();
+    let handed = held.hand_over(next.me().node).await;
+    assert!(handed.is_err(), "the role is no longer this node's");
+    assert!(acquired(next).await.epoch() > epoch);
 }
 
 async fn draining_node_releases_an_exclusive_role_while_it_stands_by<S: Runtime>() {
