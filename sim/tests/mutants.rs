@@ -179,6 +179,35 @@ fn default_end_with_slow_elections_hides_no_bug() {
     assert_caught("commit-waits-for-all", "progress", text);
 }
 
+/// The role moves correctly while n1 is isolated. Then n1 catches up slowly, and renews its lease
+/// before it learns of the move. No grant follows, so only the check of renewals can fail.
+#[test]
+fn renewed_lease_on_an_exclusive_role_that_has_moved_is_caught() {
+    let text = "
+        nodes 3
+        readers none
+        config raft.entries_per_append_max 1
+        config raft.appends_in_flight_max 1
+        config control.role_lease 8s
+        network latency 30ms
+        at 2s isolate n1 for 14s
+        end at 22s
+    ";
+    assert_caught("reads-before-applied", "exclusive_roles_wait", text);
+}
+
+/// All nodes apply the same entries, so only the comparison of whole states can fail.
+#[test]
+fn control_state_that_differs_after_a_restart_from_a_snapshot_is_caught() {
+    let text = "
+        nodes 3
+        config raft.snapshot_bytes 1000
+        at 5s crash n3, restart after 1s
+        end at 10s
+    ";
+    assert_caught("snapshot-forgets-clients", "applied_agree", text);
+}
+
 #[test]
 fn turning_nacks_off_hides_no_bug() {
     let text = "config membership.lifeguard.nacks false\nat 2s cut n1 <-> n2\nend at 20s";

@@ -19,12 +19,15 @@ use quorate_core::node::{
     Action, Arrival, Command, Config, Event, Node, Refusal, ValidConfig, View,
 };
 use quorate_core::notice::Notice;
+use quorate_core::payload::Payload;
 use quorate_core::raft::{
     self, AppendOutcome, AppendReply, PreVoteReply, Role, TimeoutNow, VoteReply,
 };
+use quorate_core::sessions;
 use quorate_core::time::Time;
 use quorate_core::wire::Message::{self, Control, Gossip, Membership, Raft};
 
+use super::services::Message::Session;
 use super::sessions::{LinkOutput, SessionOutput};
 use crate::checkers::sends_end::Outcome;
 
@@ -610,6 +613,20 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
             for output in outputs {
                 if let LinkOutput::Ended(_, outcome @ Outcome::Refused) = output {
                     *outcome = Outcome::Delivered;
+                }
+            }
+        }),
+    ),
+    (
+        "copy-drops-session-state",
+        "A backup keeps the replies of a session, but not its state.",
+        HostFault::AltersDelivered(|outputs| {
+            for output in outputs {
+                if let LinkOutput::Service(message) = output
+                    && let Session(sessions::Message::Copy { record, .. }) = &mut **message
+                    && let Some(record) = record
+                {
+                    record.state = Payload::default();
                 }
             }
         }),
