@@ -21,6 +21,9 @@ use alloc::vec::Vec;
 use core::fmt::Debug;
 use core::time::Duration;
 
+/// The upper bound of `control.forward_interval`. `raft` needs it too, and cannot import `control`.
+pub(crate) const FORWARD_INTERVAL_MAX: Duration = secs(60);
+
 /// One problem of a configuration: which key, what is wrong, what to change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {

@@ -145,6 +145,25 @@ fn removed_voter_is_demoted_first_also_if_it_leads() {
 }
 
 #[test]
+fn removed_voter_drains_until_it_has_lost_its_vote() {
+    let mut cluster = formed_cluster(3, 1);
+    cluster.run_until(10_000, "all know each other", all_alive);
+    let leader = cluster.leader().expect("gathered");
+    let peer = cluster.node(leader % 3 + 1).view().me();
+    let drain = control::Command::Placement(control::PlacementCommand::Drain { peer });
+    for command in [drain, control::Command::RemoveNode { node: peer.node }] {
+        assert!(decide(&mut cluster, leader, command).is_ok());
+    }
+    let drains = |c: &Cluster| {
+        let state = c.node(leader).view().control().state();
+        state.placement().is_draining(peer)
+    };
+    assert!(drains(&cluster));
+    cluster.run_until(20_000, "the drain ends", |c| !drains(c));
+    assert_eq!(state_of(&cluster, leader, peer.node.0), Some(State::Left));
+}
+
+#[test]
 fn learner_cannot_change_voters_or_roles_and_removes_only_itself() {
     let mut cluster = formed_cluster(3, 2);
     let leader = NodeId(cluster.leader().expect("gathered"));

@@ -73,7 +73,9 @@ pub enum ClusterEvent {
     /// after four or more deaths) and no member is suspected, and at the latest ten periods after
     /// the first change.
     ViewChanged(View),
-    /// The leader changed, or no leader is known now.
+    /// The leader changed, or no leader is known now. A learner names its leader until that one is
+    /// declared dead or another one leads, even if it has stepped down. Use
+    /// [`Status::has_quorum`](crate::Status::has_quorum) to see whether the leader still leads.
     LeaderChanged {
         /// The current Raft term.
         term: Term,
@@ -144,7 +146,8 @@ pub enum ClusterEvent {
         /// The node and boot that owned the keys.
         owner: Peer,
     },
-    /// The control log has removed a node, perhaps this one.
+    /// The control log has removed a node, perhaps this one. After a start, the event repeats for
+    /// each other node that is still removed, with the same `at`.
     Removed {
         /// The removed node.
         node: NodeId,

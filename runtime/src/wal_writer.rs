@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
+use quorate_core::durable::STALL_TIMEOUT;
 use quorate_core::durable::segments::Write;
 use quorate_core::id::Lsn;
 
@@ -11,10 +12,7 @@ use crate::disk::{Disk, Pending};
 use crate::mailbox::DriverEvent;
 use crate::runtime::Runtime;
 
-/// A batch that takes longer is reported to the core, which then transfers leadership. One with a
-/// snapshot gets as much time again for each further [`BATCH_BYTES_MAX`].
-const STALL: Duration = Duration::from_millis(500);
-/// It is reported again after each of these.
+/// A stalled batch is reported again after each of these.
 const STALL_AGAIN: Duration = Duration::from_secs(2);
 /// Bytes written at once; more wait for the next sync.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -73,8 +71,11 @@ pub(crate) async fn write<S: Runtime>(
     }
 }
 
+/// After this time a batch is reported to the core, which then transfers leadership. A batch with a
+/// snapshot gets as much time again for each further [`BATCH_BYTES_MAX`].
 fn stall_limit(bytes: usize) -> Duration {
-    STALL.saturating_mul(u32::try_from(bytes / BATCH_BYTES_MAX).map_or(u32::MAX, |it| it + 1))
+    STALL_TIMEOUT
+        .saturating_mul(u32::try_from(bytes / BATCH_BYTES_MAX).map_or(u32::MAX, |it| it + 1))
 }
 
 /// One write after the other, each durable before the next is begun.

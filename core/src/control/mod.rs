@@ -61,7 +61,7 @@ use crate::id::{ClientId, Epoch, LogIndex, NodeId, Peer, RequestId, RoleName, Ti
 use crate::level::Level;
 use crate::metric::metrics;
 use crate::seed::Random;
-use crate::settings::{ms, secs, settings};
+use crate::settings::{FORWARD_INTERVAL_MAX, ms, secs, settings};
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::wire::codec;
 use client_ids::ClientIdPool;
@@ -87,7 +87,7 @@ settings! {
     pub struct Config in "control" {
         /// A proposal without an answer is forwarded to the leader again after this long. Beyond
         /// 4 KiB in all, proposals are forwarded again after 2, 4, 8, … of these intervals.
-        forward_interval: Duration = ms(250), wan secs(1); ms(10) => secs(60);
+        forward_interval: Duration = ms(250), wan secs(1); ms(10) => FORWARD_INTERVAL_MAX;
         /// A proposal without an answer after this long is answered with "unknown"; it may still
         /// take effect.
         proposal_timeout: Duration = secs(10), wan secs(30); ms(10) => secs(3600);

@@ -316,7 +316,7 @@ impl PlacementState {
                 let place = plan.schedule.nodes.iter().position(|it| it == peer);
                 let place = place.ok_or(Refused::NoSuchRestart)?;
                 plan.schedule.nodes.remove(place);
-                plan.done += u32::from(plan.current.is_some());
+                plan.done = plan.done.saturating_add(u32::from(plan.current.is_some()));
                 plan.current = Some(*peer);
             }
             PlacementCommand::EndRestart { plan, end } => {
@@ -328,7 +328,8 @@ impl PlacementState {
                     }
                     RestartEnd::Cancelled => false,
                 };
-                plan.done += u32::from(plan.current.is_some_and(is_done));
+                let last = u32::from(plan.current.is_some_and(is_done));
+                plan.done = plan.done.saturating_add(last);
                 plan.current = None;
                 plan.end = Some(*end);
             }
@@ -421,6 +422,20 @@ mod tests {
             Ok(()),
             "a new one"
         );
+    }
+
+    #[test]
+    fn count_of_restarts_from_a_forged_snapshot_does_not_overflow() {
+        let mut state = PlacementState::default();
+        let (plan, peers, end) = (LogIndex(1), [peer(1, 1), peer(2, 1)], RestartEnd::Finished);
+        assert_eq!(state.apply(plan, &schedule(&peers)), Ok(()));
+        state.restart.as_mut().unwrap().done = u32::MAX;
+        let [first, second] = peers.map(|peer| PlacementCommand::RestartNode { plan, peer });
+        let last = PlacementCommand::EndRestart { plan, end };
+        for (index, command) in [(2, first), (3, second), (4, last)] {
+            assert_eq!(state.apply(LogIndex(index), &command), Ok(()));
+        }
+        assert_eq!(state.restart.map(|plan| plan.done), Some(u32::MAX));
     }
 
     #[test]

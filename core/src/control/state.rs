@@ -418,7 +418,6 @@ impl State {
         }
         let at = *self.removed.entry(node).or_insert(index);
         self.transactions.close(node);
-        self.placement.draining.remove(&node);
         Ok(Effect::Removed { at })
     }
 

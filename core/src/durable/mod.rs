@@ -9,6 +9,8 @@ pub mod segments;
 pub mod snapshot_encoding;
 pub mod wal;
 
+use core::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::control::State;
@@ -16,6 +18,9 @@ use crate::id::BootstrapId;
 use crate::raft::{self, Snapshot};
 use contents::Contents;
 use snapshot_encoding::SnapshotError;
+
+/// The driver reports a write that takes longer than this as a stall of the disk.
+pub const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A durable record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -36,9 +36,9 @@ impl OwnDrain {
     }
 }
 
-/// The leader ends the drains of nodes that have left. They would fill the list of drains, and a
-/// process that joins again would get no work. A dead node may only be cut off, so its drain ends
-/// only when the list is half full.
+/// The leader ends the drains of nodes that have left, as a removed node has once it has no vote.
+/// They would fill the list of drains, and a process that joins again would get no work. A dead
+/// node may only be cut off, so its drain ends only when the list is half full.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct DrainCleanup {
     /// Whose drain is being ended, and since when.

@@ -38,6 +38,7 @@ use super::progress::Progress;
 use super::{Cause, Message, Notice, Output, Raft, RaftState, Rejection, TimeoutNow};
 use crate::id::{LogIndex, NodeId};
 use crate::payload::Payload;
+use crate::settings::FORWARD_INTERVAL_MAX;
 use crate::time::Time;
 use crate::voters::{ChangeRefused, VoterChange, Voters};
 
@@ -50,7 +51,7 @@ const LAG_MAX: u64 = 256;
 const LEARNER_PROBE_TIMEOUTS: u32 = 10;
 
 /// A rejected change is proposed again within this time, however the cluster is configured.
-const RETRY_MAX: Duration = Duration::from_secs(120);
+const RETRY_MAX: Duration = FORWARD_INTERVAL_MAX.saturating_mul(2);
 
 impl Raft {
     pub(super) fn on_change(

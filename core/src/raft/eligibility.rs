@@ -70,6 +70,8 @@ struct PendingQuery {
     asked_at: Time,
     /// Who was asked and can tell, and whether it said yes.
     answers: BTreeMap<NodeId, bool>,
+    /// A node said no. That node may lag, so this is a fault only if the query confirms nothing.
+    is_denied: bool,
 }
 
 impl Raft {
@@ -84,6 +86,9 @@ impl Raft {
         let last = self.eligibility.queries.get(&node);
         let pause = self.config.election_timeout_max;
         if last.is_none_or(|it| now.since(it.asked_at) >= pause) {
+            if last.is_some_and(|it| it.is_denied) {
+                self.fault(node, PeerFault::NoVoter);
+            }
             self.ask_about(now, node);
         }
         self.is_confirmed(node)
@@ -126,6 +131,7 @@ impl Raft {
         let pending = PendingQuery {
             asked_at: now,
             answers: others.iter().map(|it| (*it, false)).collect(),
+            is_denied: false,
         };
         let queries = &mut self.eligibility.queries;
         queries.insert(node, pending);
@@ -163,7 +169,7 @@ impl Raft {
         } else if info.has_vote {
             *agrees = true;
         } else {
-            self.fault(info.node, PeerFault::NoVoter);
+            pending.is_denied = true;
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_core::durable::STALL_TIMEOUT;
 use quorate_core::id::{Epoch, Lsn, Ticket};
 use quorate_core::id_map::IdMap;
 use quorate_core::node::{Command, Event};
@@ -29,7 +30,7 @@ const SEEDS_MAX: usize = 8;
 /// result is above every earlier boot number.
 const REBUILT_BOOT: u64 = 1_000_000;
 /// A sync that takes longer is reported as a disk stall.
-pub(super) const STALL_NS: u64 = 500_000_000;
+pub(super) const STALL_NS: u64 = STALL_TIMEOUT.as_nanos() as u64;
 
 impl Simulation {
     /// Starts a process from what its disk holds.

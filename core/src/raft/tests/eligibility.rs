@@ -140,6 +140,26 @@ fn candidate_is_obeyed_once_a_known_voter_or_most_others_confirm_it() {
     }
 }
 
+/// n4 leads, and the log of n1 does not name it. n5 lags, and denies that n4 votes.
+#[test]
+fn leader_is_reported_as_no_voter_only_if_nobody_confirms_it() {
+    for is_confirmed in [true, false] {
+        let mut raft = machine(1, Recovered::default());
+        receive(&mut raft, 1, 2, append(1, (0, 0), 1, &[1]));
+        for node in [2, 4, 5] {
+            do_step(&mut raft, 2, Input::PeerUp { node: n(node) });
+        }
+        let heartbeat = || append(9, (1, 1), 1, &[]);
+        let mut out = receive(&mut raft, 1_000, 4, heartbeat());
+        out.extend(receive(&mut raft, 1_001, 5, info(4, false, 1)));
+        out.extend(receive(&mut raft, 1_002, 4, heartbeat()));
+        out.extend(receive(&mut raft, 1_003, 2, info(4, is_confirmed, 70)));
+        out.extend(receive(&mut raft, 1_300, 4, heartbeat()));
+        let is_reported = out.contains(&faulty(4, PeerFault::NoVoter)[0]);
+        assert_eq!(is_reported, !is_confirmed);
+    }
+}
+
 /// The log of n1 names n1, n2 and n3. Only n4 and n5 are connected with it, and n5 confirms n4.
 #[test]
 fn node_that_a_voter_rejects_does_not_believe_those_still_connected() {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use quorate_tokio::control::{self, PlacementCommand};
+use quorate_tokio::core::durable::STALL_TIMEOUT;
 use quorate_tokio::core::node::Command;
 use quorate_tokio::core::voters::VoterChange;
 use quorate_tokio::id::LogIndex;
@@ -19,8 +20,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::output::{Report, Result};
 
-/// A node knows that its disk hangs when a write has taken 500 ms.
-const STALL_NOTICED: Duration = Duration::from_millis(600);
+/// A node whose disk hangs reports that within this time of the write.
+const STALL_NOTICED: Duration = STALL_TIMEOUT.saturating_add(Duration::from_millis(100));
 
 /// Whom to ask, and as whom.
 #[derive(Args)]
