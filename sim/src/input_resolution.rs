@@ -59,7 +59,12 @@ impl ResolvedInput {
     pub fn plan(&self, seed: u64) -> Result<Plan, ScenarioError> {
         match self {
             ResolvedInput::Swarm => Ok(swarm::expand(seed)),
-            ResolvedInput::Text(scenario) => Ok(scenario.plan(seed)?),
+            ResolvedInput::Text(scenario) => {
+                let mut plan = scenario.plan(seed)?;
+                // The fingerprint in a file is that of its own seed.
+                plan.fingerprint.take_if(|_| seed != scenario.seeds.first);
+                Ok(plan)
+            }
         }
     }
 

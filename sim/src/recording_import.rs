@@ -86,7 +86,7 @@ pub enum ImportError {
         error: io::Error,
     },
     /// There is nothing to replay.
-    #[error("no recording in {}: no file there ends with .{SUFFIX}", path.display())]
+    #[error("no recording in {}: no file with content there ends with .{SUFFIX}", path.display())]
     Empty {
         /// The directory.
         path: PathBuf,
@@ -206,7 +206,9 @@ fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, ImportError> {
         let before = files.len();
         for entry in std::fs::read_dir(path).map_err(unreadable)? {
             let file = entry.map_err(unreadable)?.path();
-            if is_named_like_one(&file) {
+            // The recorder does not sync, so a power failure can leave an empty file.
+            let is_empty = file.metadata().is_ok_and(|it| it.len() == 0);
+            if is_named_like_one(&file) && !is_empty {
                 files.push(file);
             }
         }

@@ -28,6 +28,7 @@ use crate::expect::{Claim, Expectation};
 use crate::parallel::in_parallel;
 use crate::plan::{Fault, Plan, ScheduledFault, Who};
 use crate::report::Report;
+use crate::scenario::NAME_MAX;
 use crate::span::Span;
 
 /// Clients begin no request this close to the end, so a trimmed run must add this much time.
@@ -86,7 +87,11 @@ pub fn shrink(plan: &Plan, config: ShrinkConfig) -> Option<Shrunk> {
     let report = des::run(plan, Options::default());
     let results = plan.expect.iter().zip(&report.expectations);
     let mut unmet = results.filter(|(_, it)| !it.met && report.violation.is_none());
-    let expect: Vec<Expectation> = unmet.next().map(|(it, _)| it.clone()).into_iter().collect();
+    let unmet = unmet.next();
+    let expect: Vec<Expectation> = unmet.iter().map(|(it, _)| (*it).clone()).collect();
+    let answer = unmet
+        .filter(|(it, _)| matches!(it.claim, Claim::Answered | Claim::Refused(_)))
+        .map(|(_, result)| result.found.clone());
     let violation = failure(report)?;
     let mut search = Search {
         config,
@@ -100,6 +105,7 @@ pub fn shrink(plan: &Plan, config: ShrinkConfig) -> Option<Shrunk> {
         },
         violation,
         needed: None,
+        answer,
     };
     if search.violation.checker == UNMET {
         let mut calm = without(&search.best, 0..plan.faults.len(), |_| false);
@@ -120,7 +126,8 @@ pub fn shrink(plan: &Plan, config: ShrinkConfig) -> Option<Shrunk> {
     }
     search.end_at_violation();
     let checker = search.violation.checker;
-    search.best.name = format!("{checker}-{}", plan.name);
+    let name = format!("{checker}-{}", plan.name);
+    search.best.name = name.chars().take(NAME_MAX).collect();
     Some(Shrunk {
         faults_before: plan.faults.len(),
         faults_after: search.best.faults.len(),
@@ -164,6 +171,8 @@ struct Search {
     violation: Violation,
     /// The unmet expectation, if it is not met without faults either.
     needed: Option<Expectation>,
+    /// The answer that the unmet expectation found. Another answer would be another failure.
+    answer: Option<String>,
 }
 
 impl Search {
@@ -265,7 +274,10 @@ impl Search {
         let run = |attempt: usize| {
             let mut plan = plans[attempt % plans.len()].clone();
             plan.seed = timings[attempt / plans.len()];
-            let violation = failure(des::run(&plan, Options::default()))?;
+            let report = des::run(&plan, Options::default());
+            let is_found = |answer: &String| report.unmet().any(|it| it.found == *answer);
+            let is_same_answer = self.answer.as_ref().is_none_or(is_found);
+            let violation = failure(report).filter(|_| is_same_answer)?;
             let counts = violation.checker == checker && (parses(&plan) || !parses(&self.best));
             counts.then_some((attempt, plan, violation))
         };
@@ -366,6 +378,16 @@ mod tests {
             shrunk.faults_after == 1 && text.contains("crash leader"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn refused_command_keeps_the_cause_of_its_refusal() {
+        let (_, text) = shrunk(&format!(
+            "scenario {}\nat 2s crash n2\nat 3s transfer leadership to n2\n\
+             expect answered within 2s",
+            "x".repeat(NAME_MAX)
+        ));
+        assert!(text.contains("crash n2"), "{text}");
     }
 
     #[test]

@@ -99,6 +99,19 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
+fn plan_saved_under_another_seed_loses_its_fingerprint_and_replays() {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("reseeded.plan");
+    let plan = "seed 1\nfingerprint 0\nat 1s ask n1 write k \";\"\nend at 2s";
+    std::fs::write(&path, plan).expect("the file is written");
+    let path = path.display().to_string();
+    assert_eq!(
+        code(&["run", &path, "--seed", "2", "--save", &path]),
+        Some(0)
+    );
+    assert_eq!(code(&["replay", &path]), Some(0));
+}
+
+#[test]
 fn replay_prints_a_window_and_checks_the_fingerprint() {
     let plan = crash_file("fingerprint.plan");
     let whole = sim(&["replay", &plan]);

@@ -30,3 +30,10 @@ fn each_attack_alone_breaks_nothing() {
     let broken: Vec<String> = broken.collect();
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
+
+#[test]
+fn hostile_client_is_not_blamed_for_the_promotion_of_learners() {
+    let text = "nodes 5\nvoters 3\nat 2s hostile client of n1\nend at 6s";
+    let plan = quorate_sim::plan::Plan::from_text("client", text).expect("a plan");
+    assert!(des::run(&plan, Options::default()).is_ok());
+}

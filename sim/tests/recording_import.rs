@@ -429,3 +429,19 @@ fn bad_recording_is_reported_with_its_file_and_position() {
     let twice = recording_import::read(std::slice::from_ref(&directory));
     assert!(matches!(twice, Err(ImportError::Twice { .. })), "{twice:?}");
 }
+
+#[test]
+fn empty_file_in_a_directory_is_skipped_and_a_node_without_recording_is_an_error() {
+    let (_, _, directory) = recorded("empty", |_| 0);
+    std::fs::write(directory.join("n9-000001.recording"), "").expect("written");
+    let replay = |node| {
+        let mut sim = std::process::Command::new(env!("CARGO_BIN_EXE_sim"));
+        let sim = sim.args(["replay", "--quiet", "--node", node]);
+        sim.arg(&directory)
+            .output()
+            .expect("it starts")
+            .status
+            .code()
+    };
+    assert_eq!((replay("n1"), replay("n9")), (Some(0), Some(2)));
+}

@@ -42,7 +42,8 @@ struct Arguments {
         long,
         alias = "storm",
         value_name = "SECONDS",
-        conflicts_with = "interactive"
+        conflicts_with = "interactive",
+        value_parser = clap::value_parser!(u64).range(1..=365 * 86_400)
     )]
     kill_loop: Option<u64>,
     /// In the kill loop, damage the log of one of the killed nodes, which is then rebuilt from the

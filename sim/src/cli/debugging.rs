@@ -64,7 +64,7 @@ pub(super) struct Replay {
     length: Option<u64>,
     /// Tell only what happened to this node, beside the faults.
     #[arg(long, value_parser = replay::node)]
-    node: Option<NodeId>,
+    pub(super) node: Option<NodeId>,
     /// Step through the events: n or enter next, b back, s [node] state, q quit.
     #[arg(long, conflicts_with = "quiet")]
     step: bool,
@@ -128,9 +128,7 @@ pub(super) fn find(what: &str, seed: Option<u64>) -> Result<Plan, Failure> {
             "seed {first} of {first}..{last}; --seed names another"
         ));
     }
-    let mut plan = input.plan(seed.unwrap_or(first))?;
-    // The fingerprint in a file is that of its own seed.
-    plan.fingerprint.take_if(|_| plan.seed != first);
+    let plan = input.plan(seed.unwrap_or(first))?;
     check_mutant(plan.mutant.as_deref())?;
     Ok(plan)
 }

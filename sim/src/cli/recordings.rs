@@ -18,6 +18,13 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, Failure> {
 
 pub(super) fn replay(paths: &[PathBuf], args: &Replay, json: bool) -> VerbResult {
     let imported = read(paths)?;
+    let boots = &imported.recorded_boots;
+    if let Some(node) = args
+        .node
+        .filter(|node| boots.iter().all(|it| it.boot.node != *node))
+    {
+        return Err(format!("there is no recording of {node}").into());
+    }
     let events = args.lines(&imported.record, json)?;
     let fingerprint = imported.fingerprint();
     if json {

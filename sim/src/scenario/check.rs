@@ -202,21 +202,22 @@ impl Draft {
     }
 
     /// Raft does not tolerate a Byzantine voter, so a hostile node must be and stay a learner.
+    /// The checker blames any change of the voters on a hostile peer, so promotion is off.
     fn check_hostile(&mut self) {
-        let mut has_hostile_nodes = false;
+        let mut has_hostile_peers = false;
         for ((place, _), scheduled) in self.scheduled_faults.iter().zip(&self.plan.faults) {
             let Fault::Hostile(who, kind) = &scheduled.fault else {
                 continue;
             };
             let is_node = *kind != Hostile::Client;
-            has_hostile_nodes |= is_node;
+            has_hostile_peers = true;
             if is_node && matches!(who, Who::Node(node) if *node <= self.plan.voters) {
                 let what = "a hostile node may not vote: choose a learner, as in `voters 3`";
                 self.problems.push(place.conflict(what));
             }
         }
         let key = "voter_management.target";
-        if has_hostile_nodes && self.plan.settings.iter().all(|it| it.key != key) {
+        if has_hostile_peers && self.plan.settings.iter().all(|it| it.key != key) {
             self.plan.set(key, "0", None);
         }
     }

@@ -41,6 +41,8 @@ use crate::plan::{Fault, Plan};
 
 /// The largest scenario file that is accepted.
 pub const FILE_BYTES_MAX: usize = 1 << 20;
+/// The most characters in the name of a scenario.
+pub(crate) const NAME_MAX: usize = 80;
 /// The most faults that one scenario may schedule.
 pub const FAULTS_MAX: usize = 10_000;
 
@@ -225,11 +227,14 @@ impl Plan {
     /// Writes a plan file.
     ///
     /// # Errors
-    /// [`ScenarioError::File`].
+    /// [`ScenarioError::File`]. [`ScenarioError::TooLarge`] if the file could not be read again.
     pub fn write(&self, path: &Path) -> Result<(), ScenarioError> {
-        let name = path.display().to_string();
+        let (name, text) = (path.display().to_string(), self.to_text());
+        if text.len() > FILE_BYTES_MAX {
+            return Err(ScenarioError::TooLarge { path: name });
+        }
         let done = path.parent().map_or(Ok(()), std::fs::create_dir_all);
-        done.and_then(|()| std::fs::write(path, self.to_text()))
+        done.and_then(|()| std::fs::write(path, text))
             .map_err(|source| ScenarioError::File { path: name, source })
     }
 }

@@ -11,7 +11,7 @@ use super::draft::Draft;
 use super::lex::{self, Token};
 use super::problem::{Place, Problem, nearest};
 use super::values::{self, Drawn};
-use super::{FAULTS_MAX, Seeds, actions, network, senders};
+use super::{FAULTS_MAX, NAME_MAX, Seeds, actions, network, senders};
 use crate::plan::{NODES_MAX, Preset, SessionClients};
 use crate::simulation;
 use crate::span::Span;
@@ -156,7 +156,7 @@ impl Draft {
             self.declare_once(word, place)?;
         }
         match word {
-            "scenario" => self.plan.name = values::name(&mut clause, "a name", 80)?,
+            "scenario" => self.plan.name = values::name(&mut clause, "a name", NAME_MAX)?,
             "about" => self.plan.about = values::name(&mut clause, "a sentence", 200)?,
             "nodes" => {
                 let what = "a number of nodes";
@@ -420,7 +420,7 @@ impl Draft {
         }
         let mut last_verb = None;
         self.minority_seed = None;
-        for tokens in tokens.split(|token| token.text == ";") {
+        for tokens in tokens.split(|token| token.kind == lex::Kind::Symbol && token.text == ";") {
             let Some(first) = tokens.first() else {
                 continue;
             };

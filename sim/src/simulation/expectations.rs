@@ -312,7 +312,7 @@ impl Simulation {
         };
         match (holds, differ.is_empty()) {
             (true, _) => Ok(format!("on {} nodes", agree.len())),
-            (false, true) => Err("no other node runs".to_string()),
+            (false, true) => Err("no observer runs".to_string()),
             (false, false) => Err(format!("{id} is {}", differ.join(", "))),
         }
     }
@@ -351,10 +351,12 @@ impl Simulation {
             RouteKind::Relayed => relay.is_some(),
             RouteKind::Through(who) => relay.is_some() && relay == id(who),
         };
-        evaluation(
-            holds,
-            relay.map_or("direct".to_string(), |relay| format!("through {relay}")),
-        )
+        let found = match (relay, view.link(to)) {
+            (Some(relay), _) => format!("through {relay}"),
+            (None, Some(_)) => "direct".to_string(),
+            (None, None) => "no connection".to_string(),
+        };
+        evaluation(holds, found)
     }
 
     /// The node a claim is about.
