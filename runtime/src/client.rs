@@ -14,7 +14,7 @@ use quorate_core::id::{ClusterId, NodeId};
 use quorate_core::membership::Member;
 use quorate_core::node::{Answer, Command, Config, Refusal, Status};
 use quorate_core::payload::Payload;
-use quorate_core::raft::{Assembly, SnapshotPart};
+use quorate_core::raft::{Assembly, Snapshot, SnapshotPart};
 use quorate_core::replicated::{KeptApart, kept_apart};
 use quorate_core::transport::{Config as TransportConfig, Priority};
 use quorate_core::wire::codec;
@@ -291,13 +291,7 @@ impl<S: Runtime> Client<S> {
                 if assembly.is_whole() {
                     let cluster = self.inner.context.name.cluster.clone();
                     let snapshot = assembly.finish().ok_or(Error::WrongAnswer)?;
-                    // A later version may have written it, and left a large state out.
-                    let read = durable::read(&snapshot).map_err(|_| Error::WrongAnswer)?;
-                    for (name, state) in read.machines {
-                        if let Some(KeptApart { len: bytes, .. }) = kept_apart(&state) {
-                            return Err(Error::TooLargeForBackup { name, bytes });
-                        }
-                    }
+                    check_complete(&snapshot)?;
                     return Ok(Backup { cluster, snapshot });
                 }
                 part = self.backup_part(assembly.held()).await?;
@@ -558,5 +552,31 @@ impl<S: Runtime> Drop for StopOnDrop<'_, S> {
     fn drop(&mut self) {
         self.0.stop();
         self.0.close_subscribers();
+    }
+}
+
+/// Fails unless the snapshot holds every replicated state.
+fn check_complete(snapshot: &Snapshot) -> Result<(), Error> {
+    // A later version may have written it, and left a large state out.
+    let read = durable::read(snapshot).map_err(|_| Error::WrongAnswer)?;
+    for (name, state) in read.machines {
+        if let Some(KeptApart { len: bytes, .. }) = kept_apart(&state) {
+            return Err(Error::TooLargeForBackup { name, bytes });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::id::{LogIndex, Term};
+
+    use super::*;
+
+    #[test]
+    fn unreadable_snapshot_is_no_backup() {
+        let state = Payload::copy_from(b"of a later version");
+        let snapshot = Snapshot::new(LogIndex(7), Term(3), [NodeId(1)].into(), state);
+        assert_eq!(check_complete(&snapshot), Err(Error::WrongAnswer));
     }
 }

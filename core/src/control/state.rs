@@ -572,6 +572,14 @@ mod tests {
     }
 
     #[test]
+    fn register_version_from_a_forged_snapshot_does_not_overflow() {
+        let (mut log, version) = (Log::new(), u64::MAX);
+        assert!(log.append(grant(peer(1, 1), 0)).is_ok());
+        log.state.registers.entry("k".into()).or_default().version = version;
+        assert_eq!(log.append(write(1, b"a")), Ok(Effect::Written { version }));
+    }
+
+    #[test]
     fn recovery_ends_a_pause_drains_and_a_rolling_restart() {
         let mut log = Log::new();
         let (lasts, peer) = (core::time::Duration::from_secs(60), peer(1, 1));

@@ -354,6 +354,31 @@ fn bucket_is_handed_over_once_its_backup_has_everything() {
 }
 
 #[test]
+fn handover_sends_each_backup_one_marker_for_all_its_buckets() {
+    let mut cluster = Cluster::new();
+    let placed = |bucket: u16| Placement {
+        bucket,
+        expected: Epoch(0),
+        owner: peer(1),
+        backup: Some(peer(2 + u64::from(bucket % 2))),
+        target: None,
+    };
+    let buckets = (1..10).map(placed).collect();
+    cluster.apply(SessionCommand::Place { buckets });
+    cluster.step(1, Input::HandOver);
+    let receivers: Vec<u64> = cluster.messages.iter().map(|(_, to, _)| to.0).collect();
+    assert_eq!(receivers, [2, 3]);
+    // The confirmation of n2 counts for its five buckets, and for none of n3.
+    cluster.cut.insert(3);
+    cluster.run();
+    cluster.tick(20);
+    let command = cluster.proposed.pop().expect("n2 has answered");
+    cluster.apply(command);
+    let owned = [1, 2, 3].map(|node| cluster.nodes[&node].status(cluster.now).buckets);
+    assert_eq!(owned, [5, 5, 0]);
+}
+
+#[test]
 fn bucket_is_not_handed_to_a_silent_backup() {
     let mut cluster = Cluster::new();
     cluster.held(1, holder(1, 1), Request::Open);

@@ -25,7 +25,7 @@ use quorate_runtime::{
 use quorate_smol::SmolRuntime;
 use quorate_tests::broken_link::{BrokenLink, skip};
 use quorate_tests::cluster::{
-    CLUSTER, TIMEOUT, TestCluster, leader, wait_for_status, with_timeout,
+    CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
 use quorate_tokio::runtime::TokioRuntime;
 use serde::de::DeserializeOwned;
@@ -1453,6 +1453,33 @@ async fn restarted_node_does_not_leave_with_the_only_copy_of_a_state() {
         let left = node.leave().await;
         assert!(matches!(left, Err(Error::StateMissing { .. })), "{left:?}");
     }
+}
+
+/// The dead member may return during the leave, and get the vote without the state.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_voter_does_not_leave_with_a_state_that_a_dead_member_may_lack() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    // It has no other voter to wait for, so the answer comes before this timeout.
+    let builder = cluster.node::<TokioRuntime>(1, 1);
+    let builder = builder.configure(|config| config.membership.leave_timeout = 2 * TIMEOUT);
+    let one = builder.build().await.expect("a node");
+    one.start().await.expect("it starts");
+    let state = open_large(&one).await;
+    assert_eq!(state.apply(()).await, Ok(1));
+    let two = cluster.started::<TokioRuntime>(2, 1).await;
+    let seeds = Vec::from_iter(one.local_addr());
+    two.join_cluster(seeds).await.expect("it joins");
+    members(&one, 2).await;
+    let mut events = one.subscribe_to_events();
+    two.shutdown().await;
+    event::<TokioRuntime, _>(&mut events, "its death", |it| {
+        matches!(it, ClusterEvent::Died { .. }).then_some(())
+    })
+    .await;
+    let left = with_timeout(&TokioRuntime::default(), "leave", one.leave()).await;
+    let (name, node) = (MachineName::new("large").expect("a name"), NodeId(2));
+    assert_eq!(left, Err(Error::StateMissing { name, node }));
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use quorate_runtime::id::{LogIndex, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     ClusterEvent, ClusterNetworkManager, Error, Events, MessagePriority, Placement,
-    RESTART_EXIT_CODE, Request, Restart, RestartMethod,
+    RESTART_EXIT_CODE, Refusal, Request, Restart, RestartMethod,
 };
 use quorate_tests::cluster::{
     TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
@@ -373,6 +373,37 @@ async fn drain_fails_when_it_is_ended_or_its_node_stops() {
         let error = drained.expect("it ran").expect_err("it is interrupted");
         assert_eq!(error == Error::Stopped, stops, "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_leave_ends_its_drain_during_a_rolling_restart() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, (turns, turn)) = (TokioRuntime::default(), async_channel::unbounded());
+    let mut all = three::<TokioRuntime>(&TestCluster::new(directory.path()), &turns).await;
+    let leads = leader(&all[0]).await;
+    all.sort_by_key(|it| it.me().node == leads);
+    let node = &all[1];
+    // A node that knows of no sessions leaves without a drain.
+    let sessions = node.sessions();
+    let opened = with_timeout(&runtime, "open", sessions.open()).await;
+    opened.expect("it is open");
+    let status = || node.sessions().status().expect("it runs");
+    wait_for_status(node, |_| status().is_started.then_some(())).await;
+    let restart = Restart {
+        nodes: Some(vec![node.me().node]),
+        ..Restart::default()
+    };
+    let plan = node.rolling_restart(restart).await.expect("a quorum");
+    let hooked = with_timeout(&runtime, "its turn", turn.recv()).await;
+    assert_eq!(hooked, Ok(node.me().node.0));
+
+    // With one voter down, the cluster needs the votes of both others.
+    all[0].shutdown().await;
+    let left = with_timeout(&runtime, "leave", node.leave()).await;
+    let is_refused = matches!(left, Err(Error::Refused(Refusal::StillVotes { .. })));
+    assert!(is_refused, "{left:?}");
+    let _may_have_ended = node.cancel_restart(plan).await;
+    wait_for_status(node, |_| (!node.is_draining()).then_some(())).await;
 }
 
 #[tokio::test]
