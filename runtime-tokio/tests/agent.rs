@@ -129,6 +129,22 @@ async fn start(home: PathBuf) -> ClusterNetworkManager {
     node
 }
 
+#[tokio::test]
+async fn agent_does_not_start_without_a_way_to_stop_its_program() {
+    let mut cluster = Cluster::new("[1]").await;
+    for (lost, why) in [
+        ("[]", "`lost` is empty"),
+        ("['/no/such']", "no program /no/such"),
+    ] {
+        let hooks = format!("acquired = ['true']\nlost = {lost}\nstops_within = '10ms'");
+        cluster.start_agent(&format!("[roles.writer]\n{hooks}"), Stdio::null());
+        let has_refused = async || cluster.read("log").contains(why);
+        cluster.until(why, has_refused).await;
+        let ended = cluster.agent.as_mut().map(Child::wait);
+        assert_eq!(ended.and_then(|it| it.ok()?.code()), Some(1));
+    }
+}
+
 fn is_running(pid: &str) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.trim()));
     stat.is_ok_and(|stat| !stat.contains(") Z "))

@@ -299,7 +299,8 @@ fn explain_missing(directory: &Path, missing: &[&str]) -> String {
     let (directory, missing) = (directory.display(), missing.join(", "));
     format!(
         "no identity in {directory}: missing {missing}.
-Nodes speak mutual TLS only, so each has a certificate. This command makes them for three nodes:
+Nodes speak mutual TLS only, so each has a certificate. If you have one, set QUORATE_HOME to its
+directory. For a new cluster, this command makes them for three nodes:
   cargo run -p quorate-tokio --features cli --bin quorate -- \\
     certs new --cluster demo --nodes 3 --out certs/
 Then start each node with its own directory: QUORATE_HOME=certs/n1 for node 1, and so on."

@@ -208,7 +208,7 @@ impl fmt::Display for RestartEnd {
             RestartEnd::NotBack { node } => write!(
                 f,
                 "stopped: {node} did not come back in time, or was suspected, behind or draining; \
-                 see its log, then begin again"
+                 see its log and whether a supervisor starts it, then begin again"
             ),
             RestartEnd::Cancelled => f.write_str("cancelled"),
         }

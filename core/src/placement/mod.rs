@@ -362,7 +362,10 @@ impl Placer {
         // Followers count too, or each change of leader would begin the pause again.
         self.pause = cluster.state.placement().pause.map(|(at, lasts)| {
             let known = self.pause.filter(|(known, _)| *known == at);
-            known.unwrap_or((at, now + lasts))
+            known.unwrap_or_else(|| {
+                self.resume.stop();
+                (at, now + lasts)
+            })
         });
         let Some((at, end)) = self.pause.filter(|_| self.leading.is_some()) else {
             self.resume.stop();

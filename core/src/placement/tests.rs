@@ -1137,6 +1137,23 @@ mod leases_and_drains {
 }
 
 #[test]
+fn pause_of_no_length_ends_the_one_that_it_replaces() {
+    let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+    let pause = |index, seconds| {
+        move |fixture: &mut Fixture| {
+            let lasts = Duration::from_secs(seconds);
+            let pause = Command::Placement(PlacementCommand::Pause { lasts });
+            fixture.owners.apply(index, pause);
+            Input::Changed
+        }
+    };
+    assert_eq!(step(&mut fixture, 0, leading), []);
+    assert_eq!(step(&mut fixture, 1, pause(5, 600)), []);
+    let resume = Command::Placement(PlacementCommand::Resume { pause: LogIndex(6) });
+    assert_eq!(step(&mut fixture, 2, pause(6, 0)), [resume]);
+}
+
+#[test]
 fn sessions_of_a_dead_node_and_a_rolling_restart_wait_for_the_end_of_a_pause() {
     use crate::control::{RestartSchedule, SessionCommand, sessions};
 

@@ -26,7 +26,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// The nodes of `voters` may be started in any order, even minutes apart. Until they have
     /// bootstrapped the cluster, this returns `Ok` after `membership.join_timeout` even if no seed
-    /// has answered, and [`health_check`](Self::health_check) reports which nodes are missing. If
+    /// has answered, and [`health_check`](Self::health_check) reports which nodes are missing. The
+    /// same holds for the only voter of a cluster, as after a recovery, which needs nobody. If
     /// the future is dropped, the node keeps trying.
     ///
     /// # Errors
@@ -38,10 +39,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         seeds.retain(|seed| !is_own(listens_on, *seed));
         let answer = self.reach(Command::Join { seeds }).await;
         self.running()?.context.join_ended.notify(1);
-        if let Err(Error::Refused(Refusal::NobodyAnswered { .. })) = answer
-            && let Some(Waiting::InitialVoters(_)) = self.status().await?.waiting
-        {
-            return Ok(());
+        if let Err(Error::Refused(Refusal::NobodyAnswered { .. })) = answer {
+            let status = self.status().await?;
+            let bootstraps = matches!(status.waiting, Some(Waiting::InitialVoters(_)));
+            if bootstraps || status.voters.is_only(status.me.node) {
+                return Ok(());
+            }
         }
         let Answer::Joined = answer? else {
             return Err(Error::WrongAnswer);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
+use std::time::Duration;
 
 use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status};
 use quorate_tokio::runtime::TokioRuntime;
@@ -86,4 +87,19 @@ async fn no_leader_before_the_bootstrap_and_health_check_names_missing_voters() 
     for node in [one, two, three] {
         node.shutdown().await;
     }
+}
+
+/// As after a recovery, when the seed is one of the lost nodes.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_voter_needs_no_answer_from_its_seed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let soon = Duration::from_millis(100);
+    let builder = test_cluster.node::<TokioRuntime>(1, 1);
+    let builder = builder.configure(move |it| it.membership.join_timeout = soon);
+    let manager = builder.build().await.expect("a node");
+    manager.start().await.expect("it starts");
+    let silent = ([127, 0, 0, 1], 1).into();
+    assert_eq!(manager.join_cluster(vec![silent]).await, Ok(()));
+    manager.shutdown().await;
 }

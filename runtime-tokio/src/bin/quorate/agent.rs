@@ -10,7 +10,7 @@ use std::future::pending;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixDatagram;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -80,23 +80,50 @@ fn time<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Duration, D::
     duration(&String::deserialize(from)?).map_err(de::Error::custom)
 }
 
-pub(crate) async fn run(options: &Options) -> Result<Report> {
-    let home = home(options.home.as_ref());
+/// Reads and checks the settings of the agent whose home this is.
+fn settings(home: &Path) -> Result<Settings> {
     let file = home.join(FILE);
     let in_file = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
     let text = std::fs::read_to_string(&file).map_err(|error| in_file(&error))?;
     let settings: Settings = toml::from_str(&text).map_err(|error| in_file(&error))?;
-    for role in settings.roles.keys() {
-        RoleName::new(role).map_err(|error| in_file(&format!("{role}: {error}")))?;
-    }
-    let _flush = log::start()?;
-    let config: toml::Table = toml::from_str(&effective_config(&home)?)?;
+    let config: toml::Table = toml::from_str(&effective_config(home)?)?;
     let lease = duration(config["control"]["role_lease"].as_str().unwrap_or_default())?;
-    let is_slow = |hooks: &Hooks| hooks.stops_within > lease * 3 / 4;
-    if let Some((role, _)) = settings.roles.iter().find(|(_, hooks)| is_slow(hooks)) {
-        let problem = format!("{role}: stops_within needs a control.role_lease a third longer");
-        return Err(in_file(&problem).into());
+    for (role, hooks) in &settings.roles {
+        let problem = match RoleName::new(role) {
+            Err(error) => error.to_string(),
+            Ok(_) if hooks.lost.is_empty() => "`lost` is empty, so nothing stops it".to_owned(),
+            Ok(_) if hooks.stops_within > lease * 3 / 4 => {
+                "stops_within needs a control.role_lease a third longer".to_owned()
+            }
+            Ok(_) => continue,
+        };
+        return Err(in_file(&format!("{role}: {problem}")).into());
     }
+    Ok(settings)
+}
+
+/// Checks the settings of the agent, if this home has any.
+pub(crate) fn check(home: &Path) -> Result<()> {
+    if home.join(FILE).exists() {
+        settings(home)?;
+    }
+    Ok(())
+}
+
+/// Whether a program exists where a command would look for it.
+fn is_found(program: &str) -> bool {
+    match std::env::var_os("PATH") {
+        _ if program.contains('/') => Path::new(program).is_file(),
+        Some(path) => std::env::split_paths(&path).any(|it| it.join(program).is_file()),
+        // The C library has a default, which only it knows.
+        None => true,
+    }
+}
+
+pub(crate) async fn run(options: &Options) -> Result<Report> {
+    let home = home(options.home.as_ref());
+    let _flush = log::start()?;
+    let settings = settings(&home)?;
     let builder = || ClusterNetworkManager::builder(settings.listen).home(home.clone());
     if let Err(error @ StartError::Disk(DiskError::InUse { .. })) = builder().examine().await {
         // Its programs are not ours to stop.
@@ -118,6 +145,12 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
             let _tried = timeout(hooks.stops_within * 2, stop(&hooks, &name, "")).await;
         });
     left.collect::<JoinSet<()>>().join_all().await;
+    for (role, hooks) in &settings.roles {
+        let mut stoppers = hooks.lost.first().into_iter().chain(hooks.kill.first());
+        if let Some(program) = stoppers.find(|it| !is_found(it)) {
+            return Err(format!("{role}: there is no program {program} to stop it").into());
+        }
+    }
 
     let manager = builder().build().await?;
     let mut end = signal(SignalKind::terminate())?;

@@ -228,7 +228,9 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
     if let Some(node) = options.remove {
         let members = client.members().await?;
         if members.iter().all(|it| it.node != node) {
-            eprintln!("quorate: {node} is not a known member; check the name");
+            eprintln!(
+                "quorate: {node} is not a known member; if the name is wrong, `--add` admits it again"
+            );
         }
         let is_other = |it: &&Member| it.node != node && it.state == State::Alive;
         let others = Vec::from_iter(members.iter().filter(is_other).map(|it| it.address));

@@ -30,7 +30,10 @@ pub(crate) fn run(options: &Options) -> Result<Report> {
     let home = home(options.home.as_ref());
     let settings = effective_config(&home)?;
     Ok(Report::of_text(match options.command {
-        Command::Check => format!("{} is in order\n", home.display()),
+        Command::Check => {
+            crate::agent::check(&home)?;
+            format!("{} is in order\n", home.display())
+        }
         Command::Show => settings,
     }))
 }

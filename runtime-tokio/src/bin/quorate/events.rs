@@ -165,6 +165,7 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
         };
         if let Some(progress) = progress.as_object_mut() {
             progress.insert("skipped".into(), skipped.clone().into());
+            progress.insert("paused".into(), page["pause"].is_u64().into());
         }
         if !progress.is_null() && progress != shown {
             match format {
@@ -194,6 +195,7 @@ fn bar(progress: &Value) -> String {
     let what = match (progress["end"].as_str(), current) {
         (Some(end), _) => end.to_owned(),
         (None, Some(node)) => format!("n{node} restarts"),
+        (None, None) if progress["paused"] == true => "waiting for the end of a pause".to_owned(),
         (None, None) => "waiting until the cluster can spare the next node".to_owned(),
     };
     let (full, empty) = ("#".repeat(done), "-".repeat(all - done));

@@ -121,7 +121,7 @@ async fn main() -> ExitCode {
     match printed {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("quorate: {error}");
+            let _nowhere_to_report = writeln!(io::stderr(), "quorate: {error}");
             ExitCode::FAILURE
         }
     }
