@@ -145,6 +145,8 @@ pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
 /// requests. An operator's command then sees that the node is drained.
 pub(crate) async fn finish<S: Runtime>(context: Arc<NodeContext<S>>) {
     let serving = context.inbox.serving();
+    // The task of an earlier drain may have missed its end.
+    serving.set_drained(false);
     let work = async {
         hand_over(&context, |_| {}).await;
         serving.answered_so_far().await;

@@ -3,13 +3,13 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 
 use async_channel::Sender;
 use event_listener::Event;
 use quorate_core::balance::Report;
 use quorate_core::fixed::Permille;
-use quorate_core::id::NodeId;
+use quorate_core::id::{LogIndex, NodeId};
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
 use quorate_core::transport::Priority;
@@ -75,8 +75,9 @@ pub(crate) struct Serving {
     /// The node drains, and has answered the requests that it had when its handover ended.
     is_drained: AtomicBool,
     busy: AtomicU16,
-    /// The node is about to stop: further requests are refused, so that another one is asked.
-    is_over: AtomicBool,
+    /// The rolling restart for which the node is about to stop, or 0. Further requests are refused,
+    /// so that another node is asked.
+    stops_for: AtomicU64,
 }
 
 /// The index of a round in [`Serving::pending`].
@@ -88,14 +89,20 @@ impl Serving {
         self.busy.store(busy.get(), Ordering::Relaxed);
     }
 
-    /// Starts or stops refusing new requests.
-    pub(crate) fn set_over(&self, is_over: bool) {
-        self.is_over.store(is_over, Ordering::SeqCst);
+    /// Refuses new requests, for the rolling restart `plan`.
+    pub(crate) fn refuse(&self, plan: LogIndex) {
+        self.stops_for.fetch_max(plan.0, Ordering::SeqCst);
+    }
+
+    /// Takes requests again, unless a later plan refuses them.
+    pub(crate) fn serve_again(&self, plan: LogIndex) {
+        let order = Ordering::SeqCst;
+        let _later = self.stops_for.compare_exchange(plan.0, 0, order, order);
     }
 
     /// Whether new requests are refused.
     pub(crate) fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::SeqCst)
+        self.stops_for.load(Ordering::SeqCst) != 0
     }
 
     pub(crate) fn set_drained(&self, is_drained: bool) {
@@ -243,5 +250,21 @@ impl Drop for Reply {
 impl fmt::Debug for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Reply")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn end_of_a_cancelled_restart_does_not_end_the_refusal_of_the_next() {
+        let (serving, cancelled, next) = (Serving::default(), LogIndex(5), LogIndex(9));
+        serving.refuse(cancelled);
+        serving.refuse(next);
+        serving.serve_again(cancelled);
+        assert!(serving.is_over());
+        serving.serve_again(next);
+        assert!(!serving.is_over());
     }
 }

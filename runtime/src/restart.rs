@@ -69,7 +69,7 @@ pub(crate) async fn run<S: Runtime>(
             .runtime
             .within(DRAIN, serving.answered_so_far())
             .await;
-        serving.set_over(true);
+        serving.refuse(plan);
         context.runtime.sleep(REFUSE).await;
         let _late = context
             .runtime
@@ -80,13 +80,13 @@ pub(crate) async fn run<S: Runtime>(
     let is_due = |view: &PublishedView| !context.mailbox.is_closed() && view.restart == Some(plan);
     let is_prepared = drain::as_long_as(&context, is_due, prepare).await;
     if !is_prepared || !context.published.view().is_some_and(|view| is_due(&view)) {
-        return serving.set_over(false);
+        return serving.serve_again(plan);
     }
     if let RestartMethod::Hook(hook) = method {
         // Boxed, or Rust 1.90 cannot prove that the task is `Send`.
         let called = context.runtime.blocking(move || hook()).boxed();
         if called.await.is_err() {
-            serving.set_over(false);
+            serving.serve_again(plan);
         }
         return;
     }

@@ -333,6 +333,9 @@ impl Control {
             // Nobody waits here, as usual on a follower.
             return;
         }
+        if let Command::Placement(PlacementCommand::Pause { .. }) = envelope.command {
+            self.withdraw_voter_changes(out);
+        }
         let key = envelope.key();
         self.answer_proposer(key, &applied, out);
         if let Some(own) = self.pending.remove(key) {
@@ -523,6 +526,18 @@ impl Control {
     fn is_appended(&mut self, key: Key) -> bool {
         let own = self.pending.get_mut(key);
         own.is_some_and(|it| it.is_appended) || self.forwarded.contains_key(&key)
+    }
+
+    /// Gives up the leader's own changes of the voters that Raft has deferred: no vote moves in a
+    /// pause. Placement proposes them again after it.
+    fn withdraw_voter_changes(&mut self, out: &mut Vec<Output>) {
+        let is_deferred = |it: &Proposal| {
+            let is_change = matches!(it.envelope.command, Command::ChangeVoters(_));
+            is_change && it.ticket.is_none() && !it.is_appended
+        };
+        for key in self.pending.keys(is_deferred) {
+            self.end(key, ProposalResult::Unknown, out);
+        }
     }
 
     fn on_not_appended(&mut self, key: Key) {
@@ -1380,6 +1395,34 @@ mod tests {
         };
         assert_eq!([grant("a", ME, 5), grant("a", OTHER, 5)], [1, 0]);
         assert_eq!([grant("b", OTHER, 5), grant("a", OTHER, 6)], [1, 1]);
+    }
+
+    #[test]
+    fn deferred_change_of_the_voters_is_not_retried_in_a_pause() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        let change = Command::ChangeVoters(crate::voters::VoterChange::add(NodeId(7)));
+        let out = step(&mut control, 1, Input::InternalProposal(change));
+        let [
+            Output::Append {
+                envelope: deferred, ..
+            },
+        ] = &out[..]
+        else {
+            panic!("{out:?}");
+        };
+        step(&mut control, 1, Input::NotAppended(deferred.clone()));
+        let lasts = Duration::from_secs(60);
+        let command = Command::Placement(PlacementCommand::Pause { lasts });
+        commit(
+            &mut control,
+            1,
+            &Envelope {
+                command,
+                ..envelope(1)
+            },
+        );
+        assert_eq!(step(&mut control, 101, Input::Tick), []);
     }
 
     #[test]
