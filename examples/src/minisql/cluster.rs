@@ -1,7 +1,7 @@
 //! Five nodes on this machine, each a process of its own.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,8 +23,12 @@ impl Cluster {
     /// on those that follow.
     ///
     /// # Errors
-    /// When the directory cannot be written, or a process not started.
+    /// When a port is in use, the directory cannot be written, or a process not started.
     pub(crate) fn start(home: &Path, port: u16) -> io::Result<Cluster> {
+        for port in port..=port + (2 * NODES - 1) {
+            let named = |it: io::Error| io::Error::new(it.kind(), format!("port {port}: {it}"));
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(named)?;
+        }
         if !home.join("n1").exists() {
             let nodes: Vec<u64> = (1..=u64::from(NODES)).collect();
             pki::make(home, "minisql", &nodes)?;

@@ -25,6 +25,7 @@ use clap::{Args, Parser};
 use quorate_tokio::sql::{SQLITE_VOLATILE, SqlDialect};
 use quorate_tokio::{ClusterNetworkManager, Holder, Identity};
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::Cluster;
 use crate::copies::Copies;
@@ -91,7 +92,11 @@ async fn up(home: PathBuf, port: u16) -> Result<(), Failure> {
     let _cluster = Cluster::start(&home, port)?;
     println!("five nodes run. Connect to any of them, and kill the others:");
     println!("  psql 'host=127.0.0.1 port={port}'");
-    tokio::signal::ctrl_c().await?;
+    let mut terminated = signal(SignalKind::terminate())?;
+    tokio::select! {
+        _ = terminated.recv() => {}
+        interrupted = tokio::signal::ctrl_c() => interrupted?,
+    }
     Ok(())
 }
 

@@ -9,8 +9,8 @@ use pgwire::api::Type;
 use quorate_tokio::Error;
 use serde::{Deserialize, Serialize};
 use sqlparser::ast::{
-    CastKind, CloseCursor, DataType, DollarQuotedString, Expr, FetchDirection, Ident, ObjectType,
-    Set, Statement as Parsed, visit_expressions_mut,
+    CastKind, CloseCursor, CreateTable, DataType, DollarQuotedString, Expr, FetchDirection, Ident,
+    ObjectType, Reset, Set, Statement as Parsed, visit_expressions_mut,
 };
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
@@ -271,13 +271,7 @@ impl Session {
                 Ok(Done::Ended("ROLLBACK"))
             }
             Parsed::CreateTable(mut create) => {
-                // So SQLite numbers the rows.
-                for column in &mut create.columns {
-                    let name = column.data_type.to_string().to_uppercase();
-                    if name.ends_with("SERIAL") {
-                        column.data_type = DataType::Integer(None);
-                    }
-                }
+                replace_serial(&mut create)?;
                 let may_exist = create.if_not_exists;
                 let sql = Parsed::CreateTable(create).to_string();
                 check_table(&sql)?;
@@ -335,8 +329,14 @@ impl Session {
                 command("SELECT")
             }
             Parsed::UNLISTEN { .. } => command("UNLISTEN"),
-            Parsed::Reset(_) => {
-                self.state.settings.clear();
+            Parsed::Reset(it) => {
+                match it.reset {
+                    Reset::ALL => self.state.settings.clear(),
+                    Reset::ConfigurationParameter(name) => {
+                        self.state.settings.remove(&name.to_string());
+                    }
+                    Reset::SessionAuthorization => {}
+                }
                 self.save("RESET").await
             }
             Parsed::Discard { .. } => {
@@ -351,7 +351,10 @@ impl Session {
                 self.save("PREPARE").await
             }
             Parsed::Deallocate { name, .. } => {
-                self.state.prepared.remove(&name.value);
+                match name.to_string().eq_ignore_ascii_case("ALL") {
+                    true => self.state.prepared.clear(),
+                    false => drop(self.state.prepared.remove(&name.value)),
+                }
                 self.save("DEALLOCATE").await
             }
             Parsed::Declare { stmts, .. } => {
@@ -560,6 +563,36 @@ fn check_table(sql: &str) -> Result<(), SqlError> {
     try_table(sql)
 }
 
+/// SQLite numbers the rows in a column `INTEGER` that is the whole primary key, and in no other.
+fn replace_serial(create: &mut CreateTable) -> Result<(), SqlError> {
+    for column in &mut create.columns {
+        if !column
+            .data_type
+            .to_string()
+            .to_uppercase()
+            .ends_with("SERIAL")
+        {
+            continue;
+        }
+        let key = format!("PRIMARY KEY ({})", column.name);
+        let is_key = column
+            .options
+            .iter()
+            .any(|it| it.option.to_string() == "PRIMARY KEY")
+            || create
+                .constraints
+                .iter()
+                .any(|it| it.to_string().ends_with(&key));
+        if !is_key {
+            return Err(SqlError::unsupported(
+                "SERIAL must be the whole primary key",
+            ));
+        }
+        column.data_type = DataType::Integer(None);
+    }
+    Ok(())
+}
+
 /// The values of constant expressions.
 fn constants(expressions: &[Expr]) -> Result<Vec<Value>, SqlError> {
     let constant = |expression: &Expr| {
@@ -590,6 +623,26 @@ mod tests {
     fn refusal_of_table(sql: &str) -> Option<String> {
         let sql = parse(sql).unwrap()[0].to_string();
         check_table(&sql).err().map(|error| error.code)
+    }
+
+    #[test]
+    fn serial_is_refused_where_sqlite_would_not_number_the_rows() {
+        for (columns, is_numbered) in [
+            ("id serial PRIMARY KEY, x int", true),
+            ("id bigserial, x int, PRIMARY KEY (id)", true),
+            ("id serial, x int", false),
+            ("id serial, x int, PRIMARY KEY (id, x)", false),
+        ] {
+            let parsed = parse(&format!("CREATE TABLE t ({columns})")).unwrap().pop();
+            let Some(Parsed::CreateTable(mut create)) = parsed else {
+                panic!("{columns}");
+            };
+            assert_eq!(
+                replace_serial(&mut create).is_ok(),
+                is_numbered,
+                "{columns}"
+            );
+        }
     }
 
     #[test]
