@@ -151,15 +151,15 @@ pub(crate) struct IdentityTable {
     /// Rights that clients keep; all that they have if it is absent.
     #[serde(deserialize_with = "rights")]
     pub(crate) clients_may: Option<BTreeSet<Right>>,
-    /// The file exists, and has a key or a header, of this table or any other.
+    /// The file exists and has this table, perhaps without keys.
     #[serde(skip)]
-    pub(crate) has_file: bool,
+    pub(crate) is_stated: bool,
 }
 
 /// What a configuration file says about peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum FileRules {
-    /// The file is missing or empty.
+    /// The file is missing, or has no `[identity]`.
     #[default]
     Missing,
     Unrestricted,
@@ -172,7 +172,7 @@ impl IdentityTable {
             || self.operators_may.is_some()
             || self.clients_may.is_some()
             || !self.revoke.is_empty();
-        match (restricts, self.has_file) {
+        match (restricts, self.is_stated) {
             (true, _) => FileRules::Restricted,
             (false, true) => FileRules::Unrestricted,
             (false, false) => FileRules::Missing,
@@ -192,11 +192,16 @@ fn holders<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<Holder>>, D:
 /// Rejects malformed serial numbers, which would silently match no certificate.
 fn serials<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     let texts = Vec::<String>::deserialize(from)?;
-    let is_digit = |c: char| c.is_ascii_hexdigit() || c == ':';
-    match texts.iter().find(|text| !text.chars().all(is_digit)) {
+    let is_serial = |text: &String| {
+        let digits = text.replace(':', "");
+        // RFC 5280 allows 20 bytes, and DER may put a zero before them.
+        (1..=42).contains(&digits.len()) && digits.chars().all(|c| c.is_ascii_hexdigit())
+    };
+    match texts.iter().find(|text| !is_serial(text)) {
         None => Ok(texts),
         Some(wrong) => Err(serde::de::Error::custom(format!(
-            "\"{wrong}\": a serial number has hex digits only, and perhaps colons between the bytes"
+            "\"{wrong}\": a serial number has up to 20 bytes in hex, perhaps with colons between \
+             them; a fingerprint is longer, and revokes nothing"
         ))),
     }
 }
@@ -226,11 +231,11 @@ pub(crate) fn identity_table(home: &Path) -> Result<IdentityTable, ConfigFileErr
     };
     let stated = text.parse::<Table>().map_err(|error| error.to_string());
     let table = stated.and_then(|mut stated| {
-        let has_file = !stated.is_empty();
+        let is_stated = stated.contains_key("identity");
         let table = section(&mut stated, "identity")?.unwrap_or_default();
         match find_restriction(&Value::Table(stated)) {
             Some(key) => Err(format!("unknown key `{key}`; it belongs under [identity]")),
-            None => Ok(IdentityTable { has_file, ..table }),
+            None => Ok(IdentityTable { is_stated, ..table }),
         }
     });
     table.map_err(|what| ConfigFileError::Malformed { file, what })
@@ -659,6 +664,10 @@ mod tests {
             (
                 "[identity]\nrevoke = [\"0x5f\"]",
                 "\"0x5f\": a serial number",
+            ),
+            (
+                "[identity]\nrevoke = ['00112233445566778899aabbccddeeff00112233445566778899aabb']",
+                "a fingerprint is longer",
             ),
             (
                 "[identity]\nclients_may = [\"vote\"]",

@@ -199,7 +199,7 @@ fn problems_of_voters(status: &Status, quorum: &Quorum, members: &[Member]) -> V
     problems.extend(unknown.map(|unknown| {
         format!(
             "of the voters, {unknown} never showed up here: start them, and call `join_cluster` \
-             with the address of a node that runs"
+             with the address of a node that runs; if they run, look for refusals in the log"
         )
     }));
     problems
@@ -261,7 +261,7 @@ pub(crate) fn problem_of_partition(partition: &PartitionStatus) -> Option<String
         }
     };
     Some(format!(
-        "{found}. Look at the network and the firewalls between them"
+        "{found}. Look at the network and the firewalls between them, and for refusals in the log"
     ))
 }
 

@@ -160,7 +160,7 @@ impl Settings {
 
     /// Creates settings for a new identity, with the same provider and home directory.
     ///
-    /// Fails if a file whose restrictions are in force is missing or empty now. That is what a
+    /// Fails if a file whose restrictions are in force has no `[identity]` now. That is what a
     /// full disk or an unfinished copy leaves, and it must not admit a revoked certificate.
     pub(crate) fn renewed(&self, identity: &Identity) -> Result<Settings, Error> {
         let renewed = Settings::restricted(identity, self.provider.clone(), self.home.clone())?;
@@ -173,8 +173,8 @@ impl Settings {
             || needs_file && is_lost(self.verifier.admission.file, identity.admission.file)
         {
             return Err(Error::General(format!(
-                "{} is missing or empty, so its restrictions stay in force; to lift them, write \
-                 a file with an empty [identity]",
+                "{} is missing or has no [identity], so its restrictions stay in force; to lift \
+                 them, write a file with an empty [identity]",
                 config::CONFIG_FILE
             )));
         }
@@ -586,8 +586,10 @@ mod tests {
             let settings = settings.expect("usable");
             std::fs::remove_file(&file).expect("it exists");
             assert!(settings.renewed(&identity).is_err(), "{key}");
-            write("\n");
-            assert!(settings.renewed(&identity).is_err(), "{key}");
+            for rest in ["\n", "voters = [1]\n"] {
+                write(rest);
+                assert!(settings.renewed(&identity).is_err(), "{key}");
+            }
             write("[identity]");
             let lifted = settings.renewed(&identity).expect("it is meant");
             std::fs::remove_file(&file).expect("it exists");

@@ -166,6 +166,7 @@ const JOINS: &str = "# This node joins a cluster: it does not bootstrap one.\n";
 
 fn add(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     let authority = Authority::load(out)?;
+    let holders = &Vec::from_iter(BTreeSet::from_iter(holders.iter().cloned()));
     refuse_existing(out, holders)?;
     for holder in holders {
         make_home(out, &authority, holder, JOINS, days)?;
@@ -179,11 +180,15 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     if holders.is_empty() {
         holders = holders_in(out)?;
     }
-    let mut renewed = Vec::new();
-    for holder in &holders {
+    // A wrong name renews nothing.
+    let sign = |holder: &Holder| {
         let home = out.join(holder.to_string());
         let key = read_key(&home.join(KEY_FILE))?;
-        let certificate = authority.certificate(holder, &key, days)?;
+        Ok((home, authority.certificate(holder, &key, days)?))
+    };
+    let signed: Vec<_> = holders.iter().map(sign).collect::<Result<_>>()?;
+    let mut renewed = Vec::new();
+    for (home, certificate) in signed {
         keep_replaced(&home)?;
         // A crash leaves the old certificate or the new one.
         let (file, next) = (home.join(CERTIFICATE_FILE), home.join("node.pem.new"));
@@ -271,6 +276,10 @@ fn describe(text: &mut String, file: &Path, certificate: &Certificate) -> Result
     let days = |span: Duration| span.as_secs() / DAY.as_secs();
     let left = match until.duration_since(SystemTime::now()) {
         Ok(left) => format!("{} days left", days(left)),
+        // TLS does not check the dates of a trust anchor.
+        Err(over) if name.starts_with(&format!("{CA}.")) => {
+            format!("over for {} days", days(over.duration()))
+        }
         Err(over) => format!("over for {} days; peers refuse it", days(over.duration())),
     };
     let date = |moment: SystemTime| -> Result<String> {
