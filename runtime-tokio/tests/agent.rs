@@ -134,7 +134,8 @@ async fn agent_does_not_start_without_a_way_to_stop_its_program() {
     let mut cluster = Cluster::new("[1]").await;
     for (lost, why) in [
         ("[]", "`lost` is empty"),
-        ("['/no/such']", "no program /no/such"),
+        ("['/no/such']", "cannot execute /no/such"),
+        ("['n2/agent.toml']", "cannot execute n2/agent.toml"),
     ] {
         let hooks = format!("acquired = ['true']\nlost = {lost}\nstops_within = '10ms'");
         cluster.start_agent(&format!("[roles.writer]\n{hooks}"), Stdio::null());

@@ -367,8 +367,9 @@ impl<S: Runtime> Builder<S> {
         Ok((name, log))
     }
 
-    /// Reads and checks the identity and the configuration, and returns a node that has not
-    /// started. It binds no socket and writes no file. Dropping the future changes nothing.
+    /// Reads the identity and the configuration, and returns a node that has not started. The
+    /// bounds of the settings are checked by `start`. It binds no socket and writes no file.
+    /// Dropping the future changes nothing.
     ///
     /// # Errors
     /// [`StartError`].

@@ -557,7 +557,7 @@ impl<S: Runtime> Drop for StopOnDrop<'_, S> {
 
 /// Fails unless the snapshot holds every replicated state.
 fn check_complete(snapshot: &Snapshot) -> Result<(), Error> {
-    // A later version may have written it, and left a large state out.
+    // One that this version cannot read may lack a large state, too.
     let read = durable::read(snapshot).map_err(|_| Error::WrongAnswer)?;
     for (name, state) in read.machines {
         if let Some(KeptApart { len: bytes, .. }) = kept_apart(&state) {

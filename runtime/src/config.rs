@@ -201,7 +201,7 @@ fn serials<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> 
         None => Ok(texts),
         Some(wrong) => Err(serde::de::Error::custom(format!(
             "\"{wrong}\": a serial number has up to 20 bytes in hex, perhaps with colons between \
-             them; a fingerprint is longer, and revokes nothing"
+             them; a fingerprint revokes nothing"
         ))),
     }
 }
@@ -667,7 +667,7 @@ mod tests {
             ),
             (
                 "[identity]\nrevoke = ['00112233445566778899aabbccddeeff00112233445566778899aabb']",
-                "a fingerprint is longer",
+                "a fingerprint revokes nothing",
             ),
             (
                 "[identity]\nclients_may = [\"vote\"]",

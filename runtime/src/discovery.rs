@@ -18,6 +18,7 @@ mod names;
 mod report;
 pub(crate) mod sources;
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -27,14 +28,15 @@ use self::sources::{Discovery, Resolver};
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 
-/// Starts the discovery tasks. `port` is where this node listens, `known_members` the file in which
-/// it keeps the addresses of the others.
+/// Starts the discovery tasks. `address` has the IP address that this node listens on, and the
+/// port that it advertises. `known_members` is the file in which it keeps the addresses of the
+/// others.
 pub(crate) fn launch<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     discovery: Discovery,
     resolver: &Resolver,
     seed: &Seed,
-    port: u16,
+    address: SocketAddr,
     known_members: Option<PathBuf>,
 ) {
     let refresh = discovery.refresh;
@@ -54,11 +56,20 @@ pub(crate) fn launch<S: Runtime>(
             .tasks
             .spawn(known_members::run(context.clone(), file));
     }
-    if let Some(settings) = discovery.multicast {
+    if let Some(mut settings) = discovery.multicast {
+        // Others dial the source of an announcement, so it must be where this node listens.
+        if let IpAddr::V4(own) = address.ip()
+            && !own.is_unspecified()
+        {
+            settings.interface.get_or_insert(own);
+        }
         // Names have the parts from 1 on.
         let random = seed.part(0).stream(Stream::Discovery);
-        context
-            .tasks
-            .spawn(multicast::run(context.clone(), settings, random, port));
+        context.tasks.spawn(multicast::run(
+            context.clone(),
+            settings,
+            random,
+            address.port(),
+        ));
     }
 }

@@ -230,6 +230,7 @@ impl Identity {
     }
 
     /// Rejects the certificates with these serial numbers, written in hex with or without colons.
+    /// Any other text, such as a fingerprint, revokes nothing.
     /// `revoke` in `quorate.toml` does the same. Like [`allow_only`](Self::allow_only), this turns
     /// off reloading when the files change.
     #[must_use]

@@ -99,9 +99,11 @@ impl Analyser {
     pub fn new(dialect: SqlDialect, volatile: impl IntoIterator<Item = String>) -> Analyser {
         let known = tables::VOLATILE.iter().map(|name| (*name).to_owned());
         // A statement may name the schema in any way, or not at all.
-        let volatile = volatile
-            .into_iter()
-            .map(|name| name.rsplit('.').next().unwrap_or_default().to_lowercase());
+        let volatile = volatile.into_iter().map(|name| {
+            let name = name.split('(').next().unwrap_or_default();
+            let name = name.rsplit('.').next().unwrap_or_default();
+            name.trim().trim_matches(['"', '`']).to_lowercase()
+        });
         Analyser {
             dialect,
             volatile: known.chain(volatile).collect(),

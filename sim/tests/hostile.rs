@@ -32,7 +32,7 @@ fn each_attack_alone_breaks_nothing() {
 }
 
 #[test]
-fn hostile_client_is_not_blamed_for_the_promotion_of_learners() {
+fn hostile_client_turns_the_promotion_of_learners_off() {
     let text = "nodes 5\nvoters 3\nat 2s hostile client of n1\nend at 6s";
     let plan = quorate_sim::plan::Plan::from_text("client", text).expect("a plan");
     assert!(des::run(&plan, Options::default()).is_ok());

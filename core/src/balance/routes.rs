@@ -652,6 +652,9 @@ impl<H> Routes<H> {
             self.refuse_lost(request)?;
         }
         if let Some(owner) = self.owner(request)? {
+            if request.role.is_some() {
+                self.refuse_elsewhere(owner.0, &request.writes)?;
+            }
             return self.pick_owner(owner, &request.reads, context);
         }
         let reads = match self.tables.is_empty() {
@@ -734,16 +737,20 @@ impl<H> Routes<H> {
         reads: &[String],
         context: PickContext,
     ) -> Result<Pick<'_, H>, NoTarget> {
-        let offer = &self.snapshot.targets()[index].offer;
-        let is_elsewhere =
-            |name: &&String| self.table(name).is_some() && offer.find(name).is_none();
-        if let Some(table) = reads.iter().find(is_elsewhere).cloned() {
-            return Err(NoTarget::NotTogether { table });
-        }
+        self.refuse_elsewhere(index, reads)?;
         if self.verdict(index, &context) == Verdict::Busy {
             return Err(OVERLOADED);
         }
         Ok(self.picked([index; 2], Some(epoch), context))
+    }
+
+    /// Fails if one of the tables is served by other nodes only.
+    fn refuse_elsewhere(&self, index: usize, tables: &[String]) -> Result<(), NoTarget> {
+        let offer = &self.snapshot.targets()[index].offer;
+        let is_elsewhere =
+            |name: &&String| self.table(name).is_some() && offer.find(name).is_none();
+        let found = tables.iter().find(is_elsewhere).cloned();
+        found.map_or(Ok(()), |table| Err(NoTarget::NotTogether { table }))
     }
 
     /// Draws from a group until it finds a fit node that also has the `others` tables. `None` if no

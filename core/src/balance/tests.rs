@@ -1182,6 +1182,27 @@ fn read_of_an_unknown_table_does_not_go_to_an_owner_that_lacks_another_one() {
 }
 
 #[test]
+fn write_for_a_role_does_not_go_to_a_holder_that_lacks_the_table() {
+    let mut table = Table::of(2);
+    table.learn([
+        offered(1, [has(Some("shop"), &["orders"])]),
+        granted("shop", 1, 5),
+    ]);
+    table.learn([
+        offered(2, [has(Some("billing"), &["bills"])]),
+        granted("billing", 2, 6),
+    ]);
+    let for_billing = |name| Request {
+        role: RoleName::new("billing").ok(),
+        ..Request::write(name)
+    };
+    assert_eq!(table.picked(&for_billing("bills"), 0), Ok(2));
+    let apart = table.picked(&for_billing("orders"), 0);
+    let table = "orders".into();
+    assert_eq!(apart, Err(NoTarget::NotTogether { table }));
+}
+
+#[test]
 fn owner_reads_while_its_only_replica_fails() {
     let mut table = Table::of(2);
     table.learn([1, 2].map(|node| offered(node, [has(Some("p"), &["orders"])])));

@@ -30,7 +30,7 @@
 //!
 //! Deliberately absent: proofs. A voter that lies can always break Raft.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -70,8 +70,9 @@ struct PendingQuery {
     asked_at: Time,
     /// Who was asked and can tell, and whether it said yes.
     answers: BTreeMap<NodeId, bool>,
-    /// A node said no. That node may lag, so this is a fault only if the query confirms nothing.
-    is_denied: bool,
+    /// Who said no. One node may lag, so the sender is at fault only if all say no, or if the query
+    /// confirms nothing.
+    denied_by: BTreeSet<NodeId>,
 }
 
 impl Raft {
@@ -86,7 +87,7 @@ impl Raft {
         let last = self.eligibility.queries.get(&node);
         let pause = self.config.election_timeout_max;
         if last.is_none_or(|it| now.since(it.asked_at) >= pause) {
-            if last.is_some_and(|it| it.is_denied) {
+            if last.is_some_and(|it| !it.denied_by.is_empty()) {
                 self.fault(node, PeerFault::NoVoter);
             }
             self.ask_about(now, node);
@@ -131,7 +132,7 @@ impl Raft {
         let pending = PendingQuery {
             asked_at: now,
             answers: others.iter().map(|it| (*it, false)).collect(),
-            is_denied: false,
+            denied_by: BTreeSet::new(),
         };
         let queries = &mut self.eligibility.queries;
         queries.insert(node, pending);
@@ -169,7 +170,11 @@ impl Raft {
         } else if info.has_vote {
             *agrees = true;
         } else {
-            pending.is_denied = true;
+            pending.denied_by.insert(from);
+            if pending.denied_by.len() >= pending.answers.len() {
+                pending.denied_by.clear();
+                self.fault(info.node, PeerFault::NoVoter);
+            }
         }
     }
 

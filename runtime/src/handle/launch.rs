@@ -214,8 +214,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let (recorder, recorder_finished) = recorder::launch(runtime, setup.recording, start);
         let writing = wal_writer::write(runtime.clone(), setup.disk, records, mailbox);
         spawn(runtime, writing, wal_writer_token);
-        let (found, resolver, port) = (setup.discovery, setup.resolver, address.port());
-        discovery::launch(&context, found, &resolver, &seed, port, known);
+        let (found, resolver) = (setup.discovery, setup.resolver);
+        let announced = SocketAddr::new(listens_on.ip(), address.port());
+        discovery::launch(&context, found, &resolver, &seed, announced, known);
         let http_addresses = http.addresses;
         let parts = DriverParts {
             context: context.clone(),

@@ -27,8 +27,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// The nodes of `voters` may be started in any order, even minutes apart. Until they have
     /// bootstrapped the cluster, this returns `Ok` after `membership.join_timeout` even if no seed
     /// has answered, and [`health_check`](Self::health_check) reports which nodes are missing. The
-    /// same holds for the only voter of a cluster, as after a recovery, which needs nobody. If
-    /// the future is dropped, the node keeps trying.
+    /// only voter of a cluster, for example after a recovery, also gets `Ok`: it needs no other
+    /// node. If the future is dropped, the node keeps trying.
     ///
     /// # Errors
     /// [`Error::Refused`] when no seed answered within `membership.join_timeout`.
@@ -41,8 +41,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         self.running()?.context.join_ended.notify(1);
         if let Err(Error::Refused(Refusal::NobodyAnswered { .. })) = answer {
             let status = self.status().await?;
-            let bootstraps = matches!(status.waiting, Some(Waiting::InitialVoters(_)));
-            if bootstraps || status.voters.is_only(status.me.node) {
+            let node = status.me.node;
+            if let Some(Waiting::InitialVoters(_)) = status.waiting {
+                return Ok(());
+            }
+            if status.voters.is_only(node) {
+                tracing::warn!(%node, "no seed answered; this node serves as the only voter");
                 return Ok(());
             }
         }

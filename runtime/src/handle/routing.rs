@@ -24,7 +24,8 @@ const TRIES: u32 = 3;
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Chooses the node for an SQL query by the tables that it names. A write, or a query that
     /// cannot be analysed, goes to the owner of the tables. A read goes to one of the nodes that
-    /// serve them ([`serve_tables`](Self::serve_tables)). A busy node gets only urgent queries.
+    /// serve them ([`serve_tables`](Self::serve_tables)). A node that is known to be
+    /// [busy](Self::report_busy) gets only urgent queries.
     ///
     /// The query does not count as in flight on the chosen node. To have it counted, pass the
     /// result of [`request_for`](Self::request_for) to [`pick`](Self::pick). Dropping the future
@@ -215,7 +216,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
     /// Announces the tables that this node serves, replacing its earlier list for the same role.
     /// The role's holder owns the tables: writes go to it, under the role's epoch, and reads go to
-    /// the other nodes. Tables without a role are read-only. Spell the names as queries do. A
+    /// the other nodes. Tables without a role are read-only. Write the names without quotes,
+    /// and in lower case unless queries quote them or the dialect is MySQL. A
     /// trailing `*` matches every name with that prefix.
     ///
     /// ```
@@ -250,7 +252,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Asks all nodes to stop (`true`) or resume (`false`) routing requests to this node. Requests
-    /// for roles that it still holds keep coming. If the future is dropped, the others may still
+    /// for roles that it still holds keep coming. This concerns routing only: it neither begins nor
+    /// ends a [`drain`](Self::drain). If the future is dropped, the others may still
     /// learn it.
     ///
     /// # Errors
@@ -262,6 +265,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Reports the load of this node's host, such as CPU or disk utilisation, from 0 to 1000
     /// permille. The value travels with each reply, so it costs no extra message. Other nodes stop
     /// routing requests of priority `Low` here at 850, `Normal` at 950, and `High` at 975.
+    ///
+    /// A router learns the value only from replies to its own [`request_to`](Self::request_to), and
+    /// heeds it for a second. One that only calls `pick` or `route_query` never learns it.
     pub fn report_busy(&self, permille: u16) {
         self.inner.inbox.serving().set_busy(Permille::new(permille));
     }

@@ -232,7 +232,7 @@ impl<S: Runtime> Session<S> {
 
     /// Saves the new state and the reply of request `sequence`, so that both survive a failure of
     /// this node. Reply to the client only after this returns. Saving a request that is already
-    /// done changes nothing.
+    /// done changes nothing. Numbers that `sequence` skips count as done.
     ///
     /// Returns when the session's owner and its backup both have the change, so it survives the
     /// loss of any one node. If the future is dropped, the change may or may not be saved: resume

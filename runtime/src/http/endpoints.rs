@@ -450,9 +450,12 @@ fn has_quorum(view: &PublishedView) -> Check {
 
 fn max_lag(query: &str) -> Result<u64, String> {
     let mut parts = query.split('&');
-    let Some(lag) = parts.find_map(|part| part.strip_prefix("max_lag=")) else {
+    let Some(part) = parts.find(|it| it.to_ascii_lowercase().contains("lag=")) else {
         return Ok(u64::MAX);
     };
+    // A misspelt name would remove the limit.
+    let lag = part.strip_prefix("max_lag=");
+    let lag = lag.ok_or_else(|| format!("\"{part}\" is unknown; write max_lag=N"))?;
     let wrong = |_| format!("max_lag is a number of entries, and no \"{lag}\"");
     lag.parse().map_err(wrong)
 }
@@ -633,6 +636,7 @@ mod tests {
         };
         assert!(replica("max_lag=4").expect("a check").is_ok());
         assert!(replica("verbose&max_lag=3").expect("a check").is_err());
+        assert!(replica("maxlag=4").expect("a check").is_err());
         let wrong = replica("max_lag=few").expect("a check");
         assert!(wrong.expect_err("no number").contains("\"few\""));
     }

@@ -625,6 +625,14 @@ fn statements_that_only_look_like_reads_are_unknown() {
 }
 
 #[test]
+fn volatile_function_may_be_named_with_quotes_or_parentheses() {
+    for name in ["bump()", "\"Bump\"", "shop.bump(a.b)"] {
+        let analyser = Analyser::new(PostgreSql, [name.to_owned()]);
+        assert!(analyser.analyse("select bump()").is_err(), "{name}");
+    }
+}
+
+#[test]
 fn volatile_function_matches_in_any_schema() {
     let analyser = Analyser::new(PostgreSql, ["shop.charge".to_owned()]);
     for name in [r#""shop"."charge""#, "db.shop.charge", "charge"] {

@@ -151,8 +151,13 @@ async fn announcing<S: Runtime>(
     node: u64,
     group: &Multicast,
 ) -> ClusterNetworkManager<S> {
+    // The node finds the loopback by the address that it listens on.
+    let multicast = Multicast {
+        interface: None,
+        ..group.clone()
+    };
     let discovery = Discovery {
-        multicast: Some(group.clone()),
+        multicast: Some(multicast),
         ..Discovery::default()
     };
     let builder = test_cluster.node::<S>(node, 1).discover(discovery);

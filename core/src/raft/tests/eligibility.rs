@@ -154,7 +154,9 @@ fn leader_is_reported_as_no_voter_only_if_nobody_confirms_it() {
         out.extend(receive(&mut raft, 1_001, 5, info(4, false, 1)));
         out.extend(receive(&mut raft, 1_002, 4, heartbeat()));
         out.extend(receive(&mut raft, 1_003, 2, info(4, is_confirmed, 70)));
-        out.extend(receive(&mut raft, 1_300, 4, heartbeat()));
+        if is_confirmed {
+            out.extend(receive(&mut raft, 1_300, 4, heartbeat()));
+        }
         let is_reported = out.contains(&faulty(4, PeerFault::NoVoter)[0]);
         assert_eq!(is_reported, !is_confirmed);
     }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -110,11 +111,15 @@ pub(crate) fn check(home: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Whether a program exists where a command would look for it.
-fn is_found(program: &str) -> bool {
+/// Whether a command would find this program, and could execute it.
+fn is_executable(program: &str) -> bool {
+    let is_one = |file: &Path| {
+        let found = file.metadata();
+        found.is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+    };
     match std::env::var_os("PATH") {
-        _ if program.contains('/') => Path::new(program).is_file(),
-        Some(path) => std::env::split_paths(&path).any(|it| it.join(program).is_file()),
+        _ if program.contains('/') => is_one(Path::new(program)),
+        Some(path) => std::env::split_paths(&path).any(|it| is_one(&it.join(program))),
         // The C library has a default, which only it knows.
         None => true,
     }
@@ -147,8 +152,8 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     left.collect::<JoinSet<()>>().join_all().await;
     for (role, hooks) in &settings.roles {
         let mut stoppers = hooks.lost.first().into_iter().chain(hooks.kill.first());
-        if let Some(program) = stoppers.find(|it| !is_found(it)) {
-            return Err(format!("{role}: there is no program {program} to stop it").into());
+        if let Some(program) = stoppers.find(|it| !is_executable(it)) {
+            return Err(format!("{role}: cannot execute {program} to stop it").into());
         }
     }
 

@@ -229,7 +229,7 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
         let members = client.members().await?;
         if members.iter().all(|it| it.node != node) {
             eprintln!(
-                "quorate: {node} is not a known member; if the name is wrong, `--add` admits it again"
+                "quorate: {node} is unknown, and is removed all the same; `--add` undoes that"
             );
         }
         let is_other = |it: &&Member| it.node != node && it.state == State::Alive;
