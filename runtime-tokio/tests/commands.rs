@@ -6,6 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_tests::cluster::{event, leader, members, wait_for_status, with_timeout};
+use quorate_tokio::core::level::Level;
+use quorate_tokio::core::node::Config;
 use quorate_tokio::{
     CONFIG_FILE, ClusterEvent, ClusterNetworkManager, NodeId, Placement, TokioRuntime,
 };
@@ -20,6 +22,10 @@ struct Cluster {
 
 impl Cluster {
     async fn new(count: usize) -> Cluster {
+        Cluster::configured(count, |_| {}).await
+    }
+
+    async fn configured(count: usize, configure: fn(&mut Config)) -> Cluster {
         let directory = tempfile::tempdir().expect("a directory");
         let new = format!("certs new --cluster demo --nodes {count} --out .");
         for certs in [&new, "certs add operator-anna --out ."] {
@@ -36,6 +42,7 @@ impl Cluster {
             );
             fs::write(home.join(CONFIG_FILE), config).expect("room");
             let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
+            let builder = builder.configure(configure);
             let node = builder.build().await.expect("all it needs is there");
             node.start().await.expect("it starts");
             if let Some(seed) = nodes.first().map(address) {
@@ -123,6 +130,17 @@ async fn drain_fails_if_the_quorum_needs_the_node() {
     assert!(text.contains("do not stop it"), "{text}");
 }
 
+/// At level 1, only the leader confirms reads. A node that knows no leader cannot either.
+#[tokio::test]
+async fn operator_can_act_through_a_node_that_cannot_confirm_a_read() {
+    let cluster = Cluster::configured(2, |it| it.levels.max = Level(1)).await;
+    for node in &cluster.nodes {
+        let line = format!("pause {} --for 1s", address(node));
+        let paused = quorate(cluster.directory.path(), &line).await;
+        paused.expect("a quorum");
+    }
+}
+
 #[tokio::test]
 async fn only_voter_is_not_drained() {
     let cluster = Cluster::new(1).await;
@@ -185,7 +203,7 @@ async fn removal_waits_for_its_effect_and_remarks_on_an_unknown_node() {
         .ask("members", "--remove n9")
         .await
         .expect("a quorum");
-    assert!(text.contains("n9 is not a known member"), "{text}");
+    assert!(text.contains("n9 is unknown"), "{text}");
     let text = cluster
         .ask("members", "--remove n1 --timeout 1m")
         .await

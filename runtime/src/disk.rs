@@ -425,13 +425,20 @@ struct Files {
     /// The directory itself, to make names durable; none where the system does that.
     entries: Option<File>,
     /// Held as long as the log is used.
-    _lock: File,
+    lock: File,
     /// The names of all segments.
     names: BTreeSet<String>,
     /// The last segment, how much of it is written, and how much allocated.
     last: Option<(File, u64, u64)>,
     /// For the next segment.
     next: Option<File>,
+}
+
+impl Drop for Files {
+    /// A child process shares the lock between its fork and its exec, so closing is not enough.
+    fn drop(&mut self) {
+        let _closed_anyway = self.lock.unlock();
+    }
 }
 
 impl Files {
@@ -456,7 +463,7 @@ impl Files {
         Ok(Files {
             entries: open_directory(&directory)?,
             directory,
-            _lock: lock,
+            lock,
             names,
             last: None,
             next: None,
@@ -609,4 +616,20 @@ fn open_directory(_directory: &Path) -> io::Result<Option<File>> {
 /// Makes the names in a directory durable.
 fn sync(directory: Option<&File>) -> io::Result<()> {
     directory.map_or(Ok(()), File::sync_all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_can_be_opened_again_while_a_child_process_has_its_descriptors() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let open = || Files::open(directory.path().join("data"));
+        let files = open().expect("it is free");
+        let _inherited = files.lock.try_clone().expect("a descriptor");
+        assert!(open().is_err());
+        drop(files);
+        assert!(open().is_ok());
+    }
 }

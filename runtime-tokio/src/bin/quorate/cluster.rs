@@ -498,8 +498,10 @@ pub(crate) async fn decide(client: &Client, command: control::Command) -> Result
 /// Waits until the node has applied all that is committed. It may have just started.
 pub(crate) async fn catch_up(client: &Client) -> Result<()> {
     if client.ask(Command::ConfirmRead).await.is_err() {
-        // Unlike a read, a proposal waits for a leader, and needs no feature level.
-        let index = decide(client, control::Command::Barrier).await?;
+        // Unlike a read, a proposal waits for a leader, and needs no feature level. An operator
+        // may not propose a `Barrier`; the end of a pause that never was changes as little.
+        let nothing = PlacementCommand::Resume { pause: LogIndex(0) };
+        let index = decide(client, control::Command::Placement(nothing)).await?;
         if !until(client, Duration::from_secs(10), |it| it.applied >= index).await? {
             return Err("this node lags behind the leader: ask another one".into());
         }
