@@ -135,7 +135,7 @@ async fn drain_fails_if_the_quorum_needs_the_node() {
 async fn operator_can_act_through_a_node_that_cannot_confirm_a_read() {
     let cluster = Cluster::configured(2, |it| it.levels.max = Level(1)).await;
     for node in &cluster.nodes {
-        let line = format!("pause {} --for 1s", address(node));
+        let line = format!("pause {} --end 1", address(node));
         let paused = quorate(cluster.directory.path(), &line).await;
         paused.expect("a quorum");
     }

@@ -374,6 +374,10 @@ impl<S: Runtime> Client<S> {
         self.with_addresses(addresses.collect())
     }
 
+    pub(crate) fn knows_several_nodes(&self) -> bool {
+        self.inner.addresses.len() > 1
+    }
+
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.inner, &other.inner)
     }

@@ -370,7 +370,9 @@ impl Node {
         }
         // The status of a dead node is forgotten after a while.
         *last = primary.or(last.take());
-        if let Some(last) = last.as_ref().filter(|_| !server.is_streaming) {
+        // In a pause no other node would get the role, so this would repeat without end.
+        let may_confirm = !server.is_streaming && decided.pause.is_none();
+        if let Some(last) = last.as_ref().filter(|_| may_confirm) {
             self.confirm_if_stopped(last).await?;
         }
         self.change(|it| {
@@ -393,8 +395,16 @@ impl Node {
         let state = self.role.state().unwrap_or_default();
         let members = self.manager.get_cluster_members().await?;
         let last = members.iter().find(|it| it.node == primary.node);
+        // The leader takes this from voters only.
+        let votes = self
+            .manager
+            .status()
+            .await?
+            .voters
+            .contains(self.manager.me().node);
         // The cluster may have taken the role back already, and wait for the lease to end.
         if state.holder.is_none_or(|it| it.node == primary.node)
+            && votes
             && let Some(last) = last
             && self.config.synchronous != Synchronous::Off
             && refuses(last.address).await

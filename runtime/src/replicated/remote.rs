@@ -143,12 +143,16 @@ impl<S: Runtime> Access<S> {
     }
 
     /// Switches to the next node when this one is gone, silent or cannot help. If it cannot help,
-    /// the next node is used even if it is not the leader.
+    /// the next node is used even if it is not the leader. Without a next node, the leader is
+    /// looked for again.
     fn leave(&self, client: &Client<S>, is_useless: bool) {
         let mut used = self.lock();
         // Another request may have left it already.
         if used.0.is_same(client) {
-            *used = (client.of_next_node(), is_useless);
+            *used = (
+                client.of_next_node(),
+                is_useless && client.knows_several_nodes(),
+            );
         }
     }
 }

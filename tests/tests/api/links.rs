@@ -105,15 +105,13 @@ async fn node_without_a_link_to_the_leader_is_served_through_another<S: Runtime>
     members(&one, 3).await;
     members(&three, 3).await;
     // If n2 leads, it transfers leadership to n1, so that an end of the broken link leads.
-    for ends in 0..2 {
-        let led = leader(&two).await;
-        if led == NodeId(2) && ends == 0 {
-            let moved = two.transfer_leadership(Some(NodeId(1)));
-            with_timeout(&S::default(), "a transfer", moved)
-                .await
-                .expect("it hands over");
+    let moved = async {
+        while leader(&two).await == NodeId(2) {
+            // On a busy machine an election can come in between.
+            let _tried_again = two.transfer_leadership(Some(NodeId(1))).await;
         }
-    }
+    };
+    with_timeout(&S::default(), "a transfer", moved).await;
     let led = wait_for_status(&three, |status| status.leader.filter(|_| status.has_quorum)).await;
     assert_ne!(led, NodeId(2), "an end of the broken link leads");
     let written = [

@@ -241,6 +241,9 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
         {
             client = other;
         }
+        if client.status().await?.me.node == node {
+            eprintln!("quorate: {node} may not learn of its own removal; check on another node");
+        }
         let index = decide(&client, control::Command::RemoveNode { node }).await?;
         let is_current = |it: &Status| it.applied >= index || it.me.node == node;
         let is_out = |it: &Status| is_current(it) && !it.voters.contains(node);
