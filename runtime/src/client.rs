@@ -374,8 +374,8 @@ impl<S: Runtime> Client<S> {
         self.with_addresses(addresses.collect())
     }
 
-    pub(crate) fn knows_several_nodes(&self) -> bool {
-        self.inner.addresses.len() > 1
+    pub(crate) fn address_count(&self) -> usize {
+        self.inner.addresses.len()
     }
 
     pub(crate) fn is_same(&self, other: &Self) -> bool {

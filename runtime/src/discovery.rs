@@ -28,15 +28,31 @@ use self::sources::{Discovery, Resolver};
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 
-/// Starts the discovery tasks. `address` has the IP address that this node listens on, and the
-/// port that it advertises. `known_members` is the file in which it keeps the addresses of the
-/// others.
+impl Discovery {
+    /// Others dial the source of an announcement, so multicast uses the interface that this node
+    /// listens on, unless one is set. A node that advertises another address is behind a proxy.
+    pub(crate) fn on_interface_of(
+        mut self,
+        listens_on: SocketAddr,
+        advertised: SocketAddr,
+    ) -> Self {
+        if let (Some(multicast), IpAddr::V4(own)) = (&mut self.multicast, listens_on.ip())
+            && advertised.ip() == own
+        {
+            multicast.interface.get_or_insert(own);
+        }
+        self
+    }
+}
+
+/// Starts the discovery tasks. `port` is where this node listens, `known_members` the file in which
+/// it keeps the addresses of the others.
 pub(crate) fn launch<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     discovery: Discovery,
     resolver: &Resolver,
     seed: &Seed,
-    address: SocketAddr,
+    port: u16,
     known_members: Option<PathBuf>,
 ) {
     let refresh = discovery.refresh;
@@ -56,20 +72,11 @@ pub(crate) fn launch<S: Runtime>(
             .tasks
             .spawn(known_members::run(context.clone(), file));
     }
-    if let Some(mut settings) = discovery.multicast {
-        // Others dial the source of an announcement, so it must be where this node listens.
-        if let IpAddr::V4(own) = address.ip()
-            && !own.is_unspecified()
-        {
-            settings.interface.get_or_insert(own);
-        }
+    if let Some(settings) = discovery.multicast {
         // Names have the parts from 1 on.
         let random = seed.part(0).stream(Stream::Discovery);
-        context.tasks.spawn(multicast::run(
-            context.clone(),
-            settings,
-            random,
-            address.port(),
-        ));
+        context
+            .tasks
+            .spawn(multicast::run(context.clone(), settings, random, port));
     }
 }

@@ -165,7 +165,7 @@ impl Settings {
     pub(crate) fn renewed(&self, identity: &Identity) -> Result<Settings, Error> {
         let renewed = Settings::restricted(identity, self.provider.clone(), self.home.clone())?;
         let is_lost = |old, new| (old, new) == (FileRules::Restricted, FileRules::Missing);
-        // An identity from another directory needs no file if the home's has `[identity]`.
+        // An identity from another directory needs no file if the home has an `[identity]`.
         let directory = |it: &Settings| it.source.as_ref().map(|it| it.directory.clone());
         let needs_file =
             directory(self) == directory(&renewed) || renewed.home_file == FileRules::Missing;

@@ -15,7 +15,8 @@ pub struct Request {
     pub role: Option<RoleName>,
     /// Tables that it reads: a node that has all of them.
     pub reads: Vec<String>,
-    /// Tables that it changes: the node that owns all of them.
+    /// Tables that it changes: the node that owns all of them. The holder of `role` need only
+    /// serve them.
     pub writes: Vec<String>,
     /// It may do anything: the node that owns everything there is.
     pub to_owner: bool,

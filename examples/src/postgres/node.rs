@@ -48,6 +48,8 @@ pub(crate) struct Node {
     pub(crate) is_primary: AtomicBool,
     /// This node follows no primary of an earlier epoch: a later holder of the role has asked.
     fence: AtomicU64,
+    /// This node has confirmed the stop of the primary since the role last had a holder.
+    has_confirmed: AtomicBool,
     /// The last WAL position that the last primary published, in bytes.
     pub(crate) last_position: AtomicU64,
     /// Until then the role does not go back to the last primary again: it may be unable to start.
@@ -121,6 +123,7 @@ impl Node {
             server: Arc::new(server),
             is_primary: AtomicBool::new(false),
             fence: AtomicU64::new(0),
+            has_confirmed: AtomicBool::new(false),
             last_position: AtomicU64::new(0),
             next_return: Mutex::new(Instant::now()),
             following: Mutex::new(()),
@@ -370,7 +373,10 @@ impl Node {
         }
         // The status of a dead node is forgotten after a while.
         *last = primary.or(last.take());
-        // In a pause no other node would get the role, so this would repeat without end.
+        if self.role.holder().is_some() {
+            self.has_confirmed.store(false, Ordering::SeqCst);
+        }
+        // In a pause no other node would get the role.
         let may_confirm = !server.is_streaming && decided.pause.is_none();
         if let Some(last) = last.as_ref().filter(|_| may_confirm) {
             self.confirm_if_stopped(last).await?;
@@ -405,6 +411,7 @@ impl Node {
         // The cluster may have taken the role back already, and wait for the lease to end.
         if state.holder.is_none_or(|it| it.node == primary.node)
             && votes
+            && !self.has_confirmed.load(Ordering::SeqCst)
             && let Some(last) = last
             && self.config.synchronous != Synchronous::Off
             && refuses(last.address).await
@@ -412,6 +419,8 @@ impl Node {
         {
             eprintln!("{} has stopped: nothing answers there", last.node);
             self.role.confirm_stopped(state.epoch).await?;
+            // Each release is an entry of the log, also if no node can take the role.
+            self.has_confirmed.store(true, Ordering::SeqCst);
         }
         Ok(())
     }

@@ -44,7 +44,7 @@ pub struct Multicast {
     /// The IPv4 multicast group and port. Use the same on all nodes.
     pub group: SocketAddr,
     /// The address of the interface to use; by default the one that the node listens on. If that is
-    /// a wildcard, the system chooses.
+    /// a wildcard, or the node advertises another address, the system chooses.
     pub interface: Option<Ipv4Addr>,
     /// Time between two announcements, with ±50 % jitter; 100 ms to 1 h.
     #[serde(deserialize_with = "crate::duration::duration")]

@@ -215,8 +215,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let writing = wal_writer::write(runtime.clone(), setup.disk, records, mailbox);
         spawn(runtime, writing, wal_writer_token);
         let (found, resolver) = (setup.discovery, setup.resolver);
-        let announced = SocketAddr::new(listens_on.ip(), address.port());
-        discovery::launch(&context, found, &resolver, &seed, announced, known);
+        let found = found.on_interface_of(listens_on, address);
+        discovery::launch(&context, found, &resolver, &seed, address.port(), known);
         let http_addresses = http.addresses;
         let parts = DriverParts {
             context: context.clone(),

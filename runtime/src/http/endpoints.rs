@@ -449,13 +449,12 @@ fn has_quorum(view: &PublishedView) -> Check {
 }
 
 fn max_lag(query: &str) -> Result<u64, String> {
-    let mut parts = query.split('&');
-    let Some(part) = parts.find(|it| it.to_ascii_lowercase().contains("lag=")) else {
-        return Ok(u64::MAX);
+    let parts = || query.split('&');
+    let Some(lag) = parts().find_map(|part| part.strip_prefix("max_lag=")) else {
+        // A misspelt name would remove the limit.
+        let misspelt = parts().find(|it| it.starts_with("max") || it.starts_with("lag"));
+        return misspelt.map_or(Ok(u64::MAX), |it| Err(format!("\"{it}\": write max_lag=N")));
     };
-    // A misspelt name would remove the limit.
-    let lag = part.strip_prefix("max_lag=");
-    let lag = lag.ok_or_else(|| format!("\"{part}\" is unknown; write max_lag=N"))?;
     let wrong = |_| format!("max_lag is a number of entries, and no \"{lag}\"");
     lag.parse().map_err(wrong)
 }

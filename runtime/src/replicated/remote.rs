@@ -7,6 +7,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -74,6 +75,7 @@ impl<S: Runtime> Client<S> {
         let machine = MachineName::new(name)?;
         let access = Arc::new(Access {
             used: Mutex::new((self.clone(), false)),
+            useless: AtomicUsize::new(0),
         });
         let requests = |is_write| Requests::new(access.clone(), machine.clone(), is_write);
         Ok(RemoteState {
@@ -116,6 +118,8 @@ impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
 struct Access<S: Runtime> {
     /// And whether the leader was looked for.
     used: Mutex<(Client<S>, bool)>,
+    /// How many nodes could not help since the leader was looked for.
+    useless: AtomicUsize,
 }
 
 impl<S: Runtime> Access<S> {
@@ -143,16 +147,18 @@ impl<S: Runtime> Access<S> {
     }
 
     /// Switches to the next node when this one is gone, silent or cannot help. If it cannot help,
-    /// the next node is used even if it is not the leader. Without a next node, the leader is
-    /// looked for again.
+    /// the next node is used even if it is not the leader. When no known node could help, the
+    /// leader is looked for again.
     fn leave(&self, client: &Client<S>, is_useless: bool) {
         let mut used = self.lock();
         // Another request may have left it already.
         if used.0.is_same(client) {
-            *used = (
-                client.of_next_node(),
-                is_useless && client.knows_several_nodes(),
-            );
+            let tried = self.useless.fetch_add(1, Ordering::Relaxed) + 1;
+            let is_settled = is_useless && tried < client.address_count();
+            if !is_settled {
+                self.useless.store(0, Ordering::Relaxed);
+            }
+            *used = (client.of_next_node(), is_settled);
         }
     }
 }

@@ -480,6 +480,30 @@ async fn client_command_for_a_state_that_nobody_uses_has_certainly_not_happened(
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn client_of_a_node_without_the_state_finds_the_leader_once_that_node_knows_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (test_cluster, runtime) = (TestCluster::new(directory.path()), TokioRuntime::default());
+    let (one, _catalog) = node::<TokioRuntime>(&test_cluster, 1, &[]).await;
+    let two = test_cluster.started::<TokioRuntime>(2, 1).await;
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    let identity = test_cluster.authority.certificates_for(&names).identity();
+    let client = Client::<TokioRuntime>::connect(&identity, two.local_addr()).await;
+    let catalog = client.expect("connected").replicated::<Catalog>("catalog");
+    let catalog = catalog.expect("a name");
+    let applied = with_timeout(&runtime, "apply", catalog.apply(create("a"))).await;
+    assert!(
+        matches!(applied, Err(Error::NotServed { .. })),
+        "{applied:?}"
+    );
+
+    let joined = two.join_cluster(Vec::from_iter(one.local_addr())).await;
+    joined.expect("n1 answers");
+    leader(&two).await;
+    let applied = with_timeout(&runtime, "apply", catalog.apply(create("a"))).await;
+    assert_eq!(applied, Ok(Ok(1)));
+}
+
 /// An external client writes and reads, also after the node that it is connected to has stopped.
 async fn client_uses_the_state<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
