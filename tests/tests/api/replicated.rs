@@ -484,7 +484,8 @@ async fn client_command_for_a_state_that_nobody_uses_has_certainly_not_happened(
 async fn client_of_a_node_without_the_state_finds_the_leader_once_that_node_knows_it() {
     let directory = tempfile::tempdir().expect("a directory");
     let (test_cluster, runtime) = (TestCluster::new(directory.path()), TokioRuntime::default());
-    let (one, _catalog) = node::<TokioRuntime>(&test_cluster, 1, &[]).await;
+    let one = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let _served = one.replicated::<Catalog>("catalog").await.expect("it runs");
     let two = test_cluster.started::<TokioRuntime>(2, 1).await;
     let names = [format!("client-billing.{CLUSTER}.quorate")];
     let identity = test_cluster.authority.certificates_for(&names).identity();
