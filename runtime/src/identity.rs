@@ -230,9 +230,8 @@ impl Identity {
     }
 
     /// Rejects the certificates with these serial numbers, written in hex with or without colons.
-    /// Any other text, such as a fingerprint, revokes nothing.
     /// `revoke` in `quorate.toml` does the same. Like [`allow_only`](Self::allow_only), this turns
-    /// off reloading when the files change.
+    /// off reloading when the files change. Any other text, such as a fingerprint, revokes nothing.
     #[must_use]
     pub fn revoke<T: AsRef<str>>(mut self, serials: impl IntoIterator<Item = T>) -> Identity {
         self.admission.revoke(serials);

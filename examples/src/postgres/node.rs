@@ -401,7 +401,7 @@ impl Node {
         let state = self.role.state().unwrap_or_default();
         let members = self.manager.get_cluster_members().await?;
         let last = members.iter().find(|it| it.node == primary.node);
-        // The leader takes this from voters only.
+        // Only a voter may release another node's role.
         let votes = self
             .manager
             .status()

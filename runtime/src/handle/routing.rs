@@ -217,8 +217,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Announces the tables that this node serves, replacing its earlier list for the same role.
     /// The role's holder owns the tables: writes go to it, under the role's epoch, and reads go to
     /// the other nodes. Tables without a role are read-only. Write the names without quotes,
-    /// and in lower case unless queries quote them or the dialect is MySQL. A
-    /// trailing `*` matches every name with that prefix.
+    /// and in lower case unless queries quote them or the dialect is MySQL. A trailing `*`
+    /// matches every name with that prefix.
     ///
     /// ```
     /// # use quorate_runtime::{ClusterNetworkManager, Error, id::RoleName, runtime::Runtime};
@@ -253,8 +253,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
     /// Asks all nodes to stop (`true`) or resume (`false`) routing requests to this node. Requests
     /// for roles that it still holds keep coming. This concerns routing only: it neither begins nor
-    /// ends a [`drain`](Self::drain). If the future is dropped, the others may still
-    /// learn it.
+    /// ends a [`drain`](Self::drain). If the future is dropped, the others may still learn it.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.

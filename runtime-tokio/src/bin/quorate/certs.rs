@@ -180,7 +180,7 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     if holders.is_empty() {
         holders = holders_in(out)?;
     }
-    // A wrong name renews nothing.
+    // Sign all before writing any, so that one wrong name changes no file.
     let sign = |holder: &Holder| {
         let home = out.join(holder.to_string());
         let key = read_key(&home.join(KEY_FILE))?;

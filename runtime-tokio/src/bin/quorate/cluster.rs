@@ -502,7 +502,7 @@ pub(crate) async fn decide(client: &Client, command: control::Command) -> Result
 pub(crate) async fn catch_up(client: &Client) -> Result<()> {
     if client.ask(Command::ConfirmRead).await.is_err() {
         // Unlike a read, a proposal waits for a leader, and needs no feature level. An operator
-        // may not propose a `Barrier`; the end of a pause that never was changes as little.
+        // may not propose a `Barrier`; no pause has the index 0, so this changes nothing either.
         let nothing = PlacementCommand::Resume { pause: LogIndex(0) };
         let index = decide(client, control::Command::Placement(nothing)).await?;
         if !until(client, Duration::from_secs(10), |it| it.applied >= index).await? {
