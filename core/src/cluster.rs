@@ -110,6 +110,12 @@ impl<'a> Cluster<'a> {
             .is_some_and(|it| it.peer() == peer)
     }
 
+    /// Whether a node has left by itself, so that it does not come back soon.
+    pub(crate) fn has_left(&self, node: NodeId) -> bool {
+        let member = self.membership.member(node);
+        member.is_some_and(|member| member.state == membership::State::Left)
+    }
+
     /// Whether a node has a connection with this one that no relay forwards.
     pub(crate) fn is_direct(&self, node: NodeId) -> bool {
         self.direct.contains(&node)

@@ -216,7 +216,8 @@ impl LinkMonitor {
         (link.is_connected, link.measured_at) = (true, now);
     }
 
-    /// The direct connection is gone. What was measured is kept: it may come back.
+    /// The direct connection is gone, or the member is dead. The measurements are kept for its
+    /// return.
     pub(super) fn on_down(&mut self, node: NodeId) {
         if let Some(link) = self.links.get_mut(&node) {
             (link.is_connected, link.probed_at) = (false, None);
@@ -243,6 +244,17 @@ impl LinkMonitor {
         self.changes += 1;
         link.checks = 0;
         (link.state != LinkState::Bad).then(|| link.health(node))
+    }
+
+    /// Drops the measurements of an earlier boot: the new one may run somewhere else.
+    pub(super) fn on_new_boot(&mut self, node: NodeId) {
+        if let Some(link) = self.links.get_mut(&node) {
+            *link = Link {
+                is_unreachable: link.is_unreachable,
+                relay: link.relay,
+                ..Link::default()
+            };
+        }
     }
 
     /// Drops the link with a former member.

@@ -442,6 +442,7 @@ impl Health {
         // A boot that was wrongly declared dead does not publish its list again, so that is kept.
         if self.boots.insert(node, boot) != Some(boot) {
             self.lists.remove(&node);
+            self.monitor.on_new_boot(node);
         }
         self.lost.stop(&node);
         // The connection may be older than the membership.
@@ -490,6 +491,7 @@ impl Health {
             self.monitor.set_relay(node, relay);
         } else if cx.cluster.membership.live_address(node).is_none() {
             self.lost.set(node, cx.now + LOST_FOR);
+            self.monitor.on_down(node);
             self.on_unreachable(cx, node);
         }
     }
@@ -498,6 +500,14 @@ impl Health {
     fn on_removed(&mut self, node: NodeId) {
         if self.lost.stop(&node) {
             self.forget(node);
+        }
+    }
+
+    /// Membership has no event for a dead member that turns out to have left.
+    fn forget_lost_that_left(&mut self, cluster: &Cluster<'_>) {
+        let lost = self.lost.keys().copied();
+        for node in Vec::from_iter(lost.filter(|node| cluster.has_left(*node))) {
+            self.on_removed(node);
         }
     }
 
@@ -521,8 +531,8 @@ impl Health {
         self.set_relay(cx, node, None);
         self.relays_asked.retain(|(to, _)| *to != node);
         self.stop_missing(node);
-        // A node that has left answers no probes, and no event would end its measurement.
-        if self.boots.contains(&node) {
+        // Only live members are probed. The link with a dead one stays bad until it is back.
+        if self.boots.contains(&node) && self.lost.moment(&node).is_none() {
             self.on_reachable(cx, node);
         }
         if !self.monitor_timer.is_set() {
@@ -697,6 +707,7 @@ impl Health {
         self.publish_list(cx);
         self.dial_again(cx);
         if self.monitor_timer.fire(cx.now) {
+            self.forget_lost_that_left(cx.cluster);
             self.judge_links(cx);
             self.compare_routes(cx);
         }

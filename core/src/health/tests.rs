@@ -576,3 +576,45 @@ fn links_of_others_with_a_member_outlive_its_restart() {
     scenario.input(Input::Member(joined));
     assert_eq!(scenario.health.links_of_others().count(), 1);
 }
+
+#[test]
+fn dead_members_that_turn_out_to_have_left_are_no_split() {
+    let mut scenario = Scenario::of(5);
+    (4..=5).for_each(|node| scenario.lose(node, false));
+    scenario.run(SETTLE * 2);
+    assert_ne!(scenario.health.status(), &PartitionStatus::Whole);
+    for node in 4..=5 {
+        let left = MemberEvent::Left { peer: peer(node) };
+        testing::apply(&mut scenario.owners.membership, NodeId(1), &left);
+    }
+    scenario.run(Config::LAN.latency_interval + SETTLE * 2);
+    assert_eq!(scenario.health.status(), &PartitionStatus::Whole);
+    assert!(scenario.health.links().all(|it| it.node < NodeId(4)));
+}
+
+#[test]
+fn link_with_a_dead_member_stays_bad_and_unmeasured_while_it_is_connected() {
+    let mut scenario = Scenario::of(2);
+    scenario.lose(2, false);
+    scenario.run(Config::LAN.latency_interval * 3);
+    scenario.disconnect(2);
+    scenario.connect(2);
+    scenario.run(Config::LAN.latency_interval * 3);
+    assert_eq!(scenario.probed, []);
+    assert_eq!(scenario.changed, [(NodeId(2), LinkState::Bad)]);
+}
+
+#[test]
+fn new_boot_of_a_dead_member_is_not_compared_with_the_old_one() {
+    let mut scenario = Scenario::of(3);
+    let check = |scenario: &mut Scenario, millis| {
+        measure(scenario, millis);
+        scenario.run(Config::LAN.latency_interval);
+    };
+    check(&mut scenario, 1);
+    scenario.lose(2, false);
+    scenario.member_event(testing::joined(Peer { boot: 2, ..peer(2) }));
+    (0..9).for_each(|_| check(&mut scenario, 60));
+    let changes = [LinkState::Bad, LinkState::Good].map(|it| (NodeId(2), it));
+    assert_eq!(scenario.changed, changes);
+}

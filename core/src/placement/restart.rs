@@ -15,7 +15,6 @@
 
 use core::time::Duration;
 
-use super::voters::has_left;
 use super::{RETRY, Review, is_stalled};
 use crate::cluster::Cluster;
 use crate::control::{Command, PlacementCommand, RestartEnd, RestartPlan};
@@ -100,7 +99,7 @@ fn has_restarted(old: Peer, cluster: &Cluster<'_>) -> bool {
 /// The node to restart next, or why there is none: all are done, or the cluster needs it (I1).
 fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     // One that has restarted by itself in the meantime is not restarted again.
-    let is_due = |peer: &&Peer| !has_restarted(**peer, cluster) && !has_left(peer.node, cluster);
+    let is_due = |peer: &&Peer| !has_restarted(**peer, cluster) && !cluster.has_left(peer.node);
     let waiting = plan.schedule.nodes.iter().filter(is_due);
     let order = |peer: &&Peer| {
         let votes = cluster.voters.contains(peer.node);

@@ -178,7 +178,7 @@ impl VoterManagement {
         }
         // An unknown voter counts as gone since this node leads.
         let since = self.gone.get(&node).copied().unwrap_or(review.leading);
-        let at = match has_left(node, review.cluster) {
+        let at = match review.cluster.has_left(node) {
             true => since + RESTART,
             false => since + self.replace_after,
         };
@@ -201,7 +201,7 @@ impl VoterManagement {
             }
         }
         let must_go =
-            |node: &NodeId| cluster.is_removed_or_leaving(*node) || has_left(*node, cluster);
+            |node: &NodeId| cluster.is_removed_or_leaving(*node) || cluster.has_left(*node);
         let mut fewer = VoterChange {
             add: BTreeSet::new(),
             remove: dead.iter().copied().filter(must_go).collect(),
@@ -254,12 +254,6 @@ impl VoterManagement {
         });
         learners.collect()
     }
-}
-
-/// Whether a node left by itself, and does not come back soon.
-pub(super) fn has_left(node: NodeId, cluster: &Cluster<'_>) -> bool {
-    let member = cluster.membership.member(node);
-    member.is_some_and(|member| member.state == State::Left)
 }
 
 /// Whether most voters are live members that hold data, if there is any witness among them (I3).
