@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
@@ -10,8 +10,15 @@ use std::thread;
 pub struct Proxy {
     address: SocketAddr,
     sockets: Arc<Mutex<Vec<TcpStream>>>,
-    /// Bytes to forward before the next cut.
-    until_cut: Arc<AtomicUsize>,
+    fault: Arc<Fault>,
+}
+
+/// The next fault of a connection.
+struct Fault {
+    /// Bytes to forward before it.
+    after: AtomicUsize,
+    /// The proxy stops reading, and leaves the connection open.
+    is_stall: AtomicBool,
 }
 
 impl Proxy {
@@ -35,8 +42,11 @@ impl Proxy {
     pub fn at(listener: TcpListener, target: SocketAddr) -> Proxy {
         let address = listener.local_addr().expect("an address");
         let sockets = Arc::new(Mutex::new(Vec::new()));
-        let until_cut = Arc::new(AtomicUsize::new(usize::MAX));
-        let (kept, left) = (sockets.clone(), until_cut.clone());
+        let fault = Arc::new(Fault {
+            after: AtomicUsize::new(usize::MAX),
+            is_stall: AtomicBool::new(false),
+        });
+        let (kept, next) = (sockets.clone(), fault.clone());
         thread::spawn(move || {
             for stream in listener.incoming() {
                 let (Ok(client), Ok(server)) = (stream, TcpStream::connect(target)) else {
@@ -47,8 +57,8 @@ impl Proxy {
                     let (Ok(from), Ok(to)) = (from.try_clone(), to.try_clone()) else {
                         return;
                     };
-                    let left = left.clone();
-                    thread::spawn(move || forward(from, to, &left));
+                    let next = next.clone();
+                    thread::spawn(move || forward(from, to, &next));
                 }
                 let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
                 kept.extend([client, server]);
@@ -57,7 +67,7 @@ impl Proxy {
         Proxy {
             address,
             sockets,
-            until_cut,
+            fault,
         }
     }
 
@@ -69,7 +79,13 @@ impl Proxy {
 
     /// Cuts a connection, once, when the proxy has forwarded this many more bytes.
     pub fn cut_after(&self, bytes: usize) {
-        self.until_cut.store(bytes, Relaxed);
+        self.fault.after.store(bytes, Relaxed);
+    }
+
+    /// Stops reading from a connection, once, when the proxy has forwarded this many more bytes.
+    pub fn stall_after(&self, bytes: usize) {
+        self.fault.is_stall.store(true, Relaxed);
+        self.cut_after(bytes);
     }
 
     /// Closes all proxied connections, and returns their number.
@@ -85,11 +101,14 @@ impl Proxy {
 }
 
 /// Copies in small chunks, so that a cut is likely to fall within a message.
-fn forward(mut from: TcpStream, mut to: TcpStream, until_cut: &AtomicUsize) {
+fn forward(mut from: TcpStream, mut to: TcpStream, fault: &Fault) {
     let mut buffer = [0; 1000];
     while let Ok(count) = from.read(&mut buffer) {
         // The counter wraps, so that no second cut follows.
-        let is_cut = until_cut.fetch_sub(count, Relaxed) < count;
+        let is_cut = fault.after.fetch_sub(count, Relaxed) < count;
+        if is_cut && fault.is_stall.swap(false, Relaxed) {
+            return;
+        }
         if count == 0 || is_cut || to.write_all(&buffer[..count]).is_err() {
             break;
         }

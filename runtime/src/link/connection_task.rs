@@ -220,10 +220,11 @@ impl<S: Runtime> ConnectionTask<S> {
             }
             // The peer has stopped reading, and the next connection must not wait.
             Err(end @ ConnectionEnd::Socket(_)) => return end,
+            // Nothing goes out after a cut, and the socket may be full.
+            Err(end) if connection.link.is_cut() => return end,
             Err(end) => end,
         };
-        // Whatever ended it, an alert or a goodbye may tell the peer, unless the stage says that
-        // nothing goes out.
+        // Whatever ended it, an alert or a goodbye may tell the peer.
         connection.close();
         let _too_late = context.runtime.within(GOODBYE_TIMEOUT, writing).await;
         end

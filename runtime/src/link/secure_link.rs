@@ -109,6 +109,10 @@ impl SecureLink {
         self.lock().stage == Stage::GoodbyeSent
     }
 
+    pub(super) fn is_cut(&self) -> bool {
+        self.lock().stage == Stage::Cut
+    }
+
     /// When the reader ticks next, unless `changed` is notified before. It ends after a cut.
     pub(super) fn deadline_unless_cut(&self) -> ControlFlow<(), Option<Time>> {
         let mut state = self.lock();

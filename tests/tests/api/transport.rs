@@ -197,6 +197,27 @@ async fn broken_connection_loses_no_message<S: Runtime, T: Runtime>() {
     pair.end().await;
 }
 
+/// The session replaces the connection after two intervals, and gives up after three. The system
+/// would end the connection only after the test.
+async fn connection_with_a_full_socket_is_replaced_before_the_session_ends<
+    S: Runtime,
+    T: Runtime,
+>() {
+    let mut pair = Pair::<S, T>::adjusted(|config: &mut Config| {
+        config.transport.retry_interval = Duration::from_millis(950);
+        config.transport.idle_timeout = 4 * TIMEOUT;
+        config.transport.credit_bytes = 16 << 20;
+    })
+    .await;
+    let proxy = Proxy::to(pair.address);
+    pair.address = proxy.address();
+    proxy.stall_after(100_000);
+    let all = vec![text(16_000); 400];
+    let sending = (pair.a).send_messages(B, pair.address, &all, MessagePriority::Critical);
+    assert_eq!(with_timeout(&S::default(), "all", sending).await, Ok(()));
+    pair.end().await;
+}
+
 async fn send_fails_when_the_receiving_host_does_not_read<S: Runtime, T: Runtime>() {
     let short_retry =
         |config: &mut Config| config.transport.retry_interval = Duration::from_millis(100);
@@ -265,6 +286,7 @@ quorate_tests::on_all_runtime_pairs! {
     streams_flow_at_their_readers_pace,
     either_side_ends_a_stream_early,
     broken_connection_loses_no_message,
+    connection_with_a_full_socket_is_replaced_before_the_session_ends,
     send_fails_when_the_receiving_host_does_not_read,
 }
 
