@@ -333,3 +333,14 @@ async fn agent_that_is_the_only_voter_ends_without_waiting_for_a_successor() {
         .until("it ends", async || !is_running(&agent.id().to_string()))
         .await;
 }
+
+#[tokio::test]
+async fn agent_with_an_unusable_certificate_stops_what_its_predecessor_left() {
+    let mut cluster = Cluster::new("[1]").await;
+    fs::write(cluster.file("n2/node.pem"), "").expect("room");
+    let hooks = "[roles.writer]\nacquired = ['true']\nlost = ['touch', 'stopped']\n";
+    cluster.start_agent(hooks, Stdio::null());
+    let has_refused = async || cluster.read("log").contains("node.pem");
+    cluster.until("it refuses to start", has_refused).await;
+    assert!(cluster.file("stopped").exists());
+}

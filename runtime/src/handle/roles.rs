@@ -388,18 +388,32 @@ impl<S: Runtime> HeldRole<S> {
     /// the node is draining. Dropping the future changes nothing.
     ///
     /// Another node may get an exclusive role a fifth of `control.role_lease` after the
-    /// [`deadline`](Self::deadline). Work that takes longer to stop must begin to stop before that.
+    /// [`deadline`](Self::deadline). For work that takes longer to stop, use
+    /// [`lost_within`](Self::lost_within).
     pub async fn lost(&self) {
+        self.lost_within(Duration::ZERO).await;
+    }
+
+    /// Like [`lost`](Self::lost), but also returns when the [`deadline`](Self::deadline) is at most
+    /// `margin` away, so that work has that long to stop. The node still holds the role then, and
+    /// keeps it if it reaches a majority in time. Dropping the future changes nothing.
+    ///
+    /// Keep `margin` below three quarters of `control.role_lease`. With more, this returns between
+    /// two renewals of a healthy node.
+    pub async fn lost_within(&self, margin: Duration) {
         let manager = &self.role.manager;
         let Ok(running) = manager.running() else {
             return;
         };
         loop {
             let changed = running.context.published.roles_changed.listen();
-            let Some(deadline) = self.deadline() else {
+            let (deadline, now) = (self.deadline(), manager.now());
+            let left = deadline.map_or(Duration::ZERO, |it| it.since(now));
+            if left <= margin {
                 return;
-            };
-            or(changed, manager.inner.runtime.sleep_until(deadline)).await;
+            }
+            let early = now + (left - margin);
+            or(changed, manager.inner.runtime.sleep_until(early)).await;
         }
     }
 

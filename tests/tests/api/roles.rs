@@ -30,6 +30,7 @@ on_both_runtimes!(
     node_takes_roles_again_after_the_end_of_its_drain,
     new_role_goes_to_the_most_advanced_node,
     malformed_role_name_is_an_error,
+    holder_without_a_majority_is_warned_before_its_deadline,
 );
 
 /// Starts a node whose role lease is longer than any test.
@@ -367,4 +368,25 @@ async fn restarted_node_does_not_move_a_role_that_became_exclusive<S: Runtime>()
     let (role, seeds) = (late.role(ROLE), Vec::from_iter(all[old].local_addr()));
     let (moved, _) = zip(role.switch_over(node), late.join_cluster(seeds)).await;
     assert!(matches!(moved, Err(Error::Exclusive { .. })), "{moved:?}");
+}
+
+async fn holder_without_a_majority_is_warned_before_its_deadline<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut all = three::<S>(&TestCluster::new(directory.path())).await;
+    let created = all[0].role(ROLE).create(Placement::Voter).await;
+    created.expect("a quorum decides");
+    let manager = all.remove(holder(&all).await);
+    let held = acquired(&manager).await;
+    for other in all {
+        other.shutdown().await;
+    }
+    let left = held.deadline().expect("it holds").since(manager.now());
+    assert_eq!(poll_once(held.lost_within(left / 2)).await, None);
+    let margin = left - Duration::from_millis(200);
+    with_timeout(&S::default(), "the warning", held.lost_within(margin)).await;
+    let left = held
+        .deadline()
+        .expect("it still holds")
+        .since(manager.now());
+    assert!(left <= margin, "{left:?}");
 }

@@ -18,8 +18,8 @@ use std::time::Duration;
 use clap::Args;
 use quorate_tokio::id::{Epoch, RoleName};
 use quorate_tokio::{
-    Candidate, ClusterEvent, ClusterNetworkManager, DiskError, Error, Events, HeldRole, Placement,
-    RoleHandle, StartError, TokioRuntime, effective_config,
+    Candidate, ClusterEvent, ClusterNetworkManager, DiskError, Error, Events, Placement,
+    RoleHandle, StartError, effective_config,
 };
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Deserializer, de};
@@ -81,32 +81,40 @@ fn time<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Duration, D::
     duration(&String::deserialize(from)?).map_err(de::Error::custom)
 }
 
-/// Reads and checks the settings of the agent whose home this is.
-fn settings(home: &Path) -> Result<Settings> {
-    let file = home.join(FILE);
-    let in_file = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
-    let text = std::fs::read_to_string(&file).map_err(|error| in_file(&error))?;
-    let settings: Settings = toml::from_str(&text).map_err(|error| in_file(&error))?;
-    let config: toml::Table = toml::from_str(&effective_config(home)?)?;
-    let lease = duration(config["control"]["role_lease"].as_str().unwrap_or_default())?;
-    for (role, hooks) in &settings.roles {
-        let problem = match RoleName::new(role) {
-            Err(error) => error.to_string(),
-            Ok(_) if hooks.lost.is_empty() => "`lost` is empty, so nothing stops it".to_owned(),
-            Ok(_) if hooks.stops_within > lease * 3 / 4 => {
-                "stops_within needs a control.role_lease a third longer".to_owned()
-            }
-            Ok(_) => continue,
-        };
-        return Err(in_file(&format!("{role}: {problem}")).into());
+impl Settings {
+    /// Reads the settings of the agent whose home this is.
+    fn read(home: &Path) -> Result<Settings> {
+        let text = std::fs::read_to_string(home.join(FILE)).map_err(|it| in_file(home, it))?;
+        Ok(toml::from_str(&text).map_err(|error| in_file(home, error))?)
     }
-    Ok(settings)
+
+    /// Checks them, with the node's certificate and configuration.
+    fn check(&self, home: &Path) -> Result<()> {
+        let config: toml::Table = toml::from_str(&effective_config(home)?)?;
+        let lease = duration(config["control"]["role_lease"].as_str().unwrap_or_default())?;
+        for (role, hooks) in &self.roles {
+            let problem = match RoleName::new(role) {
+                Err(error) => error.to_string(),
+                Ok(_) if hooks.lost.is_empty() => "`lost` is empty, so nothing stops it".to_owned(),
+                Ok(_) if hooks.stops_within > lease * 3 / 4 => {
+                    "stops_within needs a control.role_lease a third longer".to_owned()
+                }
+                Ok(_) => continue,
+            };
+            return Err(in_file(home, format!("{role}: {problem}")).into());
+        }
+        Ok(())
+    }
+}
+
+fn in_file(home: &Path, problem: impl std::fmt::Display) -> String {
+    format!("{}: {problem}", home.join(FILE).display())
 }
 
 /// Checks the settings of the agent, if this home has any.
 pub(crate) fn check(home: &Path) -> Result<()> {
     if home.join(FILE).exists() {
-        settings(home)?;
+        Settings::read(home)?.check(home)?;
     }
     Ok(())
 }
@@ -128,7 +136,7 @@ fn is_executable(program: &str) -> bool {
 pub(crate) async fn run(options: &Options) -> Result<Report> {
     let home = home(options.home.as_ref());
     let _flush = log::start()?;
-    let settings = settings(&home)?;
+    let settings = Settings::read(&home)?;
     let builder = || ClusterNetworkManager::builder(settings.listen).home(home.clone());
     if let Err(error @ StartError::Disk(DiskError::InUse { .. })) = builder().examine().await {
         // Its programs are not ours to stop.
@@ -150,6 +158,8 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
             let _tried = timeout(hooks.stops_within * 2, stop(&hooks, &name, "")).await;
         });
     left.collect::<JoinSet<()>>().join_all().await;
+    // Only now: a certificate may have expired while the program ran.
+    settings.check(&home)?;
     for (role, hooks) in &settings.roles {
         let mut stoppers = hooks.lost.first().into_iter().chain(hooks.kill.first());
         if let Some(program) = stoppers.find(|it| !is_executable(it)) {
@@ -237,7 +247,10 @@ async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
         let end = tokio::select! {
             // A program that must stop already is not started.
             biased;
-            end = must_stop(&manager, &held, hooks.stops_within) => end,
+            () = held.lost_within(hooks.stops_within) => match held.deadline() {
+                Some(_) => End::CutOff,
+                None => End::Lost,
+            },
             false = start(&hooks, &name, &epoch, &mut starting) => End::Failed,
         };
         say(Log::Stdout, &format!("{name} ends here"));
@@ -315,24 +328,6 @@ enum End {
     Lost,
     /// The node has not reached a majority for so long that the role will be lost.
     CutOff,
-}
-
-/// Waits until the role is lost, or will be before the program has stopped.
-async fn must_stop(
-    manager: &ClusterNetworkManager,
-    held: &HeldRole<TokioRuntime>,
-    stops_within: Duration,
-) -> End {
-    while let Some(deadline) = held.deadline() {
-        let left = deadline.since(manager.now()).saturating_sub(stops_within);
-        if left.is_zero() {
-            return End::CutOff;
-        }
-        if timeout(left, held.lost()).await.is_ok() {
-            break;
-        }
-    }
-    End::Lost
 }
 
 /// Whether the command `acquired` succeeded. It leads a process group, and is left in `child` for
