@@ -235,3 +235,45 @@ fn failed_write_leaves_no_file() {
     assert!(!full.expect("a shell").status.success());
     succeeds(new, directory.path());
 }
+
+#[test]
+fn certs_renew_loses_no_serial_number_unnoticed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (out, file) = (directory.path(), directory.path().join("n2/node.pem"));
+    succeeds("new --cluster demo --nodes 2", out);
+    let other = || fs::read(out.join("n1/node.pem")).expect("readable");
+    let (before, valid) = (other(), fs::read_to_string(&file).expect("readable"));
+    let damaged = valid + "-----BEGIN CERTIFICATE-----\n";
+    fs::write(&file, &damaged).expect("there is room");
+    assert!(fails("renew", out).contains("n2/node.pem"));
+    assert_eq!(
+        (fs::read_to_string(&file).ok(), other()),
+        (Some(damaged), before)
+    );
+    let shown = fails("show", out);
+    assert!(shown.contains("n1.demo.quorate") && shown.contains("n2/node.pem"));
+    fs::remove_file(&file).expect("it exists");
+    assert!(succeeds("renew n2", out).contains("stays valid"));
+}
+
+#[test]
+fn authority_that_is_appended_without_a_line_break_is_refused() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let home = directory.path().join("n1");
+    succeeds("new --cluster demo --nodes 1", directory.path());
+    let authority = fs::read_to_string(home.join(CA_FILE)).expect("readable");
+    fs::write(home.join(CA_FILE), authority.trim_end().repeat(2)).expect("there is room");
+    let error = quorate_tokio::Identity::load(&home).expect_err("one would be ignored");
+    assert!(error.to_string().contains("line breaks"), "{error}");
+}
+
+#[test]
+fn key_of_another_authority_is_named() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [ours, other] = ["ours", "other"].map(|it| directory.path().join(it));
+    for out in [&ours, &other] {
+        succeeds("new --cluster demo --nodes 1", out);
+    }
+    fs::copy(other.join("ca.key"), ours.join("ca.key")).expect("there is room");
+    assert!(fails("add n2", &ours).contains("ca.key"));
+}

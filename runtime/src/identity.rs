@@ -272,6 +272,12 @@ pub(crate) fn certificates(
     bytes: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let wrong = |error| pem_error(file, "certificate", &error);
+    // `cat` makes this of a file without a last line break. The parser would skip the second one.
+    const JOINED: &[u8] = b"----------BEGIN";
+    if bytes.windows(JOINED.len()).any(|it| it == JOINED) {
+        let line = JOINED.to_vec();
+        return Err(wrong(pem::Error::IllegalSectionStart { line }));
+    }
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
     let found = found.map_err(wrong)?;
     if found.is_empty() {

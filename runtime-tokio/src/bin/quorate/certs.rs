@@ -153,7 +153,13 @@ fn new(out: &Path, cluster: &ClusterId, nodes: u64, days: u32) -> Result<String>
         } else {
             JOINS
         };
-        make_home(out, &authority, &Holder::Node(*node), config, days)?;
+        // `add` cannot finish this: its nodes do not bootstrap.
+        make_home(out, &authority, &Holder::Node(*node), config, days).map_err(|error| {
+            let out = out.display();
+            format!(
+                "{error}\nDelete the CA and the nodes that this has made in {out}, and repeat it"
+            )
+        })?;
     }
     Ok(format!(
         "{}: this key can add members to the cluster {cluster}. No node needs it.\n{}",
@@ -184,14 +190,26 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     let sign = |holder: &Holder| {
         let home = out.join(holder.to_string());
         let key = read_key(&home.join(KEY_FILE))?;
-        Ok((home, authority.certificate(holder, &key, days)?))
+        let serial = serial_in(&home)?;
+        Ok((home, serial, authority.certificate(holder, &key, days)?))
     };
     let signed: Vec<_> = holders.iter().map(sign).collect::<Result<_>>()?;
-    let mut renewed = Vec::new();
-    for (home, certificate) in signed {
-        keep_replaced(&home)?;
-        // A crash leaves the old certificate or the new one.
+    let (mut renewed, mut notes) = (Vec::new(), String::new());
+    for (home, serial, certificate) in signed {
         let (file, next) = (home.join(CERTIFICATE_FILE), home.join("node.pem.new"));
+        if let Some(serial) = serial {
+            let copy = home.join(format!("{REPLACED}{}.pem", serial.replace(':', "")));
+            let copied = fs::copy(&file, &copy);
+            copied.map_err(|error| format!("cannot write {}: {error}", copy.display()))?;
+        } else {
+            writeln!(
+                notes,
+                "{} was missing. That certificate stays valid, and `show` cannot list it for a \
+                 revocation.",
+                file.display()
+            )?;
+        }
+        // A crash leaves the old certificate or the new one.
         let replaced = fs::write(&next, certificate).and_then(|()| fs::rename(&next, &file));
         replaced.map_err(|error| format!("cannot write {}: {error}", file.display()))?;
         renewed.push(file);
@@ -201,34 +219,36 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     }
     Ok(format!(
         "{}: copy each over the old one; the keys are the same. A running node takes it within \
-         seconds.\n",
+         seconds.\n{notes}",
         list(renewed.into_iter())
     ))
 }
 
-/// Copies the certificate of a home directory before it is replaced.
-fn keep_replaced(home: &Path) -> Result<()> {
+/// The serial number of the certificate in a home directory; `None` if it has no such file.
+fn serial_in(home: &Path) -> Result<Option<String>> {
     let file = home.join(CERTIFICATE_FILE);
-    // `renew` also replaces a certificate that is lost or damaged.
-    if let Some(old) = Certificate::read(&file).unwrap_or_default().first() {
-        let copy = home.join(format!("{REPLACED}{}.pem", old.serial.replace(':', "")));
-        let copied = fs::copy(&file, &copy);
-        copied.map_err(|error| format!("cannot write {}: {error}", copy.display()))?;
+    if !file.exists() {
+        return Ok(None);
     }
-    Ok(())
+    let certificates = Certificate::read(&file).map_err(|error| {
+        format!(
+            "{error}\nA copy of that certificate may still be in use, and only its serial number \
+             can revoke it: put the file back from its host, or move it away"
+        )
+    })?;
+    Ok(certificates.into_iter().next().map(|it| it.serial))
 }
 
-/// The files of the replaced certificates in a home directory that have not expired.
+/// The files of the replaced certificates in a home directory, except those that have expired.
 fn replaced_in(home: &Path) -> Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    for name in names_in(home)?.iter().filter(|it| it.starts_with(REPLACED)) {
-        let file = home.join(name);
-        let is_valid = |it: &Certificate| it.valid_until >= SystemTime::now();
-        if Certificate::read(&file)?.first().is_some_and(is_valid) {
-            files.push(file);
-        }
-    }
-    Ok(files)
+    let is_over = |it: &Certificate| it.valid_until < SystemTime::now();
+    let has_expired =
+        |file: &PathBuf| Certificate::read(file).is_ok_and(|all| all.first().is_some_and(is_over));
+    let names = names_in(home)?.into_iter();
+    let files = names
+        .filter(|it| it.starts_with(REPLACED))
+        .map(|it| home.join(it));
+    Ok(files.filter(|file| !has_expired(file)).collect())
 }
 
 fn show(out: &Path) -> Result<String> {
@@ -248,13 +268,20 @@ fn show(out: &Path) -> Result<String> {
         )
         .into());
     }
-    let mut text = String::new();
+    // One damaged file must not hide the other serial numbers.
+    let (mut text, mut problems) = (String::new(), String::new());
     for file in files {
-        for certificate in Certificate::read(&file)? {
-            describe(&mut text, &file, &certificate)?;
+        match Certificate::read(&file) {
+            Ok(all) => all
+                .iter()
+                .try_for_each(|it| describe(&mut text, &file, it))?,
+            Err(error) => writeln!(problems, "{error}")?,
         }
     }
-    Ok(text)
+    match problems.is_empty() {
+        true => Ok(text),
+        false => Err(format!("{problems}\n{}", text.trim_end()).into()),
+    }
 }
 
 fn describe(text: &mut String, file: &Path, certificate: &Certificate) -> Result<()> {
@@ -366,7 +393,10 @@ impl Authority {
         ];
         let signed = params.signed_by(key, &self.issuer)?.pem();
         let key = key.serialize_pem();
-        Identity::from_pem(self.pem.as_bytes(), signed.as_bytes(), key.as_bytes())?;
+        let checked = Identity::from_pem(self.pem.as_bytes(), signed.as_bytes(), key.as_bytes());
+        checked.map_err(|error| {
+            format!("nodes would refuse it ({error}): does {CA_KEY_FILE} belong to {CA_FILE}?")
+        })?;
         Ok(signed)
     }
 }
@@ -400,13 +430,16 @@ fn make_home(
     let key = KeyPair::generate()?;
     let certificate = authority.certificate(holder, &key, days)?;
     fs::create_dir(&home).map_err(|error| format!("cannot make {}: {error}", home.display()))?;
-    create(&home.join(CA_FILE), &authority.pem, false)?;
-    create(&home.join(CERTIFICATE_FILE), &certificate, false)?;
-    create(&home.join(KEY_FILE), key.serialize_pem(), true)?;
-    if matches!(holder, Holder::Node(_)) {
-        create(&home.join(CONFIG_FILE), config, false)?;
-    }
-    Ok(())
+    let fill = || {
+        create(&home.join(CA_FILE), &authority.pem, false)?;
+        create(&home.join(CERTIFICATE_FILE), &certificate, false)?;
+        create(&home.join(KEY_FILE), key.serialize_pem(), true)?;
+        match holder {
+            Holder::Node(_) => create(&home.join(CONFIG_FILE), config, false),
+            _ => Ok(()),
+        }
+    };
+    fill().inspect_err(|_| drop(fs::remove_dir_all(&home)))
 }
 
 /// Fails if a holder's directory exists. This runs before any write, so nothing is left half done.
