@@ -48,16 +48,23 @@ pub(crate) struct Config {
 
 /// Texts, numbers and truth values, as PostgreSQL reads them.
 fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
-    let text = |value: toml::Value| {
-        value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned)
-    };
-    let values = BTreeMap::<String, toml::Value>::deserialize(from)?;
-    Ok(values
-        .into_iter()
-        .map(|(key, it)| (key, text(it)))
-        .collect())
+    let mut values = Vec::from_iter(toml::Table::deserialize(from)?);
+    let mut texts = BTreeMap::new();
+    while let Some((key, value)) = values.pop() {
+        match value {
+            // TOML reads `auto_explain.log_analyze` as a key in a table.
+            toml::Value::Table(table) => {
+                values.extend(
+                    table
+                        .into_iter()
+                        .map(|(last, it)| (format!("{key}.{last}"), it)),
+                );
+            }
+            toml::Value::String(text) => _ = texts.insert(key, text),
+            other => _ = texts.insert(key, other.to_string()),
+        }
+    }
+    Ok(texts)
 }
 
 /// What a commit waits for.
@@ -117,5 +124,20 @@ impl Config {
 
     pub(crate) fn lease(&self) -> Duration {
         Duration::from_millis(self.lease_ms.unwrap_or(3_000))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameter_of_an_extension_keeps_its_name() {
+        let text = "cluster = '127.0.0.1:1'\nseeds = []\nlisten = '127.0.0.1:2'\ndata = 'main'
+                    [parameters]\npg_stat_statements.max = 9\nwork_mem = '8MB'";
+        let config: Config = toml::from_str(text).unwrap();
+        let expected = [("pg_stat_statements.max", "9"), ("work_mem", "8MB")];
+        let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        assert_eq!(config.parameters, expected.into());
     }
 }

@@ -14,10 +14,29 @@ pub(crate) struct Decisions {
     /// One of these standbys has each row that was acknowledged; nobody knows which. A new primary
     /// has at least as much as every one of them. With none, only the last primary has it all.
     pub(crate) synchronous: BTreeSet<NodeId>,
+    /// The latest checkpoint that the last primary has reported. Data without it is not the data
+    /// that this node had.
+    pub(crate) checkpoint: Option<Checkpoint>,
     /// What operators want of nodes.
     pub(crate) orders: BTreeMap<NodeId, Order>,
     /// The entry that began a pause of the placement of roles, and when that is over.
     pub(crate) pause: Option<(LogIndex, SystemTime)>,
+}
+
+/// The last checkpoint of a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    /// The system identifier, which `initdb` chooses and every copy keeps.
+    pub(crate) system: u64,
+    /// Its place in the write-ahead log, in bytes.
+    pub(crate) position: u64,
+}
+
+impl Checkpoint {
+    /// Whether this is of the same database as `earlier`, and not older.
+    pub(crate) fn follows(self, earlier: Checkpoint) -> bool {
+        self.system == earlier.system && self.position >= earlier.position
+    }
 }
 
 /// What an operator wants of a node.
@@ -37,6 +56,8 @@ pub(crate) enum Decision {
     Promoted(NodeId, Epoch, BTreeSet<NodeId>),
     /// By the primary.
     Synchronous(BTreeSet<NodeId>),
+    /// By the primary.
+    Checkpoint(Checkpoint),
     Order(NodeId, Order),
     /// By the node that had the order.
     Done(NodeId),
@@ -54,9 +75,10 @@ impl StateMachine for Decisions {
         match entry.command {
             Decision::Promoted(node, epoch, synchronous) => {
                 self.primary = Some((node, epoch));
-                self.synchronous = synchronous;
+                (self.synchronous, self.checkpoint) = (synchronous, None);
             }
             Decision::Synchronous(nodes) => self.synchronous = nodes,
+            Decision::Checkpoint(checkpoint) => self.checkpoint = Some(checkpoint),
             Decision::Order(node, order) => self.orders.extend([(node, order)]),
             Decision::Done(node) => self.orders.retain(|it, _| *it != node),
             Decision::Pause(pause) => self.pause = pause,
@@ -64,7 +86,7 @@ impl StateMachine for Decisions {
                 // Another node may have been promoted in the meantime.
                 if self.primary.is_some_and(|(_, last)| last == epoch) {
                     self.primary = Some((node, epoch));
-                    self.synchronous.clear();
+                    (self.synchronous, self.checkpoint) = (BTreeSet::new(), None);
                 }
             }
         }

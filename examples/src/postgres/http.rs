@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_tokio::NodeId;
-use quorate_tokio::id::Epoch;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
@@ -20,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use crate::Failure;
 use crate::decisions::{Decision, Order};
 use crate::node::{Node, State, Status};
+use crate::server::POLL_INTERVAL;
 
 /// Where a node takes orders, in its home directory.
 const SOCKET: &str = "postgres.sock";
@@ -61,7 +61,11 @@ async fn answer_all<S, A>(
 
 /// Gives the node of this directory an order, and returns its answer.
 pub(crate) async fn ask(home: &Path, method: &str, target: &str) -> Result<Value, Failure> {
-    let mut stream = UnixStream::connect(home.join(SOCKET)).await?;
+    let socket = home.join(SOCKET);
+    let mut stream = UnixStream::connect(&socket).await.map_err(|error| {
+        let socket = socket.display();
+        format!("{socket}: {error}. Does this node run, and has it joined its cluster?")
+    })?;
     let request = format!("{method} {target} HTTP/1.1\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = String::new();
@@ -123,12 +127,14 @@ async fn check(node: &Node, path: &str, lag_max: Option<&str>) -> (bool, Value) 
     }
     let decided = node.decided();
     let mut statuses = node.statuses().await;
+    statuses.retain(|it| it.node != own.node);
+    statuses.push(own.clone());
     for it in &mut statuses {
         // A dead primary's last status stays for a while.
         it.is_primary &= decided.primary.is_some_and(|(last, _)| last == it.node);
     }
     let primary = statuses.iter().find(|it| it.is_primary);
-    let lag = primary.map_or(0, |it| it.position.saturating_sub(own.position));
+    let lag = primary.map_or(0, |it| it.position.saturating_sub(own.replayed));
     let is_up = matches!(own.state, State::Running | State::Streaming);
     let is_near = lag_max.is_none_or(|max| bytes(max).is_some_and(|max| lag <= max));
     let is_replica = own.state == State::Streaming && !own.tags.noloadbalance && is_near;
@@ -142,8 +148,17 @@ async fn check(node: &Node, path: &str, lag_max: Option<&str>) -> (bool, Value) 
         "/health" | "/readiness" => is_up,
         "/liveness" | "/patroni" => true,
         "/cluster" => {
-            let member = |it: &Status| describe(it, primary, &decided.synchronous);
-            let members: Vec<Value> = statuses.iter().map(member).collect();
+            let alive = node.manager.get_alive_members().await.unwrap_or_default();
+            let member = |name: NodeId| {
+                let is_alive = alive.iter().any(|it| it.node == name);
+                match statuses.iter().find(|it| it.node == name && is_alive) {
+                    Some(it) => describe(it, primary, &decided.synchronous),
+                    None => json!({ "name": name.to_string(), "role": "", "state": "down" }),
+                }
+            };
+            let mut all = node.others().await.unwrap_or_default();
+            all.insert(node.me);
+            let members: Vec<Value> = all.into_iter().map(member).collect();
             let pause = decided.pause.is_some();
             return (true, json!({ "members": members, "pause": pause }));
         }
@@ -158,7 +173,7 @@ fn describe(it: &Status, primary: Option<&Status>, synchronous: &BTreeSet<NodeId
         false if synchronous.contains(&it.node) => "sync_standby",
         false => "replica",
     };
-    let lag = primary.map(|primary| primary.position.saturating_sub(it.position));
+    let lag = primary.map(|primary| primary.position.saturating_sub(it.replayed));
     json!({
         "name": it.node.to_string(),
         "role": role,
@@ -199,6 +214,10 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
             if named == Some(primary.node) {
                 return Err(format!("{} is the primary already", primary.node).into());
             }
+            let is_barred = |it: &Status| Some(it.node) == named && it.tags.priority() == 0;
+            if node.statuses().await.iter().any(is_barred) {
+                return Err("its tags say that it never becomes the primary".into());
+            }
             (primary.node, Order::SwitchOver(named))
         }
         "/failover" => return node.accept_loss(named.ok_or("which node?")?).await,
@@ -223,13 +242,18 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
         changes.next().await;
     }
     if path == "/switchover" {
-        let is_old = |primary: Option<(NodeId, Epoch)>| primary.is_none_or(|it| it.1 <= epoch);
+        // The log names a new primary before it is promoted.
+        let has_moved = async || {
+            let new = node.decided().primary.filter(|(_, since)| *since > epoch);
+            let serves = |it: &Status| it.is_primary && new.is_some_and(|new| new.0 == it.node);
+            node.statuses().await.iter().any(serves)
+        };
         let moved = async {
-            while is_old(node.decided().primary) {
-                changes.next().await;
+            while !has_moved().await {
+                sleep(POLL_INTERVAL).await;
             }
         };
-        let late = |_| "the old primary is still there; its log says why";
+        let late = |_| "there is no new primary yet; see `list` and the logs of the nodes";
         timeout(2 * REQUEST_TIMEOUT, moved).await.map_err(late)?;
     }
     Ok(())
@@ -242,8 +266,15 @@ pub(crate) fn table(cluster: &Value) -> String {
     for it in cluster["members"].as_array().into_iter().flatten() {
         let word = |key: &str| it[key].as_str().unwrap_or("").to_owned();
         let (name, role, state) = (word("name"), word("role"), word("state"));
-        let address = format!("{}:{}", word("host"), it["port"]);
-        let (timeline, lag) = (it["timeline"].to_string(), it["lag"].to_string());
+        let number = |key: &str| it[key].as_u64().map_or(String::new(), |it| it.to_string());
+        let address = it["port"]
+            .as_u64()
+            .map(|port| format!("{}:{port}", word("host")));
+        let (address, timeline, lag) = (
+            address.unwrap_or_default(),
+            number("timeline"),
+            number("lag"),
+        );
         let _ = write!(
             text,
             "\n{name:<6}{role:<14}{state:<11}{address:<22}{timeline:>4}{lag:>12}"

@@ -13,6 +13,7 @@ mod server;
 mod watchdog;
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,8 +80,15 @@ enum Command {
     },
 }
 
-fn main() -> Result<(), Failure> {
-    let Arguments { home, command } = Arguments::parse();
+fn main() -> ExitCode {
+    let Err(error) = execute(Arguments::parse()) else {
+        return ExitCode::SUCCESS;
+    };
+    eprintln!("quorate-postgres: {error}");
+    ExitCode::FAILURE
+}
+
+fn execute(Arguments { home, command }: Arguments) -> Result<(), Failure> {
     if let Command::Watchdog { until, program } = command {
         return Ok(watchdog::run(until, &program)?);
     }

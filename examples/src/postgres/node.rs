@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Failure;
 use crate::config::{Config, Synchronous, Tags};
 use crate::decisions::{Decision, Decisions, Order};
-use crate::server::{POLL_INTERVAL, Server};
+use crate::server::{POLL_INTERVAL, Server, ServerStatus};
 
 pub(crate) const ROLE: &str = "postgres/primary";
 /// The key under which a node publishes the status of its PostgreSQL.
@@ -68,11 +68,20 @@ pub(crate) struct Status {
     pub(crate) is_primary: bool,
     pub(crate) state: State,
     pub(crate) position: u64,
+    /// How much of that queries see.
+    pub(crate) replayed: u64,
     pub(crate) timeline: u64,
     /// Others can be rewound to it: it has had a checkpoint since it was promoted.
     pub(crate) is_source: bool,
     pub(crate) pending_restart: bool,
     pub(crate) tags: Tags,
+}
+
+impl Status {
+    pub(crate) fn update(&mut self, server: &ServerStatus) {
+        (self.position, self.replayed) = (server.position, server.replayed);
+        (self.timeline, self.pending_restart) = (server.timeline, server.pending_restart);
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +120,7 @@ impl Node {
             is_primary: false,
             state: State::Stopped,
             position: 0,
+            replayed: 0,
             timeline: 0,
             is_source: false,
             pending_restart: false,
@@ -160,10 +170,13 @@ impl Node {
         }
     }
 
-    /// All nodes but this one.
+    /// All nodes but this one, and those that were removed.
     pub(crate) async fn others(&self) -> Result<BTreeSet<NodeId>, Failure> {
         let members = self.manager.get_cluster_members().await?;
-        let members = members.iter().map(|member| member.node);
+        let members = members
+            .iter()
+            .filter(|it| it.state != quorate_tokio::State::Left);
+        let members = members.map(|member| member.node);
         let voters = self.manager.status().await?.voters;
         let all = voters.iter().chain(members);
         Ok(all.filter(|it| *it != self.me).collect())
@@ -174,6 +187,18 @@ impl Node {
         let mut decided = decided.unwrap_or_default();
         decided.pause = decided.pause.filter(|(_, end)| SystemTime::now() < *end);
         decided
+    }
+
+    /// Whether this node was the last primary, and now has other data than it had then.
+    pub(crate) async fn has_replaced_data(&self, decided: &Decisions) -> bool {
+        let was_last = decided.primary.is_some_and(|(last, _)| last == self.me);
+        match decided
+            .checkpoint
+            .filter(|_| was_last && self.server.has_data())
+        {
+            Some(reported) => !self.server.has_data_after(reported).await,
+            None => false,
+        }
     }
 
     /// Has the cluster decide something that only the holder of the role may.
@@ -203,7 +228,7 @@ impl Node {
             let is_published = published.as_ref().is_some_and(|old: &Status| {
                 let mut new = status.clone();
                 if at.elapsed() < PUBLISH_INTERVAL {
-                    new.position = old.position;
+                    (new.position, new.replayed) = (old.position, old.replayed);
                 }
                 new == *old
             });
@@ -280,7 +305,9 @@ impl Node {
         }
         let (mut position, is_standby) = (None, self.server.is_standby());
         let timeline = || self.server.newest_timeline();
-        if self.server.runs() {
+        if self.has_replaced_data(&self.decided()).await {
+            // That is no better than a lost disk.
+        } else if self.server.runs() {
             let server = self.server.inspect().await?;
             if !server.is_complete {
                 return Err("it still reads its own log".into());
@@ -388,9 +415,13 @@ impl Node {
             if server.is_streaming {
                 it.state = State::Streaming;
             }
-            (it.position, it.timeline) = (server.position, server.timeline);
-            it.pending_restart = server.pending_restart;
+            it.update(&server);
         });
+        if decided.pause.is_none() && self.server.needs_higher_limits(&server).await? {
+            eprintln!("restarts PostgreSQL with the higher limits of the primary");
+            self.server.stop().await;
+            return Ok(());
+        }
         self.follow_up(&decided).await
     }
 
@@ -452,7 +483,8 @@ impl Node {
             self.server.stop().await;
             let rewound = match self.server.may_rewind() {
                 true => self.server.rewind(primary.server).await,
-                false => Err("rewinding would not help".into()),
+                false if self.server.has_data() => Err("rewinding would not help".into()),
+                false => Err("this node has no data".into()),
             };
             if let Err(error) = rewound {
                 eprintln!("copies {}: {error}", primary.node);
@@ -504,6 +536,7 @@ impl Node {
     /// What is done now and then.
     pub(crate) async fn follow_up(&self, decided: &Decisions) -> Result<(), Failure> {
         let status = self.manager.status().await?;
+        self.server.reload_certificates().await;
         self.server.keep_slots(&self.others().await?).await?;
         // A leader that outlives the primary knows when that one's lease ends.
         let is_primary = decided.primary.is_some_and(|(node, _)| node == self.me);

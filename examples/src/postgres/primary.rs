@@ -39,6 +39,9 @@ const ABSENCE: Duration = Duration::from_secs(1);
 /// A holder that cannot be promoted for this long offers the role to the last primary.
 const RETURN_AFTER: Duration = Duration::from_secs(5);
 
+const REPLACED: &str =
+    "its data is another database or an older copy, not what it had as the primary";
+
 /// What commits wait for.
 struct Waiting {
     /// For any of these, in PostgreSQL.
@@ -139,6 +142,9 @@ impl Node {
                 Verdict::Wait(why) if why == last_reason => {}
                 Verdict::Wait(why) => {
                     eprintln!("holds the role, and waits: {why}");
+                    if self.has_replaced_data(&self.decided()).await {
+                        eprintln!("{REPLACED}");
+                    }
                     last_reason = why;
                 }
             }
@@ -230,7 +236,8 @@ impl Node {
         let others = self.others().await?;
         let last = decided.primary.map(|(node, _)| node);
         let is_asynchronous = self.config.synchronous == Synchronous::Off;
-        let has_all = last == Some(self.me) && self.server.has_data();
+        let is_replaced = self.has_replaced_data(&decided).await;
+        let has_all = last == Some(self.me) && self.server.has_data() && !is_replaced;
         let needed = match last {
             // Any of them may have a database from before.
             None => others.clone(),
@@ -357,6 +364,9 @@ impl Node {
                     self.stop_for_successor(to, &waiting.logged).await?;
                     return Ok(Some(to));
                 }
+                if self.has_replaced_data(&decided).await {
+                    return Err(REPLACED.into());
+                }
                 eprintln!("PostgreSQL has ended, and starts again");
                 let until = self.until(held).ok_or("the role is lost")?;
                 self.server.start(Some(until)).await?;
@@ -461,10 +471,12 @@ impl Node {
             last_seen,
         } = waiting;
         let server = self.server.inspect().await?;
-        self.change(|it| {
-            (it.position, it.timeline) = (server.position, server.timeline);
-            it.pending_restart = server.pending_restart;
-        });
+        self.change(|it| it.update(&server));
+        // In a pause an operator may run another database here.
+        if self.server.runs() && self.decided().checkpoint != Some(server.checkpoint) {
+            let checkpoint = Decision::Checkpoint(server.checkpoint);
+            self.decide(epoch, checkpoint).await?;
+        }
         if self.config.synchronous == Synchronous::Off {
             return Ok(());
         }

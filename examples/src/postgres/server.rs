@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorate_tokio::NodeId;
+use rustix::process::{Pid, test_kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::{Mutex, watch};
@@ -18,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::Failure;
 use crate::config::Config;
+use crate::decisions::Checkpoint;
 
 /// The user of PostgreSQL by which nodes replicate. Only certificates of nodes are let in.
 const USER: &str = "quorate";
@@ -37,6 +39,15 @@ max_slot_wal_keep_size = '8GB'
 min_wal_size = '80MB'
 max_wal_size = '1GB'
 ";
+/// The settings that must be at least as high on a standby as on its primary, with the names under
+/// which `pg_controldata` shows those of the primary.
+const LIMITS: [(&str, &str); 5] = [
+    ("max_connections", "max_connections setting"),
+    ("max_worker_processes", "max_worker_processes setting"),
+    ("max_wal_senders", "max_wal_senders setting"),
+    ("max_prepared_transactions", "max_prepared_xacts setting"),
+    ("max_locks_per_transaction", "max_locks_per_xact setting"),
+];
 /// Who may connect, written anew at each start.
 const HBA: &str = "pg_hba.conf";
 /// How long a question to the own PostgreSQL may take.
@@ -60,6 +71,12 @@ pub(crate) struct Server {
     receiver: AtomicU32,
     /// The data was rewound, and nothing was received since.
     is_rewound: AtomicBool,
+    /// PostgreSQL was started with higher [`LIMITS`] than those of its configuration.
+    has_raised_limits: AtomicBool,
+    /// Its replay was paused at the last call of [`Server::needs_higher_limits`].
+    was_paused: AtomicBool,
+    /// When the files of the certificate were changed, as of the last reload for their sake.
+    certificates: Mutex<[Option<SystemTime>; 3]>,
     /// The node stops, so PostgreSQL must not start again.
     pub(crate) is_retired: AtomicBool,
     runs: watch::Sender<bool>,
@@ -79,7 +96,11 @@ pub(crate) struct ServerStatus {
     pub(crate) is_complete: bool,
     /// How far its write-ahead log goes, in bytes.
     pub(crate) position: u64,
+    /// How much of that queries see.
+    pub(crate) replayed: u64,
+    pub(crate) is_replay_paused: bool,
     pub(crate) timeline: u64,
+    pub(crate) checkpoint: Checkpoint,
     /// The process that receives from a primary, or tries to.
     pub(crate) receiver: Option<u32>,
     /// It was there at the last inspection already. One that finds nothing ends within
@@ -96,7 +117,11 @@ const SERVER_STATUS: &str = "SELECT NOT r OR pg_last_wal_receive_lsn() IS NOT NU
                             (SELECT timeline_id FROM pg_control_checkpoint()))
        ELSE ('x' || left(pg_walfile_name(pg_current_wal_flush_lsn()), 8))::bit(32)::int END,
   (SELECT pid FROM pg_stat_wal_receiver),
-  EXISTS (SELECT FROM pg_settings WHERE pending_restart)
+  EXISTS (SELECT FROM pg_settings WHERE pending_restart),
+  CASE WHEN r THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END - '0/0',
+  CASE WHEN r THEN pg_is_wal_replay_paused() END,
+  (SELECT system_identifier FROM pg_control_system()),
+  (SELECT checkpoint_lsn - '0/0' FROM pg_control_checkpoint())
   FROM pg_is_in_recovery() r;";
 
 /// Whether the names that [`Server::set`] gives are in force.
@@ -115,6 +140,9 @@ impl Server {
             session: Mutex::new(None),
             receiver: AtomicU32::new(0),
             is_rewound: AtomicBool::new(false),
+            has_raised_limits: AtomicBool::new(false),
+            was_paused: AtomicBool::new(false),
+            certificates: Mutex::default(),
             is_retired: AtomicBool::new(false),
             runs: watch::Sender::new(false),
         }
@@ -164,10 +192,16 @@ impl Server {
     /// accepts connections.
     pub(crate) async fn start(self: &Arc<Self>, until: Option<u64>) -> Result<(), Failure> {
         self.stop_unmanaged().await?;
+        self.adopt()?;
+        // If PostgreSQL cannot tell its settings, its start says why.
+        let limits = match until {
+            Some(_) => Vec::new(),
+            None => self.missing_limits().await.unwrap_or_default(),
+        };
         if self.is_retired.load(Ordering::SeqCst) {
             return Err("the node stops".into());
         }
-        self.adopt()?;
+        (self.has_raised_limits).store(!limits.is_empty(), Ordering::SeqCst);
         let signal = self.file("standby.signal");
         match until {
             Some(_) => remove(&signal)?,
@@ -178,7 +212,7 @@ impl Server {
         watchdog.args(["watchdog", &until.unwrap_or(0).to_string()]);
         watchdog.arg(self.config.programs.join("postgres"));
         watchdog.arg("-D").arg(&self.config.data);
-        for setting in self.fixed_settings() {
+        for setting in self.fixed_settings().into_iter().chain(limits) {
             watchdog.args(["-c", &setting]);
         }
         let mut watchdog = watchdog.stdin(Stdio::piped()).spawn()?;
@@ -199,10 +233,49 @@ impl Server {
         Err("PostgreSQL has ended at its start; its log says why".into())
     }
 
-    /// Whether PostgreSQL has written that it accepts connections.
+    /// Whether PostgreSQL has written that it accepts connections, and has not been killed since.
     pub(crate) fn accepts(&self) -> bool {
         let written = fs::read_to_string(self.file("postmaster.pid")).unwrap_or_default();
-        written.lines().nth(7).map(str::trim) == Some("ready")
+        let pid = written.lines().next().and_then(|it| it.parse().ok());
+        let pid = pid.filter(|it| *it > 0).and_then(Pid::from_raw);
+        let is_ready = written.lines().nth(7).map(str::trim) == Some("ready");
+        is_ready && pid.is_some_and(|pid| test_kill_process(pid).is_ok())
+    }
+
+    /// The [`LIMITS`] that are higher on the primary, with its values: `max_connections=200`.
+    /// Without them a standby does not start, or pauses its replay and ends when it is promoted.
+    async fn missing_limits(&self) -> Result<Vec<String>, Failure> {
+        let (control, mut missing) = (self.control().await?, Vec::new());
+        for (name, key) in LIMITS {
+            let own = if self.runs() {
+                self.ask(&format!("SHOW {name};")).await?.concat().concat()
+            } else {
+                let output = self.program("postgres").args(["-C", name]).output().await?;
+                String::from_utf8(output.stdout)?
+            };
+            let needed: u64 = value_in(&control, key)?.parse()?;
+            if own.trim().parse::<u64>()? < needed {
+                missing.push(format!("{name}={needed}"));
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Whether a standby has just paused its replay because the primary has raised a limit.
+    pub(crate) async fn needs_higher_limits(&self, status: &ServerStatus) -> Result<bool, Failure> {
+        let is_new = status.is_replay_paused && !self.was_paused.load(Ordering::SeqCst);
+        let needs = is_new && !self.missing_limits().await?.is_empty();
+        (self.was_paused).store(status.is_replay_paused && !needs, Ordering::SeqCst);
+        Ok(needs)
+    }
+
+    /// Has PostgreSQL load the node's certificate again if that has changed.
+    pub(crate) async fn reload_certificates(&self) {
+        let changed = |name| fs::metadata(self.home.join(name)).ok()?.modified().ok();
+        let changed = ["node.pem", "node.key", "ca.pem"].map(changed);
+        if std::mem::replace(&mut *self.certificates.lock().await, changed) != changed {
+            self.order("reload").await;
+        }
     }
 
     /// Settings that cannot change while PostgreSQL runs.
@@ -452,9 +525,21 @@ impl Server {
 
     /// How far the write-ahead log of a stopped primary goes, in bytes.
     pub(crate) async fn end(&self) -> Result<u64, Failure> {
+        end_of(&self.control().await?)
+    }
+
+    /// Whether the data is that of the server that has reported this checkpoint: no other database,
+    /// and no backup.
+    pub(crate) async fn has_data_after(&self, reported: Checkpoint) -> bool {
+        let own = self.control().await.and_then(|it| checkpoint_of(&it));
+        own.is_ok_and(|own| own.follows(reported)) && !self.file("backup_label").exists()
+    }
+
+    /// What `pg_controldata` prints.
+    async fn control(&self) -> Result<String, Failure> {
         let mut program = self.program("pg_controldata");
         let output = program.env("LC_ALL", "C").output().await?;
-        end_of(&String::from_utf8_lossy(&output.stdout))
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     /// The newest timeline of which there is any write-ahead log. A standby that follows nobody
@@ -469,8 +554,21 @@ impl Server {
     pub(crate) async fn inspect(&self) -> Result<ServerStatus, Failure> {
         let rows = self.ask(SERVER_STATUS).await?;
         let row = rows.first().map(Vec::as_slice);
-        let Some([complete, position, timeline, receiver, pending]) = row else {
-            return Err("one row of five columns was expected".into());
+        let Some(
+            [
+                complete,
+                position,
+                timeline,
+                receiver,
+                pending,
+                replayed,
+                paused,
+                system,
+                checkpoint,
+            ],
+        ) = row
+        else {
+            return Err("one row of nine columns was expected".into());
         };
         let receiver = receiver.parse().ok();
         let last = self.receiver.swap(receiver.unwrap_or(0), Ordering::SeqCst);
@@ -479,10 +577,17 @@ impl Server {
         Ok(ServerStatus {
             is_complete: complete == "t",
             position: position.parse().unwrap_or(0),
+            replayed: replayed.parse().unwrap_or(0),
+            is_replay_paused: paused == "t",
             timeline: timeline.parse().unwrap_or(0),
+            checkpoint: Checkpoint {
+                // SQL shows it with a sign, `pg_controldata` without.
+                system: system.parse::<i64>()?.cast_unsigned(),
+                position: checkpoint.parse()?,
+            },
             receiver,
             is_streaming,
-            pending_restart: pending == "t",
+            pending_restart: pending == "t" || self.has_raised_limits.load(Ordering::SeqCst),
         })
     }
 
@@ -632,17 +737,32 @@ fn without_own(text: &str) -> String {
     lines.filter(|line| !is_own(line)).collect()
 }
 
-/// Reads the answer of `pg_controldata`. Only an orderly end writes a last checkpoint.
+/// A value in the answer of `pg_controldata`.
+fn value_in<'a>(control: &'a str, key: &str) -> Result<&'a str, Failure> {
+    let value = (control.lines()).find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
+    Ok((value.ok_or_else(|| format!("pg_controldata shows no \"{key}\""))?).trim())
+}
+
+fn checkpoint_of(control: &str) -> Result<Checkpoint, Failure> {
+    let system = value_in(control, "Database system identifier")?.parse()?;
+    let position = checkpoint_position(control)?;
+    Ok(Checkpoint { system, position })
+}
+
+fn checkpoint_position(control: &str) -> Result<u64, Failure> {
+    let place = value_in(control, "Latest checkpoint location")?.split_once('/');
+    let (high, low) = place.ok_or("pg_controldata shows no checkpoint")?;
+    Ok(u64::from_str_radix(high, 16)? << 32 | u64::from_str_radix(low, 16)?)
+}
+
+/// Where the write-ahead log ends. Only an orderly end writes a last checkpoint.
 fn end_of(control: &str) -> Result<u64, Failure> {
-    let value = |key| control.lines().find_map(|line| line.strip_prefix(key));
-    if value("Database cluster state:").map(str::trim) != Some("shut down") {
+    if value_in(control, "Database cluster state")? != "shut down" {
         return Err(
             "PostgreSQL has crashed: start and stop it once, so that its end is known".into(),
         );
     }
-    let place = value("Latest checkpoint location:").and_then(|it| it.trim().split_once('/'));
-    let (high, low) = place.ok_or("pg_controldata shows no checkpoint")?;
-    Ok(u64::from_str_radix(high, 16)? << 32 | u64::from_str_radix(low, 16)?)
+    checkpoint_position(control)
 }
 
 /// That of a segment of the write-ahead log: `TTTTTTTTSSSSSSSSSSSSSSSS`. The history of a timeline
