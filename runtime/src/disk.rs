@@ -453,21 +453,23 @@ impl Files {
             TryLockError::WouldBlock => io::ErrorKind::ResourceBusy.into(),
             TryLockError::Error(error) => error,
         })?;
-        let mut names = BTreeSet::new();
-        for entry in std::fs::read_dir(&directory)? {
-            let name = entry?.file_name().into_string().unwrap_or_default();
-            if Segment::parse_name(&name).is_some() {
-                names.insert(name);
-            }
-        }
-        Ok(Files {
-            entries: open_directory(&directory)?,
+        // From here on, an error releases the lock.
+        let mut files = Files {
             directory,
+            entries: None,
             lock,
-            names,
+            names: BTreeSet::new(),
             last: None,
             next: None,
-        })
+        };
+        for entry in std::fs::read_dir(&files.directory)? {
+            let name = entry?.file_name().into_string().unwrap_or_default();
+            if Segment::parse_name(&name).is_some() {
+                files.names.insert(name);
+            }
+        }
+        files.entries = open_directory(&files.directory)?;
+        Ok(files)
     }
 
     fn read(&self) -> io::Result<Vec<Segment>> {

@@ -86,13 +86,15 @@ impl<S: Runtime> Endpoints<S> {
         }
         match request.path.as_str() {
             "/" => Response::text("text/html; charset=utf-8", PAGE.as_str()),
-            "/metrics" => {
-                let members = view.map_or(&[][..], |view| &view.members);
-                let links = view.map_or(&[][..], |view| &view.links);
-                let metrics = Metrics::of(&self.context);
-                let text = exposition::render(&metrics, members, links);
-                Response::text("text/plain; version=0.0.4; charset=utf-8", text)
-            }
+            // A leader that hangs must not go on exporting that it leads.
+            "/metrics" => match fresh(now, view) {
+                Ok(view) => {
+                    let metrics = Metrics::of(&self.context);
+                    let text = exposition::render(&metrics, &view.members, &view.links);
+                    Response::text("text/plain; version=0.0.4; charset=utf-8", text)
+                }
+                Err(reason) => Response::problem(503, &reason),
+            },
             "/members" => match fresh(now, view) {
                 Ok(view) => {
                     let members: Vec<Value> =
@@ -275,7 +277,9 @@ fn links(view: &PublishedView) -> Vec<[u64; 4]> {
         let latency = u64::try_from(link.latency.average.as_micros()).unwrap_or(u64::MAX);
         [me.0, link.node.0, u64::from(link.quality / 10), latency]
     });
-    let others = view.links_of_others.iter().filter(|(from, _)| *from != me);
+    let live = view.members.iter().filter(|it| it.state.is_live());
+    let live = BTreeSet::from_iter(live.map(|it| it.node).filter(|it| *it != me));
+    let others = (view.links_of_others.iter()).filter(|(from, _)| live.contains(from));
     let others = others.map(|(from, link)| {
         let latency = u64::from(link.latency) * 10;
         [from.0, link.node.0, u64::from(link.quality), latency]

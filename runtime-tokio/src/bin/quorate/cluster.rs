@@ -26,9 +26,10 @@ const STALL_NOTICED: Duration = STALL_TIMEOUT.saturating_add(Duration::from_mill
 /// Whom to ask, and as whom.
 #[derive(Args)]
 pub(crate) struct Target {
-    /// Where a node of the cluster listens, such as 10.0.0.1:7000.
-    #[arg(value_parser = address)]
-    node: SocketAddr,
+    /// Where a node of the cluster listens, such as 10.0.0.1:7000. All addresses of a host name are
+    /// tried.
+    #[arg(value_parser = resolve)]
+    node: Resolved,
     /// The directory of your certificate, such as certs/operator-anna. Default: $QUORATE_HOME, or
     /// ./quorate.
     #[arg(long, value_name = "DIRECTORY")]
@@ -114,12 +115,20 @@ pub(crate) struct LevelOptions {
     raise: Option<u8>,
 }
 
-/// The first address of a name, or the one that is written.
-fn address(text: &str) -> std::result::Result<SocketAddr, String> {
-    let mut found = text.to_socket_addrs().map_err(|error| error.to_string())?;
-    found
-        .next()
-        .ok_or_else(|| "the name has no address".to_owned())
+/// An address or a host name with a port, as it was written, and its addresses: at least one.
+#[derive(Clone)]
+struct Resolved {
+    text: String,
+    addresses: Vec<SocketAddr>,
+}
+
+fn resolve(text: &str) -> std::result::Result<Resolved, String> {
+    let addresses = Vec::from_iter(text.to_socket_addrs().map_err(|it| it.to_string())?);
+    if addresses.is_empty() {
+        return Err("the name has no address".to_owned());
+    }
+    let text = text.to_owned();
+    Ok(Resolved { text, addresses })
 }
 
 /// The directory that was named, or the default.
@@ -134,7 +143,7 @@ pub(crate) fn home(named: Option<&PathBuf>) -> PathBuf {
 
 impl Target {
     pub(crate) async fn connect(&self) -> Result<Client> {
-        self.connect_to([self.node]).await
+        self.connect_to(self.node.addresses.clone()).await
     }
 
     /// Connects to other nodes with the same identity.
@@ -198,7 +207,10 @@ pub(crate) async fn status(target: &Target) -> Result<Report> {
         status.applied, status.commit
     )?;
     if let Some(pause) = value["pause"].as_u64() {
-        let end = format!("`quorate pause {} --end {pause}` ends that", target.node);
+        let end = format!(
+            "`quorate pause {} --end {pause}` ends that",
+            target.node.text
+        );
         writeln!(text, "paused   no role, vote or session moves; {end}")?;
     }
     for member in members_of(&value).filter(|it| it["drains"] == true) {
@@ -331,7 +343,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         return Err(format!(
             "{drained} holds roles, and no other node gets them during a pause: end that with \
              `quorate pause {} --end {pause}`, or add --force",
-            options.target.node
+            options.target.node.text
         )
         .into());
     }
@@ -538,5 +550,5 @@ pub(crate) fn node(text: &str) -> std::result::Result<NodeId, String> {
 fn node_at(text: &str) -> std::result::Result<(NodeId, SocketAddr), String> {
     let form = || "write a node and its address like n4@10.0.0.4:7000".to_owned();
     let (name, address) = text.split_once('@').ok_or_else(form)?;
-    Ok((node(name)?, self::address(address)?))
+    Ok((node(name)?, resolve(address)?.addresses[0]))
 }
