@@ -344,3 +344,16 @@ async fn agent_with_an_unusable_certificate_stops_what_its_predecessor_left() {
     cluster.until("it refuses to start", has_refused).await;
     assert!(cluster.file("stopped").exists());
 }
+
+#[tokio::test]
+async fn agent_on_the_home_of_a_running_node_stops_no_program_even_with_a_wrong_configuration() {
+    let cluster = Cluster::new("[1]").await;
+    let roles = WRITER.replace("['true']", "['touch', 'stopped']");
+    let settings = format!("listen = '127.0.0.1:0'\n{roles}");
+    fs::write(cluster.file("n1/agent.toml"), settings).expect("room");
+    fs::write(cluster.file("n1/quorate.toml"), "typo = 1").expect("room");
+    let mut agent = Command::new(QUORATE);
+    (agent.args(["agent", "--home", "n1"])).current_dir(&cluster.directory);
+    assert!(!agent.output().expect("it runs").status.success());
+    assert!(!cluster.file("stopped").exists());
+}

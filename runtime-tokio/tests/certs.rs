@@ -250,8 +250,9 @@ fn certs_renew_loses_no_serial_number_unnoticed() {
         (fs::read_to_string(&file).ok(), other()),
         (Some(damaged), before)
     );
-    let shown = fails("show", out);
-    assert!(shown.contains("n1.demo.quorate") && shown.contains("n2/node.pem"));
+    assert!(fails("show", out).contains("n2/node.pem"));
+    let shown = String::from_utf8(certs("show", out).stdout).expect("text");
+    assert!(shown.contains("n1.demo.quorate"), "{shown}");
     fs::remove_file(&file).expect("it exists");
     assert!(succeeds("renew n2", out).contains("stays valid"));
 }

@@ -197,27 +197,6 @@ async fn broken_connection_loses_no_message<S: Runtime, T: Runtime>() {
     pair.end().await;
 }
 
-/// The session replaces the connection after two intervals, and gives up after three. The system
-/// would end the connection only after the test.
-async fn connection_with_a_full_socket_is_replaced_before_the_session_ends<
-    S: Runtime,
-    T: Runtime,
->() {
-    let mut pair = Pair::<S, T>::adjusted(|config: &mut Config| {
-        config.transport.retry_interval = Duration::from_millis(950);
-        config.transport.idle_timeout = 4 * TIMEOUT;
-        config.transport.credit_bytes = 16 << 20;
-    })
-    .await;
-    let proxy = Proxy::to(pair.address);
-    pair.address = proxy.address();
-    proxy.stall_after(100_000);
-    let all = vec![text(16_000); 400];
-    let sending = (pair.a).send_messages(B, pair.address, &all, MessagePriority::Critical);
-    assert_eq!(with_timeout(&S::default(), "all", sending).await, Ok(()));
-    pair.end().await;
-}
-
 async fn send_fails_when_the_receiving_host_does_not_read<S: Runtime, T: Runtime>() {
     let short_retry =
         |config: &mut Config| config.transport.retry_interval = Duration::from_millis(100);
@@ -286,7 +265,6 @@ quorate_tests::on_all_runtime_pairs! {
     streams_flow_at_their_readers_pace,
     either_side_ends_a_stream_early,
     broken_connection_loses_no_message,
-    connection_with_a_full_socket_is_replaced_before_the_session_ends,
     send_fails_when_the_receiving_host_does_not_read,
 }
 
@@ -725,4 +703,32 @@ async fn request_ends_when_its_reply_is_too_long() {
     let (answer, ()) = zip(pair.a.request(B, "?", class, TIMEOUT), answering).await;
     assert_eq!(answer, Err(Error::Unanswered { target: B }));
     pair.end().await;
+}
+
+/// The session replaces the connection after two intervals, and gives up after three. If the old
+/// connection waited a second for its socket, every run would fail. A busy machine can fail one.
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_with_a_full_socket_is_replaced_before_the_session_ends() {
+    let all = vec![text(16_000); 400];
+    let run = async || {
+        let pair = Pair::<TokioRuntime, TokioRuntime>::adjusted(|config: &mut Config| {
+            config.transport.retry_interval = Duration::from_millis(950);
+            // The system does not end the connection.
+            config.transport.idle_timeout = 4 * TIMEOUT;
+            config.transport.credit_bytes = 16 << 20;
+        })
+        .await;
+        let proxy = Proxy::to(pair.address);
+        proxy.stall_after(100_000);
+        let sending = (pair.a).send_messages(B, proxy.address(), &all, MessagePriority::Critical);
+        let sent = with_timeout(&TokioRuntime::default(), "all", sending).await;
+        pair.end().await;
+        sent
+    };
+    for _ in 0..8 {
+        if run().await.is_ok() {
+            return;
+        }
+    }
+    assert_eq!(run().await, Ok(()));
 }

@@ -6,6 +6,7 @@
 //! `stops_within` before that, also while it still starts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, TryLockError};
 use std::future::pending;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -18,8 +19,8 @@ use std::time::Duration;
 use clap::Args;
 use quorate_tokio::id::{Epoch, RoleName};
 use quorate_tokio::{
-    Candidate, ClusterEvent, ClusterNetworkManager, DiskError, Error, Events, Placement,
-    RoleHandle, StartError, effective_config,
+    Candidate, ClusterEvent, ClusterNetworkManager, DATA_DIRECTORY, DiskError, Error, Events,
+    LOCK_FILE, Placement, RoleHandle, StartError, effective_config,
 };
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Deserializer, de};
@@ -36,6 +37,8 @@ use crate::output::{Report, Result};
 const FILE: &str = "agent.toml";
 /// The pause before a failed command is retried.
 const AGAIN: Duration = Duration::from_secs(1);
+/// How long an agent that cannot start tries to stop programs. Its `stops_within` may be wrong.
+const STOP_BEFORE_REFUSAL: Duration = Duration::from_secs(10);
 /// How long programs may take to stop when the agent is told to end.
 const DRAIN: Duration = Duration::from_secs(60);
 
@@ -119,6 +122,12 @@ pub(crate) fn check(home: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Whether a node has its log in this directory open.
+fn is_in_use(directory: &Path) -> bool {
+    let lock = File::open(directory.join(LOCK_FILE));
+    lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+}
+
 /// Whether a command would find this program, and could execute it.
 fn is_executable(program: &str) -> bool {
     let is_one = |file: &Path| {
@@ -137,10 +146,10 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     let home = home(options.home.as_ref());
     let _flush = log::start()?;
     let settings = Settings::read(&home)?;
-    let builder = || ClusterNetworkManager::builder(settings.listen).home(home.clone());
-    if let Err(error @ StartError::Disk(DiskError::InUse { .. })) = builder().examine().await {
+    let directory = home.join(DATA_DIRECTORY);
+    if is_in_use(&directory) {
         // Its programs are not ours to stop.
-        return Err(error.into());
+        return Err(StartError::Disk(DiskError::InUse { file: directory }).into());
     }
     if let Err(error) = TcpListener::bind(settings.listen)
         && error.kind() == io::ErrorKind::AddrInUse
@@ -149,17 +158,27 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         let address = settings.listen;
         return Err(StartError::Listen { address, error }.into());
     }
-    // An agent before this one may have left programs, which another node may start soon.
+    // An agent before this one may have left programs, which another node may start soon. They are
+    // stopped even if this one cannot start, for example because its certificate has expired.
+    let checked = settings.check(&home);
+    let patience = if checked.is_ok() {
+        Duration::MAX
+    } else {
+        STOP_BEFORE_REFUSAL
+    };
     let left = settings
         .roles
         .clone()
         .into_iter()
         .map(|(name, hooks)| async move {
-            let _tried = timeout(hooks.stops_within * 2, stop(&hooks, &name, "")).await;
+            let _tried = timeout(
+                hooks.stops_within.saturating_mul(2).min(patience),
+                stop(&hooks, &name, ""),
+            )
+            .await;
         });
     left.collect::<JoinSet<()>>().join_all().await;
-    // Only now: a certificate may have expired while the program ran.
-    settings.check(&home)?;
+    checked?;
     for (role, hooks) in &settings.roles {
         let mut stoppers = hooks.lost.first().into_iter().chain(hooks.kill.first());
         if let Some(program) = stoppers.find(|it| !is_executable(it)) {
@@ -167,7 +186,8 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         }
     }
 
-    let manager = builder().build().await?;
+    let builder = ClusterNetworkManager::builder(settings.listen);
+    let manager = builder.home(home).build().await?;
     let mut end = signal(SignalKind::terminate())?;
     let hangup = hangup().await?;
     let events = manager.subscribe_to_events();

@@ -278,10 +278,11 @@ fn show(out: &Path) -> Result<String> {
             Err(error) => writeln!(problems, "{error}")?,
         }
     }
-    match problems.is_empty() {
-        true => Ok(text),
-        false => Err(format!("{problems}\n{}", text.trim_end()).into()),
+    if !problems.is_empty() {
+        std::io::stdout().write_all(text.as_bytes())?;
+        return Err(problems.trim_end().into());
     }
+    Ok(text)
 }
 
 fn describe(text: &mut String, file: &Path, certificate: &Certificate) -> Result<()> {
@@ -434,10 +435,10 @@ fn make_home(
         create(&home.join(CA_FILE), &authority.pem, false)?;
         create(&home.join(CERTIFICATE_FILE), &certificate, false)?;
         create(&home.join(KEY_FILE), key.serialize_pem(), true)?;
-        match holder {
-            Holder::Node(_) => create(&home.join(CONFIG_FILE), config, false),
-            _ => Ok(()),
+        if matches!(holder, Holder::Node(_)) {
+            create(&home.join(CONFIG_FILE), config, false)?;
         }
+        Ok(())
     };
     fill().inspect_err(|_| drop(fs::remove_dir_all(&home)))
 }
