@@ -33,6 +33,8 @@ const AGREED_PERMILLE: u16 = 300;
 const SERVICES: u64 = 1;
 /// The same for slow links.
 const SLOW_LINKS: u64 = 2;
+/// The same for zones.
+const ZONES: u64 = 3;
 /// How long a repaired core runs while the faults of the other nodes persist.
 const CORE_MS: u64 = 16_000;
 
@@ -87,6 +89,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
     if matches!(area, Area::Raft | Area::Failover) {
         make_witness(&mut plan, 300, &mut random);
         mix_builds(&mut plan, 250, &mut random);
+        add_zones(&mut plan, 500);
     }
     plan
 }
@@ -168,7 +171,20 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     add_services(&mut plan, 250);
     slow_a_link(&mut plan, 200);
     mix_role_leases(&mut plan, random);
+    add_zones(&mut plan, 300);
     plan
+}
+
+/// Sometimes puts the nodes of a cluster with learners into zones, between which votes then move.
+fn add_zones(plan: &mut Plan, permille: u16) {
+    let random = &mut Seed::from_number(plan.seed)
+        .part(ZONES)
+        .stream(Stream::Plan);
+    if plan.nodes > plan.voters && random.chance(permille) {
+        let zones = (0..plan.nodes).map(|_| pick(&["a", "a", "b", "c"], random).to_owned());
+        plan.zones = zones.collect();
+        plan.set("voter_management.rebalance_zones", "true", None);
+    }
 }
 
 /// Sometimes gives the first nodes different role leases, as while an operator changes that key.

@@ -68,3 +68,16 @@ fn initial_voter_that_waits_for_the_others_gets_no_advice() {
     let text = format!("nodes 3\n{LIGHT}config bootstrap agreed\nat 0s isolate n3\nend at 15s");
     assert!(advice(&text).iter().all(|(node, ..)| *node != 3));
 }
+
+#[test]
+fn zones_that_fail_one_after_the_other_stop_nobody() {
+    let stopped = |rebalances| {
+        let all = advice(&format!(
+            "nodes 9\nzones a b c a b c a b c\n{LIGHT}\
+             config voter_management.rebalance_zones {rebalances}\n\
+             at 5s crash zone a, restart after 15s\nat 40s crash zone b\nend at 70s"
+        ));
+        all.iter().filter(|it| it.1 == Verdict::Stop).count()
+    };
+    assert_eq!([false, true].map(stopped), [6, 0]);
+}

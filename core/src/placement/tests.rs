@@ -715,6 +715,61 @@ mod voters {
         assert_eq!(step(&mut fixture, 3, tick), change(&[3], &[5]));
     }
 
+    /// n1 leads. The nodes are in these zones, and `w` is that of a witness.
+    fn in_zones(voters: &[u64], zones: &str) -> Fixture {
+        let mut fixture = voter_management(voters, voters.len());
+        for (node, zone) in (1..).zip(zones.split(' ')) {
+            let joined = member(peer(node, 1), |member| {
+                (member.zone, member.is_witness) = (Zone::new(zone).ok(), zone == "w");
+            });
+            step(&mut fixture, 0, joined);
+        }
+        assert_eq!(step(&mut fixture, 1, leading), None);
+        fixture
+    }
+
+    #[test]
+    fn vote_leaves_a_zone_with_a_majority_only_if_any_zone_may_then_fail() {
+        let (three, five) = (&[1, 2, 3][..], &[1, 2, 3, 4, 5][..]);
+        for (voters, zones, expected) in [
+            (three, "a a b b c", change(&[2], &[5])),
+            (three, "a a a b c", change(&[3], &[4])),
+            (three, "a b c a b", None),
+            (three, "a a a b b", None),
+            (five, "a a a a b b c", change(&[4], &[7])),
+            (five, "a a a a a b c", None),
+            (five, "a a a b b w", change(&[3], &[6])),
+            (five, "a a a b b w c", change(&[3], &[7])),
+            (five, "a a b b w c", None),
+        ] {
+            let mut fixture = in_zones(voters, zones);
+            assert_eq!(step(&mut fixture, 30, tick), None, "{zones}");
+            assert_eq!(step(&mut fixture, 31, tick), expected, "{zones}");
+        }
+    }
+
+    #[test]
+    fn zone_that_fails_again_waits_anew_for_its_vote() {
+        let mut fixture = in_zones(&[1, 2, 3], "a a b c");
+        step(&mut fixture, 20, gone(4, false));
+        step(&mut fixture, 25, alive(4, Some("c")));
+        let due = fixture.deadline().map(|due| due.at);
+        assert_eq!(due, Some(Time::from_millis(55_000)));
+        assert_eq!(step(&mut fixture, 55, tick), change(&[2], &[4]));
+    }
+
+    #[test]
+    fn holder_of_a_role_keeps_its_vote_in_a_crowded_zone() {
+        let mut fixture = in_zones(&[1, 2, 3], "b a a c");
+        let grant = Command::GrantRole {
+            role: RoleName::new("primary").unwrap(),
+            holder: peer(3, 1),
+            expected: Epoch(0),
+        };
+        fixture.owners.apply(5, grant);
+        assert_eq!(step(&mut fixture, 31, tick), change(&[2], &[4]));
+    }
+
     #[test]
     fn voter_declared_dead_in_an_outage_gets_time_to_come_back() {
         let mut fixture = voter_management(&[1, 2, 3], 3);

@@ -6,6 +6,9 @@
 //! that leave the cluster are replaced at once, or removed where there is no learner. A voter that
 //! is rebuilt gives up its vote; the vote waits for it as long as it would for a dead node.
 //!
+//! An outage of one zone moves its votes to the others, so that one of those may then hold a
+//! majority. When the zone is back, votes move again, one at a time, until any zone may fail.
+//!
 //! Example: of n1 to n8 the first five vote, and n1 and n2 are to leave. The leader proposes that
 //! n6 and n7 vote in their place. Without n6 to n8 it would propose that n3, n4 and n5 vote alone.
 //!
@@ -14,15 +17,17 @@
 //!   voters into an even one, which needs one more vote and survives no more failures. The
 //!   exception is a node that is removed or leaves: it loses its vote unless it is the last voter.
 //! * I3. A witness becomes a voter only as the last of a change, when no other live learner is left
-//!   for that place; the number of voters is odd then, and most of them are live members that are
-//!   no witnesses. Nor are voters let go where that would leave less than such a majority.
+//!   for that place, or none in a zone that needs the vote; the number of voters is odd then, and
+//!   most of them are live members that are no witnesses. Nor are voters let go where that would
+//!   leave less than such a majority.
 //! * I4. A witness that is left as the only voter gives its vote to a learner with data, unless the
 //!   voters can grow: no role is served while only witnesses vote.
+//! * I5. A live voter loses its vote for the sake of zones only if the nodes allow a spread that
+//!   survives the loss of any zone, and only if it holds no role.
 //!
 //! Whether a learner holds enough of the log is judged by Raft, which refuses it until then.
 //!
-//! Deliberately absent: moving the votes of healthy nodes to spread them better over zones, and
-//! letting healthy voters go when there are more than there should be.
+//! Deliberately absent: letting healthy voters go when there are more than there should be.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -33,6 +38,7 @@ use crate::cluster::Cluster;
 use crate::control::Command;
 use crate::id::{NodeId, Zone};
 use crate::membership::{Member, State};
+use crate::quorum::majority;
 use crate::settings::{secs, settings};
 use crate::time::{Time, Wake};
 use crate::voters::{ChangeRefused, VOTERS_MAX, VoterChange, Voters};
@@ -54,6 +60,9 @@ settings! {
         /// A voter that is dead or being rebuilt for this long is replaced. Shorter moves votes at
         /// each restart; longer leaves the cluster with less to spare.
         replace_after: Duration = secs(30), wan secs(120); secs(1) => secs(86_400);
+        /// If the loss of one zone would end the quorum, and other zones have learners that can
+        /// prevent that, move votes to them: one in each `replace_after`.
+        rebalance_zones: bool = true; false => true;
     }
 }
 
@@ -63,6 +72,9 @@ pub(super) struct VoterManagement {
     /// With 0 the voters change only when a host asks for it.
     target: usize,
     replace_after: Duration,
+    rebalance_zones: bool,
+    /// Since when this leader could move a vote out of a zone that has too many.
+    unbalanced: Option<Time>,
     /// Since when each voter that is dead or has left is gone.
     gone: BTreeMap<NodeId, Time>,
     /// Who voted at the last review.
@@ -80,12 +92,13 @@ impl VoterManagement {
         VoterManagement {
             target: config.target,
             replace_after: config.replace_after,
+            rebalance_zones: config.rebalance_zones,
             ..VoterManagement::default()
         }
     }
 
     pub(super) fn step_down(&mut self) {
-        self.proposed = None;
+        (self.proposed, self.unbalanced) = (None, None);
     }
 
     /// Raft refuses a change. True when another one is to be proposed at once.
@@ -132,7 +145,9 @@ impl VoterManagement {
             }
         }
         let change = self.change(&dead, cluster);
-        if let Some(change) = change.or_else(|| self.replace_lone_witness(cluster)) {
+        let change = change.or_else(|| self.replace_lone_witness(cluster));
+        let rebalance = self.rebalance(review);
+        if let Some(change) = change.or(rebalance) {
             self.proposed = Some((now, cluster.voters.clone()));
             review.wake(now + RETRY, Wake::VoterManagement);
             return review.propose(Command::ChangeVoters(change));
@@ -160,6 +175,7 @@ impl VoterManagement {
             let demoted = self.voters.difference(voters);
             self.kept_for.extend(demoted.map(|node| (*node, until)));
             self.voters.clone_from(voters);
+            self.unbalanced = None;
         }
         self.kept_for.retain(|node, until| {
             let member = cluster.membership.member(*node);
@@ -237,6 +253,55 @@ impl VoterManagement {
         }
         let swap = swap(&self.spares(cluster), cluster.voters.now(), 1, cluster);
         (!swap.add.is_empty()).then_some(swap)
+    }
+
+    /// The change that moves a vote out of a zone that has too many, once that has been possible
+    /// for `replace_after`: a zone that has just returned may fail again.
+    fn rebalance(&mut self, review: &mut Review) -> Option<VoterChange> {
+        let Review { now, cluster, .. } = *review;
+        let is_calm = self.gone.is_empty() && cluster.state.placement().running_restart().is_none();
+        let change = (self.rebalance_zones && is_calm).then(|| self.to_other_zone(cluster));
+        let Some(change) = change.flatten() else {
+            self.unbalanced = None;
+            return None;
+        };
+        let due = *self.unbalanced.get_or_insert(now) + self.replace_after;
+        if now < due {
+            review.wake(due, Wake::VoterManagement);
+        }
+        (due <= now).then_some(change)
+    }
+
+    /// A swap of a voter, in a zone whose loss would end the quorum, for a learner in a zone that
+    /// can take one more vote (I5).
+    fn to_other_zone(&self, cluster: &Cluster<'_>) -> Option<VoterChange> {
+        let voters = cluster.voters.now().iter();
+        let voters: Vec<Member> = voters
+            .map(|it| cluster.live_member(*it))
+            .collect::<Option<_>>()?;
+        let may_fail = voters.len().checked_sub(majority(voters.len()))?;
+        let votes_in = |zone: &Option<Zone>| voters.iter().filter(|it| it.zone == *zone).count();
+        let holds_role = |it: &Member| {
+            let mut roles = cluster.state.roles().values();
+            roles.any(|role| role.holder == Some(it.peer()))
+        };
+        let crowded = voters
+            .iter()
+            .filter(|it| it.zone.is_some() && votes_in(&it.zone) > may_fail);
+        let free = crowded.filter(|it| !holds_role(it));
+        let old = free.max_by_key(|it| (it.node != cluster.me.node, it.node))?;
+        let mut spares = self.spares(cluster);
+        let mut places: BTreeMap<&Option<Zone>, usize> = BTreeMap::new();
+        for node in voters.iter().chain(&spares) {
+            *places.entry(&node.zone).or_default() += 1;
+        }
+        if places.values().map(|it| may_fail.min(*it)).sum::<usize>() < voters.len() {
+            return None;
+        }
+        spares.retain(|it| votes_in(&it.zone) < may_fail);
+        let new = (spares.iter()).min_by_key(|it| (it.is_witness, votes_in(&it.zone), it.node))?;
+        let (add, remove) = ([new.node].into(), [old.node].into());
+        Some(VoterChange { add, remove }).filter(|it| is_well_composed(it, cluster))
     }
 
     /// Live learners that may become voters.

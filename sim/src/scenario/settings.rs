@@ -172,6 +172,8 @@ fn preset(preset: Preset, node: u64) -> Config {
     config.bootstrap = Bootstrap::Static;
     // Runs are short: a dead voter must be replaced within one.
     config.voter_management.replace_after = Duration::from_secs(4);
+    // A scenario chooses its voters whatever their zones.
+    config.voter_management.rebalance_zones = false;
     config
 }
 
