@@ -74,8 +74,12 @@ impl StateMachine for Decisions {
     fn apply(&mut self, entry: Entry<Decision>) {
         match entry.command {
             Decision::Promoted(node, epoch, synchronous) => {
+                // The same node may fail to start, and then get other data.
+                if self.primary.is_none_or(|(last, _)| last != node) {
+                    self.checkpoint = None;
+                }
                 self.primary = Some((node, epoch));
-                (self.synchronous, self.checkpoint) = (synchronous, None);
+                self.synchronous = synchronous;
             }
             Decision::Synchronous(nodes) => self.synchronous = nodes,
             Decision::Checkpoint(checkpoint) => self.checkpoint = Some(checkpoint),

@@ -128,6 +128,17 @@ async fn run(home: PathBuf) -> Result<(), Failure> {
     let manager = builder.build().await?;
     manager.start().await?;
     let name = manager.name().clone();
+    let members = manager.get_cluster_members().await?;
+    if members
+        .iter()
+        .any(|it| it.node == name.node && it.is_witness)
+    {
+        return Err(
+            "a witness could acknowledge rows, and never be the primary: remove `witness` \
+                    from quorate.toml"
+                .into(),
+        );
+    }
     let server = Server::new(config.clone(), &home, name.node, name.cluster.to_string());
     while let Err(error) = manager.join_cluster(config.seeds.clone()).await {
         eprintln!("{error}");

@@ -32,6 +32,10 @@ const TICK: Duration = Duration::from_millis(100);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// A standby that receives nothing for this long, though there is a primary, has other data.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// For how long queries may keep a standby from following a new primary.
+const RECOVERY_PATIENCE: Duration = Duration::from_secs(1);
+/// The pause after a copy has failed: each attempt forces a checkpoint on the primary.
+const COPY_PAUSE: Duration = Duration::from_secs(5);
 /// The placement of roles goes on after a day.
 const PAUSE_MAX: Duration = Duration::from_secs(86_400);
 /// Nodes within 16 MiB count as equally advanced: before a promotion they compare in detail.
@@ -395,8 +399,15 @@ impl Node {
         }
         let server = self.server.inspect().await?;
         // A standby begins to stream only when it has replayed what it has.
-        if primary.is_none() || server.is_streaming || !server.is_complete {
+        // One that has more than the primary had at its promotion keeps its connection, and stays
+        // on the old timeline.
+        let has_advanced = server.position != self.status.borrow().position;
+        let follows =
+            |it: &Status| server.is_streaming && (server.timeline >= it.timeline || has_advanced);
+        if primary.as_ref().is_none_or(follows) || !server.is_complete {
             *followed = Instant::now();
+        } else if followed.elapsed() > RECOVERY_PATIENCE {
+            self.server.end_sessions_that_hold_up_recovery().await?;
         }
         // The status of a dead node is forgotten after a while.
         *last = primary.or(last.take());
@@ -488,7 +499,7 @@ impl Node {
             };
             if let Err(error) = rewound {
                 eprintln!("copies {}: {error}", primary.node);
-                self.server.copy_from(primary.server).await?;
+                self.copy_from(primary).await?;
             }
             self.follow_primary().await?;
         }
@@ -512,6 +523,14 @@ impl Node {
         Ok(())
     }
 
+    async fn copy_from(&self, primary: &Status) -> Result<(), Failure> {
+        let copied = self.server.copy_from(primary.server).await;
+        if copied.is_err() {
+            sleep(COPY_PAUSE).await;
+        }
+        copied
+    }
+
     /// Does what an operator wants of this standby.
     async fn run_order(
         &self,
@@ -526,7 +545,7 @@ impl Node {
                 self.change(|it| it.state = State::Creating);
                 self.server.stop().await;
                 self.server.stop_unmanaged().await?;
-                self.server.copy_from(primary.server).await?;
+                self.copy_from(primary).await?;
                 self.follow_primary().await?;
             }
         }

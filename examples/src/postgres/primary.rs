@@ -386,6 +386,7 @@ impl Node {
                 }
                 Some(Order::Restart) => {
                     self.server.checkpoint().await?;
+                    self.server.end_logical_replication().await?;
                     self.server.stop().await;
                     let until = self.until(held).ok_or("the role is lost")?;
                     self.server.start(Some(until)).await?;
@@ -474,6 +475,7 @@ impl Node {
         self.change(|it| it.update(&server));
         // In a pause an operator may run another database here.
         if self.server.runs() && self.decided().checkpoint != Some(server.checkpoint) {
+            self.server.remove_backup_mark()?;
             let checkpoint = Decision::Checkpoint(server.checkpoint);
             self.decide(epoch, checkpoint).await?;
         }

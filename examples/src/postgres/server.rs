@@ -48,6 +48,15 @@ const LIMITS: [(&str, &str); 5] = [
     ("max_prepared_transactions", "max_prepared_xacts setting"),
     ("max_locks_per_transaction", "max_locks_per_xact setting"),
 ];
+/// PostgreSQL leaves this behind when it starts from a backup.
+const USED_BACKUP_LABEL: &str = "backup_label.old";
+/// Files that a restored backup may have, and a primary has not.
+const BACKUP_MARKS: [&str; 4] = [
+    "backup_label",
+    USED_BACKUP_LABEL,
+    "standby.signal",
+    "recovery.signal",
+];
 /// Who may connect, written anew at each start.
 const HBA: &str = "pg_hba.conf";
 /// How long a question to the own PostgreSQL may take.
@@ -194,10 +203,13 @@ impl Server {
         self.stop_unmanaged().await?;
         self.adopt()?;
         // If PostgreSQL cannot tell its settings, its start says why.
-        let limits = match until {
-            Some(_) => Vec::new(),
-            None => self.missing_limits().await.unwrap_or_default(),
-        };
+        let mut limits = self.missing_limits().await.unwrap_or_default();
+        if until.is_some() {
+            // A primary sets the limits, but must have room for what it has prepared.
+            let prepared = fs::read_dir(self.file("pg_twophase")).is_ok_and(|it| it.count() > 0);
+            let may_have_some = prepared || self.end().await.is_err();
+            limits.retain(|it| may_have_some && it.starts_with("max_prepared_transactions="));
+        }
         if self.is_retired.load(Ordering::SeqCst) {
             return Err("the node stops".into());
         }
@@ -532,7 +544,14 @@ impl Server {
     /// and no backup.
     pub(crate) async fn has_data_after(&self, reported: Checkpoint) -> bool {
         let own = self.control().await.and_then(|it| checkpoint_of(&it));
-        own.is_ok_and(|own| own.follows(reported)) && !self.file("backup_label").exists()
+        let is_backup = BACKUP_MARKS.iter().any(|name| self.file(name).exists());
+        own.is_ok_and(|own| own.follows(reported)) && !is_backup
+    }
+
+    /// Removes from the data of a primary the mark that it once was a backup.
+    pub(crate) fn remove_backup_mark(&self) -> Result<(), Failure> {
+        remove(&self.file(USED_BACKUP_LABEL))?;
+        Ok(fs::File::open(&self.config.data)?.sync_all()?)
     }
 
     /// What `pg_controldata` prints.
@@ -594,17 +613,28 @@ impl Server {
     /// Ends the recovery of a standby, and returns when it accepts writes.
     pub(crate) async fn promote(&self) -> Result<(), Failure> {
         self.ask("SELECT pg_promote(false);").await?;
-        // Queries may hold it up for as long as `max_standby_streaming_delay` allows.
+        while self.ask("SELECT pg_is_in_recovery();").await? != [["f"]] {
+            self.end_sessions_that_hold_up_recovery().await?;
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Queries may hold it up for as long as `max_standby_streaming_delay` allows.
+    pub(crate) async fn end_sessions_that_hold_up_recovery(&self) -> Result<(), Failure> {
         let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
                    WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()
                    AND EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup'
                                AND (wait_event_type IN ('Lock', 'BufferPin')
                                     OR wait_event LIKE 'RecoveryConflict%'));";
-        while self.ask("SELECT pg_is_in_recovery();").await? != [["f"]] {
-            self.ask(end).await?;
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
+        self.ask(end).await.map(drop)
+    }
+
+    /// An orderly stop would wait a minute for a consumer that hangs.
+    pub(crate) async fn end_logical_replication(&self) -> Result<(), Failure> {
+        let end = "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots
+                   WHERE slot_type = 'logical' AND active;";
+        self.ask(end).await.map(drop)
     }
 
     /// Makes the user by which the other nodes replicate.
