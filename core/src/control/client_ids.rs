@@ -7,7 +7,8 @@
 //!
 //! The first 16 bits of an id name its holder: a node, a client outside the cluster, or, if they
 //! are 0, a host that chose a small number. So no node uses the ids of another. When one holder
-//! uses very many ids, the dedup table evicts that holder's ids first.
+//! uses very many ids, the dedup table evicts that holder's ids first. A pool numbers the requests
+//! of all its ids in one sequence, so one number tells the table which of them it may have evicted.
 
 use alloc::vec::Vec;
 
@@ -30,6 +31,13 @@ pub(super) fn slot_of(client: ClientId) -> u16 {
 /// The holder of an id, as one of 65 536.
 pub(super) fn holder_of(client: ClientId) -> u64 {
     client.0 & HOLDER
+}
+
+/// The id that stands for the whole pool of an id: that with the number 0, which no proposal uses.
+/// `None` for an id that is no node's.
+pub(super) fn pool_of(client: ClientId) -> Option<ClientId> {
+    let is_of_node = holder_of(client) != 0 && client.0 & OUTSIDE == 0;
+    is_of_node.then_some(ClientId(client.0 & !SLOT))
 }
 
 fn holder(number: u64) -> u64 {

@@ -18,7 +18,7 @@ use core::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
-use super::client_ids::holder_of;
+use super::client_ids::{holder_of, pool_of};
 use super::command::{Command, Effect, Envelope, Key, Outcome, Refused};
 use super::machines::{Guard, MACHINES_MAX, MachineCommand};
 use super::placement::{Expired, LEASE_DEFAULT, PlacementCommand, PlacementState};
@@ -44,6 +44,9 @@ pub const REMOVED_MAX: usize = 4096;
 pub(super) const CLIENTS_MIN: usize = 8192;
 /// With more clients than this the state forgets some, down to eight ninths of that.
 pub const CLIENTS_MAX: usize = CLIENTS_MIN + CLIENTS_MIN / 8;
+
+/// An eviction adds entries for at most this many pools, so that it always makes room.
+const POOLS_PER_EVICTION_MAX: usize = (CLIENTS_MAX - CLIENTS_MIN) / 2;
 
 /// A role in the control state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -141,9 +144,14 @@ impl State {
         // No command reads the clients. Without them in `self`, one search serves both uses.
         let mut clients = core::mem::take(&mut self.clients);
         let last = clients.get_mut(&envelope.client);
-        let applied = if let Some(last) = &last
-            && let Some(applied) = last.repeated(index, envelope)
-        {
+        let (last, repeated) = match last {
+            Some(last) => {
+                let repeated = last.repeated(index, envelope);
+                (Some(last), repeated)
+            }
+            None => (None, evicted(&clients, index, envelope)),
+        };
+        let applied = if let Some(applied) = repeated {
             applied
         } else {
             let outcome = self.execute(index, &envelope.command);
@@ -174,8 +182,10 @@ impl State {
 
     /// The result for a request that is not its client's next one.
     pub(crate) fn repeated(&self, envelope: &Envelope) -> Option<Applied> {
-        let last = self.clients.get(&envelope.client)?;
-        last.repeated(self.applied, envelope)
+        match self.clients.get(&envelope.client) {
+            Some(last) => last.repeated(self.applied, envelope),
+            None => evicted(&self.clients, self.applied, envelope),
+        }
     }
 
     /// The result of a request, if it is its client's last one.
@@ -430,23 +440,50 @@ impl State {
     }
 
     /// Evicts clients from the dedup table. A holder with thousands of ids loses its own first, so
-    /// that a late retry of another holder does not take effect twice.
+    /// that a late retry of another holder does not take effect twice. Of a node's pool that still
+    /// has ids, the entry with the highest evicted request stays, under the id of the pool.
     fn forget_clients(&mut self) {
         let clients = self.clients.iter();
         let mut newest: Vec<_> = clients.map(|(id, it)| (Reverse(it.index), id)).collect();
         newest.sort_unstable();
         let mut counts = BTreeMap::new();
         let count = |(index, id)| {
-            let count = counts.entry(holder_of(id)).or_insert(0_usize);
+            let is_pool = pool_of(id) == Some(id);
+            let count = counts.entry((holder_of(id), is_pool)).or_insert(0_usize);
             *count += 1;
             (*count, index, id)
         };
         let mut ranked: Vec<_> = newest.into_iter().map(count).collect();
         ranked[CLIENTS_MIN / 2..].sort_unstable();
-        for (_, _, id) in &ranked[CLIENTS_MIN..] {
-            self.clients.remove(id);
+        let (kept, dropped) = ranked.split_at(CLIENTS_MIN);
+        let pools: BTreeSet<ClientId> = kept.iter().filter_map(|it| pool_of(it.2)).collect();
+        let mut highest = BTreeMap::new();
+        for (_, _, id) in dropped {
+            if let Some(entry) = self.clients.remove(id)
+                && let Some(pool) = pool_of(*id).filter(|it| pools.contains(it))
+                && (highest.len() < POOLS_PER_EVICTION_MAX || highest.contains_key(&pool))
+            {
+                let known = highest.get(&pool).or(self.clients.get(&pool));
+                if known.is_none_or(|it: &DedupEntry| it.request < entry.request) {
+                    highest.insert(pool, entry);
+                }
+            }
+        }
+        for (pool, entry) in highest {
+            self.clients.insert(pool, entry);
         }
     }
+}
+
+/// The refusal of a request whose client is unknown, if the table may have evicted its outcome.
+fn evicted(
+    clients: &IdMap<ClientId, DedupEntry>,
+    index: LogIndex,
+    envelope: &Envelope,
+) -> Option<Applied> {
+    let highest = clients.get(&pool_of(envelope.client)?)?;
+    let outcome = Err(Refused::Superseded);
+    (envelope.request <= highest.request).then_some(Applied { index, outcome })
 }
 
 /// Whether the epoch alone explains a refusal. An epoch identifies the entry that made it. So an
@@ -711,6 +748,31 @@ mod tests {
             assert!(log.append_as(crowd.0, 1, Command::Barrier).is_ok());
         }
         assert_eq!(log.append_as(node, 5, write(1, b"a")), written);
+    }
+
+    #[test]
+    fn request_of_a_node_is_not_done_again_after_its_id_is_evicted() {
+        let mut log = Log::new();
+        let (pool, count) = (3 << 48 | 7 << 16, 2 * CLIENTS_MAX as u64);
+        for _ in 0..2 {
+            for slot in 1..=count {
+                let before = log.state.applied();
+                let envelope = Envelope {
+                    client: ClientId(pool | slot),
+                    request: RequestId(slot),
+                    command: Command::Barrier,
+                };
+                let applied = log.state.apply(before.next(), &envelope);
+                let is_done = applied.outcome.is_ok() && applied.index > before;
+                assert_eq!(is_done, before < LogIndex(count), "{slot}");
+                assert!(log.state.clients.len() <= CLIENTS_MAX);
+            }
+        }
+        assert!(log.append_as(pool | 1, count + 1, Command::Barrier).is_ok());
+        assert!(
+            log.append_as(pool + (1 << 16) + 1, 1, Command::Barrier)
+                .is_ok()
+        );
     }
 
     #[test]
