@@ -58,6 +58,8 @@ struct ParticipantState {
     boot: u64,
     /// `None` once it has voted yes, or the transaction has ended.
     operations: Option<Vec<Payload>>,
+    /// It has said since the last `Prepare` that it has the operations.
+    is_preparing: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -223,7 +225,14 @@ impl Coordinator {
         let mut participants = BTreeMap::new();
         for (Peer { node, boot }, operations) in operations {
             let operations = Some(operations);
-            participants.insert(node, ParticipantState { boot, operations });
+            participants.insert(
+                node,
+                ParticipantState {
+                    boot,
+                    operations,
+                    is_preparing: false,
+                },
+            );
         }
         let is_alone = participants.len() == 1;
         let id = TransactionId { epoch, number };
@@ -252,12 +261,15 @@ impl Coordinator {
                     RETRANSMIT_INTERVAL
                 };
                 self.again.set(transaction, cx.now + pause);
-                for (to, part) in &running.participants {
+                for (to, part) in &mut running.participants {
+                    // Copies of long operations would crowd out other transactions.
+                    let has_them = core::mem::take(&mut part.is_preparing);
+                    let operations = part.operations.as_ref().filter(|_| !has_them);
                     let prepare = Message::Prepare {
                         transaction,
                         coordinator: self.me,
                         boot: part.boot,
-                        operations: part.operations.clone().unwrap_or_default(),
+                        operations: operations.cloned().unwrap_or_default(),
                         is_alone,
                     };
                     cx.send(*to, prepare);
@@ -275,6 +287,13 @@ impl Coordinator {
                     send_finish(cx, *to, transaction, commits);
                 }
             }
+        }
+    }
+
+    pub(super) fn on_preparing(&mut self, from: NodeId, id: TransactionId) {
+        let running = self.running.get_mut(&id);
+        if let Some(participant) = running.and_then(|it| it.participants.get_mut(&from)) {
+            participant.is_preparing = true;
         }
     }
 

@@ -131,8 +131,8 @@ pub enum Message {
         coordinator: Peer,
         /// Which boot of the participant is asked. A later one knows nothing of it.
         boot: u64,
-        /// The work for its host. Left out once it has voted: the message then only shows that the
-        /// coordinator is alive.
+        /// The work for its host. Left out once it has voted, and after each `Preparing`: the
+        /// message then only shows that the coordinator is alive.
         operations: Vec<Payload>,
         /// There is no other participant: carry it out at once.
         is_alone: bool,
@@ -159,6 +159,11 @@ pub enum Message {
     /// Participant to coordinator: the log has ended this epoch, so I do not prepare.
     EpochOver {
         /// The transaction that is not prepared.
+        transaction: TransactionId,
+    },
+    /// Participant to coordinator: my host has the operations, and is still preparing them.
+    Preparing {
+        /// The transaction of the `Prepare` that this answers.
         transaction: TransactionId,
     },
 }
@@ -356,6 +361,7 @@ impl Transactions {
                     commits,
                 } => participant.on_finish(cx, from, transaction, commits),
                 Message::Finished { transaction } => coordinator.on_finished(cx, from, transaction),
+                Message::Preparing { transaction } => coordinator.on_preparing(from, transaction),
                 Message::EpochOver { transaction } => {
                     coordinator.on_epoch_over(cx, from, transaction);
                 }

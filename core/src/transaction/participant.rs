@@ -19,6 +19,9 @@ const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
 /// An ended transaction is forgotten after this long: its coordinator has stopped retransmitting.
 const ENDED_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
+/// Longer operations are confirmed when they arrive, so that they are not retransmitted even once.
+const SHORT_BYTES_MAX: usize = 4096;
+
 /// The longest reason of a refusal. A vote that does not fit in a message would never arrive.
 const WHY_BYTES_MAX: usize = 4096;
 
@@ -177,7 +180,10 @@ impl Participant {
                     let refused = known.refused.clone();
                     refused.map_or(Vote::Yes, |why| Vote::No { why })
                 }
-                Phase::Preparing { .. } | Phase::Finishing { .. } | Phase::Ended { .. } => return,
+                Phase::Preparing { .. } => {
+                    return cx.send(coordinator.node, Message::Preparing { transaction });
+                }
+                Phase::Finishing { .. } | Phase::Ended { .. } => return,
             },
             None if operations.is_empty() => return,
             None if !self.epochs.can_commit(coordinator.node, transaction.epoch) => {
@@ -192,6 +198,9 @@ impl Participant {
                 let phase = Phase::Preparing { is_aborted: false };
                 let known = Known::new(cx.now, Some(coordinator), is_alone, phase);
                 self.known.insert(transaction, known);
+                if operations.iter().map(|it| it.len()).sum::<usize>() > SHORT_BYTES_MAX {
+                    cx.send(coordinator.node, Message::Preparing { transaction });
+                }
                 return cx.out.push(Output::Prepare {
                     transaction,
                     operations,

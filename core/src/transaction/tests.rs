@@ -1040,3 +1040,34 @@ fn what_an_earlier_boot_prepared_is_unfinished_from_the_start() {
         assert_eq!(machine.unfinished_since(), since);
     }
 }
+
+#[test]
+fn long_operations_are_sent_again_only_while_their_participant_is_silent() {
+    let mut cluster = Cluster::new(3);
+    let long = vec![0; 100_000];
+    cluster.begin(1, &[(2, &long), (3, YES)]);
+    assert!(cluster.run_once(), "the epoch opens");
+    // The host of n2 never finishes preparing.
+    let mut slow = cluster.hosts[1].machine.clone();
+    let mut copies = 0;
+    for round in 0..10 {
+        for (from, to, message) in core::mem::take(&mut cluster.messages) {
+            let Message::Prepare { operations, .. } = &message else {
+                continue;
+            };
+            copies += usize::from(to == NodeId(2) && !operations.is_empty());
+            let (from, mut out) = (from.node, Vec::new());
+            if to == NodeId(2) && round != 5 {
+                slow.step(cluster.now, Input::Received { from, message }, &mut out);
+            }
+            for output in out {
+                if let Output::Send { message, .. } = output {
+                    cluster.step(0, Input::Received { from: to, message });
+                }
+            }
+        }
+        cluster.now = cluster.now + RETRANSMIT_INTERVAL;
+        cluster.step(0, Input::Tick);
+    }
+    assert_eq!(copies, 2, "at first, and after the message that was lost");
+}
