@@ -234,8 +234,8 @@ pub enum Error {
     },
     /// A message, request, session state or transaction is too long. A stream may have any length.
     #[error(
-        "a message of {len} bytes is too long, at most {max} are allowed \
-         (transport.message_bytes_max; a request may have a quarter of transport.credit_bytes)"
+        "{len} bytes are too many, at most {max} are allowed (for a message that is \
+         transport.message_bytes_max, for a request a quarter of transport.credit_bytes)"
     )]
     TooLarge {
         /// The actual length, in bytes.

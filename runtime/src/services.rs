@@ -103,7 +103,8 @@ impl Inbox {
 
 impl Services {
     pub(crate) fn new(participant: Option<Arc<dyn AnyParticipant>>) -> Services {
-        let (received, receiver) = async_channel::bounded(RECEIVED_MAX);
+        // `receive` bounds it. A bounded channel would allocate all places, for each client, too.
+        let (received, receiver) = async_channel::unbounded();
         let (own, own_receiver) = async_channel::unbounded();
         let inbox = Inbox {
             received: receiver,
@@ -132,7 +133,8 @@ impl Services {
         let bytes = *waiting + body.len().max(COST_MIN);
         let event = ServiceEvent::Received { from, body };
         // What is dropped is repeated by its sender.
-        if bytes <= RECEIVED_BYTES_MAX && self.received.try_send(event).is_ok() {
+        let has_room = bytes <= RECEIVED_BYTES_MAX && self.received.len() < RECEIVED_MAX;
+        if has_room && self.received.try_send(event).is_ok() {
             *waiting = bytes;
         }
     }

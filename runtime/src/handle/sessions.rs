@@ -1,8 +1,10 @@
 //! Sessions that outlive the node they run on.
 
 use std::fmt;
+use std::time::Duration;
 
 use futures_lite::future::or;
+use quorate_core::membership::State;
 use quorate_core::node::Refusal;
 use quorate_core::payload::Payload;
 use quorate_core::sessions::{
@@ -12,10 +14,17 @@ use quorate_core::sessions::{
 use super::ClusterNetworkManager;
 use crate::drain;
 use crate::error::Error;
+use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
 use crate::services::{ServiceEvent, Services};
 
+/// How long a node that has left, or is removed, waits for the owner of a session.
+const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Opens and resumes client sessions on this node. See [`ClusterNetworkManager::sessions`].
+///
+/// On a node that has left the cluster or is removed, a call that gets no answer fails with
+/// `Refusal::Unknown`: resume the session on a member.
 pub struct Sessions<S: Runtime> {
     manager: ClusterNetworkManager<S>,
 }
@@ -82,7 +91,23 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             request,
             answer,
         });
-        let answered = answered.recv().await;
+        // A former member learns of no new owner, and would ask the old one for ever.
+        let is_out = |view: &PublishedView| {
+            let own = view
+                .members
+                .iter()
+                .find(|it| it.node == view.status.me.node);
+            own.is_some_and(|it| it.state == State::Left) || view.rejection().is_some()
+        };
+        let given_up = async {
+            loop {
+                context.runtime.sleep(FORMER_MEMBER_TIMEOUT).await;
+                if context.published.view().is_some_and(|it| is_out(&it)) {
+                    return Err(Refusal::Unknown);
+                }
+            }
+        };
+        let answered = or(async { Ok(answered.recv().await) }, given_up).await?;
         asked.number = None;
         match answered.map_err(|_| self.stop_reason())? {
             Answer::Lost => Err(Error::SessionLost { session }),
@@ -232,7 +257,7 @@ impl<S: Runtime> Session<S> {
 
     /// Saves the new state and the reply of request `sequence`, so that both survive a failure of
     /// this node. Reply to the client only after this returns. Saving a request that is already
-    /// done changes nothing. Numbers that `sequence` skips count as done.
+    /// done changes nothing. Numbers begin at 1, and those that `sequence` skips count as done.
     ///
     /// Returns when the session's owner and its backup both have the change, so it survives the
     /// loss of any one node. If the future is dropped, the change may or may not be saved: resume

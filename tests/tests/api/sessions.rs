@@ -24,6 +24,7 @@ on_both_runtimes!(
     leave_of_an_operator_hands_over_the_sessions,
     refused_leave_ends_its_drain_after_its_future_is_dropped,
     drain_fails_when_the_node_stops_with_sessions,
+    session_call_fails_at_a_node_that_has_left_and_gets_no_answer,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -373,4 +374,18 @@ async fn each_boot_resumes_as_another_holder_during_its_start() {
         resume(&all[0], id).await.expect("it moves back");
         node.shutdown().await;
     }
+}
+
+async fn session_call_fails_at_a_node_that_has_left_and_gets_no_answer<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut all = three::<S>(&TestCluster::new(directory.path())).await;
+    let former = all.remove(2);
+    let mut session = open(&former).await;
+    let left = with_timeout(&S::default(), "the leave", former.leave()).await;
+    left.expect("two voters stay");
+    for node in all {
+        node.shutdown().await;
+    }
+    let saved = with_timeout(&S::default(), "the save", session.save(1, "a", "b")).await;
+    assert!(saved.expect_err("nobody answers").may_have_happened());
 }
