@@ -96,12 +96,12 @@ impl ClientIdPool {
         Some((ClientId(self.base | u64::from(slot)), self.last_request))
     }
 
-    /// Returns a client id to the pool; ids of other boots are ignored.
-    pub(super) fn give_back(&mut self, client: ClientId) {
+    /// Returns a client id to the pool. False for an id that is not from this pool.
+    pub(super) fn give_back(&mut self, client: ClientId) -> bool {
         let slot = slot_of(client);
-        if client.0 & !SLOT == self.base && (1..=self.opened).contains(&slot) {
-            self.free.push(slot);
-        }
+        let is_own = client.0 & !SLOT == self.base && (1..=self.opened).contains(&slot);
+        self.free.extend(is_own.then_some(slot));
+        is_own
     }
 }
 

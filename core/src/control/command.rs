@@ -382,9 +382,7 @@ pub enum Refused {
     #[error("the control state is full")]
     Full,
     /// This request is older than the client's last one, whose answer alone is remembered; or
-    /// another command came under the same number. If thousands of proposals of a node wait at
-    /// once, the cluster may also have forgotten the answer. In each case an earlier try may have
-    /// taken effect.
+    /// another command came under the same number.
     #[error("the client has made a newer request since, or another one under the same number")]
     Superseded,
     /// The leader does not change the voters; it appended nothing for this try. A node forwards a

@@ -693,7 +693,21 @@ impl Control {
 
     /// Answers the tickets of a proposal that has left `pending`.
     fn reply(&mut self, proposal: &Proposal, result: &ProposalResult, out: &mut Vec<Output>) {
-        self.client_ids.give_back(proposal.envelope.client);
+        let is_of_pool = self.client_ids.give_back(proposal.envelope.client);
+        // The host has chosen no number. The cluster has forgotten what became of an earlier try.
+        let is_forgotten = is_of_pool
+            && matches!(
+                result,
+                ProposalResult::Applied {
+                    outcome: Err(Refused::Superseded),
+                    ..
+                }
+            );
+        let result = if is_forgotten {
+            &ProposalResult::Unknown
+        } else {
+            result
+        };
         if self.pending.len() == 0 {
             self.forward_timer.stop();
             self.give_up_timer.stop();

@@ -230,11 +230,8 @@ impl Roles {
                 .filter(|it| *it == Some(*peer))
                 .count()
         };
-        let key = format!("{CANDIDATE_PREFIX}{}", spec.name);
         let rank = |peer: Peer| {
-            let report = cluster.published(peer, &key);
-            let report = report.and_then(|it| Candidate::of_text(it));
-            let Candidate { position, priority } = report.unwrap_or_default();
+            let Candidate { position, priority } = report(peer, &spec.name, cluster);
             let zone = cluster.live_member(peer.node).and_then(|it| it.zone);
             let is_elsewhere = spec.zone.is_some() && zone != spec.zone;
             // If all have lost a role they take turns, so that a broken one does not keep it.
@@ -248,6 +245,21 @@ impl Roles {
         let voters = voters.filter_map(|node| rank(serving(node, cluster)?));
         voters.min().map(|(_, _, _, peer)| peer)
     }
+}
+
+/// How fit a node says that it is for a role.
+fn report(peer: Peer, role: &RoleName, cluster: &Cluster<'_>) -> Candidate {
+    let report = cluster.published(peer, &format!("{CANDIDATE_PREFIX}{role}"));
+    (report.and_then(|it| Candidate::of_text(it))).unwrap_or_default()
+}
+
+/// Whether a voter holds a role, or is its only possible successor among `others` and itself.
+pub(super) fn depend_on(voter: Peer, others: &[NodeId], cluster: &Cluster<'_>) -> bool {
+    cluster.state.roles().iter().any(|(role, state)| {
+        let may_get = |peer| Some(peer) != state.holder && report(peer, role, cluster).priority > 0;
+        let may_succeed = |node: &NodeId| serving(*node, cluster).is_some_and(may_get);
+        state.holder == Some(voter) || may_succeed(&voter.node) && !others.iter().any(may_succeed)
+    })
 }
 
 /// All roles to place. One that is created at run time overrides a configured one of its name.

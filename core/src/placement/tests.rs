@@ -735,6 +735,8 @@ mod voters {
             (three, "a a b b c", change(&[2], &[5])),
             (three, "a a a b c", change(&[3], &[4])),
             (three, "a b c a b", None),
+            (three, "a a b ", None),
+            (three, " a a b", None),
             (three, "a a a b b", None),
             (five, "a a a a b b c", change(&[4], &[7])),
             (five, "a a a a a b c", None),
@@ -759,7 +761,7 @@ mod voters {
     }
 
     #[test]
-    fn holder_of_a_role_keeps_its_vote_in_a_crowded_zone() {
+    fn holder_of_a_role_and_its_only_successor_keep_their_votes_in_a_crowded_zone() {
         let mut fixture = in_zones(&[1, 2, 3], "b a a c");
         let grant = Command::GrantRole {
             role: RoleName::new("primary").unwrap(),
@@ -767,7 +769,13 @@ mod voters {
             expected: Epoch(0),
         };
         fixture.owners.apply(5, grant);
+        let mut needed = fixture.clone();
         assert_eq!(step(&mut fixture, 31, tick), change(&[2], &[4]));
+        for node in [1, 4] {
+            let (key, never) = ("role/primary".into(), b"0 0".to_vec().into());
+            needed.owners.gossip.set_entry(peer(node, 1), key, never);
+        }
+        assert_eq!(step(&mut needed, 31, tick), None);
     }
 
     #[test]

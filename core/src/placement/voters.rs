@@ -23,7 +23,7 @@
 //! * I4. A witness that is left as the only voter gives its vote to a learner with data, unless the
 //!   voters can grow: no role is served while only witnesses vote.
 //! * I5. A live voter loses its vote for the sake of zones only if the nodes allow a spread that
-//!   survives the loss of any zone, and only if it holds no role.
+//!   survives the loss of any zone, and only if it does not drain and no role depends on it.
 //!
 //! Whether a learner holds enough of the log is judged by Raft, which refuses it until then.
 //!
@@ -33,7 +33,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{RETRY, Review};
+use super::{RETRY, Review, roles};
 use crate::cluster::Cluster;
 use crate::control::Command;
 use crate::id::{NodeId, Zone};
@@ -275,22 +275,19 @@ impl VoterManagement {
     /// A swap of a voter, in a zone whose loss would end the quorum, for a learner in a zone that
     /// can take one more vote (I5).
     fn to_other_zone(&self, cluster: &Cluster<'_>) -> Option<VoterChange> {
+        // A node without a zone may be in any. A witness is there to be somewhere else.
+        let is_placed = |it: &Member| it.zone.is_some() || it.is_witness;
         let voters = cluster.voters.now().iter();
-        let voters: Vec<Member> = voters
-            .map(|it| cluster.live_member(*it))
-            .collect::<Option<_>>()?;
+        let voters = voters.map(|it| cluster.live_member(*it).filter(is_placed));
+        let voters: Vec<Member> = voters.collect::<Option<_>>()?;
         let may_fail = voters.len().checked_sub(majority(voters.len()))?;
         let votes_in = |zone: &Option<Zone>| voters.iter().filter(|it| it.zone == *zone).count();
-        let holds_role = |it: &Member| {
-            let mut roles = cluster.state.roles().values();
-            roles.any(|role| role.holder == Some(it.peer()))
-        };
-        let crowded = voters
-            .iter()
-            .filter(|it| it.zone.is_some() && votes_in(&it.zone) > may_fail);
-        let free = crowded.filter(|it| !holds_role(it));
-        let old = free.max_by_key(|it| (it.node != cluster.me.node, it.node))?;
+        let crowded = Vec::from_iter(voters.iter().filter(|it| votes_in(&it.zone) > may_fail));
+        if crowded.is_empty() {
+            return None;
+        }
         let mut spares = self.spares(cluster);
+        spares.retain(is_placed);
         let mut places: BTreeMap<&Option<Zone>, usize> = BTreeMap::new();
         for node in voters.iter().chain(&spares) {
             *places.entry(&node.zone).or_default() += 1;
@@ -300,6 +297,13 @@ impl VoterManagement {
         }
         spares.retain(|it| votes_in(&it.zone) < may_fail);
         let new = (spares.iter()).min_by_key(|it| (it.is_witness, votes_in(&it.zone), it.node))?;
+        let may_go = |old: &&Member| {
+            let others = voters.iter().chain([new]).map(|it| it.node);
+            let others = Vec::from_iter(others.filter(|it| *it != old.node));
+            !cluster.is_draining(old.peer()) && !roles::depend_on(old.peer(), &others, cluster)
+        };
+        let free = crowded.into_iter().filter(may_go);
+        let old = free.max_by_key(|it| (it.node != cluster.me.node, it.node))?;
         let (add, remove) = ([new.node].into(), [old.node].into());
         Some(VoterChange { add, remove }).filter(|it| is_well_composed(it, cluster))
     }

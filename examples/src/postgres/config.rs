@@ -51,17 +51,18 @@ fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>,
     let mut values = Vec::from_iter(toml::Table::deserialize(from)?);
     let mut texts = BTreeMap::new();
     while let Some((key, value)) = values.pop() {
-        match value {
-            // TOML reads `auto_explain.log_analyze` as a key in a table.
-            toml::Value::Table(table) => {
-                values.extend(
-                    table
-                        .into_iter()
-                        .map(|(last, it)| (format!("{key}.{last}"), it)),
-                );
-            }
-            toml::Value::String(text) => _ = texts.insert(key, text),
-            other => _ = texts.insert(key, other.to_string()),
+        // TOML reads `auto_explain.log_analyze` as a key in a table.
+        if let toml::Value::Table(table) = value {
+            values.extend(
+                table
+                    .into_iter()
+                    .map(|(last, it)| (format!("{key}.{last}"), it)),
+            );
+        } else {
+            let text = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
+            texts.insert(key, text);
         }
     }
     Ok(texts)

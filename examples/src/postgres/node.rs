@@ -401,7 +401,8 @@ impl Node {
         // A standby begins to stream only when it has replayed what it has.
         // One that has more than the primary had at its promotion keeps its connection, and stays
         // on the old timeline.
-        let has_advanced = server.position != self.status.borrow().position;
+        let before = self.status.borrow().clone();
+        let has_advanced = (server.position, server.replayed) != (before.position, before.replayed);
         let follows =
             |it: &Status| server.is_streaming && (server.timeline >= it.timeline || has_advanced);
         if primary.as_ref().is_none_or(follows) || !server.is_complete {
