@@ -695,18 +695,14 @@ impl Control {
     fn reply(&mut self, proposal: &Proposal, result: &ProposalResult, out: &mut Vec<Output>) {
         let is_of_pool = self.client_ids.give_back(proposal.envelope.client);
         // The host has chosen no number. The cluster has forgotten what became of an earlier try.
-        let is_forgotten = is_of_pool
-            && matches!(
-                result,
-                ProposalResult::Applied {
-                    outcome: Err(Refused::Superseded),
-                    ..
-                }
-            );
-        let result = if is_forgotten {
-            &ProposalResult::Unknown
-        } else {
-            result
+        let result = match result {
+            ProposalResult::Applied {
+                outcome: Err(Refused::Superseded),
+                ..
+            } if is_of_pool => &ProposalResult::Unknown,
+            ProposalResult::Applied { .. } | ProposalResult::Unknown | ProposalResult::Busy => {
+                result
+            }
         };
         if self.pending.len() == 0 {
             self.forward_timer.stop();
@@ -1233,6 +1229,23 @@ mod tests {
         let refused = reply(2, ProposalResult::Applied { index, outcome });
         assert_eq!(step(&mut control, 1, other), [refused]);
         assert_eq!(commit(&mut control, 4, &envelope(1)), [reply(1, passed(4))]);
+    }
+
+    #[test]
+    fn proposal_whose_outcome_the_cluster_has_evicted_is_unknown() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        let propose = Input::Propose {
+            ticket: Ticket(1),
+            request: None,
+            command: Command::Barrier,
+        };
+        let [Output::Append { envelope, .. }] = &step(&mut control, 0, propose)[..] else {
+            panic!("the leader appends it");
+        };
+        let (envelope, refused) = (envelope.clone(), Refused::Superseded);
+        let out = step(&mut control, 1, Input::Refused { envelope, refused });
+        assert_eq!(out, [reply(1, ProposalResult::Unknown)]);
     }
 
     #[test]
