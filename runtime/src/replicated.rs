@@ -159,7 +159,8 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     /// If this future is dropped, repeat the call.
     ///
     /// # Errors
-    /// As [`apply`](Self::apply); [`Error::ReplyForgotten`] when the command took effect long ago,
+    /// As [`apply`](Self::apply); [`Error::ReplyForgotten`] when the command took effect long ago
+    /// or 16 MiB of later replies have replaced its own,
     /// or before this node restarted with a [`StateOnDisk`](crate::StateOnDisk). Another node may
     /// know the reply then.
     pub async fn apply_as(

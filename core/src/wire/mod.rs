@@ -71,8 +71,8 @@ macro_rules! messages {
     };
 }
 
-// All of Raft is critical, entries too: the order of its messages is worth more than the few
-// kilobytes an append may hold.
+// All of Raft is critical, entries too: the order of its messages is worth more than the wait of a
+// heartbeat behind an append. That has some 48 KiB, unless one entry alone is longer.
 messages! {
     Membership(membership) {
         0x10 Ping Critical;

@@ -284,7 +284,7 @@ impl<S: Runtime> Requests<S> {
             let limit = end.since(runtime.now()).min(attempt_timeout);
             let attempt_end = runtime.now() + limit;
             let reply = client.ask_state(&body, limit).await;
-            let has_hung =
+            let mut has_hung =
                 matches!(reply, Err(Error::NotConnected { .. })) && runtime.now() >= attempt_end;
             let is_repeated = is_sent;
             let has_arrived = reply.as_ref().err().is_none_or(Error::may_have_happened);
@@ -305,7 +305,8 @@ impl<S: Runtime> Requests<S> {
                 Err(error) => error,
             };
             if let Error::Timeout { .. } = error {
-                // The answer may take longer.
+                // The answer may take longer. The second time, the state probably hangs there.
+                has_hung |= attempt_timeout > ATTEMPT_TIMEOUT;
                 attempt_timeout = attempt_timeout.saturating_mul(2);
             }
             let is_forgotten = matches!(error, Error::ReplyForgotten { .. });

@@ -523,7 +523,7 @@ fn reason_to_halt(done: std::thread::Result<Result<(), ReplicaError>>) -> Option
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
     Some(format!(
-        "`apply` panicked: {}",
+        "the state machine panicked: {}",
         text.as_deref().unwrap_or("without a message")
     ))
 }

@@ -19,10 +19,12 @@ pub(crate) mod messages;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
+use std::future::poll_fn;
 use std::io::{self, Cursor, Read, Seek, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
 use async_channel::Receiver;
@@ -354,14 +356,21 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
         }
         let mut holders = BTreeSet::from([context.name.node]);
         loop {
-            for voter in voters(context) {
-                if is_majority(context, &holders) {
-                    break;
+            // All at once: a voter whose disk hangs must not delay the others.
+            let mut others = voters(context);
+            others.retain(|it| !holders.contains(&it.node));
+            let ask = |voter| {
+                Box::pin(async move { holds(context, voter, slot).await.map(|()| voter.node) })
+            };
+            let mut asked = Vec::from_iter(others.into_iter().map(ask));
+            poll_fn(|cx| {
+                asked.retain_mut(|it| it.poll(cx).map(|held| holders.extend(held)).is_pending());
+                match asked.is_empty() || is_majority(context, &holders) {
+                    true => Poll::Ready(()),
+                    false => Poll::Pending,
                 }
-                if !holders.contains(&voter.node) && holds(context, voter, slot).await.is_ok() {
-                    holders.insert(voter.node);
-                }
-            }
+            })
+            .await;
             if is_majority(context, &holders) {
                 return true;
             }

@@ -1563,3 +1563,105 @@ async fn client_passes_a_removed_node_whose_last_leader_is_gone() {
     let remote = client.expect("connected").replicated::<Catalog>("catalog");
     assert_eq!(remote.expect("a name").apply(create("a")).await, Ok(Ok(1)));
 }
+
+/// A large state whose `apply` and `sync` wait until their gates are closed.
+struct Hanging {
+    apply: async_channel::Receiver<()>,
+    sync: async_channel::Receiver<()>,
+}
+
+impl StateMachine for Hanging {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, _: Entry<()>) {
+        let _closed = self.apply.recv_blocking();
+    }
+}
+
+impl StateOnDisk for Hanging {
+    fn applied(&self) -> io::Result<LogIndex> {
+        Ok(LogIndex(0))
+    }
+
+    fn commit(&mut self, _: LogIndex) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let _closed = self.sync.recv_blocking();
+        Ok(())
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        Ok(LARGE_LEN)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(io::repeat(0).take(LARGE_LEN)))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
+        io::copy(snapshot, &mut io::sink()).map(drop)
+    }
+}
+
+/// Three voters that n1 leads.
+async fn voters_that_n1_leads(cluster: &TestCluster) -> [TokioNode; 3] {
+    let start = async |node| {
+        let builder = cluster.node::<TokioRuntime>(node, 1).configure(|config| {
+            config.raft.snapshot_bytes = 4096;
+            config.voter_management.target = 0;
+        });
+        let node = builder.build().await.expect("a node");
+        node.start().await.expect("it starts");
+        node
+    };
+    let all = [start(1).await, start(2).await, start(3).await];
+    for node in &all[1..] {
+        let seeds = Vec::from_iter(all[0].local_addr());
+        node.join_cluster(seeds).await.expect("it joins");
+    }
+    change_voters(&all, &[2, 3], &[]).await;
+    all
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_uses_another_node_while_the_state_of_the_leader_hangs() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let all = voters_that_n1_leads(&cluster).await;
+    let ((_until_the_end, hangs), passes) =
+        (async_channel::bounded(1), async_channel::bounded(1).1);
+    let mut states = Vec::new();
+    for (node, apply) in all.iter().zip([hangs, passes.clone(), passes.clone()]) {
+        let sync = passes.clone();
+        states.push(node.replicated_on_disk("c", Hanging { apply, sync }).await);
+    }
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    let identity = cluster.authority.certificates_for(&names).identity();
+    let addresses = all.iter().filter_map(TokioNode::local_addr);
+    let client = Client::<TokioRuntime>::connect(&identity, addresses).await;
+    let state = client.expect("connected").replicated::<Hanging>("c");
+    assert_eq!(state.expect("a name").apply(()).await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_is_compacted_while_one_voter_hangs_in_the_sync_of_a_large_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = voters_that_n1_leads(&TestCluster::new(directory.path())).await;
+    let ((_until_the_end, hangs), passes) =
+        (async_channel::bounded(1), async_channel::bounded(1).1);
+    let mut states = Vec::new();
+    for (node, sync) in all.iter().zip([passes.clone(), hangs, passes.clone()]) {
+        let apply = passes.clone();
+        let state = node.replicated_on_disk("c", Hanging { apply, sync }).await;
+        states.push(state.expect("it runs").within(TIMEOUT));
+    }
+    let written = async {
+        while all[0].get_all_metrics().node.raft.snapshots_taken < 3 {
+            states[0].apply(()).await.expect("decided");
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "snapshots", written).await;
+}
