@@ -1094,6 +1094,12 @@ impl Session {
         self.send_queues.iter().map(SendQueue::unacked).sum()
     }
 
+    /// The number up to which the peer has acknowledged the frames of a class.
+    #[must_use]
+    pub fn acked(&self, priority: Priority) -> u64 {
+        self.send_queues[priority.index()].acked()
+    }
+
     /// Counts the frames acknowledged or received. A connection made progress if this grew.
     pub(super) fn arrived(&self) -> u64 {
         let acked = self.send_queues.iter().map(SendQueue::acked).sum::<u64>();

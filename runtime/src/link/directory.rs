@@ -159,20 +159,38 @@ mod tests {
     use quorate_core::id::ClusterId;
     use quorate_core::node;
     use quorate_core::time::Time;
-    use quorate_core::transport::Priority;
+    use quorate_core::transport::{Priority, SubmitError};
 
     use super::*;
     use crate::services::Services;
 
-    #[test]
-    fn only_an_unused_peer_is_forgotten_and_its_next_session_has_a_higher_id() {
+    fn make() -> Arc<Peer> {
         let cluster = ClusterId::new("test").expect("a name");
         let config = node::Config::lan(cluster, NodeId(1), ([127, 0, 0, 1], 1).into()).transport;
-        let (directory, node) = (Directory::default(), NodeId(2));
-        let make = || {
-            let (clock, services) = (Arc::new(|| Time::ZERO), Services::new(None).into());
-            Peer::new(node, None, &config, clock, Arc::default(), services)
+        let (clock, services) = (Arc::new(|| Time::ZERO), Services::new(None).into());
+        Peer::new(NodeId(2), None, &config, clock, Arc::default(), services)
+    }
+
+    #[test]
+    fn long_service_message_is_queued_again_only_when_its_session_has_ended() {
+        let peer = make();
+        let queued = |body: &[u8]| {
+            let waiting = || peer.lock().traffic.session.waiting_bytes(Priority::High);
+            let before = waiting();
+            peer.send_service_once(body).expect("room");
+            waiting() > before
         };
+        let (long, other) = ([1; 9000], [2; 9000]);
+        let all = [&long[..], &long, &other, b"x", b"x"].map(queued);
+        assert_eq!(all, [true, false, true, true, true]);
+        peer.give_up();
+        let submitted = peer.send_service_once(&long);
+        assert_eq!(submitted, Err(SubmitError::NoConnection));
+    }
+
+    #[test]
+    fn only_an_unused_peer_is_forgotten_and_its_next_session_has_a_higher_id() {
+        let (directory, node) = (Directory::default(), NodeId(2));
         let (peer, _) = directory.peer(node, make);
         let sender = directory.get(node);
         assert!(!directory.forget(&peer, || {}), "a sender holds it");

@@ -7,6 +7,7 @@ pub(crate) mod streams;
 
 use std::fmt;
 use std::future::poll_fn;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::mem::take;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,6 +30,9 @@ use super::secure_link::SecureLink;
 use crate::inbox::usage::{Charge, Quota, Usage};
 use crate::runtime::Clock;
 use crate::services::Services;
+
+/// Copies of a message of up to this length cost less than looking for them.
+const SHORT_SERVICE_BYTES: usize = 4096;
 
 /// The state that all connections to one peer share.
 pub(crate) struct Peer {
@@ -83,6 +87,15 @@ pub(crate) struct PeerState {
     is_over: bool,
     /// Set at a client, which does not redial. It accepts nothing between two connections.
     needs_connection: bool,
+    long_services: Vec<LongService>,
+}
+
+/// A long message of a service that the peer may not have acknowledged yet.
+struct LongService {
+    generation: SessionGeneration,
+    /// The number of its last frame.
+    number: u64,
+    hash: u64,
 }
 
 /// Whom to wake once the lock is released.
@@ -124,6 +137,7 @@ impl Peer {
             has_room: false,
             is_over: false,
             needs_connection: false,
+            long_services: Vec::new(),
         };
         let len = external.as_ref().map_or(0, |_| size_of::<Peer>());
         Arc::new(Peer {
@@ -225,6 +239,33 @@ impl Peer {
             .session
             .submit(self.now(), priority, message)?;
         self.submitted(state);
+        Ok(())
+    }
+
+    /// Queues a message of a service that retransmits by a timer, unless it is long and an equal
+    /// one is still on its way. On a slow link, the copies would leave no room for anything else.
+    pub(crate) fn send_service_once(&self, body: &[u8]) -> Result<(), SubmitError> {
+        const CLASS: Priority = Priority::High;
+        if body.len() <= SHORT_SERVICE_BYTES {
+            return self.send_service(CLASS, body);
+        }
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(body);
+        let mut state = self.lock_open()?;
+        let (generation, acked) = (
+            state.reassembly.generation,
+            state.traffic.session.acked(CLASS),
+        );
+        (state.long_services).retain(|it| it.generation == generation && it.number > acked);
+        if state.long_services.iter().all(|it| it.hash != hash) {
+            let message = Outgoing::Service { body };
+            let number = state.traffic.session.submit(self.now(), CLASS, message)?;
+            state.long_services.push(LongService {
+                generation,
+                number,
+                hash,
+            });
+            self.submitted(state);
+        }
         Ok(())
     }
 

@@ -18,7 +18,6 @@ use quorate_core::payload::Payload;
 use quorate_core::sessions::{self, Sessions};
 use quorate_core::time::{Deadline, Time};
 use quorate_core::transaction::{self, Transactions};
-use quorate_core::transport::Priority;
 use quorate_core::wire::codec;
 
 use super::ServiceEvent;
@@ -433,7 +432,7 @@ impl<S: Runtime> Task<S> {
 
     fn send(&mut self, to: NodeId, body: &[u8]) {
         if let Some(peer) = self.context.directory.connected(to) {
-            let _repeated_later = peer.send_service(Priority::High, body);
+            let _repeated_later = peer.send_service_once(body);
             return;
         }
         let now = self.context.runtime.now();
