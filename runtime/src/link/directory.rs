@@ -159,7 +159,7 @@ mod tests {
     use quorate_core::id::ClusterId;
     use quorate_core::node;
     use quorate_core::time::Time;
-    use quorate_core::transport::{Priority, SubmitError};
+    use quorate_core::transport::Priority;
 
     use super::*;
     use crate::services::Services;
@@ -183,9 +183,8 @@ mod tests {
         let (long, other) = ([1; 9000], [2; 9000]);
         let all = [&long[..], &long, &other, b"x", b"x"].map(queued);
         assert_eq!(all, [true, false, true, true, true]);
-        peer.give_up();
-        let submitted = peer.send_service_once(&long);
-        assert_eq!(submitted, Err(SubmitError::NoConnection));
+        peer.lock().give_up();
+        assert!(queued(&long));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -76,6 +76,7 @@ impl<S: Runtime> Client<S> {
         let access = Arc::new(Access {
             used: Mutex::new((self.clone(), false)),
             useless: AtomicUsize::new(0),
+            is_silent: AtomicBool::new(false),
         });
         let requests = |is_write| Requests::new(access.clone(), machine.clone(), is_write);
         Ok(RemoteState {
@@ -120,6 +121,8 @@ struct Access<S: Runtime> {
     used: Mutex<(Client<S>, bool)>,
     /// How many nodes could not help since the leader was looked for.
     useless: AtomicUsize,
+    /// An attempt has timed out since the last answer.
+    is_silent: AtomicBool,
 }
 
 impl<S: Runtime> Access<S> {
@@ -148,11 +151,13 @@ impl<S: Runtime> Access<S> {
 
     /// Switches to the next node when this one is gone, silent or cannot help. If it cannot help,
     /// the next node is used even if it is not the leader. When no known node could help, the
-    /// leader is looked for again.
-    fn leave(&self, client: &Client<S>, is_useless: bool) {
+    /// leader is looked for again. After two timeouts in a row the state probably hangs at the
+    /// leader, so that one cannot help either.
+    fn leave(&self, client: &Client<S>, mut is_useless: bool, is_late: bool) {
         let mut used = self.lock();
         // Another request may have left it already.
         if used.0.is_same(client) {
+            is_useless |= is_late && self.is_silent.swap(true, Ordering::Relaxed);
             let tried = self.useless.fetch_add(1, Ordering::Relaxed) + 1;
             let is_settled = is_useless && tried < client.address_count();
             if !is_settled {
@@ -284,8 +289,11 @@ impl<S: Runtime> Requests<S> {
             let limit = end.since(runtime.now()).min(attempt_timeout);
             let attempt_end = runtime.now() + limit;
             let reply = client.ask_state(&body, limit).await;
-            let mut has_hung =
+            let has_hung =
                 matches!(reply, Err(Error::NotConnected { .. })) && runtime.now() >= attempt_end;
+            if reply.is_ok() {
+                self.access.is_silent.store(false, Ordering::Relaxed);
+            }
             let is_repeated = is_sent;
             let has_arrived = reply.as_ref().err().is_none_or(Error::may_have_happened);
             let judged = self.judge(reply);
@@ -305,8 +313,7 @@ impl<S: Runtime> Requests<S> {
                 Err(error) => error,
             };
             if let Error::Timeout { .. } = error {
-                // The answer may take longer. The second time, the state probably hangs there.
-                has_hung |= attempt_timeout > ATTEMPT_TIMEOUT;
+                // The answer may take longer.
                 attempt_timeout = attempt_timeout.saturating_mul(2);
             }
             let is_forgotten = matches!(error, Error::ReplyForgotten { .. });
@@ -341,7 +348,8 @@ impl<S: Runtime> Requests<S> {
                     || is_not_served
                     || has_hung
                     || matches!(error, Error::StateHalted { .. });
-                self.access.leave(&client, is_useless);
+                let is_late = matches!(error, Error::Timeout { .. });
+                self.access.leave(&client, is_useless, is_late);
             }
         }
     }

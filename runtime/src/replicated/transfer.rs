@@ -355,27 +355,39 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
             return false;
         }
         let mut holders = BTreeSet::from([context.name.node]);
-        loop {
-            // All at once: a voter whose disk hangs must not delay the others.
-            let mut others = voters(context);
-            others.retain(|it| !holders.contains(&it.node));
-            let ask = |voter| {
-                Box::pin(async move { holds(context, voter, slot).await.map(|()| voter.node) })
+        while !is_majority(context, &holders) {
+            let live = voters(context);
+            // Each request costs a sync. Those beyond a majority begin only if the others take
+            // long.
+            let needed = live.len().div_ceil(2);
+            let ask = |(place, voter): (usize, Process)| {
+                let turn = u32::try_from((place + 1).saturating_sub(needed)).unwrap_or(0);
+                Box::pin(async move {
+                    context.runtime.sleep(LOOK_AGAIN * turn).await;
+                    while holds(context, voter, slot).await.is_err() {
+                        context.runtime.sleep(ASK_AGAIN).await;
+                    }
+                    voter.node
+                })
             };
-            let mut asked = Vec::from_iter(others.into_iter().map(ask));
-            poll_fn(|cx| {
-                asked.retain_mut(|it| it.poll(cx).map(|held| holders.extend(held)).is_pending());
-                match asked.is_empty() || is_majority(context, &holders) {
+            let others = live.iter().copied().enumerate();
+            let others = others.filter(|(_, it)| !holders.contains(&it.node));
+            let mut asked = Vec::from_iter(others.map(ask));
+            let agreed = poll_fn(|cx| {
+                asked.retain_mut(|it| it.poll(cx).map(|node| holders.insert(node)).is_pending());
+                match is_majority(context, &holders) {
                     true => Poll::Ready(()),
                     false => Poll::Pending,
                 }
-            })
-            .await;
-            if is_majority(context, &holders) {
-                return true;
-            }
-            context.runtime.sleep(ASK_AGAIN).await;
+            });
+            let changed = async {
+                while voters(context) == live {
+                    context.runtime.sleep(LOOK_AGAIN).await;
+                }
+            };
+            agreed.or(changed).await;
         }
+        true
     };
     context.tasks.until_stopped(held).await.unwrap_or(false)
 }

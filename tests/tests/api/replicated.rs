@@ -1643,7 +1643,13 @@ async fn client_uses_another_node_while_the_state_of_the_leader_hangs() {
     let addresses = all.iter().filter_map(TokioNode::local_addr);
     let client = Client::<TokioRuntime>::connect(&identity, addresses).await;
     let state = client.expect("connected").replicated::<Hanging>("c");
-    assert_eq!(state.expect("a name").apply(()).await, Ok(()));
+    let state = state.expect("a name");
+    // Its first timeout comes between the first and the second of the other call.
+    let later = async {
+        TokioRuntime::default().sleep(Duration::from_secs(3)).await;
+        state.apply(()).await
+    };
+    assert_eq!(tokio::join!(state.apply(()), later), (Ok(()), Ok(())));
 }
 
 #[tokio::test(flavor = "multi_thread")]
