@@ -138,7 +138,18 @@ impl Coordinator {
         }
         let finishing = self.running.values().filter(|it| it.is_finishing()).count();
         let undecided = self.running.len() - finishing + self.waiting.len();
-        if undecided >= COORDINATED_MAX {
+        // A lone participant has no timeout. One that hangs must not keep the others out.
+        let is_elsewhere = |it: &&Running| {
+            let is_named = |node: &NodeId| operations.keys().any(|peer| peer.node == *node);
+            it.phase == Phase::Preparing { is_alone: true } && !it.participants.keys().any(is_named)
+        };
+        let elsewhere = || {
+            self.running
+                .values()
+                .filter(is_elsewhere)
+                .take(COORDINATED_MAX)
+        };
+        if undecided >= COORDINATED_MAX && undecided - elsewhere().count() >= COORDINATED_MAX {
             return cx.reply(ticket, Outcome::Busy);
         }
         if finishing >= COORDINATED_MAX {

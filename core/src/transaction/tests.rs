@@ -1071,3 +1071,18 @@ fn long_operations_are_sent_again_only_while_their_participant_is_silent() {
     }
     assert_eq!(copies, 2, "at first, and after the message that was lost");
 }
+
+#[test]
+fn lone_participant_that_hangs_does_not_stop_the_transactions_of_others() {
+    let mut cluster = Cluster::new(3);
+    // Nobody takes n3 for dead.
+    cluster.crash(3);
+    for _ in 0..=COORDINATED_MAX {
+        cluster.begin(1, &[(3, YES)]);
+        cluster.run();
+    }
+    assert_eq!(cluster.outcomes, [Outcome::Busy]);
+    cluster.begin(1, &[(1, YES), (2, YES)]);
+    cluster.run();
+    assert_eq!(cluster.outcomes.pop(), Some(Outcome::Committed));
+}

@@ -280,7 +280,8 @@ impl<S: Runtime> Requests<S> {
         };
         let mut body = Vec::new();
         codec::encode(&request, &mut body);
-        let end = self.access.lock().0.runtime().now() + TIMEOUT;
+        let begun = self.access.lock().0.runtime().now();
+        let (end, mut leaves_busy_at) = (begun + TIMEOUT, begun + ATTEMPT_TIMEOUT);
         let (mut is_sent, mut forgotten) = (false, 0);
         let (mut attempt_timeout, mut pause) = (ATTEMPT_TIMEOUT, PAUSE);
         loop {
@@ -340,11 +341,15 @@ impl<S: Runtime> Requests<S> {
             if is_not_served {
                 pause = pause.saturating_mul(2).min(PAUSE_MAX);
             }
-            if !matches!(
+            // A node whose state hangs stays busy, while the others go on.
+            let is_busy = matches!(
                 error,
                 Error::Refused(Refusal::Busy) | Error::PeerBusy { .. }
-            ) {
+            );
+            if !is_busy || runtime.now() >= leaves_busy_at {
+                leaves_busy_at = runtime.now() + ATTEMPT_TIMEOUT;
                 let is_useless = is_forgotten
+                    || is_busy
                     || is_not_served
                     || has_hung
                     || matches!(error, Error::StateHalted { .. });
