@@ -694,7 +694,7 @@ impl Control {
     /// Answers the tickets of a proposal that has left `pending`.
     fn reply(&mut self, proposal: &Proposal, result: &ProposalResult, out: &mut Vec<Output>) {
         let is_of_pool = self.client_ids.give_back(proposal.envelope.client);
-        // The host has chosen no number. The cluster has forgotten what became of an earlier try.
+        // For an id of the pool, `Superseded` means that the outcome was evicted: it is unknown.
         let result = match result {
             ProposalResult::Applied {
                 outcome: Err(Refused::Superseded),

@@ -6,8 +6,8 @@
 //! that leave the cluster are replaced at once, or removed where there is no learner. A voter that
 //! is rebuilt gives up its vote; the vote waits for it as long as it would for a dead node.
 //!
-//! An outage of one zone moves its votes to the others, so that one of those may then hold a
-//! majority. When the zone is back, votes move again, one at a time, until any zone may fail.
+//! An outage of one zone moves its votes to the others, and one of those can end up with a
+//! majority. Votes then return, one at a time, until the cluster survives the loss of any one zone.
 //!
 //! Example: of n1 to n8 the first five vote, and n1 and n2 are to leave. The leader proposes that
 //! n6 and n7 vote in their place. Without n6 to n8 it would propose that n3, n4 and n5 vote alone.

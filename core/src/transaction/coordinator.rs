@@ -138,18 +138,7 @@ impl Coordinator {
         }
         let finishing = self.running.values().filter(|it| it.is_finishing()).count();
         let undecided = self.running.len() - finishing + self.waiting.len();
-        // A lone participant has no timeout. One that hangs must not keep the others out.
-        let is_elsewhere = |it: &&Running| {
-            let is_named = |node: &NodeId| operations.keys().any(|peer| peer.node == *node);
-            it.phase == Phase::Preparing { is_alone: true } && !it.participants.keys().any(is_named)
-        };
-        let elsewhere = || {
-            self.running
-                .values()
-                .filter(is_elsewhere)
-                .take(COORDINATED_MAX)
-        };
-        if undecided >= COORDINATED_MAX && undecided - elsewhere().count() >= COORDINATED_MAX {
+        if undecided >= COORDINATED_MAX && undecided - self.exempt(&operations) >= COORDINATED_MAX {
             return cx.reply(ticket, Outcome::Busy);
         }
         if finishing >= COORDINATED_MAX {
@@ -167,6 +156,21 @@ impl Coordinator {
         if !self.opening.is_set() {
             self.open(cx);
         }
+    }
+
+    /// How many transactions do not count against a new one: those that wait for a lone participant
+    /// which it does not name. They have no timeout, so one that hangs would stop all others.
+    fn exempt(&self, operations: &Operations) -> usize {
+        // `Settle` cannot name so many exceptions. The log would fill up, and then refuse commits
+        // while participants hold their locks.
+        if self.next.saturating_sub(self.settled) >= 2 * NUMBERS_MAX as u64 {
+            return 0;
+        }
+        let is_named = |node: &NodeId| operations.keys().any(|peer| peer.node == *node);
+        let is_lone = |it: &&Running| it.phase == Phase::Preparing { is_alone: true };
+        let lone = self.running.values().filter(is_lone);
+        let elsewhere = lone.filter(|it| !it.participants.keys().any(is_named));
+        elsewhere.take(COORDINATED_MAX).count()
     }
 
     /// Whether a participant has left too many decisions unconfirmed.

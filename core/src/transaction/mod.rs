@@ -48,9 +48,9 @@ use crate::id::{Epoch, NodeId, Peer, Ticket};
 use crate::payload::Payload;
 use crate::time::{Deadline, Time};
 
-/// Undecided transactions that this node coordinates at a time. As many more may wait for lone
-/// participants that a new one does not name. It also begins none with a participant that has not
-/// confirmed this many decisions.
+/// Undecided transactions that this node coordinates at a time. Up to as many with a single
+/// participant do not count, unless the new one has that participant. It also begins none with a
+/// participant that has not confirmed this many decisions.
 pub const COORDINATED_MAX: usize = 1024;
 /// Transactions that this node takes part in at a time.
 pub const PREPARED_MAX: usize = 16 * 1024;

@@ -1074,15 +1074,27 @@ fn long_operations_are_sent_again_only_while_their_participant_is_silent() {
 
 #[test]
 fn lone_participant_that_hangs_does_not_stop_the_transactions_of_others() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::new(4);
     // Nobody takes n3 for dead.
     cluster.crash(3);
     for _ in 0..=COORDINATED_MAX {
         cluster.begin(1, &[(3, YES)]);
         cluster.run();
     }
-    assert_eq!(cluster.outcomes, [Outcome::Busy]);
-    cluster.begin(1, &[(1, YES), (2, YES)]);
-    cluster.run();
-    assert_eq!(cluster.outcomes.pop(), Some(Outcome::Committed));
+    assert_eq!(core::mem::take(&mut cluster.outcomes), [Outcome::Busy]);
+    let refusal = |cluster: &mut Cluster| {
+        (0..3 * COORDINATED_MAX).find_map(|_| {
+            cluster.begin(1, &[(1, YES), (2, YES)]);
+            cluster.run();
+            cluster
+                .outcomes
+                .pop()
+                .filter(|it| *it != Outcome::Committed)
+        })
+    };
+    assert_eq!(refusal(&mut cluster), None);
+    // With one more, the log could settle nothing: new transactions are refused before it is full.
+    cluster.crash(4);
+    cluster.begin(1, &[(4, YES)]);
+    assert_eq!(refusal(&mut cluster), Some(Outcome::Busy));
 }

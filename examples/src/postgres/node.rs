@@ -72,7 +72,7 @@ pub(crate) struct Status {
     pub(crate) is_primary: bool,
     pub(crate) state: State,
     pub(crate) position: u64,
-    /// How much of that queries see.
+    /// The WAL position that it has replayed.
     pub(crate) replayed: u64,
     pub(crate) timeline: u64,
     /// Others can be rewound to it: it has had a checkpoint since it was promoted.
@@ -174,7 +174,7 @@ impl Node {
         }
     }
 
-    /// All nodes but this one, and those that were removed.
+    /// All voters, and all members that have not left, except this node.
     pub(crate) async fn others(&self) -> Result<BTreeSet<NodeId>, Failure> {
         let members = self.manager.get_cluster_members().await?;
         let members = members

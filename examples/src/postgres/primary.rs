@@ -473,7 +473,7 @@ impl Node {
         } = waiting;
         let server = self.server.inspect().await?;
         self.change(|it| it.update(&server));
-        // In a pause an operator may run another database here.
+        // Only checkpoints of our own PostgreSQL count: in a pause an operator may run another.
         if self.server.runs() && self.decided().checkpoint != Some(server.checkpoint) {
             self.server.remove_backup_mark()?;
             let checkpoint = Decision::Checkpoint(server.checkpoint);

@@ -105,7 +105,7 @@ pub(crate) struct ServerStatus {
     pub(crate) is_complete: bool,
     /// How far its write-ahead log goes, in bytes.
     pub(crate) position: u64,
-    /// How much of that queries see.
+    /// The WAL position that it has replayed.
     pub(crate) replayed: u64,
     pub(crate) is_replay_paused: bool,
     pub(crate) timeline: u64,
@@ -620,7 +620,8 @@ impl Server {
         Ok(())
     }
 
-    /// Queries may hold it up for as long as `max_standby_streaming_delay` allows.
+    /// Ends all client sessions while one of them blocks WAL replay, which it otherwise may for
+    /// `max_standby_streaming_delay`.
     pub(crate) async fn end_sessions_that_hold_up_recovery(&self) -> Result<(), Failure> {
         let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
                    WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()

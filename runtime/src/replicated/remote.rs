@@ -280,8 +280,8 @@ impl<S: Runtime> Requests<S> {
         };
         let mut body = Vec::new();
         codec::encode(&request, &mut body);
-        let begun = self.access.lock().0.runtime().now();
-        let (end, mut leaves_busy_at) = (begun + TIMEOUT, begun + ATTEMPT_TIMEOUT);
+        let end = self.access.lock().0.runtime().now() + TIMEOUT;
+        let mut busy_since = None;
         let (mut is_sent, mut forgotten) = (false, 0);
         let (mut attempt_timeout, mut pause) = (ATTEMPT_TIMEOUT, PAUSE);
         loop {
@@ -346,8 +346,9 @@ impl<S: Runtime> Requests<S> {
                 error,
                 Error::Refused(Refusal::Busy) | Error::PeerBusy { .. }
             );
-            if !is_busy || runtime.now() >= leaves_busy_at {
-                leaves_busy_at = runtime.now() + ATTEMPT_TIMEOUT;
+            let now = runtime.now();
+            if !is_busy || now >= *busy_since.get_or_insert(now) + ATTEMPT_TIMEOUT {
+                busy_since = None;
                 let is_useless = is_forgotten
                     || is_busy
                     || is_not_served

@@ -357,8 +357,7 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
         let mut holders = BTreeSet::from([context.name.node]);
         while !is_majority(context, &holders) {
             let live = voters(context);
-            // Each request costs a sync. Those beyond a majority begin only if the others take
-            // long.
+            // Each request costs the voter a sync. So ask a majority, and one more each second.
             let needed = live.len().div_ceil(2);
             let ask = |(place, voter): (usize, Process)| {
                 let turn = u32::try_from((place + 1).saturating_sub(needed)).unwrap_or(0);
