@@ -280,9 +280,8 @@ impl<S: Runtime> Client<S> {
     /// As [`ask`](Self::ask). [`Error::Timeout`] also when the host of that node does not run one
     /// of the replicated states: ask another node. `Refusal::Busy` when the cluster writes faster
     /// than the backup is read, or another backup of that node keeps interrupting it.
-    /// [`Error::TooLargeForBackup`] when a state has more than 16 MiB on
-    /// disk, which a backup cannot hold. [`Error::WrongAnswer`] when this version cannot read the
-    /// cluster's snapshot.
+    /// [`Error::TooLargeForBackup`] when a state has more than 16 MiB on disk, which a backup
+    /// cannot hold. [`Error::WrongAnswer`] when this version cannot read the cluster's snapshot.
     pub async fn backup(&self) -> Result<Backup, Error> {
         for _ in 0..BACKUP_ATTEMPTS {
             let mut part = self.backup_part(0).await?;

@@ -272,7 +272,7 @@ pub(crate) fn certificates(
     bytes: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let wrong = |error| pem_error(file, "certificate", &error);
-    // `cat` makes this of a file without a last line break. The parser would skip the second one.
+    // A certificate was appended to a file without a final line break. The parser would skip it.
     const JOINED: &[u8] = b"----------BEGIN";
     if bytes.windows(JOINED.len()).any(|it| it == JOINED) {
         let line = JOINED.to_vec();

@@ -159,10 +159,9 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     /// If this future is dropped, repeat the call.
     ///
     /// # Errors
-    /// As [`apply`](Self::apply); [`Error::ReplyForgotten`] when the command took effect long ago
-    /// or 16 MiB of later replies have replaced its own,
-    /// or before this node restarted with a [`StateOnDisk`](crate::StateOnDisk). Another node may
-    /// know the reply then.
+    /// As [`apply`](Self::apply); [`Error::ReplyForgotten`] when the command took effect long ago,
+    /// before 16 MiB of later replies, or before this node restarted with a
+    /// [`StateOnDisk`](crate::StateOnDisk). In the last case another node may know the reply.
     pub async fn apply_as(
         &self,
         client: ClientId,

@@ -440,8 +440,8 @@ impl State {
     }
 
     /// Evicts clients from the dedup table. A holder with thousands of ids loses its own first, so
-    /// that a late retry of another holder does not take effect twice. Of a node's pool that still
-    /// has ids, the entry with the highest evicted request stays, under the id of the pool.
+    /// that a late retry of another holder does not take effect twice. While the table holds any id
+    /// of a node's pool, it keeps that pool's highest evicted request under the id of the pool.
     fn forget_clients(&mut self) {
         let clients = self.clients.iter();
         let mut newest: Vec<_> = clients.map(|(id, it)| (Reverse(it.index), id)).collect();

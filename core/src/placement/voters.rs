@@ -259,8 +259,8 @@ impl VoterManagement {
     /// for `replace_after`: a zone that has just returned may fail again.
     fn rebalance(&mut self, review: &mut Review) -> Option<VoterChange> {
         let Review { now, cluster, .. } = *review;
-        let is_calm = self.gone.is_empty() && cluster.state.placement().running_restart().is_none();
-        let change = (self.rebalance_zones && is_calm).then(|| self.to_other_zone(cluster));
+        let is_restarting = cluster.state.placement().running_restart().is_some();
+        let change = (self.rebalance_zones && !is_restarting).then(|| self.to_other_zone(cluster));
         let Some(change) = change.flatten() else {
             self.unbalanced = None;
             return None;
@@ -273,9 +273,9 @@ impl VoterManagement {
     }
 
     /// A swap of a voter, in a zone whose loss would end the quorum, for a learner in a zone that
-    /// can take one more vote (I5).
+    /// can take one more vote (I5). `None` while any voter is not live.
     fn to_other_zone(&self, cluster: &Cluster<'_>) -> Option<VoterChange> {
-        // A node without a zone may be in any. A witness is there to be somewhere else.
+        // Nodes without a zone could be anywhere. Witnesses without one count as a further zone.
         let is_placed = |it: &Member| it.zone.is_some() || it.is_witness;
         let voters = cluster.voters.now().iter();
         let voters = voters.map(|it| cluster.live_member(*it).filter(is_placed));

@@ -161,8 +161,8 @@ impl Coordinator {
     /// How many transactions do not count against a new one: those that wait for a lone participant
     /// which it does not name. They have no timeout, so one that hangs would stop all others.
     fn exempt(&self, operations: &Operations) -> usize {
-        // `Settle` cannot name so many exceptions. The log would fill up, and then refuse commits
-        // while participants hold their locks.
+        // `Settle` stalls beyond `NUMBERS_MAX` unfinished transactions. The log would fill up, and
+        // then refuse commits while participants hold their locks.
         if self.next.saturating_sub(self.settled) >= 2 * NUMBERS_MAX as u64 {
             return 0;
         }

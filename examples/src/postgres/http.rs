@@ -214,8 +214,8 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
             if named == Some(primary.node) {
                 return Err(format!("{} is the primary already", primary.node).into());
             }
-            let is_barred = |it: &Status| Some(it.node) == named && it.tags.priority() == 0;
-            if node.statuses().await.iter().any(is_barred) {
+            let is_nofailover = |it: &Status| Some(it.node) == named && it.tags.priority() == 0;
+            if node.statuses().await.iter().any(is_nofailover) {
                 return Err("its tags say that it never becomes the primary".into());
             }
             (primary.node, Order::SwitchOver(named))

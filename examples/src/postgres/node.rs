@@ -33,7 +33,7 @@ const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// A standby that receives nothing for this long, though there is a primary, has other data.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For how long queries may keep a standby from following a new primary.
-const RECOVERY_PATIENCE: Duration = Duration::from_secs(1);
+const RECOVERY_CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a copy has failed: each attempt forces a checkpoint on the primary.
 const COPY_PAUSE: Duration = Duration::from_secs(5);
 /// The placement of roles goes on after a day.
@@ -310,7 +310,7 @@ impl Node {
         let (mut position, is_standby) = (None, self.server.is_standby());
         let timeline = || self.server.newest_timeline();
         if self.has_replaced_data(&self.decided()).await {
-            // That is no better than a lost disk.
+            // Replaced data has no position, like a lost disk.
         } else if self.server.runs() {
             let server = self.server.inspect().await?;
             if !server.is_complete {
@@ -399,15 +399,14 @@ impl Node {
         }
         let server = self.server.inspect().await?;
         // A standby begins to stream only when it has replayed what it has.
-        // One that has more than the primary had at its promotion keeps its connection, and stays
-        // on the old timeline.
+        // A standby that is ahead of the fork stays connected, but never leaves the old timeline.
         let before = self.status.borrow().clone();
         let has_advanced = (server.position, server.replayed) != (before.position, before.replayed);
         let follows =
             |it: &Status| server.is_streaming && (server.timeline >= it.timeline || has_advanced);
         if primary.as_ref().is_none_or(follows) || !server.is_complete {
             *followed = Instant::now();
-        } else if followed.elapsed() > RECOVERY_PATIENCE {
+        } else if followed.elapsed() > RECOVERY_CONFLICT_TIMEOUT {
             self.server.end_sessions_that_hold_up_recovery().await?;
         }
         // The status of a dead node is forgotten after a while.

@@ -39,6 +39,7 @@ const ABSENCE: Duration = Duration::from_secs(1);
 /// A holder that cannot be promoted for this long offers the role to the last primary.
 const RETURN_AFTER: Duration = Duration::from_secs(5);
 
+/// Why the last primary is not promoted again.
 const REPLACED: &str =
     "its data is another database or an older copy, not what it had as the primary";
 

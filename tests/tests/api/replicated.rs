@@ -1405,8 +1405,8 @@ async fn open_large(node: &TokioNode) -> Replicated<TokioRuntime, KeptApart> {
     state.await.expect("it runs").within(TIMEOUT)
 }
 
-/// Three voters, of which only n1 has opened the large state, and the count in that state.
-async fn voters_with_one_copy(cluster: &TestCluster) -> ([TokioNode; 3], u64) {
+/// Three nodes that take snapshots often. Only n1 votes, and the others have not joined it.
+async fn three_unjoined(cluster: &TestCluster) -> [TokioNode; 3] {
     let start = async |node| {
         let builder = cluster.node::<TokioRuntime>(node, 1).configure(|config| {
             config.raft.snapshot_bytes = 1024;
@@ -1416,17 +1416,27 @@ async fn voters_with_one_copy(cluster: &TestCluster) -> ([TokioNode; 3], u64) {
         node.start().await.expect("it starts");
         node
     };
-    let all = [start(1).await, start(2).await, start(3).await];
-    let (state, mut count) = (open_large(&all[0]).await, 0);
-    while all[0].get_all_metrics().node.raft.snapshots_taken < 3 {
-        count = state.apply(()).await.expect("decided");
-    }
+    [start(1).await, start(2).await, start(3).await]
+}
+
+/// Has n2 and n3 join n1, and makes them voters. n1 still leads.
+async fn join_as_voters(all: [TokioNode; 3]) -> [TokioNode; 3] {
     for node in &all[1..] {
         let seeds = Vec::from_iter(all[0].local_addr());
         node.join_cluster(seeds).await.expect("it joins");
     }
     change_voters(&all, &[2, 3], &[]).await;
-    (all, count)
+    all
+}
+
+/// Three voters, of which only n1 has opened the large state, and the count in that state.
+async fn voters_with_one_copy(cluster: &TestCluster) -> ([TokioNode; 3], u64) {
+    let all = three_unjoined(cluster).await;
+    let (state, mut count) = (open_large(&all[0]).await, 0);
+    while all[0].get_all_metrics().node.raft.snapshots_taken < 3 {
+        count = state.apply(()).await.expect("decided");
+    }
+    (join_as_voters(all).await, count)
 }
 
 /// Repeats the change until the leader finds the new voters ready, and waits until all know it.
@@ -1606,31 +1616,11 @@ impl StateOnDisk for Hanging {
     }
 }
 
-/// Three voters that n1 leads.
-async fn voters_that_n1_leads(cluster: &TestCluster) -> [TokioNode; 3] {
-    let start = async |node| {
-        let builder = cluster.node::<TokioRuntime>(node, 1).configure(|config| {
-            config.raft.snapshot_bytes = 4096;
-            config.voter_management.target = 0;
-        });
-        let node = builder.build().await.expect("a node");
-        node.start().await.expect("it starts");
-        node
-    };
-    let all = [start(1).await, start(2).await, start(3).await];
-    for node in &all[1..] {
-        let seeds = Vec::from_iter(all[0].local_addr());
-        node.join_cluster(seeds).await.expect("it joins");
-    }
-    change_voters(&all, &[2, 3], &[]).await;
-    all
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn client_uses_another_node_while_the_state_of_the_leader_hangs() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
-    let all = voters_that_n1_leads(&cluster).await;
+    let all = join_as_voters(three_unjoined(&cluster).await).await;
     let ((_until_the_end, hangs), passes) =
         (async_channel::bounded(1), async_channel::bounded(1).1);
     let mut states = Vec::new();
@@ -1655,7 +1645,8 @@ async fn client_uses_another_node_while_the_state_of_the_leader_hangs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn log_is_compacted_while_one_voter_hangs_in_the_sync_of_a_large_state() {
     let directory = tempfile::tempdir().expect("a directory");
-    let all = voters_that_n1_leads(&TestCluster::new(directory.path())).await;
+    let cluster = TestCluster::new(directory.path());
+    let all = join_as_voters(three_unjoined(&cluster).await).await;
     let ((_until_the_end, hangs), passes) =
         (async_channel::bounded(1), async_channel::bounded(1).1);
     let mut states = Vec::new();

@@ -161,7 +161,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     // An agent before this one may have left programs, which another node may start soon. They are
     // stopped even if this one cannot start, for example because its certificate has expired.
     let checked = settings.check(&home);
-    let patience = if checked.is_ok() {
+    let stop_limit = if checked.is_ok() {
         Duration::MAX
     } else {
         STOP_BEFORE_REFUSAL
@@ -172,7 +172,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         .into_iter()
         .map(|(name, hooks)| async move {
             let _tried = timeout(
-                hooks.stops_within.saturating_mul(2).min(patience),
+                hooks.stops_within.saturating_mul(2).min(stop_limit),
                 stop(&hooks, &name, ""),
             )
             .await;
