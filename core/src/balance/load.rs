@@ -24,6 +24,12 @@ pub(super) const BUSY: u16 = 850;
 /// How long a report of that counts. Each reply brings a new one.
 pub(super) const BUSY_FOR: Duration = Duration::from_secs(1);
 
+/// A node that has requests and answers none for this long may hang. A quarter of that time then
+/// counts as its latency, until it answers.
+const SILENCE_MIN: Duration = Duration::from_millis(20);
+/// A longer silence counts no more, so nodes that all hold long requests are equal again.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
+
 /// What a node says with each of its replies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Report {
@@ -69,6 +75,8 @@ pub(super) struct Load {
     ejected_until: AtomicU64,
     /// When the latest request began.
     latest: AtomicU64,
+    /// When the node last answered, or got a request while it had none.
+    silent_since: AtomicU64,
     chosen: AtomicU64,
 }
 
@@ -130,12 +138,17 @@ impl<H> Entry<H> {
     /// Counts a request from now on.
     #[inline]
     pub(super) fn begin(&self, now: Time) -> InFlight<H> {
-        let shared = Arc::clone(&self.0);
-        let load = &shared.load;
+        let load = self.load();
         load.latest.store(now.as_nanos(), Relaxed);
+        if self.in_flight() == 0 {
+            load.silent_since.store(now.as_nanos(), Relaxed);
+        } else if load.silence() >= SILENCE_MIN {
+            load.update_cost(now);
+        }
         // Two threads at once may count one: it is for a gauge, and an exact count costs more than
         // the whole choice.
         load.chosen.store(load.chosen() + 1, Relaxed);
+        let shared = Arc::clone(&self.0);
         InFlight { shared, since: now }
     }
 }
@@ -157,6 +170,7 @@ impl<H> InFlight<H> {
     /// The node has served the request. Its reply may carry a report.
     pub fn done(self, now: Time, report: Option<Report>) {
         let load = &self.shared.load;
+        load.silent_since.store(now.as_nanos(), Relaxed);
         if load.staleness(now) > 0 {
             // This sample replaces the old mean.
             load.latency.store(0, Relaxed);
@@ -184,6 +198,7 @@ impl<H> InFlight<H> {
     /// The node had no room for the request: it is busy, not broken.
     pub fn refused(self, now: Time) {
         let load = &self.shared.load;
+        load.silent_since.store(now.as_nanos(), Relaxed);
         load.raise(now, load.doubled_latency());
         self.forget();
     }
@@ -278,6 +293,22 @@ impl Load {
         self.by_latency.load(Relaxed) * (slower - (slower >> self.staleness(now)))
     }
 
+    /// How long the node had requests without answering one, when its latest request began.
+    #[inline]
+    fn silence(&self) -> Duration {
+        Time(self.latest.load(Relaxed)).since(Time(self.silent_since.load(Relaxed)))
+    }
+
+    /// How much slower than the fastest node its silence makes it look. It fades like a latency.
+    fn slower_by_silence(&self, now: Time) -> i32 {
+        let (silence, fastest) = (self.silence(), self.fastest.load(Relaxed));
+        if silence < SILENCE_MIN || fastest == 0 {
+            return i32::MIN;
+        }
+        let latency = log2(silence.min(SILENCE_MAX).as_nanos() / 4);
+        (latency - fastest) >> halvings(now.since(Time(self.latest.load(Relaxed))))
+    }
+
     /// Twice the latency, or twice the lowest one while it is unknown; 0 if that is, too.
     fn doubled_latency(&self) -> i32 {
         match (self.latency(), self.fastest.load(Relaxed)) {
@@ -346,7 +377,7 @@ impl Load {
             0 => 0,
             _ => latency - self.fastest.load(Relaxed),
         };
-        let slower = slower >> self.staleness(now);
+        let slower = (slower >> self.staleness(now)).max(self.slower_by_silence(now));
         // Only a reply brings a new report. If the old one kept all requests away, none would come.
         let reported = Time(self.reported.load(Relaxed));
         let busy = self.busy.load(Relaxed) >> halvings(now.since(reported));

@@ -351,6 +351,38 @@ fn node_that_hangs_does_not_look_idle_when_its_callers_give_up() {
 }
 
 #[test]
+fn fastest_node_that_hangs_ties_up_few_callers_and_is_used_again_when_it_answers() {
+    let mut table = Table::of(2);
+    table.done(1, Duration::from_millis(2), None);
+    table.done(2, Duration::from_micros(100), None);
+    let mut stuck = Vec::new();
+    for turn in 0..500 {
+        table.now = table.now + Duration::from_millis(10);
+        match table.picked(&ANY(), turn).unwrap() {
+            1 => table.done(1, Duration::from_millis(2), None),
+            node => stuck.push(table.begin_at(node)),
+        }
+    }
+    assert_eq!(stuck.len(), 3);
+    stuck.remove(0).done(table.now, None);
+    stuck.into_iter().for_each(InFlight::forget);
+    assert_eq!(table.shares(&ANY(), 100, 2), [0, 100]);
+}
+
+#[test]
+fn nodes_that_all_hold_long_requests_get_equal_shares() {
+    let mut table = Table::of(3);
+    table.done(1, Duration::from_millis(1), None);
+    let mut held = Vec::new();
+    for turn in 0..300 {
+        table.now = table.now + Duration::from_secs(1);
+        table.learn([]);
+        held.push(table.pick(&ANY(), turn).unwrap().begin(table.now));
+    }
+    assert!(table.in_flight().all(|count| (95..=105).contains(&count)));
+}
+
+#[test]
 fn unknown_latency_neither_starves_nor_attracts() {
     let table = Table::of(3);
     for node in [1, 2] {
