@@ -182,6 +182,11 @@ impl<S: Runtime> NodeContext<S> {
         Some(hello)
     }
 
+    /// Describes each replicated state that this node cannot serve now.
+    pub(crate) fn state_problems(&self) -> Vec<String> {
+        self.machines.problems(self.runtime.now())
+    }
+
     /// The peer of that id, and whether it is new.
     pub(crate) fn peer(&self, node: NodeId) -> (Arc<Peer>, bool) {
         let make = || {

@@ -71,7 +71,7 @@ impl<S: Runtime> Endpoints<S> {
         let given_up =
             roles.filter(|(name, it)| self.context.published.has_given_up(name, it.epoch));
         Host {
-            state_problems: self.context.machines.problems(),
+            state_problems: self.context.state_problems(),
             backlog: self.context.machines.backlog(),
             given_up: given_up.map(|(name, _)| name.clone()).collect(),
         }
@@ -181,7 +181,7 @@ impl<S: Runtime> Endpoints<S> {
     /// All that the page shows.
     fn cluster(&self, now: Time, view: &PublishedView) -> Value {
         let left = self.context.access.settings().validity_left();
-        let health = HealthCheckResult::of(view, left, &self.context.machines.problems());
+        let health = HealthCheckResult::of(view, left, &self.context.state_problems());
         let status = &view.status;
         // Thousands may have left, and the page draws a cell for each pair of members.
         let is_shown = |it: &&Member| it.state != State::Left || it.node == status.me.node;

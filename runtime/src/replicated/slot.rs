@@ -11,6 +11,7 @@ use std::io::Read;
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use event_listener::{Event, EventListener};
@@ -20,6 +21,7 @@ use quorate_core::id::{ClientId, LogIndex, MachineName};
 use quorate_core::node::{Answer, Refusal};
 use quorate_core::payload::Payload;
 use quorate_core::replicated::{Replica, StateMachine, are_commands};
+use quorate_core::time::Time;
 
 use super::commands::{self, CommandWaiter, Commands};
 use super::depth::Shallow;
@@ -28,6 +30,8 @@ use crate::error::Error;
 
 /// Bytes of commands that may wait for a machine that is slower than the log.
 const UNAPPLIED_MAX: usize = 64 << 20;
+/// A machine that needs longer for one batch of work is reported as a problem.
+const BATCH_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Notified when a read may proceed.
 pub(crate) type ReadWaiter = oneshot::Sender<Result<(), Error>>;
@@ -110,6 +114,8 @@ pub(crate) struct Slot {
     pub(super) turns: Arc<Turns>,
     /// The state is being fetched from another node, or read from what was fetched.
     pub(super) is_missing: AtomicBool,
+    /// When the task began the batch that it is working on.
+    pub(super) busy_since: Mutex<Option<Time>>,
     changed: Event,
     /// Why the machine cannot go on.
     pub(crate) halted: OnceLock<String>,
@@ -163,7 +169,7 @@ impl Slot {
     }
 
     /// Why this node cannot serve the state, if it cannot, and what to do.
-    fn problem(&self) -> Option<String> {
+    fn problem(&self, now: Time) -> Option<String> {
         // Without the reason: a panic may quote the host's data, and anybody can read the checks.
         if self.halted.get().is_some() {
             return Some(format!(
@@ -172,11 +178,20 @@ impl Slot {
                 self.name
             ));
         }
-        self.is_missing.load(Ordering::Relaxed).then(|| {
-            format!(
+        if self.is_missing.load(Ordering::Relaxed) {
+            return Some(format!(
                 "this node lacks the replicated state `{}`, and fetches it from a voter: if this \
                  lasts, check that a voter with the state is running",
                 self.name
+            ));
+        }
+        let busy = now.since((*lock(&self.busy_since))?);
+        (busy >= BATCH_TIME_MAX).then(|| {
+            format!(
+                "the replicated state `{}` has made no progress at this node for {} s: check its \
+                 disk, and whether the host hangs in a command, a read or a snapshot",
+                self.name,
+                busy.as_secs()
             )
         })
     }
@@ -196,6 +211,7 @@ impl Slot {
             is_on_disk: AtomicBool::new(false),
             turns: Arc::default(),
             is_missing: AtomicBool::new(false),
+            busy_since: Mutex::default(),
             changed: Event::new(),
             halted: OnceLock::new(),
             are_commands: OnceLock::new(),
@@ -374,9 +390,9 @@ impl Slots {
         lock(&self.all).values().cloned().collect()
     }
 
-    /// Describes each state that has halted at this node, or that it still lacks.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        self.all().iter().filter_map(|it| it.problem()).collect()
+    /// Describes each state that has halted or hangs at this node, or that it still lacks.
+    pub(crate) fn problems(&self, now: Time) -> Vec<String> {
+        self.all().iter().filter_map(|it| it.problem(now)).collect()
     }
 
     /// Committed entries that wait for the states that the host uses.
@@ -407,11 +423,11 @@ mod tests {
     fn missing_or_halted_state_is_a_problem() {
         let slots = Slots::default();
         let slot = slots.get(&MachineName::new("accounts").expect("a name"));
-        assert_eq!(slots.problems(), [""; 0]);
+        assert_eq!(slots.problems(Time::ZERO), [""; 0]);
         slot.is_missing.store(true, Ordering::Relaxed);
-        assert!(slots.problems()[0].contains("lacks the replicated state `accounts`"));
+        assert!(slots.problems(Time::ZERO)[0].contains("lacks the replicated state `accounts`"));
         slot.halt("the disk is full");
-        let problem = &slots.problems()[0];
+        let problem = &slots.problems(Time::ZERO)[0];
         assert!(problem.contains("has halted") && !problem.contains("disk"));
     }
 }

@@ -24,7 +24,7 @@ use quorate_core::wire::codec;
 use super::commands::{self, CommandWaiter};
 use super::depth::Shallow;
 use super::driving::Call;
-use super::slot::{Fetched, Opened, Queue, ReadWaiter, SharedReplica, Slot, Work};
+use super::slot::{Fetched, Opened, Queue, ReadWaiter, SharedReplica, Slot, Work, lock};
 use super::transfer;
 use crate::error::Error;
 use crate::event::ClusterEvent;
@@ -133,6 +133,7 @@ impl<M: StateMachine> Task<M> {
             let Ok(mut batch) = batch else {
                 return;
             };
+            *lock(&self.slot.busy_since) = Some(context.runtime.now());
             let is_on_disk = self.storage.on_disk.is_some();
             // The host waits for its disk, or a whole state is encoded or read.
             let is_long = is_on_disk
@@ -162,6 +163,7 @@ impl<M: StateMachine> Task<M> {
             } else {
                 self.perform(batch)
             };
+            *lock(&self.slot.busy_since) = None;
             let have_readers_waited = is_on_disk && self.slot.turns.give_back();
             let Results {
                 replies,
@@ -225,8 +227,8 @@ impl<M: StateMachine> Task<M> {
     pub(super) fn perform(&mut self, batch: Vec<Work>) -> Results {
         let mut results = Results::default();
         let shared = self.replica.clone();
-        let lock = || shared.write().unwrap_or_else(PoisonError::into_inner);
-        let mut replica = lock();
+        let write = || shared.write().unwrap_or_else(PoisonError::into_inner);
+        let mut replica = write();
         let mut batch = batch.into_iter();
         while let Some(work) = batch.next() {
             match work {
@@ -249,7 +251,7 @@ impl<M: StateMachine> Task<M> {
                     let shared = shared.read().unwrap_or_else(PoisonError::into_inner);
                     self.attempt(&mut results, |it, results| it.keep(&shared, work, results));
                     drop(shared);
-                    replica = lock();
+                    replica = write();
                 }
                 work @ (Work::Operation { .. } | Work::Restore { .. } | Work::Fetched(_)) => {
                     self.attempt(&mut results, |it, results| {

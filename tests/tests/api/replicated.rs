@@ -1617,7 +1617,7 @@ impl StateOnDisk for Hanging {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_uses_another_node_while_the_state_of_the_leader_hangs() {
+async fn state_that_hangs_at_the_leader_is_reported_and_its_client_uses_another_node() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
     let all = join_as_voters(three_unjoined(&cluster).await).await;
@@ -1640,6 +1640,18 @@ async fn client_uses_another_node_while_the_state_of_the_leader_hangs() {
         state.apply(()).await
     };
     assert_eq!(tokio::join!(state.apply(()), later), (Ok(()), Ok(())));
+    let is_reported = async |node: &TokioNode| {
+        let problems = node.health_check().await.problems;
+        (problems.iter()).any(|it| it.contains("`c` has made no progress"))
+    };
+    let runtime = TokioRuntime::default();
+    let reported = async {
+        while !is_reported(&all[0]).await {
+            runtime.sleep(Duration::from_millis(10)).await;
+        }
+    };
+    with_timeout(&runtime, "a report", reported).await;
+    assert!(!is_reported(&all[1]).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
