@@ -292,12 +292,14 @@ impl Node {
                 }
             }
             membership::Output::Joined(end) => {
-                let Some((ticket, seeds)) = self.joining.take() else {
+                let Some(ticket) = self.joining.take() else {
                     return;
                 };
                 let answer = match end {
                     JoinOutcome::Accepted => Ok(Answer::Joined),
-                    JoinOutcome::NobodyAnswered => Err(Refusal::NobodyAnswered { seeds }),
+                    JoinOutcome::NobodyAnswered => Err(Refusal::NobodyAnswered {
+                        seeds: self.seeds.clone(),
+                    }),
                     JoinOutcome::Rejected(reason) => Err(Refusal::JoinRejected(reason)),
                 };
                 self.reply(ticket, answer);

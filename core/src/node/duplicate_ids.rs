@@ -187,8 +187,7 @@ impl Node {
         }
         if arrival.dialed {
             self.on_answered_dial(address, peer.node);
-            let seeds = self.joining.as_ref().map(|(_, seeds)| seeds);
-            if seeds.is_some_and(|seeds| seeds.contains(&address)) {
+            if self.seeds.contains(&address) {
                 let introduced = raft::Input::Introduced { by: peer.node };
                 self.dispatch(Work::Raft(introduced));
             }

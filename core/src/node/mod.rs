@@ -247,7 +247,9 @@ pub struct Node {
     buffers: Buffers,
     /// Commands that came before the node had started.
     early: Vec<(Ticket, Command)>,
-    joining: Option<(Ticket, Vec<SocketAddr>)>,
+    joining: Option<Ticket>,
+    /// The seeds of the latest join. Some of them answer only after it has ended.
+    seeds: Vec<SocketAddr>,
     leaving: Option<Leave>,
     transferring: Option<Ticket>,
     /// Reads that wait to be confirmed, and what they read.
@@ -505,7 +507,8 @@ impl Node {
         let now = self.now;
         let answer = match command {
             Command::Join { seeds } if self.joining.is_none() => {
-                self.joining = Some((ticket, seeds.clone()));
+                self.joining = Some(ticket);
+                self.seeds.clone_from(&seeds);
                 // After a leave it sends again.
                 self.dispatch(Work::Gossip(gossip::Input::Started));
                 self.cancel_leave();

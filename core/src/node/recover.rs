@@ -93,6 +93,7 @@ impl Node {
             gate: Gate::new(last),
             early: Vec::new(),
             joining: None,
+            seeds: Vec::new(),
             leaving: None,
             transferring: None,
             reading: BTreeMap::new(),

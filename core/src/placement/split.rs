@@ -19,9 +19,10 @@
 //! * I1. Two sides that each see the other as lost, with the same members, are never both advised
 //!   to go on.
 //! * I2. Nothing is advised while things change; if they do for too long, everybody stops. That
-//!   time begins anew when all are back, so restarts of one node after the other do not add up. For
-//!   [`Strategy::LogBacked`] only what happens to voters counts as a change, and a node with a
-//!   quorum is never advised to stop: no other side can have one.
+//!   time begins anew when all are back but those that were lost at the last stable verdict, so
+//!   restarts of one node after the other do not add up. For [`Strategy::LogBacked`] only what
+//!   happens to voters counts as a change, and a node with a quorum goes on at once: no other side
+//!   can have one.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -68,7 +69,8 @@ pub struct View {
     pub has_quorum: bool,
     /// When the members, or who of them can be reached, last changed.
     pub changed: Time,
-    /// Since when some are lost and they have changed without a break of [`STABLE_AFTER`].
+    /// Since when further members are lost and the members have changed without a break of
+    /// [`STABLE_AFTER`].
     pub unstable: Time,
 }
 
@@ -87,22 +89,20 @@ pub enum Verdict {
 #[must_use]
 pub fn decide(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy, now: Time) -> Verdict {
     let (all, here) = (view.members.len(), reachable.len());
-    if all == here {
+    if all == here || strategy == Strategy::LogBacked && view.has_quorum {
         return Verdict::GoOn;
     }
     if now.since(view.changed) < STABLE_AFTER {
-        let is_backed = strategy == Strategy::LogBacked && view.has_quorum;
-        return match now.since(view.unstable) >= UNSTABLE_MAX && !is_backed {
+        return match now.since(view.unstable) >= UNSTABLE_MAX {
             true => Verdict::Stop,
             false => Verdict::Wait,
         };
     }
     let goes_on = match strategy {
-        Strategy::LogBacked => view.has_quorum,
         Strategy::StaticQuorum(size) => here >= size && all < size.saturating_mul(2),
         Strategy::KeepMajority if 2 * here == all => reachable.first() == view.members.first(),
         Strategy::KeepMajority => 2 * here > all,
-        Strategy::DownAll => false,
+        Strategy::LogBacked | Strategy::DownAll => false,
     };
     match goes_on {
         true => Verdict::GoOn,
@@ -118,6 +118,8 @@ pub(super) struct Advisor {
     has_restarted: bool,
     view: View,
     reachable: BTreeSet<NodeId>,
+    /// The members that have been lost since the members were last stable.
+    long_lost: BTreeSet<NodeId>,
     /// This node had a quorum at the last poll.
     had_quorum: bool,
     /// The last advice was to stop.
@@ -138,6 +140,14 @@ impl Advisor {
         self.poll.deadline(Wake::Placement)
     }
 
+    fn lost(&self) -> impl Iterator<Item = &NodeId> {
+        self.view.members.difference(&self.reachable)
+    }
+
+    fn new_losses(&self) -> impl Iterator<Item = &NodeId> {
+        self.lost().filter(|it| !self.long_lost.contains(it))
+    }
+
     pub(super) fn review(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         let (removed, has_restarted) = (cluster.state.removed(), self.has_restarted);
         let is_unknown = |node: &NodeId| {
@@ -153,12 +163,12 @@ impl Advisor {
         // so no other member can stop everybody by coming and going, or by inventing ones that do.
         let counts_nodes = self.strategy != Strategy::LogBacked;
         let matters = |node: &NodeId| counts_nodes || cluster.voters.contains(*node);
-        let was_any_lost = || self.view.members.difference(&self.reachable).any(matters);
         if !has_lost && !self.is_stopped {
-            if !self.reachable.is_empty() && (counts_nodes || was_any_lost()) {
+            if !self.reachable.is_empty() && (counts_nodes || self.lost().any(matters)) {
                 // All are back. The next loss counts as the first, even of the same member.
                 self.view.members.clear();
                 self.reachable.clear();
+                self.long_lost.clear();
             }
             // The quorum may be lost later than the suspicion came.
             return match has_suspects {
@@ -182,13 +192,19 @@ impl Advisor {
         }
         let has_changed = all.symmetric_difference(&self.view.members).any(matters)
             || reachable.symmetric_difference(&self.reachable).any(matters);
+        if now.since(self.view.changed) >= STABLE_AFTER {
+            self.long_lost = self.lost().copied().collect();
+        }
+        let had_new_losses = self.new_losses().any(matters);
+        self.long_lost
+            .retain(|it| all.contains(it) && !reachable.contains(it));
+        (self.view.members, self.reachable) = (all, reachable);
         if has_changed {
-            if !was_any_lost() || now.since(self.view.changed) >= STABLE_AFTER {
+            if !had_new_losses || !self.new_losses().any(matters) {
                 self.view.unstable = now;
             }
             self.view.changed = now;
         }
-        (self.view.members, self.reachable) = (all, reachable);
         // One poll that falls into an election does not lose the quorum.
         let had_quorum = core::mem::replace(&mut self.had_quorum, cluster.has_quorum);
         self.view.has_quorum = cluster.has_quorum || had_quorum;

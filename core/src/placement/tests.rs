@@ -1523,6 +1523,20 @@ fn outage_that_is_over_does_not_count_towards_the_advice_to_stop() {
 }
 
 #[test]
+fn member_that_has_long_been_dead_does_not_make_restarts_add_up() {
+    let outages = [(5, 15..22), (4, 24..31), (3, 33..40), (2, 42..49)];
+    let advice = seconds_of_advice(Strategy::KeepMajority, &outages, true, |_| true);
+    assert_eq!(advice, [0; 0]);
+}
+
+#[test]
+fn node_goes_on_when_it_has_a_quorum_again_although_voters_come_and_go() {
+    let outages = Vec::from_iter((12..100).step_by(9).map(|secs| (4, secs..secs + 5)));
+    let advice = seconds_of_advice(Strategy::LogBacked, &outages, true, |secs| secs >= 30);
+    assert_eq!(advice, [10, 30]);
+}
+
+#[test]
 fn changes_without_end_stop_every_node_but_those_backed_by_the_log() {
     let outages = [(5, 5..100), (4, 12..19), (3, 26..33)];
     let advice =

@@ -18,7 +18,7 @@
 //!   enough.
 //! * I3. A node whose log is older than the last change that the own log knows cannot tell, and one
 //!   without a log neither: they do not count.
-//! * I4. An empty log trusts the node through which its host joined like a voter. Where nobody can
+//! * I4. An empty log trusts the seeds through which its host joined like voters. Where nobody can
 //!   tell and the configuration names no voter, it takes the first leader.
 //! * I5. No message raises the term by more than [`TERM_LEAP_MAX`], from any sender. A node whose
 //!   own term is further ahead than that takes no part until it is rebuilt (`bootstrap`).
@@ -51,13 +51,15 @@ const REELECTION_INTERVAL: Duration = Duration::from_secs(60);
 const QUERIES_MAX: usize = 16;
 /// Nodes that are asked about one: voters that the log names, then a random sample.
 const ASKED_MAX: usize = 15;
+/// Seeds that an empty log trusts.
+const INTRODUCERS_MAX: usize = 64;
 
 /// What others say of nodes that act as voters and that the own log does not name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Eligibility {
     queries: BTreeMap<NodeId, PendingQuery>,
-    /// The node through which the host joined the cluster.
-    introducer: Option<NodeId>,
+    /// The nodes that answered at the host's seeds. Some of them may have no log, or an old one.
+    introducers: BTreeSet<NodeId>,
     /// A voter has rejected this node, and no voter has admitted it since (I7).
     is_rejected: bool,
     /// When this leader was last elected again for a node without a vote.
@@ -104,7 +106,7 @@ impl Raft {
     /// Whether this node accepts `node`, and its confirmations of others, without asking anybody.
     fn is_trusted(&self, node: NodeId) -> bool {
         let is_new = self.log.last_index() == LogIndex(0);
-        self.is_voter_in_log(node) || is_new && self.eligibility.introducer == Some(node)
+        self.is_voter_in_log(node) || is_new && self.eligibility.introducers.contains(&node)
     }
 
     /// Whether others say that a node votes (I2, I4, I7).
@@ -197,7 +199,11 @@ impl Raft {
 
     /// The host joined the cluster through this node.
     pub(super) fn on_introduced(&mut self, by: NodeId) {
-        self.eligibility.introducer = Some(by);
+        let introducers = &mut self.eligibility.introducers;
+        if introducers.len() >= INTRODUCERS_MAX {
+            introducers.pop_last();
+        }
+        introducers.insert(by);
     }
 
     /// The own log names other voters than before: the answers are old.
