@@ -240,3 +240,18 @@ fn only_voter_does_not_leave_while_its_successor_is_down() {
         "{answer:?}"
     );
 }
+
+/// Their configuration names voters that are gone, and no other node can confirm the leader.
+#[test]
+fn nodes_that_join_together_follow_a_lone_voter_among_their_seeds() {
+    let mut cluster = formed_cluster(3, 4, 1);
+    leave_and_stop(&mut cluster, 1..=3, 5_000);
+    assert_eq!(voters(&cluster), set([4]));
+    (5..=6).for_each(|node| cluster.start(node));
+    cluster.run_for(100);
+    for (node, other) in [(5, 6), (6, 5)] {
+        let seeds = vec![address(4), address(other)];
+        cluster.command(node, Command::Join { seeds });
+    }
+    cluster.run_until(10_000, "both vote", |c| voters(c) == set(4..=6));
+}

@@ -122,6 +122,8 @@ async fn drain_fails_if_the_quorum_needs_the_node() {
     let cluster = Cluster::with_dead_voter().await;
     let text = cluster.ask("drain", "n2").await.expect_err("n3 is dead");
     assert!(text.contains("do not stop it"), "{text}");
+    let ended = cluster.ask("drain", "n3 --end").await;
+    ended.expect("it may only be cut off");
 
     let cluster = Cluster::new(3).await;
     let text = cluster.ask("drain", "n3").await.expect("two are left");

@@ -99,6 +99,12 @@ impl HealthCheckResult {
         let mut problems = Vec::from_iter(view.rejection());
         problems.extend(problem_of_boot(status.me, members));
         problems.extend(problems_of_voters(status, quorum, members));
+        problems.extend(view.crowded_zone.as_ref().map(|zone| {
+            format!(
+                "the loss of the zone {zone} would end the quorum. Its votes move to other zones \
+                 by themselves; if this lasts, switch over the roles of one of its voters"
+            )
+        }));
         if view.is_disk_stalled {
             let node = status.me.node;
             problems.push(format!(

@@ -12,7 +12,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use event_listener::Event;
 use quorate_core::control::{RestartPlan, RoleSpec, RoleState};
 use quorate_core::health::{LinkHealth, PartitionStatus, PublishedLink};
-use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName};
+use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName, Zone};
 use quorate_core::membership::Member;
 use quorate_core::metrics::Metrics;
 use quorate_core::node::{Quorum, Status, View};
@@ -105,6 +105,8 @@ pub(crate) struct PublishedView {
     pub(crate) former_voters: BTreeSet<NodeId>,
     pub(crate) origin: LogOrigin,
     pub(crate) quorum: Quorum,
+    /// A zone that has too many votes.
+    pub(crate) crowded_zone: Option<Zone>,
     pub(crate) partition: PartitionStatus,
     /// All known members, this node included.
     pub(crate) members: Arc<Vec<Member>>,
@@ -165,6 +167,10 @@ impl PublishedView {
             former_voters: node.raft().former_voters(),
             origin: node.log_origin(),
             quorum,
+            crowded_zone: match same_voters {
+                Some(before) => before.crowded_zone.clone(),
+                None => node.crowded_zone(),
+            },
             partition: health.status().clone(),
             members: match same_members {
                 Some(before) => before.members.clone(),
@@ -301,6 +307,7 @@ pub(crate) mod tests {
             former_voters: BTreeSet::new(),
             origin: Default::default(),
             quorum: Quorum::new(has_leader, missing.to_vec()),
+            crowded_zone: None,
             partition: PartitionStatus::Whole,
             members: Arc::new((1..).zip(states).map(member).collect()),
             members_changes: 0,

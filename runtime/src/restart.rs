@@ -69,6 +69,10 @@ pub(crate) async fn run<S: Runtime>(
             .runtime
             .within(DRAIN, serving.answered_so_far())
             .await;
+        // Its stop would end the quorum. The plan times out unless the other links heal.
+        while (context.published.view()).is_some_and(|view| view.is_only_bridge) {
+            context.runtime.sleep(REFUSE).await;
+        }
         serving.refuse(plan);
         context.runtime.sleep(REFUSE).await;
         let _late = context

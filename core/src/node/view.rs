@@ -6,7 +6,7 @@ use super::{Node, Quorum, Status, ValidConfig};
 use crate::control::Control;
 use crate::gossip::Gossip;
 use crate::health::Health;
-use crate::id::{LinkId, Lsn, NodeId, Peer};
+use crate::id::{LinkId, Lsn, NodeId, Peer, Zone};
 use crate::membership::{Membership, State};
 use crate::metrics::Metrics;
 use crate::quorum;
@@ -149,6 +149,12 @@ impl<'a> View<'a> {
         let node = self.node;
         let others: Vec<NodeId> = node.raft.voters().except(node.me.node).collect();
         node.health.is_only_bridge(&others, &node.membership)
+    }
+
+    /// A zone whose loss would end the quorum, although learners of other zones could prevent that.
+    #[must_use]
+    pub fn crowded_zone(&self) -> Option<Zone> {
+        self.node.placement.crowded_zone(&cluster!(self.node))
     }
 
     /// Whether the disk has completed no write since it was reported as stalled.

@@ -41,7 +41,7 @@ use crate::cluster::Cluster;
 use crate::control::{Command, PlacementCommand, RestartEnd, RestartPlan, State};
 pub use crate::control::{Placement, RoleSpec};
 use crate::histogram::Histogram;
-use crate::id::{LogIndex, NodeId, Peer};
+use crate::id::{LogIndex, NodeId, Peer, Zone};
 use crate::metric::metrics;
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::voters::ChangeRefused;
@@ -289,6 +289,12 @@ impl Placer {
     #[must_use]
     pub fn lease_end(&self, me: Peer, state: &State) -> Option<Time> {
         self.lease.end(state.placement().lease_of(me))
+    }
+
+    /// A zone whose loss would end the quorum, although learners of other zones could prevent that.
+    #[must_use]
+    pub fn crowded_zone(&self, cluster: &Cluster<'_>) -> Option<Zone> {
+        self.voters.crowded_zone(cluster)
     }
 
     /// Counters so far.

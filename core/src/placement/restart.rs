@@ -98,8 +98,9 @@ fn has_restarted(old: Peer, cluster: &Cluster<'_>) -> bool {
 
 /// The node to restart next, or why there is none: all are done, or the cluster needs it (I1).
 fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
-    // One that has restarted by itself in the meantime is not restarted again.
-    let is_due = |peer: &&Peer| !has_restarted(**peer, cluster) && !cluster.has_left(peer.node);
+    // One that has restarted by itself in the meantime is not restarted again, but must be healthy.
+    let is_done = |peer: Peer| has_restarted(peer, cluster) && is_healthy(peer.node, cluster);
+    let is_due = |peer: &&Peer| !is_done(**peer) && !cluster.has_left(peer.node);
     let waiting = plan.schedule.nodes.iter().filter(is_due);
     let order = |peer: &&Peer| {
         let votes = cluster.voters.contains(peer.node);

@@ -745,6 +745,8 @@ mod voters {
             (five, "a a b b w c", None),
         ] {
             let mut fixture = in_zones(voters, zones);
+            let reported = fixture.placer.crowded_zone(&fixture.owners.cluster());
+            assert_eq!(reported.is_some(), expected.is_some(), "{zones}");
             assert_eq!(step(&mut fixture, 30, tick), None, "{zones}");
             assert_eq!(step(&mut fixture, 31, tick), expected, "{zones}");
         }
@@ -1716,6 +1718,17 @@ mod restarts {
         assert_eq!(cluster.at(2), Ok(Some(2)));
         let end = RestartEnd::NotBack { node: NodeId(2) };
         assert_eq!(cluster.at(22), Err(end));
+    }
+
+    #[test]
+    fn restart_stops_when_a_node_restarts_before_its_turn_and_dies() {
+        let mut cluster = Cluster::new(&[1, 2, 3, 4, 5, 6, 7]);
+        assert_eq!(cluster.at(1), Ok(Some(2)));
+        cluster.restarted(2);
+        (cluster.fixture).set_member(peer(3, 2), MemberState::Dead, |_| {});
+        assert_eq!(cluster.at(2), Ok(Some(2)));
+        let end = RestartEnd::NotBack { node: NodeId(3) };
+        assert_eq!(cluster.at(24), Err(end));
     }
 
     #[test]

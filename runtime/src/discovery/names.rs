@@ -3,9 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
-use futures_lite::FutureExt;
+use futures_channel::oneshot;
 use quorate_core::seed::Random;
 
 use super::report::report_addresses;
@@ -66,9 +67,13 @@ impl<S: Runtime> Lookup<S> {
 
     async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         let (resolver, name) = (self.resolver.clone(), self.name.clone());
-        let work = move || resolver(name.host(), name.port());
-        // Boxed, or Rust 1.90 cannot prove that the task is `Send`.
-        let mut found = self.context.runtime.blocking(work).boxed().await??;
+        // A lookup cannot be cancelled, and tokio waits for its blocking work when it shuts down.
+        let (answer, answered) = oneshot::channel();
+        let work = move || answer.send(resolver(name.host(), name.port()));
+        thread::Builder::new()
+            .name("quorate-dns".into())
+            .spawn(work)?;
+        let mut found = answered.await.map_err(io::Error::other)??;
         // DNS servers rotate their answers, so ignore the order.
         found.sort_unstable();
         found.dedup();

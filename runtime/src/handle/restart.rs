@@ -137,8 +137,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// pending requests. The leader restarts last. The next node follows when the previous one has
     /// been healthy for `verify` and the cluster can do without the next one: a majority of the
     /// voters must be healthy without it, plus one more in a cluster of five or more. Nodes that
-    /// are already unhealthy count as missing. If the future is dropped, the restart may still
-    /// begin.
+    /// are already unhealthy count as missing. A node does not stop while the other voters reach
+    /// each other only through it. If the future is dropped, the restart may still begin.
     ///
     /// # Errors
     /// [`Error::NotDecided`] when another rolling restart is running. [`Error::Unreachable`] when a

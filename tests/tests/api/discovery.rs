@@ -11,6 +11,7 @@ use quorate_runtime::{
     ClusterEvent, ClusterNetworkManager, Discovery, Multicast, NodeId, SeedName, State,
 };
 use quorate_tests::cluster::{CLUSTER, TIMEOUT, TestCluster, event, leader, members};
+use quorate_tokio::TokioRuntime;
 
 /// Discovery that resolves the seed `name` every second.
 fn by_name(name: &str) -> Discovery {
@@ -323,3 +324,30 @@ on_both_runtimes!(
     announcement_of_unknown_node_is_dialled_once,
     forged_announcement_costs_one_refused_dial,
 );
+
+#[test]
+fn lookup_that_hangs_does_not_keep_tokio_from_shutting_down() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (asked, is_asked) = async_channel::bounded(1);
+    let (has_timed_out, timed_out) = async_channel::bounded(1);
+    let hangs = move |_: &str, _| {
+        let _once = asked.try_send(std::thread::current());
+        std::thread::park_timeout(TIMEOUT);
+        let _test_is_over = has_timed_out.try_send(());
+        Ok(Vec::new())
+    };
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let lookup = runtime.block_on(async {
+        let builder = test_cluster.node::<TokioRuntime>(1, 1);
+        let builder = builder.discover(by_name("db:7000")).resolver(hangs);
+        let node = builder.build().await.expect("a node");
+        node.start().await.expect("it starts");
+        let lookup = is_asked.recv().await.expect("a lookup");
+        node.shutdown().await;
+        lookup
+    });
+    drop(runtime);
+    assert!(timed_out.is_empty());
+    lookup.unpark();
+}

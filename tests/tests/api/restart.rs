@@ -11,9 +11,10 @@ use quorate_runtime::control::RestartEnd;
 use quorate_runtime::id::{LogIndex, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    ClusterEvent, ClusterNetworkManager, Error, Events, MessagePriority, Placement,
-    RESTART_EXIT_CODE, Refusal, Request, Restart, RestartMethod,
+    ClusterEvent, ClusterNetworkManager, Error, Events, MessagePriority, NodeId, PartitionStatus,
+    Placement, RESTART_EXIT_CODE, Refusal, Request, Restart, RestartMethod,
 };
+use quorate_tests::broken_link::BrokenLink;
 use quorate_tests::cluster::{
     TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
@@ -477,4 +478,38 @@ async fn node_that_has_just_started_knows_the_members_when_it_plans_a_restart() 
     let seeds = Vec::from_iter(all[0].local_addr());
     let (plan, _) = zip(late.rolling_restart(restart), late.join_cluster(seeds)).await;
     plan.expect("both are members");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_bridge_between_the_other_voters_does_not_restart() {
+    type Cut<const N: usize> = BrokenLink<TokioRuntime, N>;
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (turns, turn) = async_channel::unbounded();
+    let one = start::<Cut<0>>(&test_cluster, 1, Vec::new(), &turns).await;
+    let three = start::<Cut<1>>(&test_cluster, 3, Vec::new(), &turns).await;
+    let (first, third) = (one.local_addr(), three.local_addr());
+    let (first, third) = first.zip(third).expect("they listen");
+    Cut::<0>::cut(third);
+    Cut::<1>::cut(first);
+    let two = start::<TokioRuntime>(&test_cluster, 2, vec![first, third], &turns).await;
+    let mut events = two.subscribe_to_events();
+    let is_bridged = |event| {
+        matches!(
+            event,
+            ClusterEvent::PartitionChanged(PartitionStatus::Bridged { .. })
+        )
+        .then_some(())
+    };
+    event::<TokioRuntime, _>(&mut events, "a bridge", is_bridged).await;
+    members(&two, 3).await;
+    let node = NodeId(2);
+    let restart = Restart {
+        nodes: Some(vec![node]),
+        verify: Duration::ZERO,
+        timeout: Duration::from_secs(3),
+    };
+    let plan = two.rolling_restart(restart).await.expect("a quorum");
+    let end = end::<TokioRuntime>(&mut events, plan).await;
+    assert_eq!((end, turn.len()), (RestartEnd::NotBack { node }, 0));
 }

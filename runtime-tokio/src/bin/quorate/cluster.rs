@@ -226,7 +226,7 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
     let mut client = options.target.connect().await?;
     if let Some((node, address)) = options.add {
         // That node may not have applied a removal yet. Adding must also work without a quorum.
-        let _unconfirmed = client.ask(Command::ConfirmRead).await;
+        let is_current = client.ask(Command::ConfirmRead).await.is_ok();
         let add = Command::AddNode { node, address };
         let mut added = client.ask(add.clone()).await;
         if let Err(CallError::Refused(Refusal::Removed { .. })) = added {
@@ -234,6 +234,11 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
             // The leader's answer can reach a follower before the commit index does.
             until(&client, options.timeout, |it| it.applied >= index).await?;
             added = client.ask(add).await;
+        } else if !is_current && added.is_ok() && client.status().await?.applied > LogIndex(0) {
+            eprintln!(
+                "quorate: this node may not know all removals; if {node} was removed, add it \
+                 again through a node that has a quorum"
+            );
         }
         added?;
     }
@@ -316,7 +321,7 @@ pub(crate) async fn leader(Leader::Transfer { target, to }: &Leader) -> Result<R
 pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     let (client, drained) = (options.target.connect().await?, options.drained);
     let mut members = client.members().await?.into_iter();
-    let member = members.find(|it| it.node == drained && it.state == State::Alive);
+    let member = members.find(|it| it.node == drained && (options.end || it.state == State::Alive));
     let member = member.ok_or_else(|| format!("{drained} is no live member"))?;
     let peer = member.peer();
     if options.end {
@@ -374,8 +379,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     };
     let late = |_| {
         format!(
-            "{drained} still leads, holds roles or sessions, or has requests to answer, and goes \
-             on draining"
+            "{drained} still leads, holds roles or sessions, has requests to answer, or does not \
+             follow the log; it goes on draining"
         )
     };
     let after = timeout(options.timeout, handed_over)
@@ -400,7 +405,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     for other in client.members().await? {
         if voters.contains(other.node)
             && stays(other.node)
-            && can_vote(&options.target, &other).await
+            && can_vote(&options.target, &other, LogIndex(index)).await
         {
             voting.push(other.node);
         }
@@ -429,12 +434,14 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     )))
 }
 
-/// Asks a voter itself: one whose disk is lost or hangs is alive, but does not vote.
-async fn can_vote(target: &Target, voter: &Member) -> bool {
+/// Asks a voter itself: one whose disk is lost or hangs is alive, but does not vote. One that was
+/// just cut off is alive, too, but does not apply the entry `recent`.
+async fn can_vote(target: &Target, voter: &Member, recent: LogIndex) -> bool {
     let asked = async {
         let client = target.connect_to([voter.address]).await.ok()?;
         let is_stalled = cluster(&client).await.ok()?["disk_stalled"] == true;
-        Some(!is_stalled && client.status().await.ok()?.waiting.is_none())
+        let follows = |it: &Status| it.waiting.is_none() && it.applied >= recent;
+        Some(!is_stalled && until(&client, Duration::from_secs(1), follows).await.ok()?)
     };
     matches!(timeout(Duration::from_secs(3), asked).await, Ok(Some(true)))
 }
