@@ -3,6 +3,8 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
+use std::task::Context;
 use std::time::Duration;
 
 use quorate_runtime::core::time::Time;
@@ -87,6 +89,11 @@ impl Runtime for TokioRuntime {
 
     async fn sleep(&self, span: Duration) {
         tokio::time::sleep(span).await;
+    }
+
+    fn wake_later(cx: &mut Context<'_>) {
+        // After a plain wake-up, tokio would poll timers and sockets only every 61st time.
+        let _pending = pin!(tokio::task::yield_now()).poll(cx);
     }
 
     fn now(&self) -> Time {

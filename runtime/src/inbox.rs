@@ -14,9 +14,10 @@
 pub(crate) mod usage;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
 use std::mem::{replace, take};
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 
@@ -36,6 +37,11 @@ use crate::stream::IncomingStream;
 const SHARED_MESSAGES: usize = 4;
 /// Streams that may wait for the host.
 const STREAMS_MAX: usize = 1024;
+/// The host's task yields after this many messages, because the node may share its thread.
+const YIELD_AFTER: usize = 64;
+
+/// [`Runtime::wake_later`](crate::runtime::Runtime::wake_later).
+type WakeLater = fn(&mut Context<'_>);
 
 /// Receives the messages, requests and streams sent to this node's host. Also implements `Stream`,
 /// for messages and requests. Clones share one queue: each message goes to one of them.
@@ -91,6 +97,9 @@ struct Queue {
     streams_arrived: Event,
     /// Wakes all that wait for an [`IncomingStream`].
     opened: Event,
+    /// Messages that the host has taken or sent to itself without waiting. Threads may miscount.
+    since_yield: AtomicUsize,
+    wake_later: WakeLater,
 }
 
 #[derive(Debug, Default)]
@@ -177,6 +186,21 @@ impl Queue {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn count(&self, messages: usize) {
+        let since_yield = self.since_yield.load(Ordering::Relaxed) + messages;
+        self.since_yield.store(since_yield, Ordering::Relaxed);
+    }
+
+    /// Yields once after [`YIELD_AFTER`] messages.
+    fn poll_yield(&self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.since_yield.load(Ordering::Relaxed) < YIELD_AFTER {
+            return Poll::Ready(());
+        }
+        self.since_yield.store(0, Ordering::Relaxed);
+        (self.wake_later)(cx);
+        Poll::Pending
+    }
+
     /// Takes the first message. An error means that none will come.
     fn pop(&self) -> Result<Option<Incoming>, ()> {
         let mut held = self.lock();
@@ -188,6 +212,7 @@ impl Queue {
         if let Some(due) = due {
             due.give();
         }
+        self.count(1);
         Ok(Some(incoming))
     }
 
@@ -207,6 +232,7 @@ impl Queue {
         }
         drop(held);
         dues.into_iter().for_each(Due::give);
+        self.count(count);
         Ok(Some(count))
     }
 
@@ -226,6 +252,7 @@ impl Queue {
         event: &Event,
         mut look: impl FnMut(&Queue) -> Result<Option<T>, ()>,
     ) -> Option<T> {
+        poll_fn(|cx| self.poll_yield(cx)).await;
         loop {
             if let Some(found) = look(self).ok()? {
                 return Some(found);
@@ -286,6 +313,7 @@ impl Stream for Messages {
     type Item = Incoming;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Incoming>> {
+        ready!(self.all.queue.poll_yield(cx));
         loop {
             if let Some(next) = self.all.queue.pop().transpose() {
                 return Poll::Ready(next.ok());
@@ -301,7 +329,7 @@ impl Stream for Messages {
     }
 }
 
-pub(crate) fn inbox(config: &Config) -> (Inbox, Messages) {
+pub(crate) fn inbox(config: &Config, wake_later: WakeLater) -> (Inbox, Messages) {
     let queue = Arc::new(Queue {
         room: SharedRoom::new(config.message_bytes_max.saturating_mul(SHARED_MESSAGES)),
         config: config.clone(),
@@ -309,6 +337,8 @@ pub(crate) fn inbox(config: &Config) -> (Inbox, Messages) {
         arrived: Event::new(),
         streams_arrived: Event::new(),
         opened: Event::new(),
+        since_yield: AtomicUsize::new(0),
+        wake_later,
     });
     let inbox = Inbox {
         queue: queue.clone(),
@@ -322,6 +352,12 @@ impl Inbox {
     /// The host's load: its pending requests and how busy it is.
     pub(crate) fn serving(&self) -> &Arc<Serving> {
         &self.serving
+    }
+
+    /// Yields now and then, for a task that sends to its own node in a loop.
+    pub(crate) async fn pace_own_messages(&self) {
+        self.queue.count(1);
+        poll_fn(|cx| self.queue.poll_yield(cx)).await;
     }
 
     /// Returns the memory accounting of a sender.
@@ -440,6 +476,11 @@ impl Inbox {
 }
 
 #[cfg(test)]
+pub(crate) fn test_inbox(config: &Config) -> (Inbox, Messages) {
+    inbox(config, |cx| cx.waker().wake_by_ref())
+}
+
+#[cfg(test)]
 mod tests {
     use quorate_core::id::{ClusterId, HolderName, NodeId};
     use quorate_core::node;
@@ -479,7 +520,7 @@ mod tests {
 
     #[test]
     fn no_sender_fills_the_shared_room() {
-        let (inbox, messages) = inbox(&Config {
+        let (inbox, messages) = test_inbox(&Config {
             message_bytes_max: 640,
             ..config()
         });
@@ -501,7 +542,7 @@ mod tests {
 
     #[test]
     fn short_messages_take_as_much_shared_room_as_memory() {
-        let (inbox, messages) = inbox(&Config {
+        let (inbox, messages) = test_inbox(&Config {
             message_bytes_max: 10 * size_of::<Incoming>(),
             ..config()
         });
@@ -524,7 +565,7 @@ mod tests {
 
     #[test]
     fn usage_is_that_of_all_connections_of_a_sender() {
-        let (inbox, messages) = inbox(&config());
+        let (inbox, messages) = test_inbox(&config());
         let client = Holder::Client(HolderName::new("billing").expect("a name"));
         let [first, second] = [(); 2].map(|()| inbox.usage(client.clone()));
         let bytes_max = 2 * config().unread_bytes_max();
@@ -551,7 +592,7 @@ mod tests {
 
     #[test]
     fn a_closed_inbox_gives_what_it_has_and_takes_no_more() {
-        let (inbox, messages) = inbox(&Config::LAN);
+        let (inbox, messages) = test_inbox(&Config::LAN);
         let mut two = vec![message(1), message(2)];
         inbox.put(None, &mut two);
         assert!(two.is_empty());
@@ -567,7 +608,7 @@ mod tests {
 
     #[test]
     fn unread_messages_are_dropped_with_the_last_receiver() {
-        let (inbox, messages) = inbox(&config());
+        let (inbox, messages) = test_inbox(&config());
         let sender = peer(2, &inbox);
         inbox.put(Some(&sender), &mut vec![message(1)]);
         let held = Arc::downgrade(&sender);
@@ -579,7 +620,7 @@ mod tests {
 
     #[test]
     fn credit_is_given_back_at_once_for_messages_in_a_row() {
-        let (inbox, _messages) = inbox(&config());
+        let (inbox, _messages) = test_inbox(&config());
         let (a, b) = (peer(2, &inbox), peer(3, &inbox));
         let costing = |costs: &[u32]| {
             let message = |cost: &u32| Incoming {
@@ -612,7 +653,7 @@ mod tests {
 
     #[test]
     fn many_are_taken_in_their_order_and_no_more_than_asked_for() {
-        let (inbox, messages) = inbox(&config());
+        let (inbox, messages) = test_inbox(&config());
         let mut taken = Vec::new();
         let mut take = |limit| {
             let many = messages.next_many(&mut taken, limit);

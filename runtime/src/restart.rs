@@ -41,7 +41,8 @@ pub enum RestartMethod {
     /// system cannot do that, the process exits as with `Exit`.
     Exec,
     /// The node keeps running but refuses new requests, and calls this function. The host must then
-    /// stop the node and start it again. The function may block.
+    /// stop the node and start it again. The function may block. If it panics, or the rolling
+    /// restart ends first, the node serves again.
     Hook(Arc<dyn Fn() + Send + Sync>),
 }
 
@@ -89,7 +90,14 @@ pub(crate) async fn run<S: Runtime>(
     if let RestartMethod::Hook(hook) = method {
         // Boxed, or Rust 1.90 cannot prove that the task is `Send`.
         let called = context.runtime.blocking(move || hook()).boxed();
-        if called.await.is_err() {
+        let stopping = async {
+            if called.await.is_ok() {
+                std::future::pending::<()>().await;
+            }
+        };
+        // When the plan ends, the node gets roles and requests again.
+        drain::as_long_as(&context, is_due, stopping).await;
+        if !context.mailbox.is_closed() {
             serving.serve_again(plan);
         }
         return;

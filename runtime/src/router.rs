@@ -29,9 +29,12 @@ use crate::runtime::Clock;
 
 /// The number of counter stripes that threads are spread over.
 const STRIPES: usize = 16;
-/// The kinds of requests that have their own turn counter: two fixed kinds, plus a prime number of
-/// buckets for reads, chosen by their first table.
-const KINDS: usize = 63;
+/// The kinds of requests that have their own turn counter: three fixed kinds, plus a prime number
+/// of buckets for reads, chosen by their first table.
+const KINDS: usize = 64;
+/// The kind of requests whose affinity key has a node. If they used up the turns of their table,
+/// sessions of two requests each would all begin at the same one of two replicas.
+const STICKY: usize = 2;
 /// The retry budget: two retries for every ten requests.
 const RETRY_SHARE: i64 = 2;
 /// The most retries that may be sent in one burst.
@@ -220,7 +223,7 @@ fn kind(request: &Request) -> usize {
     let hash = table.bytes().fold(0_usize, |hash, byte| {
         hash.wrapping_mul(31).wrapping_add(byte.into())
     });
-    2 + hash % (KINDS - 2)
+    3 + hash % (KINDS - 3)
 }
 
 thread_local! {
@@ -314,18 +317,23 @@ impl Router {
         let is_hot = self.count(request, now, hot);
         let known = request.affinity.filter(|_| !is_hot && tried.is_none());
         let known = known.and_then(|key| lock(&self.affinity).find(now, key));
-        let chosen = self.ask(kind(request), |routes, turn| {
-            let again = known.and_then(|peer| routes.pick_sticky(request, now, turn, peer));
-            let pick = match again {
-                Some(again) => again,
-                None => routes.pick_excluding(request, now, turn, tried, is_hot)?,
-            };
-            if pick.distance() == Distance::Far {
-                self.counts.cross_datacenter.fetch_add(1, Ordering::Relaxed);
-            }
-            Ok(RoutedTarget::of(&pick, now))
-        });
+        let chosen = self.ask(
+            known.map_or_else(|| kind(request), |_| STICKY),
+            |routes, turn| {
+                let again = known.and_then(|peer| routes.pick_sticky(request, now, turn, peer));
+                let pick = match again {
+                    Some(again) => again,
+                    None => routes.pick_excluding(request, now, turn, tried, is_hot)?,
+                };
+                if pick.distance() == Distance::Far {
+                    self.counts.cross_datacenter.fetch_add(1, Ordering::Relaxed);
+                }
+                Ok(RoutedTarget::of(&pick, now))
+            },
+        );
         match &chosen {
+            // The key keeps its node for the tables that are not hot.
+            Ok(chosen) if is_hot && chosen.epoch.is_none() => {}
             Ok(chosen) => self.remember(request, now, known, chosen.peer),
             Err(_) => drop(self.counts.failures.fetch_add(1, Ordering::Relaxed)),
         }
@@ -541,6 +549,38 @@ mod tests {
             }
             assert_eq!(readers, [(NodeId(2), 50), (NodeId(3), 50)].into());
         }
+    }
+
+    fn read_with_affinity(router: &Router, table: &str, key: u64) -> NodeId {
+        let affinity = Some(key);
+        pick(
+            router,
+            &Request {
+                affinity,
+                ..Request::read(table)
+            },
+        )
+        .forget()
+    }
+
+    #[test]
+    fn sessions_of_two_reads_each_spread_over_two_replicas() {
+        let router = router(3);
+        let read = |nth: u64| read_with_affinity(&router, "orders", nth / 2);
+        assert_eq!((0..100).map(read).filter(|it| it.0 == 2).count(), 50);
+    }
+
+    #[test]
+    fn hot_table_does_not_move_an_affinity_for_other_tables() {
+        let router = router(3);
+        let first = read_with_affinity(&router, "customers", 7);
+        let (orders, now) = (Request::read("orders"), (router.clock)());
+        (0..70_000).for_each(|_| _ = router.count(&orders, now, &mut Vec::new()));
+        for _ in 0..10 {
+            read_with_affinity(&router, "orders", 7);
+            assert_eq!(read_with_affinity(&router, "customers", 7), first);
+        }
+        assert!(router.metrics().hotspots_detected > 0);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::net::{SocketAddr, UdpSocket};
 #[cfg(target_os = "linux")]
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
+use std::task::Context;
 use std::time::Duration;
 
 use futures_lite::future;
@@ -87,6 +88,11 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
 
     /// Runs a task in the background.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static);
+
+    /// Wakes a task that yields, after other tasks, timers and sockets have had their turn.
+    fn wake_later(cx: &mut Context<'_>) {
+        cx.waker().wake_by_ref();
+    }
 
     /// Completes after `span`. Dropping the future cancels the timer.
     fn sleep(&self, span: Duration) -> impl Future<Output = ()> + Send;

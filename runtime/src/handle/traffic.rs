@@ -300,6 +300,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             self.inner.inbox.check_len(message.as_ref())?;
         }
         for (before, message) in messages.iter().enumerate() {
+            self.inner.inbox.pace_own_messages().await;
             let mut own = self.own_message(priority, message.as_ref());
             let since = self.now();
             while let Err(refused) = self.inner.inbox.offer(own) {

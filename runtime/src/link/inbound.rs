@@ -398,7 +398,7 @@ mod tests {
     use quorate_core::transport::{Config, Lost};
 
     use super::*;
-    use crate::inbox::inbox;
+    use crate::inbox::test_inbox;
     use crate::runtime::Clock;
     use crate::services::Services;
 
@@ -432,7 +432,7 @@ mod tests {
     #[test]
     fn no_sender_fills_the_queue_of_streams() {
         let config = config();
-        let (inbox, messages) = inbox(&config);
+        let (inbox, messages) = test_inbox(&config);
         let peer = |node| peer(node, &config, Arc::new(|| Time::ZERO), &inbox);
         let opened = |peer: &Arc<Peer>| {
             for stream in 1..=1024 {
@@ -456,7 +456,7 @@ mod tests {
     #[test]
     fn long_message_keeps_its_room_until_the_inbox_has_it() {
         let config = config();
-        let (inbox, _messages) = inbox(&config);
+        let (inbox, _messages) = test_inbox(&config);
         let peer = peer(2, &config, Arc::new(|| Time::ZERO), &inbox);
         let (mut state, mut received) = (peer.lock(), Received::default());
         let (_, mut inbound) = state.split(&peer, &inbox, &mut received);
@@ -472,7 +472,7 @@ mod tests {
     fn each_connection_of_a_client_counts_against_its_quota_until_it_is_dropped() {
         let config = config();
         let holder: crate::holder::Holder = "client-a".parse().expect("a name");
-        let usage = inbox(&config).0.usage(holder.clone());
+        let usage = test_inbox(&config).0.usage(holder.clone());
         let services = Arc::new(Services::new(None));
         let connect = |_| {
             let external = Some(crate::link::external::External::new(holder.clone(), None));
@@ -489,7 +489,7 @@ mod tests {
     #[test]
     fn parts_of_messages_that_will_not_be_complete_give_their_room_back() {
         let config = config();
-        let (inbox, _messages) = inbox(&config);
+        let (inbox, _messages) = test_inbox(&config);
         let peer = peer(2, &config, Arc::new(|| Time::ZERO), &inbox);
         let take = |output| take(&peer, &inbox, output);
         let open = || {

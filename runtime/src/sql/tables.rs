@@ -16,9 +16,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    AssignmentTarget, CopySource, CopyTarget, Delete, Expr, FromTable, Ident, ObjectName,
-    ObjectNamePart, ObjectType, Query, Select, SetExpr, Statement, TableFactor, TableObject,
-    TableWithJoins, Update, Visit, Visitor,
+    AssignmentTarget, BinaryOperator, CopySource, CopyTarget, Delete, Expr, FromTable, Ident,
+    ObjectName, ObjectNamePart, ObjectType, Query, Select, SetExpr, Statement, TableFactor,
+    TableObject, TableWithJoins, Update, Visit, Visitor,
 };
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -28,6 +28,7 @@ use super::analysis::{Analysis, SqlDialect, Tables, Unknown};
 
 /// Functions that change something, lock something, or belong to one session.
 pub(super) const VOLATILE: &[&str] = &[
+    "changes",
     "currval",
     "dblink",
     "dblink_exec",
@@ -67,6 +68,7 @@ pub(super) const VOLATILE: &[&str] = &[
     "row_count",
     "set_config",
     "setval",
+    "total_changes",
     "txid_current",
 ];
 
@@ -486,6 +488,12 @@ impl Visitor for Finder<'_> {
         self.expressions += 1;
         match expr {
             Expr::Function(function) => self.call(&function.name),
+            Expr::BinaryOp {
+                op: BinaryOperator::Assignment,
+                ..
+            } if self.dialect != SqlDialect::PostgreSql => {
+                ControlFlow::Break(Unknown::Other("it selects into a variable"))
+            }
             // In `SELECT interval FROM t`, the parser takes `FROM` for the value of an interval.
             Expr::Identifier(it) if is_clause_keyword(it) => {
                 ControlFlow::Break(Unknown::Ambiguous("a column named like a keyword"))

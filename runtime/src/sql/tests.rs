@@ -617,6 +617,8 @@ fn statements_that_only_look_like_reads_are_unknown() {
         (PostgreSql, "select txid_current()"),
         (PostgreSql, "begin; select * from a; commit and chain"),
         (MySql, "select found_rows()"),
+        (MySql, "select @x := v from a"),
+        (Sqlite, "select changes()"),
         (Generic, r#"select "\""; delete from b; -- ""#),
         (Generic, "select 5--1; delete from b"),
     ] {
@@ -638,4 +640,10 @@ fn volatile_function_matches_in_any_schema() {
     for name in [r#""shop"."charge""#, "db.shop.charge", "charge"] {
         assert!(analyser.analyse(&format!("select {name}(1)")).is_err());
     }
+}
+
+#[test]
+fn dollar_quote_may_follow_an_operator_without_a_space() {
+    let sql = "select * from a where t @@$$it's$$; delete from b where t @@$$it's$$";
+    check(&[PostgreSql], &[(sql, "a", "b")]);
 }

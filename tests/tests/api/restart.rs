@@ -409,6 +409,15 @@ async fn refused_leave_ends_its_drain_during_a_rolling_restart() {
 
 #[tokio::test]
 async fn hook_may_block_and_the_node_serves_again_if_it_panics() {
+    node_serves_again_after_its_hook(true).await;
+}
+
+#[tokio::test]
+async fn node_that_its_hook_does_not_stop_serves_again_when_the_plan_ends() {
+    node_serves_again_after_its_hook(false).await;
+}
+
+async fn node_serves_again_after_its_hook(panics: bool) {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
     let (turns, turn) = async_channel::unbounded();
@@ -417,7 +426,7 @@ async fn hook_may_block_and_the_node_serves_again_if_it_panics() {
         // This panics on a thread that must not block.
         let sent = tokio::runtime::Handle::current().block_on(turns.send(4));
         sent.expect("it is unbounded");
-        panic!("a defect of the host");
+        assert!(!panics, "a defect of the host");
     }));
     let builder = cluster.node::<TokioRuntime>(4, 3).restart_by(hook);
     let node = builder.build().await.expect("a node");
@@ -432,10 +441,13 @@ async fn hook_may_block_and_the_node_serves_again_if_it_panics() {
         nodes: Some(vec![id]),
         ..Restart::default()
     };
-    all[0].rolling_restart(restart).await.expect("a quorum");
+    let plan = all[0].rolling_restart(restart).await.expect("a quorum");
     let hooked = with_timeout(&TokioRuntime::default(), "the hook", turn.recv()).await;
     assert_eq!(hooked, Ok(4));
-    // The node refuses requests until the panic has ended the hook's thread.
+    if !panics {
+        all[0].cancel_restart(plan).await.expect("a quorum");
+    }
+    // The node refuses requests until it has noticed.
     let asking = async {
         loop {
             let refused = all[0]

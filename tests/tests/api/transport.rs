@@ -732,3 +732,26 @@ async fn connection_with_a_full_socket_is_replaced_before_the_session_ends() {
     }
     assert_eq!(run().await, Ok(()));
 }
+
+/// The node and its host share the only thread.
+#[tokio::test]
+async fn host_with_a_backlog_of_messages_lets_timers_fire() {
+    let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
+    let (node, runtime) = (&pair.a, TokioRuntime::default());
+    let (me, messages) = (node.me().node, node.messages());
+    for _ in 0..1000 {
+        node.send(me, b"x").await.expect("there is room");
+    }
+    let (timer, fired) = async_channel::bounded(1);
+    let tick = Duration::from_millis(1);
+    runtime.spawn(async move {
+        runtime.sleep(tick).await;
+        timer.try_send(()).expect("there is room");
+    });
+    for _ in 0..1000 {
+        messages.next().await.expect("it is queued");
+        let work_ends = runtime.now() + tick / 20;
+        while runtime.now() < work_ends {}
+    }
+    assert_eq!(fired.try_recv(), Ok(()));
+}
