@@ -219,7 +219,8 @@ impl<S: Runtime> Builder<S> {
     }
 
     /// Replaces the operating system's resolver for seed names, for example with a client of a
-    /// service registry. `resolve` may block.
+    /// service registry. `resolve` may block. It runs on a thread of its own, outside the async
+    /// runtime.
     #[must_use]
     pub fn resolver(
         mut self,

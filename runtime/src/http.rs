@@ -150,7 +150,7 @@ async fn serve_agent<S: Runtime>(context: Arc<NodeContext<S>>, listener: S::List
         let context = context.clone();
         async move {
             // The checker sends nothing that we need.
-            let (view, states) = (context.published.view(), context.state_problems());
+            let (view, states) = (context.published.view(), context.state_failures());
             let line = agent::line(context.runtime.now(), view.as_deref(), &states);
             if writer.write_all(line.as_bytes()).await.is_ok() && writer.shutdown().await.is_ok() {
                 drain(&mut reader).await;

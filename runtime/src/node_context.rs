@@ -29,7 +29,7 @@ use crate::link::registry::Registry;
 use crate::mailbox::DriverEvent;
 use crate::peer_refusal::PeerRefusal;
 use crate::published_view::Published;
-use crate::replicated::slot::Slots;
+use crate::replicated::slot::{BATCH_HUNG, BATCH_SLOW, Slots};
 use crate::replicated::transfer::messages::Transfers;
 use crate::router::Router;
 use crate::runtime::{Clock, Runtime};
@@ -182,9 +182,14 @@ impl<S: Runtime> NodeContext<S> {
         Some(hello)
     }
 
-    /// Describes each replicated state that this node cannot serve now.
+    /// The problems of the replicated states, for a person.
     pub(crate) fn state_problems(&self) -> Vec<String> {
-        self.machines.problems(self.runtime.now())
+        self.machines.problems(self.runtime.now(), BATCH_SLOW)
+    }
+
+    /// Those that take this node out of a load balancer.
+    pub(crate) fn state_failures(&self) -> Vec<String> {
+        self.machines.problems(self.runtime.now(), BATCH_HUNG)
     }
 
     /// The peer of that id, and whether it is new.

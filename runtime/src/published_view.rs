@@ -167,7 +167,7 @@ impl PublishedView {
             former_voters: node.raft().former_voters(),
             origin: node.log_origin(),
             quorum,
-            crowded_zone: match same_voters {
+            crowded_zone: match same_voters.filter(|it| it.draining == placement.draining) {
                 Some(before) => before.crowded_zone.clone(),
                 None => node.crowded_zone(),
             },

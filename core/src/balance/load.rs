@@ -299,6 +299,11 @@ impl Load {
         Time(self.latest.load(Relaxed)).since(Time(self.silent_since.load(Relaxed)))
     }
 
+    /// Whether its cost may include a silence that one slow request explains.
+    pub(super) fn is_briefly_silent(&self) -> bool {
+        (SILENCE_MIN..SILENCE_MAX / 4).contains(&self.silence())
+    }
+
     /// How much slower than the fastest node its silence makes it look. It fades like a latency.
     fn slower_by_silence(&self, now: Time) -> i32 {
         let (silence, fastest) = (self.silence(), self.fastest.load(Relaxed));

@@ -727,6 +727,7 @@ impl<H> Routes<H> {
         let own = self.nodes[index].entry.load().latency();
         let decay = self.nodes[rival].entry.load().decay(now, own);
         let moves = verdict == rival_verdict
+            && !self.nodes[index].entry.load().is_briefly_silent()
             && self.cost(index) - self.cost(rival) - decay > factor(self.weights, MOVING_MARGIN);
         (is_fit && !moves && !returns).then(|| self.picked([index; 2], None, context))
     }

@@ -370,6 +370,19 @@ fn fastest_node_that_hangs_ties_up_few_callers_and_is_used_again_when_it_answers
 }
 
 #[test]
+fn affinity_leaves_a_silent_node_only_after_a_second() {
+    let mut table = Table::of(2);
+    (1..=2).for_each(|node| table.done(node, Duration::from_millis(1), None));
+    let mut in_flight = alloc::vec![table.begin_at(2)];
+    for (millis, stays) in [(100, true), (1000, false)] {
+        table.now = table.now + Duration::from_millis(millis);
+        in_flight.push(table.begin_at(2));
+        let sticky = table.routes.pick_sticky(&ANY(), table.now, 0, peer(2));
+        assert_eq!(sticky.is_some(), stays);
+    }
+}
+
+#[test]
 fn nodes_that_all_hold_long_requests_get_equal_shares() {
     let mut table = Table::of(3);
     table.done(1, Duration::from_millis(1), None);

@@ -19,10 +19,9 @@
 //! * I1. Two sides that each see the other as lost, with the same members, are never both advised
 //!   to go on.
 //! * I2. Nothing is advised while things change; if they do for too long, everybody stops. That
-//!   time begins anew when all are back but those that were lost at the last stable verdict, so
-//!   restarts of one node after the other do not add up. For [`Strategy::LogBacked`] only what
-//!   happens to voters counts as a change, and a node with a quorum goes on at once: no other side
-//!   can have one.
+//!   time restarts when every newly lost member is back, so restarts of one node after the other do
+//!   not add up. For [`Strategy::LogBacked`] only what happens to voters counts as a change, and a
+//!   node with a quorum goes on at once: no other side can have one.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -192,9 +191,6 @@ impl Advisor {
         }
         let has_changed = all.symmetric_difference(&self.view.members).any(matters)
             || reachable.symmetric_difference(&self.reachable).any(matters);
-        if now.since(self.view.changed) >= STABLE_AFTER {
-            self.long_lost = self.lost().copied().collect();
-        }
         let had_new_losses = self.new_losses().any(matters);
         self.long_lost
             .retain(|it| all.contains(it) && !reachable.contains(it));
@@ -204,6 +200,9 @@ impl Advisor {
                 self.view.unstable = now;
             }
             self.view.changed = now;
+        }
+        if now.since(self.view.changed) >= STABLE_AFTER {
+            self.long_lost = self.lost().copied().collect();
         }
         // One poll that falls into an election does not lose the quorum.
         let had_quorum = core::mem::replace(&mut self.had_quorum, cluster.has_quorum);

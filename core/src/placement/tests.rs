@@ -1539,6 +1539,14 @@ fn node_goes_on_when_it_has_a_quorum_again_although_voters_come_and_go() {
 }
 
 #[test]
+fn minority_is_advised_to_stop_although_a_member_flaps_just_before_each_verdict() {
+    let flaps = (15..100).step_by(9).map(|secs| (2, secs..secs + 5));
+    let outages = Vec::from_iter(flaps.chain((3..=5).map(|node| (node, 5..100))));
+    let advice = seconds_of_advice(Strategy::LogBacked, &outages, false, |_| false);
+    assert_eq!(advice, [23]);
+}
+
+#[test]
 fn changes_without_end_stop_every_node_but_those_backed_by_the_log() {
     let outages = [(5, 5..100), (4, 12..19), (3, 26..33)];
     let advice =

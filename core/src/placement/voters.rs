@@ -36,7 +36,7 @@ use core::time::Duration;
 use super::{RETRY, Review, roles};
 use crate::cluster::Cluster;
 use crate::control::Command;
-use crate::id::{NodeId, Zone};
+use crate::id::{NodeId, Peer, Zone};
 use crate::membership::{Member, State};
 use crate::quorum::majority;
 use crate::settings::{secs, settings};
@@ -260,7 +260,8 @@ impl VoterManagement {
     fn rebalance(&mut self, review: &mut Review) -> Option<VoterChange> {
         let Review { now, cluster, .. } = *review;
         let is_restarting = cluster.state.placement().running_restart().is_some();
-        let change = (self.rebalance_zones && !is_restarting).then(|| self.to_other_zone(cluster));
+        let is_free = |old: Peer, others: &[NodeId]| !roles::depend_on(old, others, cluster);
+        let change = (!is_restarting).then(|| self.to_other_zone(cluster, is_free));
         let Some(change) = change.flatten() else {
             self.unbalanced = None;
             return None;
@@ -272,37 +273,51 @@ impl VoterManagement {
         (due <= now).then_some(change)
     }
 
+    /// A zone that should give up a vote. Roles may keep it from doing so (I5).
+    pub(super) fn crowded_zone(&self, cluster: &Cluster<'_>) -> Option<Zone> {
+        let change = self.to_other_zone(cluster, |_, _| true)?;
+        cluster.live_member(*change.remove.first()?)?.zone
+    }
+
     /// A swap of a voter, in a zone whose loss would end the quorum, for a learner in a zone that
-    /// can take one more vote (I5). `None` while any voter is not live.
-    fn to_other_zone(&self, cluster: &Cluster<'_>) -> Option<VoterChange> {
-        let spread = Spread::if_crowded(cluster)?;
-        let mut spares = self.spares(cluster);
-        if !spread.can_improve(&spares) {
+    /// can take one more vote (I5). `None` while any voter is not live. `is_free` says whether a
+    /// voter may leave the vote to the others.
+    fn to_other_zone(
+        &self,
+        cluster: &Cluster<'_>,
+        is_free: impl Fn(Peer, &[NodeId]) -> bool,
+    ) -> Option<VoterChange> {
+        // Nodes without a zone could be anywhere. Witnesses without one count as a further zone.
+        let is_placed = |it: &Member| it.zone.is_some() || it.is_witness;
+        let voters = cluster.voters.now().iter();
+        let voters = voters.map(|it| cluster.live_member(*it).filter(is_placed));
+        let voters: Vec<Member> = voters.collect::<Option<_>>()?;
+        let may_fail = voters.len().checked_sub(majority(voters.len()))?;
+        let votes_in = |zone: &Option<Zone>| voters.iter().filter(|it| it.zone == *zone).count();
+        let crowded = Vec::from_iter(voters.iter().filter(|it| votes_in(&it.zone) > may_fail));
+        if crowded.is_empty() || !self.rebalance_zones {
             return None;
         }
-        let Spread { voters, may_fail } = &spread;
-        spares.retain(|it| is_placed(it) && spread.votes_in(it) < *may_fail);
-        let new = (spares.iter()).min_by_key(|it| (it.is_witness, spread.votes_in(it), it.node))?;
+        let mut spares = self.spares(cluster);
+        spares.retain(is_placed);
+        let mut places: BTreeMap<&Option<Zone>, usize> = BTreeMap::new();
+        for node in voters.iter().chain(&spares) {
+            *places.entry(&node.zone).or_default() += 1;
+        }
+        if places.values().map(|it| may_fail.min(*it)).sum::<usize>() < voters.len() {
+            return None;
+        }
+        spares.retain(|it| votes_in(&it.zone) < may_fail);
+        let new = (spares.iter()).min_by_key(|it| (it.is_witness, votes_in(&it.zone), it.node))?;
         let may_go = |old: &&Member| {
             let others = voters.iter().chain([new]).map(|it| it.node);
             let others = Vec::from_iter(others.filter(|it| *it != old.node));
-            !cluster.is_draining(old.peer()) && !roles::depend_on(old.peer(), &others, cluster)
+            !cluster.is_draining(old.peer()) && is_free(old.peer(), &others)
         };
-        let free = spread.crowded().filter(may_go);
+        let free = crowded.into_iter().filter(may_go);
         let old = free.max_by_key(|it| (it.node != cluster.me.node, it.node))?;
         let (add, remove) = ([new.node].into(), [old.node].into());
         Some(VoterChange { add, remove }).filter(|it| is_well_composed(it, cluster))
-    }
-
-    /// A zone whose loss would end the quorum, although votes could move to prevent that and
-    /// should. Roles may keep them from moving (I5).
-    pub(super) fn crowded_zone(&self, cluster: &Cluster<'_>) -> Option<Zone> {
-        let spread = Spread::if_crowded(cluster)?;
-        let is_spare = |it: &Member| !cluster.voters.contains(it.node);
-        let spares = Vec::from_iter(cluster.live().filter(is_spare));
-        let should_move = self.rebalance_zones && self.target > 0 && spread.can_improve(&spares);
-        let zone = spread.crowded().find_map(|it| it.zone.clone());
-        zone.filter(|_| should_move)
     }
 
     /// Live learners that may become voters.
@@ -320,49 +335,6 @@ impl VoterManagement {
         });
         learners.collect()
     }
-}
-
-/// How the votes are spread over the zones.
-struct Spread {
-    voters: Vec<Member>,
-    /// How many voters may fail together.
-    may_fail: usize,
-}
-
-impl Spread {
-    /// `None` unless all voters are live and placed, and the loss of a zone would end the quorum.
-    fn if_crowded(cluster: &Cluster<'_>) -> Option<Spread> {
-        let voters = cluster.voters.now().iter();
-        let voters = voters.map(|it| cluster.live_member(*it).filter(is_placed));
-        let voters: Vec<Member> = voters.collect::<Option<_>>()?;
-        let may_fail = voters.len().checked_sub(majority(voters.len()))?;
-        Some(Spread { voters, may_fail }).filter(|it| it.crowded().next().is_some())
-    }
-
-    /// The votes in the zone of a node.
-    fn votes_in(&self, node: &Member) -> usize {
-        self.voters.iter().filter(|it| it.zone == node.zone).count()
-    }
-
-    /// The voters in zones whose loss would end the quorum.
-    fn crowded(&self) -> impl Iterator<Item = &Member> {
-        (self.voters.iter()).filter(|it| self.votes_in(it) > self.may_fail)
-    }
-
-    /// Whether these learners allow a spread that survives the loss of any zone.
-    fn can_improve(&self, spares: &[Member]) -> bool {
-        let mut places: BTreeMap<&Option<Zone>, usize> = BTreeMap::new();
-        for node in self.voters.iter().chain(spares).filter(|it| is_placed(it)) {
-            *places.entry(&node.zone).or_default() += 1;
-        }
-        let places = places.into_values().map(|it| it.min(self.may_fail));
-        places.sum::<usize>() >= self.voters.len()
-    }
-}
-
-/// Nodes without a zone could be anywhere. Witnesses without one count as a further zone.
-fn is_placed(node: &Member) -> bool {
-    node.zone.is_some() || node.is_witness
 }
 
 /// Whether most voters are live members that hold data, if there is any witness among them (I3).

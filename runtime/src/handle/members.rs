@@ -22,7 +22,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Joins a cluster through `seeds`, the addresses of some of its members. Returns when one of
     /// them, or another node that connects meanwhile, has sent its members. This node keeps trying
     /// in the background. This node's own addresses are ignored, so all nodes can use the same
-    /// list. If no other address remains, it returns at once.
+    /// list. If no other address remains, it returns at once. A node without a log trusts what its
+    /// seeds say about who votes.
     ///
     /// The nodes of `voters` may be started in any order, even minutes apart. Until they have
     /// bootstrapped the cluster, this returns `Ok` after `membership.join_timeout` even if no seed

@@ -71,7 +71,7 @@ impl<S: Runtime> Endpoints<S> {
         let given_up =
             roles.filter(|(name, it)| self.context.published.has_given_up(name, it.epoch));
         Host {
-            state_problems: self.context.state_problems(),
+            state_problems: self.context.state_failures(),
             backlog: self.context.machines.backlog(),
             given_up: given_up.map(|(name, _)| name.clone()).collect(),
         }

@@ -30,8 +30,10 @@ use crate::error::Error;
 
 /// Bytes of commands that may wait for a machine that is slower than the log.
 const UNAPPLIED_MAX: usize = 64 << 20;
-/// A machine that needs longer for one batch of work is reported as a problem.
-const BATCH_TIME_MAX: Duration = Duration::from_secs(5);
+/// A machine that needs this long for one batch of work degrades the health of its node.
+pub(crate) const BATCH_SLOW: Duration = Duration::from_secs(5);
+/// After this long the node is not ready. That must be rare: a slow command is slow on all nodes.
+pub(crate) const BATCH_HUNG: Duration = Duration::from_secs(60);
 
 /// Notified when a read may proceed.
 pub(crate) type ReadWaiter = oneshot::Sender<Result<(), Error>>;
@@ -169,7 +171,7 @@ impl Slot {
     }
 
     /// Why this node cannot serve the state, if it cannot, and what to do.
-    fn problem(&self, now: Time) -> Option<String> {
+    fn problem(&self, now: Time, limit: Duration) -> Option<String> {
         // Without the reason: a panic may quote the host's data, and anybody can read the checks.
         if self.halted.get().is_some() {
             return Some(format!(
@@ -186,10 +188,10 @@ impl Slot {
             ));
         }
         let busy = now.since((*lock(&self.busy_since))?);
-        (busy >= BATCH_TIME_MAX).then(|| {
+        (busy >= limit).then(|| {
             format!(
-                "the replicated state `{}` has made no progress at this node for {} s: check its \
-                 disk, and whether the host hangs in a command, a read or a snapshot",
+                "the replicated state `{}` has been busy with one batch of commands for {} s: \
+                 check this node's disk, and whether its host hangs in `apply`, a read or a snapshot",
                 self.name,
                 busy.as_secs()
             )
@@ -390,9 +392,13 @@ impl Slots {
         lock(&self.all).values().cloned().collect()
     }
 
-    /// Describes each state that has halted or hangs at this node, or that it still lacks.
-    pub(crate) fn problems(&self, now: Time) -> Vec<String> {
-        self.all().iter().filter_map(|it| it.problem(now)).collect()
+    /// Describes each state that has halted, is missing, or has been busy with one batch for
+    /// `limit`.
+    pub(crate) fn problems(&self, now: Time, limit: Duration) -> Vec<String> {
+        self.all()
+            .iter()
+            .filter_map(|it| it.problem(now, limit))
+            .collect()
     }
 
     /// Committed entries that wait for the states that the host uses.
@@ -423,11 +429,14 @@ mod tests {
     fn missing_or_halted_state_is_a_problem() {
         let slots = Slots::default();
         let slot = slots.get(&MachineName::new("accounts").expect("a name"));
-        assert_eq!(slots.problems(Time::ZERO), [""; 0]);
+        assert_eq!(slots.problems(Time::ZERO, BATCH_SLOW), [""; 0]);
         slot.is_missing.store(true, Ordering::Relaxed);
-        assert!(slots.problems(Time::ZERO)[0].contains("lacks the replicated state `accounts`"));
+        assert!(
+            slots.problems(Time::ZERO, BATCH_SLOW)[0]
+                .contains("lacks the replicated state `accounts`")
+        );
         slot.halt("the disk is full");
-        let problem = &slots.problems(Time::ZERO)[0];
+        let problem = &slots.problems(Time::ZERO, BATCH_SLOW)[0];
         assert!(problem.contains("has halted") && !problem.contains("disk"));
     }
 }

@@ -288,13 +288,12 @@ impl Scanner<'_> {
     }
 
     fn word(&mut self) {
-        let mut len = self.rest().iter().take_while(|it| is_word(**it)).count();
-        if self.has_dollar_quotes() {
-            // In `a@@$$b$$`, an operator ends and a text begins.
-            let mut pairs = self.rest()[..len].windows(2);
-            let operator_end = pairs.position(|it| matches!(it, [b'@' | b':', b'$']));
-            len = operator_end.map_or(len, |at| at + 1);
-        }
+        // In `a@@$$b$$`, an operator ends and a text begins.
+        let ends = |pair: &[u8]| {
+            !is_word(pair[1]) || matches!(pair, [b'@' | b':', b'$']) && self.has_dollar_quotes()
+        };
+        let last = self.rest().windows(2).position(ends);
+        let len = last.map_or(self.rest().len(), |at| at + 1);
         let (word, rest) = self.rest().split_at(len);
         let is_literal = self.begins_item()
             && LITERAL_WORDS.iter().any(|it| word.eq_ignore_ascii_case(it))

@@ -1642,7 +1642,7 @@ async fn state_that_hangs_at_the_leader_is_reported_and_its_client_uses_another_
     assert_eq!(tokio::join!(state.apply(()), later), (Ok(()), Ok(())));
     let is_reported = async |node: &TokioNode| {
         let problems = node.health_check().await.problems;
-        (problems.iter()).any(|it| it.contains("`c` has made no progress"))
+        (problems.iter()).any(|it| it.contains("`c` has been busy"))
     };
     let runtime = TokioRuntime::default();
     let reported = async {

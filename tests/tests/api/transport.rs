@@ -742,16 +742,15 @@ async fn host_with_a_backlog_of_messages_lets_timers_fire() {
     for _ in 0..1000 {
         node.send(me, b"x").await.expect("there is room");
     }
-    let (timer, fired) = async_channel::bounded(1);
     let tick = Duration::from_millis(1);
-    runtime.spawn(async move {
-        runtime.sleep(tick).await;
-        timer.try_send(()).expect("there is room");
+    let host = tokio::spawn(async move {
+        let timer = tokio::spawn(async move { runtime.sleep(tick).await });
+        for _ in 0..1000 {
+            messages.next().await.expect("it is queued");
+            let work_ends = runtime.now() + tick / 20;
+            while runtime.now() < work_ends {}
+        }
+        timer.is_finished()
     });
-    for _ in 0..1000 {
-        messages.next().await.expect("it is queued");
-        let work_ends = runtime.now() + tick / 20;
-        while runtime.now() < work_ends {}
-    }
-    assert_eq!(fired.try_recv(), Ok(()));
+    assert!(host.await.expect("it does not panic"));
 }
