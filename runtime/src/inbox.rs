@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::mem::{replace, take};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 
@@ -32,16 +32,12 @@ use crate::holder::Holder;
 use crate::link::peer::Peer;
 use crate::message::{Incoming, Serving};
 use crate::stream::IncomingStream;
+use crate::yielding::{WakeLater, YieldCounter};
 
 /// Size of the shared room, in messages of `transport.message_bytes_max`.
 const SHARED_MESSAGES: usize = 4;
 /// Streams that may wait for the host.
 const STREAMS_MAX: usize = 1024;
-/// The host's task yields after this many messages, because the node may share its thread.
-const YIELD_AFTER: usize = 64;
-
-/// [`Runtime::wake_later`](crate::runtime::Runtime::wake_later).
-type WakeLater = fn(&mut Context<'_>);
 
 /// Receives the messages, requests and streams sent to this node's host. Also implements `Stream`,
 /// for messages and requests. Clones share one queue: each message goes to one of them.
@@ -97,9 +93,8 @@ struct Queue {
     streams_arrived: Event,
     /// Wakes all that wait for an [`IncomingStream`].
     opened: Event,
-    /// Messages that the host has taken or sent to itself without waiting. Threads may miscount.
-    since_yield: AtomicUsize,
-    wake_later: WakeLater,
+    /// Of the tasks that take messages.
+    yield_counter: YieldCounter,
 }
 
 #[derive(Debug, Default)]
@@ -186,21 +181,6 @@ impl Queue {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn count(&self, messages: usize) {
-        let since_yield = self.since_yield.load(Ordering::Relaxed) + messages;
-        self.since_yield.store(since_yield, Ordering::Relaxed);
-    }
-
-    /// Yields once after [`YIELD_AFTER`] messages.
-    fn poll_yield(&self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.since_yield.load(Ordering::Relaxed) < YIELD_AFTER {
-            return Poll::Ready(());
-        }
-        self.since_yield.store(0, Ordering::Relaxed);
-        (self.wake_later)(cx);
-        Poll::Pending
-    }
-
     /// Takes the first message. An error means that none will come.
     fn pop(&self) -> Result<Option<Incoming>, ()> {
         let mut held = self.lock();
@@ -212,7 +192,6 @@ impl Queue {
         if let Some(due) = due {
             due.give();
         }
-        self.count(1);
         Ok(Some(incoming))
     }
 
@@ -232,7 +211,7 @@ impl Queue {
         }
         drop(held);
         dues.into_iter().for_each(Due::give);
-        self.count(count);
+        self.yield_counter.add(count - 1);
         Ok(Some(count))
     }
 
@@ -252,7 +231,7 @@ impl Queue {
         event: &Event,
         mut look: impl FnMut(&Queue) -> Result<Option<T>, ()>,
     ) -> Option<T> {
-        poll_fn(|cx| self.poll_yield(cx)).await;
+        poll_fn(|cx| self.yield_counter.poll_proceed(cx)).await;
         loop {
             if let Some(found) = look(self).ok()? {
                 return Some(found);
@@ -313,7 +292,7 @@ impl Stream for Messages {
     type Item = Incoming;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Incoming>> {
-        ready!(self.all.queue.poll_yield(cx));
+        ready!(self.all.queue.yield_counter.poll_proceed(cx));
         loop {
             if let Some(next) = self.all.queue.pop().transpose() {
                 return Poll::Ready(next.ok());
@@ -337,8 +316,7 @@ pub(crate) fn inbox(config: &Config, wake_later: WakeLater) -> (Inbox, Messages)
         arrived: Event::new(),
         streams_arrived: Event::new(),
         opened: Event::new(),
-        since_yield: AtomicUsize::new(0),
-        wake_later,
+        yield_counter: YieldCounter::new(wake_later),
     });
     let inbox = Inbox {
         queue: queue.clone(),
@@ -354,10 +332,9 @@ impl Inbox {
         &self.serving
     }
 
-    /// Yields now and then, for a task that sends to its own node in a loop.
-    pub(crate) async fn pace_own_messages(&self) {
-        self.queue.count(1);
-        poll_fn(|cx| self.queue.poll_yield(cx)).await;
+    /// Also for tasks that send to their own node.
+    pub(crate) fn yield_counter(&self) -> &YieldCounter {
+        &self.queue.yield_counter
     }
 
     /// Returns the memory accounting of a sender.

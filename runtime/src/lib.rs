@@ -69,6 +69,7 @@ mod tasks;
 pub mod tls;
 mod trace;
 mod wal_writer;
+mod yielding;
 
 pub use builder::{Builder, DATA_DIRECTORY, HOME_DEFAULT, HOME_VARIABLE, effective_config};
 pub use client::Client;

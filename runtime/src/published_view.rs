@@ -122,7 +122,7 @@ pub(crate) struct PublishedView {
     pub(crate) role_lease_end: Option<Time>,
     /// This node is to give its roles away.
     pub(crate) is_draining: bool,
-    /// This node drains, but the other voters reach a majority only through it.
+    /// The other voters reach a majority only through it.
     pub(crate) is_only_bridge: bool,
     pub(crate) is_disk_stalled: bool,
     /// The last rolling restart.
@@ -160,6 +160,7 @@ impl PublishedView {
         };
         let placement = node.control().state().placement();
         let is_draining = placement.is_draining(node.me());
+        let seconds = |time: Time| time.since(Time::ZERO).as_secs();
         let specs = || node.config().roles.iter().chain(&placement.roles);
         let same_specs = before.filter(|before| before.role_specs.iter().eq(specs()));
         PublishedView {
@@ -188,7 +189,12 @@ impl PublishedView {
             expired_roles: placement.expired.keys().cloned().collect(),
             role_lease_end: node.role_lease_end(),
             is_draining,
-            is_only_bridge: is_draining && node.is_only_bridge(),
+            // During a partition, this takes time in proportion to the members.
+            is_only_bridge: match before.filter(|it| !is_draining && seconds(it.at) == seconds(now))
+            {
+                Some(before) => before.is_only_bridge,
+                None => node.is_only_bridge(),
+            },
             is_disk_stalled: node.is_disk_stalled(),
             restart_plan: placement.restart.clone(),
             draining: placement.draining.clone(),

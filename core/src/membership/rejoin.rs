@@ -196,6 +196,12 @@ impl Membership {
         known.is_some_and(|it| self.connected.is_up(it.peer()))
     }
 
+    /// Whether a seed may be a member that this node does not know.
+    pub(crate) fn has_unmet_seed(&self) -> bool {
+        let is_known = |seed: &Seed| self.members().any(|it| it.address == seed.address);
+        (self.rejoin.seeds.iter()).any(|seed| seed.node.is_none() && !is_known(seed))
+    }
+
     /// A connection is up.
     pub(super) fn on_link_up(&mut self, now: Time, peer: Peer, address: SocketAddr, dialed: bool) {
         if peer.node == self.me.node {

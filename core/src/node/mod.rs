@@ -247,6 +247,8 @@ pub struct Node {
     buffers: Buffers,
     /// Commands that came before the node had started.
     early: Vec<(Ticket, Command)>,
+    /// This boot began with a log, so there may be members that it has not met.
+    has_restarted: bool,
     joining: Option<Ticket>,
     /// The seeds of the latest join. Some of them answer only after it has ended.
     seeds: Vec<SocketAddr>,

@@ -17,7 +17,7 @@ use crate::durable::gate::Gate;
 use crate::durable::{Durable, recovery};
 use crate::gossip::Gossip;
 use crate::health::Health;
-use crate::id::{BootstrapId, ClientId, Incarnation, Lsn, NodeId, Peer, RequestId};
+use crate::id::{BootstrapId, ClientId, Incarnation, LogIndex, Lsn, NodeId, Peer, RequestId};
 use crate::membership::{self, Membership};
 use crate::payload::Payload;
 use crate::placement::Placer;
@@ -83,6 +83,7 @@ impl Node {
                 config.split_brain,
                 raft.last_index(),
             ),
+            has_restarted: raft.last_index() > LogIndex(0),
             raft,
             balance,
             links,

@@ -1,5 +1,6 @@
 //! Read-only getters over a node, for drivers, the simulator's checkers and tests.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::{Node, Quorum, Status, ValidConfig};
@@ -177,11 +178,22 @@ impl<'a> View<'a> {
     /// Whether there is a quorum, and what is missing for it, as of the last step.
     #[must_use]
     pub fn quorum(&self) -> Quorum {
-        let members = self.membership().members();
-        let alive = members.filter(|member| member.state == State::Alive);
-        let live = alive.map(|member| (member.node, member.zone));
-        let voters = self.raft().voters().iter().collect();
-        let shortfalls = quorum::shortfalls(&self.config().quorum, &voters, live);
+        let shortfalls = |voters: &BTreeSet<NodeId>| {
+            let alive = self
+                .membership()
+                .members()
+                .filter(|member| member.state == State::Alive);
+            let live = alive.map(|member| (member.node, member.zone));
+            quorum::shortfalls(&self.config().quorum, voters, live)
+        };
+        // During a change, the old and the new voters each need a majority.
+        let voters = self.raft().voters();
+        let before = voters.is_joint().then(|| voters.before());
+        let sets = [voters.now()].into_iter().chain(before);
+        let shortfalls = sets
+            .map(shortfalls)
+            .max_by_key(Vec::len)
+            .unwrap_or_default();
         Quorum::new(self.raft().has_quorum(self.node.now), shortfalls)
     }
 

@@ -5,7 +5,8 @@
 //! nothing but what its lines would have found.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write as _};
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use crate::runtime::Runtime;
 pub(crate) const FILE: &str = "members";
 /// Addresses kept: in a larger cluster these lead to the others.
 const ADDRESSES_MAX: usize = 64;
+const FILE_BYTES_MAX: u64 = 64 * ADDRESSES_MAX as u64;
 /// The number of this source of addresses; names have those from 1 on.
 const SOURCE: u32 = 0;
 
@@ -31,8 +33,13 @@ const SOURCE: u32 = 0;
 pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf) {
     let mut events = context.event_bus.subscribe();
     let reading = file.clone();
-    let read = move || std::fs::read_to_string(reading).unwrap_or_default();
-    let text = context.runtime.blocking(read).await.unwrap_or_default();
+    let read = move || io::read_to_string(File::open(reading)?.take(FILE_BYTES_MAX));
+    let text = context
+        .runtime
+        .blocking(read)
+        .await
+        .flatten()
+        .unwrap_or_default();
     let addresses = text.lines().filter_map(|line| line.parse().ok());
     let mut kept: Vec<SocketAddr> = addresses.take(ADDRESSES_MAX).collect();
     if !kept.is_empty() && !report_addresses(&context, SOURCE, kept.clone()).await {

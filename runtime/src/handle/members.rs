@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
 
 use futures_lite::future::or;
 use quorate_core::control::{self, Effect};
@@ -15,8 +16,14 @@ use super::{Applied, ClusterNetworkManager};
 use crate::drain;
 use crate::error::Error;
 use crate::event::ClusterEvent;
+use crate::published_view::PublishedView;
 use crate::replicated::transfer;
 use crate::runtime::Runtime;
+
+/// How long a node that has left, or is removed, waits for a session or a transaction.
+const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a join looks whether an earlier one has ended.
+const JOIN_AGAIN: Duration = Duration::from_millis(100);
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Joins a cluster through `seeds`, the addresses of some of its members. Returns when one of
@@ -29,7 +36,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// bootstrapped the cluster, this returns `Ok` after `membership.join_timeout` even if no seed
     /// has answered, and [`health_check`](Self::health_check) reports which nodes are missing. The
     /// only voter of a cluster, for example after a recovery, also gets `Ok`: it needs no other
-    /// node. If the future is dropped, the node keeps trying.
+    /// node. If the future is dropped, the node keeps trying. A later call first waits for this one
+    /// to end.
     ///
     /// # Errors
     /// [`Error::Refused`] when no seed answered within `membership.join_timeout`.
@@ -38,7 +46,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     pub async fn join_cluster(&self, mut seeds: Vec<SocketAddr>) -> Result<(), Error> {
         let listens_on = self.running()?.listens_on;
         seeds.retain(|seed| !is_own(listens_on, *seed));
-        let answer = self.reach(Command::Join { seeds }).await;
+        let join = Command::Join { seeds };
+        let mut answer = self.reach(join.clone()).await;
+        while answer == Err(Refusal::Pending.into()) {
+            self.inner.runtime.sleep(JOIN_AGAIN).await;
+            answer = self.reach(join.clone()).await;
+        }
         self.running()?.context.join_ended.notify(1);
         if let Err(Error::Refused(Refusal::NobodyAnswered { .. })) = answer {
             let status = self.status().await?;
@@ -163,7 +176,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// To stop a node for a while, such as for an upgrade, call only `shutdown`: it keeps its vote.
     /// If all nodes leave, the last one remains the only voter: start that one first. It does
     /// not leave while another member is dead, because that member would find no voter when it
-    /// returns: remove it first. A node that drains cannot take the vote.
+    /// returns: remove it first. After a restart, a seed that has not answered counts as such a
+    /// member: just call `shutdown` if you know better. A node that drains cannot take the vote.
     ///
     /// A node with a [state on disk](crate::StateOnDisk) first waits until all other members have
     /// that state on their disks.
@@ -190,6 +204,24 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
+    /// Fails once this node is a former member, which would wait for the others for ever.
+    pub(super) async fn given_up<T>(&self) -> Result<T, Error> {
+        let is_out = |view: &PublishedView| {
+            let mut own = view
+                .members
+                .iter()
+                .filter(|it| it.node == view.status.me.node);
+            own.any(|it| it.state == State::Left) || view.rejection().is_some()
+        };
+        let context = &self.running()?.context;
+        loop {
+            context.runtime.sleep(FORMER_MEMBER_TIMEOUT).await;
+            if context.published.view().is_some_and(|it| is_out(&it)) {
+                return Err(Refusal::Unknown.into());
+            }
+        }
+    }
+
     /// Runs a command that dials other nodes. If it fails, reports why their connections were
     /// refused.
     async fn reach(&self, command: Command) -> Result<Answer, Error> {

@@ -18,6 +18,7 @@ use crate::error::Error;
 use crate::node_context::NodeContext;
 use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
+use crate::yielding::yield_now;
 
 /// The pause before a release that has failed is proposed again.
 const RELEASE_AGAIN: Duration = Duration::from_millis(500);
@@ -173,6 +174,8 @@ impl<S: Runtime> RoleHandle<S> {
             };
             held.deadline().map(|_| held)
         };
+        // The host's loop comes back at once if its work for the role fails at once.
+        yield_now::<S>().await;
         self.when(held).await
     }
 

@@ -17,6 +17,7 @@ use crate::link::requests::Answered;
 use crate::router::{RequestOutcome, RoutedTarget};
 use crate::runtime::Runtime;
 use crate::sql::Analysis;
+use crate::yielding::yield_now;
 
 /// The maximum number of attempts for one request.
 const TRIES: u32 = 3;
@@ -131,7 +132,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         router.allow_retries();
         for left in (0..TRIES).rev() {
             let target = match self.pick_excluding(request, tried) {
-                Err(error) => return Err(self.or_no_quorum(error).await),
+                Err(error) => {
+                    // The caller may try again at once.
+                    yield_now::<S>().await;
+                    return Err(self.or_no_quorum(error).await);
+                }
                 Ok(target) => target,
             };
             let (node, timeout) = (target.peer.node, until.since(self.now()));

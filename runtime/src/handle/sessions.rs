@@ -1,10 +1,8 @@
 //! Sessions that outlive the node they run on.
 
 use std::fmt;
-use std::time::Duration;
 
 use futures_lite::future::or;
-use quorate_core::membership::State;
 use quorate_core::node::Refusal;
 use quorate_core::payload::Payload;
 use quorate_core::sessions::{
@@ -14,12 +12,8 @@ use quorate_core::sessions::{
 use super::ClusterNetworkManager;
 use crate::drain;
 use crate::error::Error;
-use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
 use crate::services::{ServiceEvent, Services};
-
-/// How long a node that has left, or is removed, waits for the owner of a session.
-const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens and resumes client sessions on this node. See [`ClusterNetworkManager::sessions`].
 ///
@@ -91,23 +85,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             request,
             answer,
         });
-        // A former member learns of no new owner, and would ask the old one for ever.
-        let is_out = |view: &PublishedView| {
-            let own = view
-                .members
-                .iter()
-                .find(|it| it.node == view.status.me.node);
-            own.is_some_and(|it| it.state == State::Left) || view.rejection().is_some()
-        };
-        let given_up = async {
-            loop {
-                context.runtime.sleep(FORMER_MEMBER_TIMEOUT).await;
-                if context.published.view().is_some_and(|it| is_out(&it)) {
-                    return Err(Refusal::Unknown);
-                }
-            }
-        };
-        let answered = or(async { Ok(answered.recv().await) }, given_up).await?;
+        let answered = or(async { Ok(answered.recv().await) }, self.given_up()).await?;
         asked.number = None;
         match answered.map_err(|_| self.stop_reason())? {
             Answer::Lost => Err(Error::SessionLost { session }),

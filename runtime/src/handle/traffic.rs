@@ -186,7 +186,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return Err(Error::Unreachable { target, address });
         }
         let peer = self.connect(target, address.into()).await?;
-        OutgoingStream::open(peer, priority, 0)
+        OutgoingStream::open(peer, priority, 0, S::wake_later)
     }
 
     /// What this node has counted since it started; all zero before.
@@ -300,7 +300,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             self.inner.inbox.check_len(message.as_ref())?;
         }
         for (before, message) in messages.iter().enumerate() {
-            self.inner.inbox.pace_own_messages().await;
+            poll_fn(|cx| self.inner.inbox.yield_counter().poll_proceed(cx)).await;
             let mut own = self.own_message(priority, message.as_ref());
             let since = self.now();
             while let Err(refused) = self.inner.inbox.offer(own) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_lite::future::or;
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::node::Refusal;
 use quorate_core::payload::Payload;
@@ -11,6 +12,7 @@ use super::ClusterNetworkManager;
 use crate::error::Error;
 use crate::runtime::Runtime;
 use crate::services::ServiceEvent;
+use crate::yielding::yield_now;
 
 /// The maximum total size of one transaction's operations for one node, in bytes.
 const OPERATIONS_BYTES_MAX: usize = 256 * 1024;
@@ -56,10 +58,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// reported the outcome. [`Error::TooLarge`] when the operations for one node exceed 256 KiB,
     /// counting 8 extra bytes for each. [`Error::Refused`] with `Refusal::Busy` when too many
     /// transactions are under way, or one of the nodes has not confirmed the end of too many.
+    /// `Refusal::Unknown` when this node has left or is removed, and learns no outcome.
     pub async fn transact(
         &self,
         operations: impl IntoIterator<Item = (NodeId, impl AsRef<[u8]>)> + Send,
     ) -> Result<TransactionOutcome, Error> {
+        // The caller may try again at once while a participant is gone.
+        yield_now::<S>().await;
         // During `start`, this waits until the routes list this node.
         self.view().await?;
         let context = &self.running()?.context;
@@ -86,7 +91,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             operations: by_peer,
             answer,
         });
-        match ended.recv().await.map_err(|_| self.stop_reason())? {
+        let ended = or(async { Ok(ended.recv().await) }, self.given_up()).await?;
+        match ended.map_err(|_| self.stop_reason())? {
             Outcome::Committed => Ok(TransactionOutcome::Committed),
             Outcome::Aborted { why } => Ok(TransactionOutcome::Aborted { why }),
             Outcome::Busy => Err(Refusal::Busy.into()),

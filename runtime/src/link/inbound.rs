@@ -340,7 +340,8 @@ impl InboundContext<'_> {
         let generation = self.reassembly.generation;
         let id = StreamId { generation, number };
         let (sender, receiver) = async_channel::unbounded();
-        let incoming = IncomingStream::new(self.peer.clone(), id, priority, receiver);
+        let wake_later = self.inbox.yield_counter().wake_later;
+        let incoming = IncomingStream::new(self.peer.clone(), id, priority, receiver, wake_later);
         let is_kept = self.inbox.put_stream(incoming);
         is_kept.then_some(InboundStream::Stream(sender))
     }

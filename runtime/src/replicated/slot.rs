@@ -191,7 +191,7 @@ impl Slot {
         (busy >= limit).then(|| {
             format!(
                 "the replicated state `{}` has been busy with one batch of commands for {} s: \
-                 check this node's disk, and whether its host hangs in `apply`, a read or a snapshot",
+                 check the disk, and whether the host hangs in `apply`, a read or a snapshot",
                 self.name,
                 busy.as_secs()
             )

@@ -1,17 +1,17 @@
 //! The task that applies the log to one state machine of the host.
 //!
-//! It takes all work that the driver has gathered under one lock, so that readers and callers see
-//! whole batches. What goes wrong in a machine halts that machine at this node: the log goes on,
+//! It does a batch of work under one lock, so that readers and callers see
+//! whole entries. What goes wrong in a machine halts that machine at this node: the log goes on,
 //! and the other nodes too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
+use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use futures_lite::future::yield_now;
 use quorate_core::control::MachineOperation;
 use quorate_core::id::{ClientId, LogIndex};
 use quorate_core::node::{Answer, Command, Refusal};
@@ -31,6 +31,7 @@ use crate::event::ClusterEvent;
 use crate::mailbox::DriverEvent;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
+use crate::yielding::yield_now;
 
 /// Bytes of a saved state that go to the driver at a time.
 const PART_BYTES: usize = 1 << 20;
@@ -39,6 +40,10 @@ const READERS_TURN: Duration = Duration::from_millis(1);
 /// A state on disk takes no more work from its backlog than this for one commit: its readers and
 /// the callers wait for all of it.
 const BACKLOG_PER_COMMIT: usize = 64;
+/// A state in memory yields after this many entries or bytes of commands. After a restart, the
+/// whole log arrives at once.
+const SLICE_ENTRIES: usize = 256;
+const SLICE_BYTES: usize = 64 << 10;
 /// A longer state on disk is kept apart from the log's snapshots.
 const SAVED_BYTES_MAX: u64 = 16 << 20;
 
@@ -86,6 +91,27 @@ fn add_backlog(batch: &mut Vec<Work>, backlog: &Queue) {
     }
 }
 
+/// Takes as much of the work as a state in memory does without yielding.
+fn take_slice(waiting: &mut VecDeque<Work>) -> Vec<Work> {
+    let mut bytes = 0;
+    let fits = |work: &&Work| {
+        let has_room = bytes < SLICE_BYTES;
+        if let Work::Operation {
+            operation: MachineOperation::Apply(data),
+            ..
+        } = work
+        {
+            bytes += data.len();
+        }
+        has_room
+    };
+    let len = waiting.iter().take(SLICE_ENTRIES).take_while(fits).count();
+    match len == waiting.len() {
+        true => take(waiting).into(),
+        false => waiting.drain(..len).collect(),
+    }
+}
+
 /// The task of one machine.
 pub(super) struct Task<M> {
     pub(super) slot: Arc<Slot>,
@@ -124,17 +150,20 @@ impl<M: StateMachine> Task<M> {
     /// Runs until the node is over.
     pub(super) async fn run<S: Runtime>(mut self, work: Queue, context: Arc<NodeContext<S>>) {
         let _fails_the_callers = EmptyOnDrop(&work);
-        let mut waiting = Vec::new();
+        let mut waiting = VecDeque::new();
         loop {
-            let batch = match waiting.is_empty() {
-                true => work.recv().await,
-                false => Ok(std::mem::take(&mut waiting)),
-            };
-            let Ok(mut batch) = batch else {
-                return;
-            };
+            if waiting.is_empty() {
+                let Ok(more) = work.recv().await else {
+                    return;
+                };
+                waiting = more.into();
+            }
             *lock(&self.slot.busy_since) = Some(context.runtime.now());
             let is_on_disk = self.storage.on_disk.is_some();
+            let mut batch = match is_on_disk {
+                true => take(&mut waiting).into(),
+                false => take_slice(&mut waiting),
+            };
             // The host waits for its disk, or a whole state is encoded or read.
             let is_long = is_on_disk
                 || batch
@@ -214,12 +243,13 @@ impl<M: StateMachine> Task<M> {
                 let Some(fetched) = transfer::fetch(&context, &self.slot, index).await else {
                     return;
                 };
-                waiting.push(Work::Fetched(fetched));
-                waiting.extend(behind);
+                let first = [Work::Fetched(fetched)].into_iter().chain(behind);
+                waiting = first.chain(waiting).collect();
             }
             // With a backlog nothing else here waits, and the driver may share the thread.
-            if !is_long && !work.is_empty() {
-                yield_now().await;
+            let has_backlog = !work.is_empty() || !waiting.is_empty();
+            if !is_long && has_backlog {
+                yield_now::<S>().await;
             }
         }
     }

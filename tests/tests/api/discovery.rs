@@ -351,3 +351,18 @@ fn lookup_that_hangs_does_not_keep_tokio_from_shutting_down() {
     assert!(timed_out.is_empty());
     lookup.unpark();
 }
+
+#[tokio::test]
+async fn join_waits_for_an_earlier_one_that_was_dropped() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let first = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let builder = test_cluster.node::<TokioRuntime>(2, 1);
+    let builder = builder.configure(|it| it.membership.join_timeout = Duration::from_secs(2));
+    let second = builder.build().await.expect("a node");
+    second.start().await.expect("it starts");
+    let dropped = futures_lite::future::poll_once(second.join_cluster(vec![unused_address()]));
+    assert_eq!(dropped.await, None);
+    let seeds = Vec::from_iter(first.local_addr());
+    assert_eq!(second.join_cluster(seeds).await, Ok(()));
+}

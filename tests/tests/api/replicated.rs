@@ -1674,3 +1674,37 @@ async fn log_is_compacted_while_one_voter_hangs_in_the_sync_of_a_large_state() {
     };
     with_timeout(&TokioRuntime::default(), "snapshots", written).await;
 }
+
+#[tokio::test]
+async fn other_tasks_run_while_a_restarted_node_replays_its_log() {
+    static TURNS: AtomicU64 = AtomicU64::new(0);
+    /// How many turns another task has had at each command.
+    #[derive(Default, Serialize, Deserialize)]
+    struct Turns(BTreeSet<u64>);
+    impl StateMachine for Turns {
+        type Command = String;
+        type Reply = ();
+
+        fn apply(&mut self, _: Entry<String>) {
+            self.0.insert(TURNS.load(Relaxed));
+        }
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let state = node.replicated::<Turns>("t").await.expect("it runs");
+    for _ in 0..4 {
+        state.apply("x".repeat(70_000)).await.expect("a quorum");
+    }
+    node.shutdown().await;
+    tokio::spawn(async {
+        loop {
+            TURNS.fetch_add(1, Relaxed);
+            tokio::task::yield_now().await;
+        }
+    });
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let state = node.replicated::<Turns>("t").await.expect("it runs");
+    wait_for_status(&node, |it| (it.applied > LogIndex(4)).then_some(())).await;
+    assert_eq!(state.read(|it| it.0.len() > 1).await, Ok(true));
+}

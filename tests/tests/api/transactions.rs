@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use async_channel::{Receiver, Sender};
+use futures_lite::future::poll_once;
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    Abort, ClusterNetworkManager, NodeId, Participant, Payload, TransactionId, TransactionOutcome,
-    Vote,
+    Abort, ClusterNetworkManager, NodeId, Participant, Payload, Refusal, TransactionId,
+    TransactionOutcome, Vote,
 };
 use quorate_tests::bank::Bank;
 use quorate_tests::cluster::{TestCluster, leader, members, wait_for_status, with_timeout};
+use quorate_tokio::TokioRuntime;
 
 on_both_runtimes!(
     start_without_the_participant_confirms_no_commit,
@@ -393,4 +395,22 @@ async fn coordinator_commits_after_it_was_removed_and_added_again<S: Runtime>() 
         transact(node, &[(1, "carol 1"), (2, "dave 1")]).await,
         committed
     );
+}
+
+#[tokio::test]
+async fn transaction_that_cannot_begin_neither_spins_nor_hangs() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (banks, _gate) = gated_banks(&test_cluster);
+    let all = three::<TokioRuntime>(&test_cluster, &banks).await;
+    let with_unknown_node = all[0].transact([(NodeId(9), "alice 1")]);
+    assert_eq!(poll_once(with_unknown_node).await, None, "it yields first");
+
+    let bank = Bank::open(&test_cluster.home(4));
+    let removed = started(&test_cluster, 4, &bank, &all[0]).await;
+    members(&removed, 4).await;
+    all[0].remove_node(NodeId(4)).await.expect("a quorum");
+    let ended = removed.transact([(NodeId(4), "alice 1")]);
+    let ended = with_timeout(&TokioRuntime::default(), "an answer", ended).await;
+    assert_eq!(ended, Err(Refusal::Unknown.into()));
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_lite::AsyncReadExt;
 use futures_lite::future::{or, poll_once, zip};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
@@ -753,4 +754,19 @@ async fn host_with_a_backlog_of_messages_lets_timers_fire() {
         timer.is_finished()
     });
     assert!(host.await.expect("it does not panic"));
+}
+
+#[tokio::test]
+async fn small_writes_and_reads_of_a_stream_yield_now_and_then() {
+    let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
+    let mut writer = pair.open().await.expect("a stream");
+    writer.write_all(&text(1000)).await.expect("there is room");
+    let mut reader = pair.b.messages().next_stream().await.expect("it runs");
+    reader.read_exact(&mut [0]).await.expect("a byte");
+    let mut yields = [0; 2];
+    for _ in 0..100 {
+        yields[0] += u32::from(poll_once(writer.write_all(b"x")).await.is_none());
+        yields[1] += u32::from(poll_once(reader.read(&mut [0])).await.is_none());
+    }
+    assert_eq!(yields, [1, 1]);
 }

@@ -219,10 +219,10 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     }
     tell_supervisor("STOPPING=1");
     // The roles go back one by one, as their programs stop.
-    let limit = match manager.status().await {
-        // It cannot hand over leadership, so its drain never completes.
-        Ok(status) if status.voters.is_only(status.me.node) => slowest.unwrap_or_default() + AGAIN,
-        Ok(_) | Err(_) => DRAIN,
+    let limit = match is_only_possible_leader(&manager).await {
+        // Its drain never completes.
+        Ok(true) => slowest.unwrap_or_default() + AGAIN,
+        Ok(false) | Err(_) => DRAIN,
     };
     let drained = manager.drain(limit).await;
     manager.shutdown().await;
@@ -232,6 +232,19 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         say(Log::Stderr, &format!("not drained: {error}"));
     }
     Ok(Report::silent())
+}
+
+/// Whether this node leads, and all other voters are dead or witnesses.
+async fn is_only_possible_leader(manager: &ClusterNetworkManager) -> Result<bool> {
+    let (status, members) = (
+        manager.status().await?,
+        manager.get_cluster_members().await?,
+    );
+    let me = status.me.node;
+    let mut others = members
+        .iter()
+        .filter(|it| it.node != me && status.voters.contains(it.node));
+    Ok(status.leader == Some(me) && others.all(|it| it.is_witness || !it.state.is_live()))
 }
 
 /// Returns a future that waits for SIGHUP, which would kill the agent and leave its programs

@@ -155,6 +155,13 @@ impl Target {
         Ok(Client::connect(&identity, addresses).await?)
     }
 
+    /// What a member says of itself.
+    async fn page_of(&self, member: &Member) -> Result<Value> {
+        let asked = async { cluster(&self.connect_to([member.address]).await?).await };
+        let asked = timeout(Duration::from_secs(3), asked).await;
+        asked.unwrap_or_else(|_| Err("it does not answer".into()))
+    }
+
     /// What each node says of itself, or why it says nothing.
     async fn ask_each(&self, about: &str) -> Result<Vec<Value>> {
         let mut rows = Vec::new();
@@ -162,9 +169,7 @@ impl Target {
             if member.state == State::Left {
                 continue;
             }
-            let asked = async { cluster(&self.connect_to([member.address]).await?).await };
-            let asked = timeout(Duration::from_secs(3), asked).await;
-            let mut row = match asked.unwrap_or_else(|_| Err("it does not answer".into())) {
+            let mut row = match self.page_of(&member).await {
                 Ok(mut answer) => answer[about].take(),
                 Err(error) => json!({ "problem": error.to_string() }),
             };
@@ -184,8 +189,12 @@ fn members_of(cluster: &Value) -> impl Iterator<Item = &Value> {
     cluster["members"].as_array().into_iter().flatten()
 }
 
+fn roles_of(member: &Value) -> impl Iterator<Item = &Value> {
+    member["roles"].as_array().into_iter().flatten()
+}
+
 fn holds_roles(member: &Value) -> bool {
-    member["roles"].as_array().is_some_and(|it| !it.is_empty())
+    roles_of(member).next().is_some()
 }
 
 pub(crate) async fn status(target: &Target) -> Result<Report> {
@@ -248,6 +257,18 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
             eprintln!(
                 "quorate: {node} is unknown, and is removed all the same; `--add` undoes that"
             );
+        }
+        if let Some(member) = members
+            .iter()
+            .find(|it| it.node == node && it.state.is_live())
+            && let Ok(own) = options.target.page_of(member).await
+            && own["only_bridge"] == true
+        {
+            return Err(format!(
+                "{node} is not removed: the other voters reach each other only through it. See \
+                 `quorate links`"
+            )
+            .into());
         }
         let is_other = |it: &&Member| it.node != node && it.state == State::Alive;
         let others = Vec::from_iter(members.iter().filter(is_other).map(|it| it.address));
@@ -336,10 +357,19 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     }
     // The node that answers may not have applied a pause yet.
     catch_up(&client).await?;
-    if client.status().await?.voters.is_only(drained) {
-        return Err(format!("{drained} is the only voter: no other node can take over").into());
-    }
     let before = cluster(&client).await?;
+    let can_lead = |it: &Value| {
+        it["votes"] == true
+            && it["witness"] != true
+            && it["state"] != "dead"
+            && it["drains"] != true
+    };
+    if !members_of(&before).any(|it| it["node"] != drained.0 && can_lead(it)) {
+        return Err(format!(
+            "{drained} is the only voter that can lead: no other node can take over"
+        )
+        .into());
+    }
     let is_holder = members_of(&before).any(|it| it["node"] == drained.0 && holds_roles(it));
     if let Some(pause) = before["pause"]
         .as_u64()
@@ -409,6 +439,22 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         {
             voting.push(other.node);
         }
+    }
+    let had = members_of(&before)
+        .filter(|it| it["node"] == drained.0)
+        .flat_map(roles_of);
+    let had = Vec::from_iter(had);
+    let is_silent_successor = |it: &&Value| {
+        roles_of(it).any(|role| had.contains(&role))
+            && voting.iter().all(|node| it["node"] != node.0)
+    };
+    if let Some(successor) = members_of(&after).find(is_silent_successor) {
+        return Err(format!(
+            "{drained} is drained, but do not stop it: n{} has got a role of it and does not \
+             answer. See `quorate status`; `--end` ends the drain",
+            successor["node"]
+        )
+        .into());
     }
     let advice = if !voters.contains(drained) || voters.reached(|it| voting.contains(&it)) {
         "stop it"

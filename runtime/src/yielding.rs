@@ -1,0 +1,53 @@
+//! Keeps a task that always finds work from starving the node, which may share its thread.
+//!
+//! Example: 30 000 messages wait, and the host needs 200 µs for each. If `next` never returned
+//! `Pending`, a node on smol's one thread would send no heartbeat for 6 s, and be declared dead.
+
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::task::{Context, Poll};
+
+use crate::runtime::Runtime;
+
+/// A task yields after this many messages, reads or writes.
+const YIELD_AFTER: usize = 64;
+
+/// [`Runtime::wake_later`], for types that are not generic over the runtime.
+pub(crate) type WakeLater = fn(&mut Context<'_>);
+
+/// Counts operations since the last yield. Threads that share it may miscount, which is harmless.
+#[derive(Debug)]
+pub(crate) struct YieldCounter {
+    count: AtomicUsize,
+    pub(crate) wake_later: WakeLater,
+}
+
+impl YieldCounter {
+    pub(crate) fn new(wake_later: WakeLater) -> YieldCounter {
+        let count = AtomicUsize::new(0);
+        YieldCounter { count, wake_later }
+    }
+
+    pub(crate) fn add(&self, operations: usize) {
+        let count = self.count.load(Relaxed) + operations;
+        self.count.store(count, Relaxed);
+    }
+
+    /// Counts an operation that is about to begin, or yields once after [`YIELD_AFTER`] of them.
+    pub(crate) fn poll_proceed(&self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.count.load(Relaxed) < YIELD_AFTER {
+            self.add(1);
+            return Poll::Ready(());
+        }
+        self.count.store(0, Relaxed);
+        (self.wake_later)(cx);
+        Poll::Pending
+    }
+}
+
+/// Lets other tasks, timers and sockets have their turn.
+pub(crate) async fn yield_now<S: Runtime>() {
+    let counter = YieldCounter::new(S::wake_later);
+    counter.add(YIELD_AFTER);
+    poll_fn(|cx| counter.poll_proceed(cx)).await;
+}
