@@ -93,7 +93,7 @@ struct Queue {
     streams_arrived: Event,
     /// Wakes all that wait for an [`IncomingStream`].
     opened: Event,
-    /// Of the tasks that take messages.
+    /// Makes the tasks that take messages yield.
     yield_counter: YieldCounter,
 }
 
@@ -268,7 +268,8 @@ impl Messages {
     /// Returns the next message if one is queued, without waiting.
     #[must_use]
     pub fn try_next(&self) -> Option<Incoming> {
-        self.all.queue.pop().ok().flatten()
+        let queue = &self.all.queue;
+        queue.pop().ok()?.inspect(|_| queue.yield_counter.add(1))
     }
 
     /// Waits for the next stream that another host opens. Returns `None` once the node has stopped.
@@ -332,7 +333,7 @@ impl Inbox {
         &self.serving
     }
 
-    /// Also for tasks that send to their own node.
+    /// Tasks that send to their own node count here, too.
     pub(crate) fn yield_counter(&self) -> &YieldCounter {
         &self.queue.yield_counter
     }

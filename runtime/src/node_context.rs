@@ -187,7 +187,7 @@ impl<S: Runtime> NodeContext<S> {
         self.machines.problems(self.runtime.now(), BATCH_SLOW)
     }
 
-    /// Those that take this node out of a load balancer.
+    /// The problems that take this node out of a load balancer.
     pub(crate) fn state_failures(&self) -> Vec<String> {
         self.machines.problems(self.runtime.now(), BATCH_HUNG)
     }

@@ -122,7 +122,7 @@ pub(crate) struct PublishedView {
     pub(crate) role_lease_end: Option<Time>,
     /// This node is to give its roles away.
     pub(crate) is_draining: bool,
-    /// The other voters reach a majority only through it.
+    /// The other voters reach a majority only through this node.
     pub(crate) is_only_bridge: bool,
     pub(crate) is_disk_stalled: bool,
     /// The last rolling restart.
@@ -189,7 +189,7 @@ impl PublishedView {
             expired_roles: placement.expired.keys().cloned().collect(),
             role_lease_end: node.role_lease_end(),
             is_draining,
-            // During a partition, this takes time in proportion to the members.
+            // Cached for up to a second: during a partition it scans all members.
             is_only_bridge: match before.filter(|it| !is_draining && seconds(it.at) == seconds(now))
             {
                 Some(before) => before.is_only_bridge,

@@ -347,7 +347,8 @@ fn fmt_still_votes(
             f,
             "this node stays a member: it votes, {live} of the other voters live, and without it \
              {needed} must; start more of them and leave again. The only voter needs a live \
-             member that does not drain, or all other members removed"
+             member that does not drain, or all other members removed. After a restart it also \
+             needs an answer from each seed: if one is gone for good, shut this node down instead"
         ),
         None => f.write_str(
             "this node stays a member: it votes, and no leader is known that could hand its vote \

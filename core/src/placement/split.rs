@@ -97,15 +97,19 @@ pub fn decide(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy, now
             false => Verdict::Wait,
         };
     }
-    let goes_on = match strategy {
+    match wins_by_count(view, reachable, strategy) {
+        true => Verdict::GoOn,
+        false => Verdict::Stop,
+    }
+}
+
+fn wins_by_count(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy) -> bool {
+    let (all, here) = (view.members.len(), reachable.len());
+    match strategy {
         Strategy::StaticQuorum(size) => here >= size && all < size.saturating_mul(2),
         Strategy::KeepMajority if 2 * here == all => reachable.first() == view.members.first(),
         Strategy::KeepMajority => 2 * here > all,
         Strategy::LogBacked | Strategy::DownAll => false,
-    };
-    match goes_on {
-        true => Verdict::GoOn,
-        false => Verdict::Stop,
     }
 }
 
@@ -117,7 +121,7 @@ pub(super) struct Advisor {
     has_restarted: bool,
     view: View,
     reachable: BTreeSet<NodeId>,
-    /// The members that have been lost since the members were last stable.
+    /// The members that have been lost since the members were last stable, or before this boot.
     long_lost: BTreeSet<NodeId>,
     /// This node had a quorum at the last poll.
     had_quorum: bool,
@@ -196,6 +200,12 @@ impl Advisor {
             .retain(|it| all.contains(it) && !reachable.contains(it));
         (self.view.members, self.reachable) = (all, reachable);
         if has_changed {
+            // A boot that begins on the winning side has not lost those that it has never met.
+            if wins_by_count(&self.view, &self.reachable, self.strategy) {
+                let lost = self.view.members.difference(&self.reachable);
+                self.long_lost
+                    .extend(lost.filter(|it| cluster.membership.is_hearsay(**it)));
+            }
             if !had_new_losses || !self.new_losses().any(matters) {
                 self.view.unstable = now;
             }

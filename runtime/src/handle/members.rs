@@ -22,7 +22,7 @@ use crate::runtime::Runtime;
 
 /// How long a node that has left, or is removed, waits for a session or a transaction.
 const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a join looks whether an earlier one has ended.
+/// How often a join checks whether an earlier one has ended.
 const JOIN_AGAIN: Duration = Duration::from_millis(100);
 
 impl<S: Runtime> ClusterNetworkManager<S> {
@@ -36,8 +36,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// bootstrapped the cluster, this returns `Ok` after `membership.join_timeout` even if no seed
     /// has answered, and [`health_check`](Self::health_check) reports which nodes are missing. The
     /// only voter of a cluster, for example after a recovery, also gets `Ok`: it needs no other
-    /// node. If the future is dropped, the node keeps trying. A later call first waits for this one
-    /// to end.
+    /// node. A call first waits for an earlier one to end. If the future is dropped after that, the
+    /// node keeps trying.
     ///
     /// # Errors
     /// [`Error::Refused`] when no seed answered within `membership.join_timeout`.
@@ -177,7 +177,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// If all nodes leave, the last one remains the only voter: start that one first. It does
     /// not leave while another member is dead, because that member would find no voter when it
     /// returns: remove it first. After a restart, a seed that has not answered counts as such a
-    /// member: just call `shutdown` if you know better. A node that drains cannot take the vote.
+    /// member: if it is gone for good, call `shutdown`. A node that drains cannot take the vote.
     ///
     /// A node with a [state on disk](crate::StateOnDisk) first waits until all other members have
     /// that state on their disks.

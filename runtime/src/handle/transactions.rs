@@ -58,7 +58,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// reported the outcome. [`Error::TooLarge`] when the operations for one node exceed 256 KiB,
     /// counting 8 extra bytes for each. [`Error::Refused`] with `Refusal::Busy` when too many
     /// transactions are under way, or one of the nodes has not confirmed the end of too many.
-    /// `Refusal::Unknown` when this node has left or is removed, and learns no outcome.
+    /// `Refusal::Unknown` when this node has left or is removed, and learns no outcome. The
+    /// transaction may have committed, or may commit if this node is added again.
     pub async fn transact(
         &self,
         operations: impl IntoIterator<Item = (NodeId, impl AsRef<[u8]>)> + Send,

@@ -168,7 +168,9 @@ async fn role_is_lost_from_the_moment_that_its_holder_gives_it_up<S: Runtime>() 
             _ => drop(poll_once(role.confirm_stopped(epoch)).await),
         }
         assert_eq!(other_guard.deadline(), None, "{call}");
-        let again = poll_once(role.acquired()).await;
+        let mut again = std::pin::pin!(role.acquired());
+        assert!(poll_once(&mut again).await.is_none(), "it yields first");
+        let again = poll_once(again).await;
         let again = again.map(|held| held.expect("it runs").epoch());
         assert_ne!(again, Some(epoch), "{call}");
         let is_granted = |it: RoleState| it.holder.is_some() && it.epoch > epoch;

@@ -46,6 +46,9 @@ pub(crate) struct Members {
     /// Remove a node, alive or dead, such as n3. It stays out until it is added again.
     #[arg(long, value_name = "NODE", value_parser = node)]
     remove: Option<NodeId>,
+    /// Remove it even if it says that the other voters reach each other only through it.
+    #[arg(long, requires = "remove")]
+    force: bool,
     /// How long to wait for a change to take effect.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10s")]
     timeout: Duration,
@@ -261,12 +264,13 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
         if let Some(member) = members
             .iter()
             .find(|it| it.node == node && it.state.is_live())
+            && !options.force
             && let Ok(own) = options.target.page_of(member).await
             && own["only_bridge"] == true
         {
             return Err(format!(
                 "{node} is not removed: the other voters reach each other only through it. See \
-                 `quorate links`"
+                 `quorate links`, or add --force"
             )
             .into());
         }
@@ -364,7 +368,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             && it["state"] != "dead"
             && it["drains"] != true
     };
-    if !members_of(&before).any(|it| it["node"] != drained.0 && can_lead(it)) {
+    let has_successor = members_of(&before).any(|it| it["node"] != drained.0 && can_lead(it));
+    if !has_successor && !member.is_witness && client.status().await?.voters.contains(drained) {
         return Err(format!(
             "{drained} is the only voter that can lead: no other node can take over"
         )
