@@ -40,6 +40,7 @@ use crate::link::external::RECORDINGS;
 use crate::node_context::NodeContext;
 use crate::recorder;
 use crate::runtime::{Runtime, Writer};
+use crate::yielding::yield_now;
 
 /// Connections open at a time, of each service.
 const CONNECTIONS_MAX: usize = 64;
@@ -181,6 +182,8 @@ async fn accept<S: Runtime, F: Future<Output = ()> + Send + 'static>(
                 continue;
             }
         };
+        // On smol, `accept` never waits during a flood of connections.
+        yield_now::<S>().await;
         tokens.retain(|token| !token.is_closed());
         if tokens.len() >= CONNECTIONS_MAX {
             tokens.pop_front();

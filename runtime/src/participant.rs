@@ -40,7 +40,8 @@ pub trait Participant: Send + Sync + 'static {
     fn abort(&self, transaction: TransactionId) -> impl Future<Output = Result<(), String>> + Send;
 
     /// Returns the transactions that are prepared and neither committed nor aborted. Called at the
-    /// start; if it panics, it is called again after a second.
+    /// start; if it panics, it is called again after a second. Transactions of this node wait for
+    /// it, so it must not wait for one.
     fn in_doubt(&self) -> impl Future<Output = Vec<TransactionId>> + Send;
 }
 

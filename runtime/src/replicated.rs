@@ -44,6 +44,7 @@ use crate::error::Error;
 use crate::handle::ClusterNetworkManager;
 use crate::mailbox::DriverEvent;
 use crate::runtime::Runtime;
+use crate::yielding::yield_on_error;
 
 /// A reply is sent once it holds this many bytes of answers; the client asks again for the rest.
 const ANSWERS_FULL: usize = 1 << 20;
@@ -277,7 +278,8 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         if request.is_none() && self.guard.is_none() {
             let context = self.manager.context()?;
             let batch_max = context.transport.part_bytes(COMMANDS_MAX);
-            if self.slot.add_command(&data, waiter, batch_max)? {
+            let added = self.slot.add_command(&data, waiter, batch_max);
+            if yield_on_error::<S, _>(added).await? {
                 self.slot.announce(context);
             }
         } else {

@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
+use crate::error::Error;
 use crate::runtime::Runtime;
 
 /// A task yields after this many messages, reads or writes.
@@ -50,4 +51,12 @@ pub(crate) async fn yield_now<S: Runtime>() {
     let counter = YieldCounter::new(S::wake_later);
     counter.add(YIELD_AFTER);
     poll_fn(|cx| counter.poll_proceed(cx)).await;
+}
+
+/// Yields before a refusal. The caller may retry at once, and only other tasks can make room.
+pub(crate) async fn yield_on_error<S: Runtime, T>(result: Result<T, Error>) -> Result<T, Error> {
+    if result.is_err() {
+        yield_now::<S>().await;
+    }
+    result
 }

@@ -645,14 +645,16 @@ fn why_reads_a_pipe_and_does_not_blame_a_pause_that_has_ended() {
 
 #[test]
 fn nodes_that_restart_one_by_one_beside_a_dead_member_are_not_advised_to_stop() {
-    let scenario = "nodes 7\nconfig split_brain keep-majority\nclients none\nmessages none\n\
-                    at 5s crash n7\nat 30s crash n6, restart after 4s\n\
-                    at 38s crash n5, restart after 4s\nat 46s crash n4, restart after 4s\n\
-                    at 54s crash n3, restart after 4s\nat 70s isolate n2\nend at 100s\n";
-    let out = printed(scenario, &[]);
-    let advice = Vec::from_iter(out.lines().filter(|it| it.contains("advised to")));
-    assert!(
-        matches!(advice[..], [only] if only.contains(" n2 ")),
-        "{advice:?}"
-    );
+    let events = "at 5s crash n7\nat 30s crash n6, restart after 4s\n\
+                  at 38s crash n5, restart after 4s\nat 46s crash n4, restart after 4s\n\
+                  at 54s crash n3, restart after 4s\nat 70s isolate n2\nend at 100s\n";
+    for rule in ["keep-majority", "static-quorum-4"] {
+        let cluster = format!("nodes 7\nconfig split_brain {rule}\nclients none\nmessages none\n");
+        let out = printed(&(cluster + events), &[]);
+        let advice = Vec::from_iter(out.lines().filter(|it| it.contains("advised to")));
+        assert!(
+            matches!(advice[..], [only] if only.contains(" n2 ")),
+            "{advice:?}"
+        );
+    }
 }

@@ -196,10 +196,10 @@ impl Membership {
         known.is_some_and(|it| self.connected.is_up(it.peer()))
     }
 
-    /// Whether a seed may be a member that this node does not know.
-    pub(crate) fn has_unmet_seed(&self) -> bool {
-        let is_known = |seed: &Seed| self.members().any(|it| it.address == seed.address);
-        (self.rejoin.seeds.iter()).any(|seed| seed.node.is_none() && !is_known(seed))
+    /// Whether this node has seeds, and has learned of no other member yet.
+    pub(crate) fn awaits_seeds(&self) -> bool {
+        let is_alone = self.members().all(|it| it.node == self.me.node);
+        is_alone && self.rejoin.seeds.iter().any(|seed| seed.node.is_none())
     }
 
     /// A connection is up.

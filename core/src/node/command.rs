@@ -348,7 +348,7 @@ fn fmt_still_votes(
             "this node stays a member: it votes, {live} of the other voters live, and without it \
              {needed} must; start more of them and leave again. The only voter needs a live \
              member that does not drain, or all other members removed. After a restart it also \
-             needs an answer from each seed: if one is gone for good, shut this node down instead"
+             needs an answer from a seed: if all are gone for good, shut this node down instead"
         ),
         None => f.write_str(
             "this node stays a member: it votes, and no leader is known that could hand its vote \

@@ -7,7 +7,7 @@
 //!
 //! * I1. A node has left only when the committed voters do not hold it, so it never leads again.
 //!   The exception is the last voter, when no other member stays. A restart empties the list of
-//!   members, so it must then have met all its seeds.
+//!   members, so it then waits for a list from one of its seeds.
 //! * I2. Until then it is a member like any other and votes. After `membership.leave_timeout` it
 //!   stays one, and its host is told what was missing.
 //! * I3. A node does not begin to leave while the other voters have a majority only through it.
@@ -77,8 +77,7 @@ impl Node {
             return;
         };
         let (known, end) = self.leave_times(leave);
-        let knows_all =
-            !self.has_restarted || known <= self.now && !self.membership.has_unmet_seed();
+        let knows_all = !self.has_restarted || known <= self.now && !self.membership.awaits_seeds();
         let is_last = self.raft.is_only_voter() && knows_all && !cluster!(self).has_others();
         let has_new_leader = leave.had_vote && self.raft.soft_state().leader.is_some();
         let is_free = !self.has_vote() && (has_new_leader || known <= self.now);

@@ -176,8 +176,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// To stop a node for a while, such as for an upgrade, call only `shutdown`: it keeps its vote.
     /// If all nodes leave, the last one remains the only voter: start that one first. It does
     /// not leave while another member is dead, because that member would find no voter when it
-    /// returns: remove it first. After a restart, a seed that has not answered counts as such a
-    /// member: if it is gone for good, call `shutdown`. A node that drains cannot take the vote.
+    /// returns: remove it first. After a restart it first needs an answer from one of its
+    /// seeds, if it has any. If they are gone for good, call `shutdown`. A node that drains cannot
+    /// take the vote.
     ///
     /// A node with a [state on disk](crate::StateOnDisk) first waits until all other members have
     /// that state on their disks.

@@ -18,7 +18,8 @@ use crate::services::{ServiceEvent, Services};
 /// Opens and resumes client sessions on this node. See [`ClusterNetworkManager::sessions`].
 ///
 /// On a node that has left the cluster or is removed, a call that gets no answer fails with
-/// `Refusal::Unknown`: resume the session on a member.
+/// `Refusal::Unknown`: resume the session on a member. Without a quorum, a call may wait until
+/// there is one again.
 pub struct Sessions<S: Runtime> {
     manager: ClusterNetworkManager<S>,
 }
@@ -178,7 +179,7 @@ impl<S: Runtime> Sessions<S> {
             drain::until_without_backup(context).await;
             Err(Error::NoSessionBackup)
         };
-        or(handed_over, has_no_backup).await
+        or(handed_over, or(has_no_backup, self.manager.given_up())).await
     }
 
     /// Returns how many sessions this node owns, and the progress of copying them to their backups.

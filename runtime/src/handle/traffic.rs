@@ -23,6 +23,7 @@ use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 use crate::single_flight::Attempt;
 use crate::stream::OutgoingStream;
+use crate::yielding::{yield_now, yield_on_error};
 
 /// How long a connection to a target may take to come up before a message is refused.
 const REACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -186,7 +187,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return Err(Error::Unreachable { target, address });
         }
         let peer = self.connect(target, address.into()).await?;
-        OutgoingStream::open(peer, priority, 0, S::wake_later)
+        yield_on_error::<S, _>(OutgoingStream::open(peer, priority, 0, S::wake_later)).await
     }
 
     /// What this node has counted since it started; all zero before.
@@ -256,6 +257,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         };
         if let Err(refused) = self.inner.inbox.offer(own) {
             drop(refused);
+            yield_now::<S>().await;
             return match self.has_stopped() {
                 true => Err(self.stop_reason()),
                 false => Ok(Answered::Busy),

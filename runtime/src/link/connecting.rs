@@ -30,6 +30,7 @@ use crate::node_context::NodeContext;
 use crate::peer_refusal::PeerRefusal;
 use crate::runtime::{Runtime, Writer};
 use crate::tls::Session;
+use crate::yielding::yield_now;
 
 /// Pause after the system refused to accept (such as: no more file descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -47,6 +48,8 @@ pub(crate) async fn accept<S: Runtime>(context: Arc<NodeContext<S>>, listener: S
             Some(Ok((stream, address))) => {
                 is_failing = false;
                 admit(&context, stream, address);
+                // On smol, `accept` never waits during a flood of connections.
+                yield_now::<S>().await;
             }
             Some(Err(error)) => {
                 if !std::mem::replace(&mut is_failing, true) {

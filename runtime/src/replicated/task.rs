@@ -40,9 +40,9 @@ const READERS_TURN: Duration = Duration::from_millis(1);
 /// A state on disk takes no more work from its backlog than this for one commit: its readers and
 /// the callers wait for all of it.
 const BACKLOG_PER_COMMIT: usize = 64;
-/// A state in memory yields after this many entries or bytes of commands. After a restart, the
+/// A state in memory yields after about this many commands, or bytes of them. After a restart, the
 /// whole log arrives at once.
-const SLICE_ENTRIES: usize = 256;
+const SLICE_COMMANDS: usize = 256;
 const SLICE_BYTES: usize = 64 << 10;
 /// A longer state on disk is kept apart from the log's snapshots.
 const SAVED_BYTES_MAX: u64 = 16 << 20;
@@ -91,25 +91,30 @@ fn add_backlog(batch: &mut Vec<Work>, backlog: &Queue) {
     }
 }
 
-/// Takes as much of the work as a state in memory does without yielding.
-fn take_slice(waiting: &mut VecDeque<Work>) -> Vec<Work> {
-    let mut bytes = 0;
+/// Takes as much of the work as a state in memory does without yielding. Also returns whether that
+/// is too much for the node's thread: an entry is applied whole, and may hold thousands of
+/// commands.
+fn take_slice(waiting: &mut VecDeque<Work>) -> (Vec<Work>, bool) {
+    let (mut commands, mut bytes) = (0, 0);
     let fits = |work: &&Work| {
-        let has_room = bytes < SLICE_BYTES;
-        if let Work::Operation {
-            operation: MachineOperation::Apply(data),
-            ..
-        } = work
+        let has_room = commands < SLICE_COMMANDS && bytes < SLICE_BYTES;
+        if has_room
+            && let Work::Operation {
+                operation: MachineOperation::Apply(data),
+                ..
+            } = work
         {
+            commands += commands::parts(data).count();
             bytes += data.len();
         }
         has_room
     };
-    let len = waiting.iter().take(SLICE_ENTRIES).take_while(fits).count();
-    match len == waiting.len() {
+    let len = waiting.iter().take_while(fits).count();
+    let slice = match len == waiting.len() {
         true => take(waiting).into(),
         false => waiting.drain(..len).collect(),
-    }
+    };
+    (slice, commands > 2 * SLICE_COMMANDS)
 }
 
 /// The task of one machine.
@@ -160,12 +165,12 @@ impl<M: StateMachine> Task<M> {
             }
             *lock(&self.slot.busy_since) = Some(context.runtime.now());
             let is_on_disk = self.storage.on_disk.is_some();
-            let mut batch = match is_on_disk {
-                true => take(&mut waiting).into(),
+            let (mut batch, is_long) = match is_on_disk {
+                true => (take(&mut waiting).into(), true),
                 false => take_slice(&mut waiting),
             };
-            // The host waits for its disk, or a whole state is encoded or read.
-            let is_long = is_on_disk
+            // A whole state takes long to encode or read, too.
+            let is_long = is_long
                 || batch
                     .iter()
                     .any(|work| matches!(work, Work::Save { .. } | Work::Restore { .. }));

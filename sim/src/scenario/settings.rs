@@ -259,6 +259,9 @@ fn apply<'a>(
 
 /// Converts a setting's text to JSON of the same type as the value it replaces.
 fn value(text: &str, before: &Value) -> Value {
+    if let Some(Ok(size)) = text.strip_prefix("static-quorum-").map(str::parse::<u64>) {
+        return json!({ "static-quorum": size });
+    }
     match (before, Span::parse(text)) {
         (Value::Object(_), Some(span)) => {
             let span = Duration::from_nanos(span.ns());

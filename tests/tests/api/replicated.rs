@@ -1676,6 +1676,28 @@ async fn log_is_compacted_while_one_voter_hangs_in_the_sync_of_a_large_state() {
 }
 
 #[tokio::test]
+async fn entry_with_thousands_of_commands_is_applied_on_another_thread() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Threads(BTreeSet<Option<String>>);
+    impl StateMachine for Threads {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, _: Entry<()>) {
+            self.0
+                .insert(std::thread::current().name().map(String::from));
+        }
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let state = node.replicated::<Threads>("t").await.expect("it runs");
+    state.apply(()).await.expect("a quorum");
+    all_of((0..2000).map(|_| state.apply(()))).await;
+    assert_eq!(state.read(|it| it.0.len()).await, Ok(2));
+}
+
+#[tokio::test]
 async fn other_tasks_run_while_a_restarted_node_replays_its_log() {
     static TURNS: AtomicU64 = AtomicU64::new(0);
     /// How many turns another task has had at each command.
