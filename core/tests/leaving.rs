@@ -258,17 +258,29 @@ fn nodes_that_join_together_follow_a_lone_voter_among_their_seeds() {
 
 #[test]
 fn only_voter_that_has_restarted_does_not_leave_a_member_behind() {
-    let mut cluster = formed_cluster(1, 2, 1);
-    (1..=2).for_each(|node| cluster.kill(node));
-    cluster.start(1);
-    let seeds = vec![address(2)];
-    cluster.command(1, Command::Join { seeds });
-    cluster.run_until(1_000, "it leads", |c| c.leader() == Some(1));
-    let ticket = cluster.command(1, Command::Leave);
-    cluster.run_until(60_000, "an answer", |c| c.answers.contains_key(&ticket));
-    let answer = &cluster.answers[&ticket];
-    assert!(
-        matches!(answer, Err(Refusal::StillVotes { .. })),
-        "{answer:?}"
-    );
+    for returns in [false, true] {
+        let mut cluster = formed_cluster(1, 2, 1);
+        (1..=2).for_each(|node| cluster.kill(node));
+        cluster.start(1);
+        let seeds = vec![address(2)];
+        cluster.command(1, Command::Join { seeds });
+        cluster.run_until(1_000, "it leads", |c| c.leader() == Some(1));
+        let ticket = cluster.command(1, Command::Leave);
+        cluster.run_for(500);
+        if returns {
+            cluster.start(2);
+        }
+        cluster.run_until(60_000, "an answer", |c| c.answers.contains_key(&ticket));
+        let answer = &cluster.answers[&ticket];
+        if returns {
+            assert_eq!(answer, &Ok(Answer::Left));
+            cluster.kill(1);
+            cluster.run_until(1_000, "n2 leads", |c| voters(c) == set([2]));
+        } else {
+            assert!(
+                matches!(answer, Err(Refusal::StillVotes { .. })),
+                "{answer:?}"
+            );
+        }
+    }
 }

@@ -169,7 +169,7 @@ async fn accept<S: Runtime, F: Future<Output = ()> + Send + 'static>(
 ) {
     // Dropping a token ends its connection.
     let mut tokens: VecDeque<Sender<Infallible>> = VecDeque::new();
-    loop {
+    while !context.tasks.is_stopping() {
         let accepted = context.runtime.accept(listener);
         let stream = match context.tasks.until_stopped(accepted).await {
             None => return,
@@ -182,7 +182,7 @@ async fn accept<S: Runtime, F: Future<Output = ()> + Send + 'static>(
                 continue;
             }
         };
-        // On smol, `accept` never waits during a flood of connections.
+        // `accept` never waits during a flood of connections.
         yield_now::<S>().await;
         tokens.retain(|token| !token.is_closed());
         if tokens.len() >= CONNECTIONS_MAX {

@@ -32,7 +32,7 @@ use crate::holder::Holder;
 use crate::link::peer::Peer;
 use crate::message::{Incoming, Serving};
 use crate::stream::IncomingStream;
-use crate::yielding::{WakeLater, YieldCounter};
+use crate::yielding::{PollYield, YieldCounter};
 
 /// Size of the shared room, in messages of `transport.message_bytes_max`.
 const SHARED_MESSAGES: usize = 4;
@@ -309,7 +309,7 @@ impl Stream for Messages {
     }
 }
 
-pub(crate) fn inbox(config: &Config, wake_later: WakeLater) -> (Inbox, Messages) {
+pub(crate) fn inbox(config: &Config, poll_yield: PollYield) -> (Inbox, Messages) {
     let queue = Arc::new(Queue {
         room: SharedRoom::new(config.message_bytes_max.saturating_mul(SHARED_MESSAGES)),
         config: config.clone(),
@@ -317,7 +317,7 @@ pub(crate) fn inbox(config: &Config, wake_later: WakeLater) -> (Inbox, Messages)
         arrived: Event::new(),
         streams_arrived: Event::new(),
         opened: Event::new(),
-        yield_counter: YieldCounter::new(wake_later),
+        yield_counter: YieldCounter::new(poll_yield),
     });
     let inbox = Inbox {
         queue: queue.clone(),
@@ -455,7 +455,7 @@ impl Inbox {
 
 #[cfg(test)]
 pub(crate) fn test_inbox(config: &Config) -> (Inbox, Messages) {
-    inbox(config, |cx| cx.waker().wake_by_ref())
+    inbox(config, |_| Poll::Ready(()))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use crate::link::peer::Peer;
 use crate::link::peer::streams::StreamId;
 use crate::link::reassembly::{Chunk, SessionGeneration};
 use crate::link::requests::Confirmation;
-use crate::yielding::{WakeLater, YieldCounter};
+use crate::yielding::{PollYield, YieldCounter};
 
 /// The writing end of a stream to another host. Also implements `AsyncWrite`, whose `close` ends
 /// the stream without waiting for the reader. Dropping it before `finish` or `close` aborts the
@@ -71,7 +71,7 @@ impl OutgoingStream {
         peer: Arc<Peer>,
         priority: Priority,
         total: u64,
-        wake_later: WakeLater,
+        poll_yield: PollYield,
     ) -> Result<OutgoingStream, Error> {
         let opened = peer.open_stream(priority, total);
         let (id, confirmation) = opened.map_err(|error| Error::of_submit(error, peer.node()))?;
@@ -81,7 +81,7 @@ impl OutgoingStream {
             room: None,
             has_ended: false,
             confirmation,
-            yield_counter: YieldCounter::new(wake_later),
+            yield_counter: YieldCounter::new(poll_yield),
         })
     }
 
@@ -99,9 +99,8 @@ impl OutgoingStream {
             Error::Timeout { .. } => Error::Backlog { target },
             other => other,
         };
-        // Each write fills the window, so no timer has to wait for this loop.
-        let wake: WakeLater = |cx| cx.waker().wake_by_ref();
-        let opened = OutgoingStream::open(peer, priority, body.len() as u64, wake);
+        // No code of the host runs between these writes, so they need not yield.
+        let opened = OutgoingStream::open(peer, priority, body.len() as u64, |_| Poll::Ready(()));
         let mut stream = opened.map_err(not_sent)?;
         while !body.is_empty() {
             // The message may time out while it waits for room. It cannot succeed before its end.
@@ -221,7 +220,7 @@ impl IncomingStream {
         id: StreamId,
         priority: Priority,
         pieces: Receiver<Chunk>,
-        wake_later: WakeLater,
+        poll_yield: PollYield,
     ) -> IncomingStream {
         IncomingStream {
             from: peer.node(),
@@ -232,7 +231,7 @@ impl IncomingStream {
             unread: Cursor::default(),
             charge: None,
             progress: Progress::Unread,
-            yield_counter: YieldCounter::new(wake_later),
+            yield_counter: YieldCounter::new(poll_yield),
         }
     }
 

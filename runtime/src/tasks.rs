@@ -57,9 +57,13 @@ impl<S: Runtime> Tasks<S> {
     /// Completes when the node stops.
     pub(crate) async fn stopped(&self) {
         let stopping = self.stopping.listen();
-        if !self.is_stopping.load(Ordering::SeqCst) {
+        if !self.is_stopping() {
             stopping.await;
         }
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::SeqCst)
     }
 
     /// Returns the result of `work`, or `None` if the node stops first.

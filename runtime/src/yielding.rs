@@ -13,20 +13,20 @@ use crate::runtime::Runtime;
 /// A task yields after this many messages, reads or writes.
 const YIELD_AFTER: usize = 64;
 
-/// [`Runtime::wake_later`], for types that are not generic over the runtime.
-pub(crate) type WakeLater = fn(&mut Context<'_>);
+/// [`Runtime::poll_yield`], for types that are not generic over the runtime.
+pub(crate) type PollYield = fn(&mut Context<'_>) -> Poll<()>;
 
 /// Counts operations since the last yield. Threads that share it may miscount, which is harmless.
 #[derive(Debug)]
 pub(crate) struct YieldCounter {
     count: AtomicUsize,
-    pub(crate) wake_later: WakeLater,
+    pub(crate) poll_yield: PollYield,
 }
 
 impl YieldCounter {
-    pub(crate) fn new(wake_later: WakeLater) -> YieldCounter {
+    pub(crate) fn new(poll_yield: PollYield) -> YieldCounter {
         let count = AtomicUsize::new(0);
-        YieldCounter { count, wake_later }
+        YieldCounter { count, poll_yield }
     }
 
     pub(crate) fn add(&self, operations: usize) {
@@ -41,14 +41,13 @@ impl YieldCounter {
             return Poll::Ready(());
         }
         self.count.store(0, Relaxed);
-        (self.wake_later)(cx);
-        Poll::Pending
+        (self.poll_yield)(cx)
     }
 }
 
 /// Lets other tasks, timers and sockets have their turn.
 pub(crate) async fn yield_now<S: Runtime>() {
-    let counter = YieldCounter::new(S::wake_later);
+    let counter = YieldCounter::new(S::poll_yield);
     counter.add(YIELD_AFTER);
     poll_fn(|cx| counter.poll_proceed(cx)).await;
 }

@@ -199,7 +199,12 @@ impl Membership {
     /// Whether this node has seeds, and has learned of no other member yet.
     pub(crate) fn awaits_seeds(&self) -> bool {
         let is_alone = self.members().all(|it| it.node == self.me.node);
-        is_alone && self.rejoin.seeds.iter().any(|seed| seed.node.is_none())
+        is_alone
+            && self
+                .rejoin
+                .seeds
+                .iter()
+                .any(|seed| seed.node != Some(self.me.node))
     }
 
     /// A connection is up.

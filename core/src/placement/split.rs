@@ -20,7 +20,8 @@
 //!   to go on.
 //! * I2. Nothing is advised while things change; if they do for too long, everybody stops. That
 //!   time restarts when every newly lost member is back, so restarts of one node after the other do
-//!   not add up. For [`Strategy::LogBacked`] only what happens to voters counts as a change, and a
+//!   not add up. While a side wins by count, a member that a boot has never met is no new loss.
+//!   For [`Strategy::LogBacked`] only what happens to voters counts as a change, and a
 //!   node with a quorum goes on at once: no other side can have one.
 
 use alloc::collections::BTreeSet;
@@ -121,7 +122,7 @@ pub(super) struct Advisor {
     has_restarted: bool,
     view: View,
     reachable: BTreeSet<NodeId>,
-    /// The members that have been lost since the members were last stable, or before this boot.
+    /// Lost members that do not count as newly lost (I2).
     long_lost: BTreeSet<NodeId>,
     /// This node had a quorum at the last poll.
     had_quorum: bool,
@@ -200,7 +201,7 @@ impl Advisor {
             .retain(|it| all.contains(it) && !reachable.contains(it));
         (self.view.members, self.reachable) = (all, reachable);
         if has_changed {
-            // A boot that begins on the winning side has not lost those that it has never met.
+            // While this side wins by count, a member that this boot has never met is no new loss.
             if wins_by_count(&self.view, &self.reachable, self.strategy) {
                 let lost = self.view.members.difference(&self.reachable);
                 self.long_lost

@@ -162,7 +162,8 @@ impl<S: Runtime> Sessions<S> {
     ///
     /// # Errors
     /// [`Error::NoSessionBackup`] when no other node can take the sessions for
-    /// `control.proposal_timeout`. [`Error`] when the node is not running.
+    /// `control.proposal_timeout`. `Refusal::Unknown` when this node has left or is removed.
+    /// [`Error`] when the node is not running.
     pub async fn hand_over(
         &self,
         progress: impl FnMut(&sessions::Status) + Send,

@@ -187,7 +187,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return Err(Error::Unreachable { target, address });
         }
         let peer = self.connect(target, address.into()).await?;
-        yield_on_error::<S, _>(OutgoingStream::open(peer, priority, 0, S::wake_later)).await
+        yield_on_error::<S, _>(OutgoingStream::open(peer, priority, 0, S::poll_yield)).await
     }
 
     /// What this node has counted since it started; all zero before.

@@ -41,14 +41,14 @@ const FORGET_FACTOR: u32 = 100;
 /// Accepts connections until the node stops.
 pub(crate) async fn accept<S: Runtime>(context: Arc<NodeContext<S>>, listener: S::Listener) {
     let mut is_failing = false;
-    loop {
+    while !context.tasks.is_stopping() {
         let accepted = context.runtime.accept(&listener);
         match context.tasks.until_stopped(accepted).await {
             None => return,
             Some(Ok((stream, address))) => {
                 is_failing = false;
                 admit(&context, stream, address);
-                // On smol, `accept` never waits during a flood of connections.
+                // `accept` never waits during a flood of connections.
                 yield_now::<S>().await;
             }
             Some(Err(error)) => {

@@ -734,26 +734,40 @@ async fn connection_with_a_full_socket_is_replaced_before_the_session_ends() {
     assert_eq!(run().await, Ok(()));
 }
 
-/// The node and its host share the only thread.
-#[tokio::test]
-async fn host_with_a_backlog_of_messages_lets_timers_fire() {
-    let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
-    let (node, runtime) = (&pair.a, TokioRuntime::default());
+/// A timer fires while a task on `S`, which has one thread, works off 1000 messages.
+async fn host_with_a_backlog_lets_timers_fire<S: Runtime>() {
+    let pair = Pair::<S, S>::new().await;
+    let (node, runtime) = (&pair.a, S::default());
     let (me, messages) = (node.me().node, node.messages());
     for _ in 0..1000 {
         node.send(me, b"x").await.expect("there is room");
     }
-    let tick = Duration::from_millis(1);
-    let host = tokio::spawn(async move {
-        let timer = tokio::spawn(async move { runtime.sleep(tick).await });
+    let (host, ended) = async_channel::unbounded();
+    let (timer, tick) = (host.clone(), Duration::from_millis(1));
+    S::default().spawn(async move {
+        runtime.spawn(async move {
+            S::default().sleep(tick).await;
+            let _test_is_over = timer.try_send("timer");
+        });
         for _ in 0..1000 {
             messages.next().await.expect("it is queued");
-            let work_ends = runtime.now() + tick / 20;
+            let work_ends = runtime.now() + tick / 10;
             while runtime.now() < work_ends {}
         }
-        timer.is_finished()
+        host.try_send("host").expect("there is room");
     });
-    assert!(host.await.expect("it does not panic"));
+    let order = [ended.recv().await, ended.recv().await];
+    assert_eq!(order, [Ok("timer"), Ok("host")]);
+}
+
+#[tokio::test]
+async fn host_with_a_backlog_lets_timers_fire_on_tokio() {
+    host_with_a_backlog_lets_timers_fire::<TokioRuntime>().await;
+}
+
+#[test]
+fn host_with_a_backlog_lets_timers_fire_on_smol() {
+    futures_lite::future::block_on(host_with_a_backlog_lets_timers_fire::<SmolRuntime>());
 }
 
 #[tokio::test]

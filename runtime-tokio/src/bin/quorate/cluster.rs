@@ -455,8 +455,9 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     };
     if let Some(successor) = members_of(&after).find(is_silent_successor) {
         return Err(format!(
-            "{drained} is drained, but do not stop it: n{} has got a role of it and does not \
-             answer. See `quorate status`; `--end` ends the drain",
+            "{drained} is drained, but do not stop it: n{} took over one of its roles, but is \
+             silent, draining or without a working disk. See `quorate status`; `--end` ends the \
+             drain",
             successor["node"]
         )
         .into());
