@@ -3,26 +3,17 @@
 //! Reads and writes try the socket once and then wait until it is ready. smol's own futures would
 //! make a system call whenever their task is woken for something else.
 
-use std::cell::Cell;
 use std::future::Future;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use quorate_runtime::core::time::Time;
 pub use quorate_runtime::runtime::{Reader, Runtime, Writer};
 use smol::future::FutureExt;
 use smol::{Async, Timer};
-
-/// A thread yields at most this often: each time wakes another thread of the executor.
-const YIELD_INTERVAL: Duration = Duration::from_millis(1);
-
-thread_local! {
-    static YIELDED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
-}
 
 /// Quorate's [`Runtime`] on smol.
 #[derive(Clone, Copy, Debug)]
@@ -107,16 +98,6 @@ impl Runtime for SmolRuntime {
 
     async fn sleep(&self, span: Duration) {
         Timer::after(span).await;
-    }
-
-    fn poll_yield(cx: &mut Context<'_>) -> Poll<()> {
-        let now = Instant::now();
-        if YIELDED_AT.get().is_some_and(|at| now - at < YIELD_INTERVAL) {
-            return Poll::Ready(());
-        }
-        YIELDED_AT.set(Some(now));
-        cx.waker().wake_by_ref();
-        Poll::Pending
     }
 
     fn now(&self) -> Time {

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::task::{Context, Poll};
+use std::task::Context;
 use std::time::Duration;
 
 use quorate_runtime::core::time::Time;
@@ -91,9 +91,9 @@ impl Runtime for TokioRuntime {
         tokio::time::sleep(span).await;
     }
 
-    fn poll_yield(cx: &mut Context<'_>) -> Poll<()> {
+    fn wake_later(cx: &mut Context<'_>) {
         // After a plain wake-up, tokio would poll timers and sockets only every 61st time.
-        pin!(tokio::task::yield_now()).poll(cx)
+        let _pending = pin!(tokio::task::yield_now()).poll(cx);
     }
 
     fn now(&self) -> Time {

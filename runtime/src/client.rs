@@ -146,7 +146,7 @@ impl<S: Runtime> Client<S> {
     ) -> Self {
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
         let (mailbox, driver_events) = async_channel::bounded(MAILBOX);
-        let (inbox, _nobody_sends_to_clients) = crate::inbox::inbox(&transport, S::poll_yield);
+        let (inbox, _nobody_sends_to_clients) = crate::inbox::inbox(&transport, runtime.clone());
         let (context, _tasks) = NodeContext::new(NodeContextParts {
             runtime,
             name: Name {

@@ -136,7 +136,7 @@ impl<S: Runtime> fmt::Debug for ClusterNetworkManager<S> {
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     pub(crate) fn from_setup(runtime: S, name: Name, setup: Setup, analyser: Analyser) -> Self {
-        let (inbox, messages) = crate::inbox::inbox(&setup.config.transport, S::poll_yield);
+        let (inbox, messages) = crate::inbox::inbox(&setup.config.transport, runtime.clone());
         let inner = Inner {
             runtime,
             name,

@@ -14,6 +14,7 @@
 pub(crate) mod usage;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 use std::future::poll_fn;
 use std::mem::{replace, take};
 use std::pin::Pin;
@@ -31,8 +32,9 @@ use crate::error::Error;
 use crate::holder::Holder;
 use crate::link::peer::Peer;
 use crate::message::{Incoming, Serving};
+use crate::runtime::{Clock, Runtime};
 use crate::stream::IncomingStream;
-use crate::yielding::{PollYield, YieldCounter};
+use crate::yielding::{WakeLater, YieldCounter};
 
 /// Size of the shared room, in messages of `transport.message_bytes_max`.
 const SHARED_MESSAGES: usize = 4;
@@ -81,7 +83,6 @@ pub(crate) struct Inbox {
 }
 
 /// Messages that wait for the host.
-#[derive(Debug)]
 struct Queue {
     room: Arc<SharedRoom>,
     /// For the [`Usage`] of each sender.
@@ -95,6 +96,13 @@ struct Queue {
     opened: Event,
     /// Makes the tasks that take messages yield.
     yield_counter: YieldCounter,
+    clock: Clock,
+}
+
+impl fmt::Debug for Queue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Queue").finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -181,6 +189,10 @@ impl Queue {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn poll_proceed(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.yield_counter.poll_proceed(cx, &*self.clock)
+    }
+
     /// Takes the first message. An error means that none will come.
     fn pop(&self) -> Result<Option<Incoming>, ()> {
         let mut held = self.lock();
@@ -231,7 +243,7 @@ impl Queue {
         event: &Event,
         mut look: impl FnMut(&Queue) -> Result<Option<T>, ()>,
     ) -> Option<T> {
-        poll_fn(|cx| self.yield_counter.poll_proceed(cx)).await;
+        poll_fn(|cx| self.poll_proceed(cx)).await;
         loop {
             if let Some(found) = look(self).ok()? {
                 return Some(found);
@@ -293,7 +305,7 @@ impl Stream for Messages {
     type Item = Incoming;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Incoming>> {
-        ready!(self.all.queue.yield_counter.poll_proceed(cx));
+        ready!(self.all.queue.poll_proceed(cx));
         loop {
             if let Some(next) = self.all.queue.pop().transpose() {
                 return Poll::Ready(next.ok());
@@ -309,7 +321,11 @@ impl Stream for Messages {
     }
 }
 
-pub(crate) fn inbox(config: &Config, poll_yield: PollYield) -> (Inbox, Messages) {
+pub(crate) fn inbox<S: Runtime>(config: &Config, runtime: S) -> (Inbox, Messages) {
+    with_clock(config, Arc::new(move || runtime.now()), S::wake_later)
+}
+
+fn with_clock(config: &Config, clock: Clock, wake_later: WakeLater) -> (Inbox, Messages) {
     let queue = Arc::new(Queue {
         room: SharedRoom::new(config.message_bytes_max.saturating_mul(SHARED_MESSAGES)),
         config: config.clone(),
@@ -317,7 +333,8 @@ pub(crate) fn inbox(config: &Config, poll_yield: PollYield) -> (Inbox, Messages)
         arrived: Event::new(),
         streams_arrived: Event::new(),
         opened: Event::new(),
-        yield_counter: YieldCounter::new(poll_yield),
+        yield_counter: YieldCounter::new(wake_later),
+        clock,
     });
     let inbox = Inbox {
         queue: queue.clone(),
@@ -455,7 +472,9 @@ impl Inbox {
 
 #[cfg(test)]
 pub(crate) fn test_inbox(config: &Config) -> (Inbox, Messages) {
-    inbox(config, |_| Poll::Ready(()))
+    with_clock(config, Arc::new(Default::default), |cx| {
+        cx.waker().wake_by_ref()
+    })
 }
 
 #[cfg(test)]

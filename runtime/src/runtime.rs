@@ -11,7 +11,7 @@ use std::net::{SocketAddr, UdpSocket};
 #[cfg(target_os = "linux")]
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Context;
 use std::time::Duration;
 
 use futures_lite::future;
@@ -89,12 +89,9 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
     /// Runs a task in the background.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static);
 
-    /// Called now and then by a task that always finds work. Returns `Pending`, and wakes the task
-    /// after other tasks, timers and sockets have had their turn. It may return `Ready` if they had
-    /// one a moment ago.
-    fn poll_yield(cx: &mut Context<'_>) -> Poll<()> {
+    /// Wakes a task that yields, after other tasks, timers and sockets have had their turn.
+    fn wake_later(cx: &mut Context<'_>) {
         cx.waker().wake_by_ref();
-        Poll::Pending
     }
 
     /// Completes after `span`. Dropping the future cancels the timer.

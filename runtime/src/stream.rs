@@ -21,7 +21,7 @@ use crate::link::peer::Peer;
 use crate::link::peer::streams::StreamId;
 use crate::link::reassembly::{Chunk, SessionGeneration};
 use crate::link::requests::Confirmation;
-use crate::yielding::{PollYield, YieldCounter};
+use crate::yielding::{WakeLater, YieldCounter};
 
 /// The writing end of a stream to another host. Also implements `AsyncWrite`, whose `close` ends
 /// the stream without waiting for the reader. Dropping it before `finish` or `close` aborts the
@@ -71,7 +71,7 @@ impl OutgoingStream {
         peer: Arc<Peer>,
         priority: Priority,
         total: u64,
-        poll_yield: PollYield,
+        wake_later: WakeLater,
     ) -> Result<OutgoingStream, Error> {
         let opened = peer.open_stream(priority, total);
         let (id, confirmation) = opened.map_err(|error| Error::of_submit(error, peer.node()))?;
@@ -81,7 +81,7 @@ impl OutgoingStream {
             room: None,
             has_ended: false,
             confirmation,
-            yield_counter: YieldCounter::new(poll_yield),
+            yield_counter: YieldCounter::new(wake_later),
         })
     }
 
@@ -99,8 +99,9 @@ impl OutgoingStream {
             Error::Timeout { .. } => Error::Backlog { target },
             other => other,
         };
-        // No code of the host runs between these writes, so they need not yield.
-        let opened = OutgoingStream::open(peer, priority, body.len() as u64, |_| Poll::Ready(()));
+        // No code of the host runs between these writes, so a plain wake-up is enough.
+        let wake: WakeLater = |cx| cx.waker().wake_by_ref();
+        let opened = OutgoingStream::open(peer, priority, body.len() as u64, wake);
         let mut stream = opened.map_err(not_sent)?;
         while !body.is_empty() {
             // The message may time out while it waits for room. It cannot succeed before its end.
@@ -156,7 +157,7 @@ impl OutgoingStream {
 
     /// Queues the beginning of `bytes`.
     fn poll_send(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize, Error>> {
-        ready!(self.yield_counter.poll_proceed(cx));
+        ready!(self.yield_counter.poll_proceed(cx, || self.peer.now()));
         let (peer, id, has_ended) = (&self.peer, self.id, self.has_ended);
         let write = || match has_ended {
             // Its number may be that of another stream by now.
@@ -220,7 +221,7 @@ impl IncomingStream {
         id: StreamId,
         priority: Priority,
         pieces: Receiver<Chunk>,
-        poll_yield: PollYield,
+        wake_later: WakeLater,
     ) -> IncomingStream {
         IncomingStream {
             from: peer.node(),
@@ -231,7 +232,7 @@ impl IncomingStream {
             unread: Cursor::default(),
             charge: None,
             progress: Progress::Unread,
-            yield_counter: YieldCounter::new(poll_yield),
+            yield_counter: YieldCounter::new(wake_later),
         }
     }
 
@@ -299,7 +300,7 @@ impl Stream for IncomingStream {
     type Item = Result<Payload, StreamAborted>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        ready!(self.yield_counter.poll_proceed(cx));
+        ready!(self.yield_counter.poll_proceed(cx, || self.peer.now()));
         let mut unread = take(&mut self.unread);
         let rest = unread.fill_buf().unwrap_or_default();
         let piece = match rest.is_empty() {
@@ -317,7 +318,7 @@ impl AsyncRead for IncomingStream {
         cx: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.yield_counter.poll_proceed(cx));
+        ready!(self.yield_counter.poll_proceed(cx, || self.peer.now()));
         while self.unread.fill_buf()?.is_empty() {
             match ready!(self.poll_chunk(cx)?) {
                 Some(piece) => self.unread = Cursor::new(piece),

@@ -143,7 +143,7 @@ impl<H> Entry<H> {
         if self.in_flight() == 0 {
             load.silent_since.store(now.as_nanos(), Relaxed);
         } else if load.silence() >= SILENCE_MIN {
-            load.update_cost(now);
+            load.update_own_cost(now);
         }
         // Two threads at once may count one: it is for a gauge, and an exact count costs more than
         // the whole choice.
@@ -370,10 +370,19 @@ impl Load {
         self.update_cost(now);
     }
 
+    /// Updates the cost of the node, and that of the requests of other routers.
+    fn update_cost(&self, now: Time) {
+        self.update_own_cost(now);
+        let others = self.pending_at(now).min(u16::MAX.into());
+        let request_weight = self.request_weight.load(Relaxed);
+        self.others
+            .store(others.saturating_mul(request_weight), Relaxed);
+    }
+
     /// Sums the cost up. A node whose latency is unknown costs as much as the fastest one, and an
     /// old measurement fades towards that. Towards the mean would not do: a node can lose every
     /// comparison at that cost, and is then never measured again.
-    fn update_cost(&self, now: Time) {
+    fn update_own_cost(&self, now: Time) {
         let latency = self.latency();
         if self.fastest.load(Relaxed) == 0 {
             self.fastest.store(latency, Relaxed);
@@ -391,10 +400,6 @@ impl Load {
         let cost = self.fixed.load(Relaxed) + self.by_latency.load(Relaxed) * slower
             - self.by_load.load(Relaxed) * log2(u128::from(free) + 1);
         self.cost.store(cost, Relaxed);
-        let others = self.pending_at(now).min(u16::MAX.into());
-        let request_weight = self.request_weight.load(Relaxed);
-        self.others
-            .store(others.saturating_mul(request_weight), Relaxed);
     }
 
     fn count_failure(&self, now: Time) {

@@ -158,8 +158,8 @@ impl<S: Runtime> RoleHandle<S> {
     }
 
     /// Waits until this node holds the role and may act on it. Dropping the future changes nothing.
-    /// For an exclusive role, prefer [`stand_by`](Self::stand_by). It may yield first, so that a
-    /// loop around it cannot starve the node.
+    /// For an exclusive role, prefer [`stand_by`](Self::stand_by). It always yields once, so a loop
+    /// around it cannot starve the node.
     ///
     /// # Errors
     /// [`Error::Name`] when the name is malformed. [`Error`] when the node is not running, or stops

@@ -187,7 +187,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return Err(Error::Unreachable { target, address });
         }
         let peer = self.connect(target, address.into()).await?;
-        yield_on_error::<S, _>(OutgoingStream::open(peer, priority, 0, S::poll_yield)).await
+        yield_on_error::<S, _>(OutgoingStream::open(peer, priority, 0, S::wake_later)).await
     }
 
     /// What this node has counted since it started; all zero before.
@@ -302,7 +302,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             self.inner.inbox.check_len(message.as_ref())?;
         }
         for (before, message) in messages.iter().enumerate() {
-            poll_fn(|cx| self.inner.inbox.yield_counter().poll_proceed(cx)).await;
+            let counter = self.inner.inbox.yield_counter();
+            poll_fn(|cx| counter.poll_proceed(cx, || self.now())).await;
             let mut own = self.own_message(priority, message.as_ref());
             let since = self.now();
             while let Err(refused) = self.inner.inbox.offer(own) {

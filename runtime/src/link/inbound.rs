@@ -340,8 +340,8 @@ impl InboundContext<'_> {
         let generation = self.reassembly.generation;
         let id = StreamId { generation, number };
         let (sender, receiver) = async_channel::unbounded();
-        let poll_yield = self.inbox.yield_counter().poll_yield;
-        let incoming = IncomingStream::new(self.peer.clone(), id, priority, receiver, poll_yield);
+        let wake_later = self.inbox.yield_counter().wake_later;
+        let incoming = IncomingStream::new(self.peer.clone(), id, priority, receiver, wake_later);
         let is_kept = self.inbox.put_stream(incoming);
         is_kept.then_some(InboundStream::Stream(sender))
     }

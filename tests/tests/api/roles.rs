@@ -169,11 +169,8 @@ async fn role_is_lost_from_the_moment_that_its_holder_gives_it_up<S: Runtime>() 
         }
         assert_eq!(other_guard.deadline(), None, "{call}");
         let mut again = std::pin::pin!(role.acquired());
-        // It may yield first.
-        let again = match poll_once(&mut again).await {
-            None => poll_once(again).await,
-            held => held,
-        };
+        assert!(poll_once(&mut again).await.is_none(), "it yields first");
+        let again = poll_once(again).await;
         let again = again.map(|held| held.expect("it runs").epoch());
         assert_ne!(again, Some(epoch), "{call}");
         let is_granted = |it: RoleState| it.holder.is_some() && it.epoch > epoch;
