@@ -46,7 +46,8 @@ impl YieldCounter {
         self.count.store(count, Relaxed);
     }
 
-    /// Counts an operation that is about to begin, or yields once after [`YIELD_AFTER`] of them.
+    /// Counts an operation that is about to begin. After [`YIELD_AFTER`] of them it yields, if
+    /// `clock` has advanced by [`YIELD_INTERVAL`] since the last yield.
     pub(crate) fn poll_proceed(
         &self,
         cx: &mut Context<'_>,

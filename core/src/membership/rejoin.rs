@@ -196,7 +196,8 @@ impl Membership {
         known.is_some_and(|it| self.connected.is_up(it.peer()))
     }
 
-    /// Whether this node has seeds, and has learned of no other member yet.
+    /// Whether this node has seeds, and has learned of no other member yet. Its own second address
+    /// may count as a seed, because the runtime refuses that connection.
     pub(crate) fn awaits_seeds(&self) -> bool {
         let is_alone = self.members().all(|it| it.node == self.me.node);
         is_alone

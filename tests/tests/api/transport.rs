@@ -742,22 +742,23 @@ async fn host_with_a_backlog_lets_timers_fire<S: Runtime>() {
     for _ in 0..1000 {
         node.send(me, b"x").await.expect("there is room");
     }
-    let (host, ended) = async_channel::unbounded();
-    let (timer, tick) = (host.clone(), Duration::from_millis(1));
+    let (host, ended) = async_channel::bounded(1);
+    let (timer, timer_has_fired) = async_channel::bounded::<()>(1);
+    let tick = Duration::from_millis(1);
     S::default().spawn(async move {
         runtime.spawn(async move {
             S::default().sleep(tick).await;
-            let _test_is_over = timer.try_send("timer");
+            drop(timer);
         });
         for _ in 0..1000 {
             messages.next().await.expect("it is queued");
-            let work_ends = runtime.now() + tick / 10;
-            while runtime.now() < work_ends {}
+            let work_ends = runtime.now() + tick;
+            while runtime.now() < work_ends && !timer_has_fired.is_closed() {}
         }
-        host.try_send("host").expect("there is room");
+        host.try_send(timer_has_fired.is_closed())
+            .expect("there is room");
     });
-    let order = [ended.recv().await, ended.recv().await];
-    assert_eq!(order, [Ok("timer"), Ok("host")]);
+    assert_eq!(ended.recv().await, Ok(true));
 }
 
 #[tokio::test]
