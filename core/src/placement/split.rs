@@ -69,8 +69,7 @@ pub struct View {
     pub has_quorum: bool,
     /// When the members, or who of them can be reached, last changed.
     pub changed: Time,
-    /// Since when further members are lost and the members have changed without a break of
-    /// [`STABLE_AFTER`].
+    /// Since when some are newly lost, and changes have come less than [`STABLE_AFTER`] apart.
     pub unstable: Time,
 }
 

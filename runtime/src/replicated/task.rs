@@ -1,8 +1,7 @@
 //! The task that applies the log to one state machine of the host.
 //!
-//! It does a batch of work under one lock, so that readers and callers see
-//! whole entries. What goes wrong in a machine halts that machine at this node: the log goes on,
-//! and the other nodes too.
+//! It does a batch of work under one lock, so that readers and callers see whole entries. What goes
+//! wrong in a machine halts that machine at this node: the log goes on, and the other nodes too.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
