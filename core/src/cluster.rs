@@ -87,7 +87,7 @@ impl<'a> Cluster<'a> {
             has_quorum: raft.has_quorum(now),
             voters: raft.voters(),
             behind,
-            lease_requests: raft.last_reads(),
+            lease_requests: raft.last_renewals(),
             leaving: raft.leaving(),
         }
     }

@@ -25,6 +25,8 @@ metrics! {
         commit_index: Gauge in Raft,
         /// The last entry applied.
         applied_index: Gauge in Raft,
+        /// 1 while a write to the log has taken over 500 ms and has not ended.
+        is_disk_stalled: Gauge in Raft,
         /// Bytes of what nodes wrote about themselves.
         state_bytes: Gauge in State,
         /// The feature level in force.

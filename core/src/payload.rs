@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::fmt;
 use core::hash::{Hash, Hasher};
-use core::ops::Deref;
+use core::iter::repeat_n;
+use core::ops::{Deref, Range};
 
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -16,8 +17,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub struct Payload {
     /// `None` if there are no bytes: nothing is shared then.
     block: Option<Arc<[u8]>>,
-    /// Where they begin in the block.
-    start: usize,
+    /// How many bytes of the block come before them, and after them.
+    before: u32,
+    after: u32,
 }
 
 impl Payload {
@@ -25,17 +27,47 @@ impl Payload {
     #[inline]
     #[must_use]
     pub fn copy_from(bytes: &[u8]) -> Payload {
-        let block = (!bytes.is_empty()).then(|| Arc::from(bytes));
-        Payload { block, start: 0 }
+        Payload::whole((!bytes.is_empty()).then(|| Arc::from(bytes)))
     }
 
-    /// The last `len` bytes, without a copy. They keep the whole block alive.
-    pub(crate) fn tail(&self, len: usize) -> Payload {
-        if len == 0 {
-            return Payload::default();
+    /// Copies `parts` into one new block, one after the other.
+    pub(crate) fn concat(parts: &[&[u8]]) -> Payload {
+        let mut block: Arc<[u8]> = repeat_n(0, parts.iter().map(|it| it.len()).sum()).collect();
+        let (bytes, mut at) = (Arc::make_mut(&mut block), 0);
+        for part in parts {
+            bytes[at..][..part.len()].copy_from_slice(part);
+            at += part.len();
         }
-        let (block, start) = (self.block.clone(), self.start + self.len() - len);
-        Payload { block, start }
+        Payload::whole(Some(block))
+    }
+
+    #[inline]
+    fn whole(block: Option<Arc<[u8]>>) -> Payload {
+        let (before, after) = (0, 0);
+        Payload {
+            block,
+            before,
+            after,
+        }
+    }
+
+    /// Some of the bytes, without a copy. They keep the whole block alive.
+    pub(crate) fn slice(&self, range: Range<usize>) -> Payload {
+        let before = u32::try_from(self.before as usize + range.start);
+        let after = u32::try_from(self.after as usize + (self.len() - range.end));
+        match (before, after) {
+            (Ok(before), Ok(after)) if !range.is_empty() => Payload {
+                block: self.block.clone(),
+                before,
+                after,
+            },
+            _ => Payload::copy_from(&self[range]),
+        }
+    }
+
+    /// The last `len` bytes, like [`slice`](Self::slice).
+    pub(crate) fn tail(&self, len: usize) -> Payload {
+        self.slice(self.len() - len..self.len())
     }
 }
 
@@ -51,9 +83,8 @@ impl Deref for Payload {
 
     #[inline]
     fn deref(&self) -> &[u8] {
-        self.block
-            .as_ref()
-            .map_or(&[], |block| &block[self.start..])
+        let (before, after) = (self.before as usize, self.after as usize);
+        (self.block.as_ref()).map_or(&[], |block| &block[before..block.len() - after])
     }
 }
 
@@ -119,5 +150,19 @@ impl<'de> Deserialize<'de> for Payload {
         }
 
         deserializer.deserialize_bytes(Bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slices_of_slices_share_the_block() {
+        let whole = Payload::concat(&[b"ab", b"", b"cdef"]);
+        let inner = whole.slice(1..5).slice(1..3);
+        assert_eq!((&*inner, &*inner.tail(1)), (&b"cd"[..], &b"d"[..]));
+        assert!(core::ptr::eq(&*inner, &whole[2..4]));
+        assert!(whole.slice(6..6).block.is_none());
     }
 }

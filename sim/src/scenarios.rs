@@ -62,6 +62,8 @@ built_in! {
     "leader-lost-three-ways",
     "leader-hangs-after-follower-paused",
     "flaky-leader",
+    "all-disks-slow",
+    "witness-with-slow-successor",
 }
 
 /// The scenario of that name.

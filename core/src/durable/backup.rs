@@ -103,7 +103,7 @@ mod tests {
     fn backup_at(index: LogIndex) -> Backup {
         let voters = BTreeSet::from([NodeId(1), NodeId(2)]);
         let control = snapshot_encoding::encode(&State::empty_at(index));
-        let state = Payload::from(contents::join(&control, &BTreeMap::new()));
+        let state = contents::join(&control, &BTreeMap::new());
         Backup {
             cluster: ClusterId::new("prod-a").unwrap(),
             snapshot: Snapshot::new(index, Term(3), voters, state),

@@ -28,25 +28,24 @@ pub struct Contents {
 
 /// Joins the encoded control state and the states of the machines into a snapshot.
 #[must_use]
-pub fn join(control: &[u8], machines: &BTreeMap<MachineName, Vec<u8>>) -> Vec<u8> {
-    let states = machines.iter();
-    let len: usize = states
-        .map(|(name, it)| 16 + name.as_str().len() + it.len())
-        .sum();
-    let mut bytes = Vec::with_capacity(8 + control.len() + len);
-    put(control, &mut bytes);
+pub fn join(control: &[u8], machines: &BTreeMap<MachineName, Vec<u8>>) -> Payload {
+    let mut fields = Vec::from([control]);
     for (name, state) in machines {
-        put(name.as_str().as_bytes(), &mut bytes);
-        put(state, &mut bytes);
+        fields.extend([name.as_str().as_bytes(), state]);
     }
-    bytes
+    let lens = Vec::from_iter(fields.iter().map(|it| (it.len() as u64).to_le_bytes()));
+    let parts = lens
+        .iter()
+        .zip(fields)
+        .flat_map(|(len, field)| [&len[..], field]);
+    Payload::concat(&Vec::from_iter(parts))
 }
 
 /// Decodes the bytes of a snapshot.
 ///
 /// # Errors
 /// [`SnapshotError`]; total for any bytes.
-pub fn split(bytes: &[u8]) -> Result<Contents, SnapshotError> {
+pub fn split(bytes: &Payload) -> Result<Contents, SnapshotError> {
     let (control, mut rest) = codec::borrow_first(bytes).ok_or(SnapshotError::Unreadable(0))?;
     let state = snapshot_encoding::decode(control)?;
     let mut machines = BTreeMap::new();
@@ -54,18 +53,14 @@ pub fn split(bytes: &[u8]) -> Result<Contents, SnapshotError> {
         let at = bytes.len() - rest.len();
         let ((name, state), behind) =
             codec::borrow_first(rest).ok_or(SnapshotError::Unreadable(at))?;
-        machines.insert(name, Payload::copy_from(state));
+        let end = bytes.len() - behind.len();
+        machines.insert(name, bytes.slice(end - <[u8]>::len(state)..end));
         rest = behind;
     }
     match state.machines().eq(machines.keys()) {
         true => Ok(Contents { state, machines }),
         false => Err(SnapshotError::Impossible(bytes.len())),
     }
-}
-
-fn put(part: &[u8], bytes: &mut Vec<u8>) {
-    bytes.extend_from_slice(&(part.len() as u64).to_le_bytes());
-    bytes.extend_from_slice(part);
 }
 
 #[cfg(test)]
@@ -109,7 +104,7 @@ mod tests {
         assert_eq!(contents.state, state);
         assert_eq!(*contents.machines[&name("accounts")], [1, 2]);
         for len in 0..bytes.len() {
-            assert!(split(&bytes[..len]).is_err(), "cut to {len}");
+            assert!(split(&bytes.slice(0..len)).is_err(), "cut to {len}");
         }
         let mut one = machines;
         one.remove(&name("catalog"));
@@ -124,10 +119,10 @@ mod tests {
         let mut random = Seed::from_number(5).stream(Stream::Disk);
         let mut accepted = 0;
         for _ in 0..20_000 {
-            let mut noise = bytes.clone();
+            let mut noise = bytes.to_vec();
             let at = random.index(noise.len());
             noise[at] = u8::try_from(random.below(256)).unwrap();
-            accepted += usize::from(split(&noise).is_ok());
+            accepted += usize::from(split(&noise.into()).is_ok());
         }
         assert!(
             accepted > 0,

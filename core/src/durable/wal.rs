@@ -45,7 +45,8 @@ pub struct Scan {
 #[error(
     "write-ahead log damaged at byte {offset} of {} (record {expected}): no torn write explains \
      it. As it is, the node might break promises it no longer knows: have it rebuilt from its \
-     peers (`Builder::rebuild`), or replace it by one with a new id",
+     peers (move away its data directory and the files of its states, or call \
+     `Builder::rebuild`), or replace it by one with a new id",
     Segment::name(*segment)
 )]
 pub struct Corrupt {

@@ -504,6 +504,11 @@ impl Membership {
         self.table.end_hearsay(node);
     }
 
+    /// The configured time between two probes.
+    pub(crate) fn probe_interval(&self) -> Duration {
+        self.config.probe_interval
+    }
+
     /// What is believed of one node.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<Member> {

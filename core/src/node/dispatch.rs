@@ -423,6 +423,7 @@ impl Node {
             raft::Output::Persist(record) => {
                 let (lsn, record) = (self.gate.write(), Record::Raft(record));
                 self.out.push(Action::Persist { lsn, record });
+                self.sync_began.get_or_insert(self.now);
             }
             raft::Output::Committed { up_to } => next.push(Work::Apply { up_to }),
             raft::Output::SnapshotDue { index } => next.push(Work::Compact { index }),

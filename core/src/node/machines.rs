@@ -137,7 +137,7 @@ impl Node {
         let saving = self.saving.take_if(is_whole)?;
         let machines = saving.machines.into_iter();
         let machines = machines.map(|(name, (bytes, _))| (name, bytes)).collect();
-        let state = Payload::from(contents::join(&saving.control, &machines));
+        let state = contents::join(&saving.control, &machines);
         let index = saving.index;
         Some(Work::Raft(raft::Input::Compact { index, state }))
     }

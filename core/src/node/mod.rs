@@ -237,6 +237,8 @@ pub struct Node {
     balance: Balance,
     /// The disk has completed no write since it was reported as stalled.
     is_disk_stalled: bool,
+    /// When the sync began that Raft waits for.
+    sync_began: Option<Time>,
     links: Links,
     duplicate_ids: DuplicateIds,
     admission: Admission,
@@ -332,6 +334,7 @@ impl Node {
                     self.set_disk_stalled(false);
                 }
                 self.gate.persisted(lsn);
+                self.measure_sync();
                 self.dispatch(Work::Release);
                 if self.started {
                     self.run_early();
@@ -343,6 +346,7 @@ impl Node {
                 if self.started {
                     self.set_disk_stalled(true);
                 }
+                self.dispatch(Work::Raft(raft::Input::SlowSync(durable::STALL_TIMEOUT)));
                 self.dispatch(Work::Raft(raft::Input::DiskStalled));
             }
             Event::Command { ticket, command } if self.started => {
@@ -354,6 +358,17 @@ impl Node {
         self.poll_backups();
         if self.other_deadline.is_none() {
             self.other_deadline = Some(self.find_other_deadline());
+        }
+    }
+
+    /// Tells Raft of a sync that took long enough to matter for elections.
+    fn measure_sync(&mut self) {
+        let next = (self.gate.durable() < self.gate.written()).then_some(self.now);
+        if let Some(began) = core::mem::replace(&mut self.sync_began, next)
+            && let took = self.now.since(began)
+            && took > self.config.raft.election_timeout_min / 2
+        {
+            self.dispatch(Work::Raft(raft::Input::SlowSync(took)));
         }
     }
 

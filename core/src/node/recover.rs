@@ -91,6 +91,7 @@ impl Node {
             admission,
             faults: Faults::default(),
             is_disk_stalled: false,
+            sync_began: None,
             gate: Gate::new(last),
             early: Vec::new(),
             joining: None,

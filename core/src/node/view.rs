@@ -79,6 +79,7 @@ impl<'a> View<'a> {
             commit_index: node.raft.known_commit().0,
             applied_index: node.control.state().applied().0,
             feature_level: u64::from(node.control.state().level().0),
+            is_disk_stalled: self.is_disk_stalled().into(),
             state_bytes: node.gossip.bytes() as u64,
         }
     }
@@ -162,6 +163,16 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn is_disk_stalled(&self) -> bool {
         self.node.is_disk_stalled
+    }
+
+    /// The other live voters that report a stall of their disks.
+    #[must_use]
+    pub fn stalled_voters(&self) -> Vec<NodeId> {
+        let cluster = cluster!(self.node);
+        let others = cluster.voters.except(cluster.me.node);
+        let live = others.filter_map(|node| cluster.live_member(node));
+        let stalled = live.filter(|it| crate::placement::is_stalled(&cluster, it.peer()));
+        stalled.map(|it| it.node).collect()
     }
 
     /// Which bootstrap and generation of the cluster the node's log belongs to.

@@ -71,7 +71,7 @@ pub(crate) const STALLED_KEY: &str = "quorate/stalled";
 
 /// Whether a boot reports that its disk stalls. It then soon gets no more entries of the log, and
 /// would not learn what is placed on it.
-fn is_stalled(cluster: &Cluster<'_>, peer: Peer) -> bool {
+pub(crate) fn is_stalled(cluster: &Cluster<'_>, peer: Peer) -> bool {
     cluster.published(peer, STALLED_KEY).is_some()
 }
 

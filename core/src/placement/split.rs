@@ -36,10 +36,9 @@ use crate::id::NodeId;
 use crate::membership::State;
 use crate::time::{Deadline, Time, Timer, Wake};
 
-/// Nothing is advised before the members have been the same for this long.
+/// Nothing is advised before the members have been the same for this long. If they change again and
+/// again for 1.75 times as long, nodes are advised to stop (I2).
 pub const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// If they have changed again and again for this long, nodes are advised to stop (I2).
-pub const UNSTABLE_MAX: Duration = Duration::from_millis(17_500);
 /// How often the members and the quorum are looked at while any member is lost.
 const POLL: Duration = Duration::from_secs(1);
 
@@ -71,6 +70,8 @@ pub struct View {
     pub changed: Time,
     /// Since when some are newly lost, and changes have come less than [`STABLE_AFTER`] apart.
     pub unstable: Time,
+    /// `membership.probe_interval`: the failure detector's verdicts come at this pace.
+    pub probe_interval: Duration,
 }
 
 /// What a host is advised to do with its node.
@@ -91,13 +92,15 @@ pub fn decide(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy, now
     if all == here || strategy == Strategy::LogBacked && view.has_quorum {
         return Verdict::GoOn;
     }
-    if now.since(view.changed) < STABLE_AFTER {
-        return match now.since(view.unstable) >= UNSTABLE_MAX {
-            true => Verdict::Stop,
-            false => Verdict::Wait,
-        };
+    let wins = wins_by_count(view, reachable, strategy);
+    // A side that wins by count may not have noticed all its losses, so it waits for ten probes.
+    let wait = STABLE_AFTER.max(view.probe_interval * 10 * u32::from(wins));
+    let stable_for = now.since(view.changed);
+    if stable_for < STABLE_AFTER && now.since(view.unstable) >= wait * 7 / 4 {
+        return Verdict::Stop;
     }
-    match wins_by_count(view, reachable, strategy) {
+    match wins {
+        _ if stable_for < wait => Verdict::Wait,
         true => Verdict::GoOn,
         false => Verdict::Stop,
     }
@@ -199,6 +202,7 @@ impl Advisor {
         self.long_lost
             .retain(|it| all.contains(it) && !reachable.contains(it));
         (self.view.members, self.reachable) = (all, reachable);
+        self.view.probe_interval = cluster.membership.probe_interval();
         if has_changed {
             // While this side wins by count, a member that this boot has never met is no new loss.
             if wins_by_count(&self.view, &self.reachable, self.strategy) {
@@ -246,6 +250,7 @@ mod tests {
             has_quorum: false,
             changed: Time::ZERO,
             unstable: Time::ZERO,
+            probe_interval: Duration::from_millis(200),
         }
     }
 
@@ -316,5 +321,14 @@ mod tests {
         view.changed = at(12);
         assert_eq!(decide(&view, 17), Verdict::Wait);
         assert_eq!(decide(&view, 18), Verdict::Stop, "changes for too long");
+        view.probe_interval = Duration::from_secs(5);
+        assert_eq!(decide(&view, 61), Verdict::Wait, "verdicts come slowly");
+        assert_eq!(decide(&view, 62), Verdict::GoOn);
+        let alone = super::decide(&view, &set(&[1]), Strategy::KeepMajority, at(22));
+        assert_eq!(alone, Verdict::Stop, "further verdicts cannot help it");
+        view.changed = at(70);
+        assert_eq!(decide(&view, 90), Verdict::Wait, "the changes have ended");
+        view.changed = at(85);
+        assert_eq!(decide(&view, 90), Verdict::Stop);
     }
 }

@@ -90,6 +90,9 @@ impl Raft {
     }
 
     pub(super) fn on_election_timeout(&mut self, now: Time) {
+        if self.leader.is_none() {
+            self.jitter.count_slow_sync(now);
+        }
         let least = self.extended(now, self.config.election_timeout_min);
         let is_early = now.since(self.quiet_since) < least;
         if is_early && self.expedited_by.is_none() && !self.voters.is_only(self.me) {
@@ -539,6 +542,8 @@ const WINDOW: Duration = Duration::from_secs(5);
 /// * J5. Late answers count only if the leader is new, its own disk is slow as well, or its
 ///   timeouts are extended already. Otherwise its own network may have failed, and it steps down
 ///   after the configured time. If all links are bad, its successor is new, and stays.
+/// * J6. A slow sync of the own disk counts only while no leader is known. It makes no heartbeat
+///   late, but a voter would otherwise campaign against a candidate that waits for its vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Jitter {
     /// In the present window.
@@ -556,6 +561,8 @@ pub(super) struct Jitter {
     last_index: LogIndex,
     /// The campaign of this node whose votes are timed, and when it began.
     campaign: Option<(Term, Time)>,
+    /// When the last slow sync was reported, and how long it had taken (J6).
+    slow_sync: Option<(Time, Duration)>,
 }
 
 impl Jitter {
@@ -574,6 +581,16 @@ impl Jitter {
             self.window_start = now;
         }
         self.longest = self.longest.max(delay);
+    }
+
+    pub(super) fn on_slow_sync(&mut self, now: Time, took: Duration) {
+        self.slow_sync = Some((now, took));
+    }
+
+    fn count_slow_sync(&mut self, now: Time) {
+        if let Some((_, took)) = self.slow_sync.take_if(|(at, _)| now.since(*at) < WINDOW) {
+            self.on_delay(now, took);
+        }
     }
 
     pub(super) fn on_elected(&mut self, now: Time) {

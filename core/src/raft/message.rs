@@ -242,7 +242,8 @@ pub struct ReadIndex {
     pub boot: u64,
     /// The sender's number for this read, unique in its boot.
     pub number: u64,
-    /// It renews the lease of the sender's roles, so the reads of hosts must not crowd it out.
+    /// It renews the lease of the sender's roles, so the reads of hosts must not crowd it out. The
+    /// leader waits only for such leases: no other request may renew one.
     pub is_renewal: bool,
 }
 

@@ -221,6 +221,8 @@ pub enum Input {
     /// The own disk has confirmed nothing for too long: a leader transfers leadership, or steps
     /// down.
     DiskStalled,
+    /// A sync of the own disk has taken this long, so an election needs more time.
+    SlowSync(Duration),
     /// A node, perhaps this one, is a witness or is none: it votes without holding data of the
     /// application, so it should not lead.
     Witness {
@@ -599,6 +601,7 @@ impl Raft {
             Input::Read { ticket } => self.on_read(now, ticket),
             Input::Transfer { to } => self.on_transfer(now, to),
             Input::DiskStalled => self.on_disk_stalled(now),
+            Input::SlowSync(took) => self.jitter.on_slow_sync(now, took),
             Input::Witness { node, is_witness } => self.on_witness(now, node, is_witness),
             Input::Demoted { at } => self.on_demoted(at),
             Input::Leaving(is_leaving) => self.on_leaving(now, is_leaving),
@@ -664,13 +667,13 @@ impl Raft {
         self.last_contact
     }
 
-    /// When each other node last asked this leader to confirm a read.
+    /// When each other node last asked this leader to renew its lease.
     #[must_use]
-    pub fn last_reads(&self) -> Option<&BTreeMap<NodeId, Time>> {
+    pub fn last_renewals(&self) -> Option<&BTreeMap<NodeId, Time>> {
         let RaftState::Leader(state) = &self.state else {
             return None;
         };
-        Some(&state.last_reads)
+        Some(&state.last_renewals)
     }
 
     /// Whether this node, as the leader, replicates to a voter: the voter holds the log up to

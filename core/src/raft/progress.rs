@@ -18,6 +18,10 @@ use super::{Snapshot, SnapshotPart};
 use crate::id::LogIndex;
 use crate::time::Time;
 
+/// A follower that reports one sync for this long has a slow disk.
+const SLOW_SYNC: Duration = Duration::from_millis(200);
+const SLOW_SYNC_REMEMBERED: Duration = Duration::from_secs(5);
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 enum ProgressState {
     #[default]
@@ -48,6 +52,10 @@ pub(super) struct Progress {
     pub(super) last_contact: Option<Time>,
     /// When it last said that it waits for its disk.
     pub(super) syncing_at: Option<Time>,
+    /// When it first said so after its last answer.
+    syncing_since: Option<Time>,
+    /// Until then its disk counts as slow.
+    pub(super) disk_slow_until: Time,
     /// Its connection has broken since it last answered.
     pub(super) is_disconnected: bool,
     /// The highest round it answered.
@@ -101,12 +109,16 @@ impl Progress {
     /// The node follows in this round, and its answer waits for its disk.
     pub(super) fn on_syncing(&mut self, now: Time, round: u64) {
         self.syncing_at = Some(now);
+        if now.since(*self.syncing_since.get_or_insert(now)) >= SLOW_SYNC {
+            self.disk_slow_until = now + SLOW_SYNC_REMEMBERED;
+        }
         self.answered = self.answered.max(round);
     }
 
     /// The node answered this round with what its log holds.
     pub(super) fn on_answer(&mut self, now: Time, round: u64) {
         self.last_contact = Some(now);
+        self.syncing_since = None;
         self.is_disconnected = false;
         self.answered = self.answered.max(round);
     }

@@ -98,8 +98,10 @@ impl Raft {
     /// Another node asks the leader for a read index.
     pub(super) fn on_read_index(&mut self, now: Time, from: NodeId, ask: ReadIndex) {
         if from != self.me {
-            if let RaftState::Leader(state) = &mut self.state {
-                state.last_reads.insert(from, now);
+            if let RaftState::Leader(state) = &mut self.state
+                && ask.is_renewal
+            {
+                state.last_renewals.insert(from, now);
             }
             self.confirm(now, Reader::Peer(from, ask));
         }
@@ -324,6 +326,7 @@ struct PendingRead {
     ticket: Ticket,
     number: u64,
     came: Time,
+    is_renewal: bool,
     /// What it must see, once the leader has answered.
     index: Option<LogIndex>,
 }
@@ -333,7 +336,7 @@ impl PendingRead {
         Message::ReadIndex(ReadIndex {
             boot,
             number: self.number,
-            is_renewal: self.ticket == Ticket::LEASE,
+            is_renewal: self.is_renewal,
         })
     }
 }
@@ -348,8 +351,11 @@ impl PendingRead {
 ///   after `READ_TIMEOUT_FACTOR` election timeouts. What the leader has confirmed stays valid when
 ///   it steps down.
 /// * F3. A node that lacked the entries for a read asks for no later one until it has them, since
-///   the later one needs them, too. The leader takes each request for the renewal of a lease, so a
+///   the later one needs them, too. The leader takes each request for a renewal as granted, so a
 ///   node that cannot follow the log would otherwise keep an exclusive role that it cannot serve.
+/// * F4. After a renewal without an answer, a node first tests the path with an ordinary request,
+///   which renews nothing on either side. Otherwise one whose answers all come too late would keep
+///   its exclusive roles, too.
 ///
 /// Deliberately absent: a second request when no answer comes. The host repeats a refused read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -361,6 +367,8 @@ pub(super) struct PendingReads {
     open: VecDeque<PendingRead>,
     /// The index that a read has waited for in vain, until it is committed here (F3).
     missed: Option<LogIndex>,
+    /// The last read for a lease got no answer in time (F4).
+    is_leader_slow: bool,
 }
 
 impl Raft {
@@ -377,6 +385,7 @@ impl Raft {
             ticket,
             number: pending_reads.last,
             came: now,
+            is_renewal: ticket == Ticket::LEASE && !pending_reads.is_leader_slow,
             index: None,
         };
         pending_reads.open.push_back(read);
@@ -396,7 +405,9 @@ impl Raft {
         let Some(at) = open.iter().position(unanswered) else {
             return;
         };
-        let Some(index) = reply.index else {
+        let is_test = open[at].ticket == Ticket::LEASE && !open[at].is_renewal;
+        self.pending_reads.is_leader_slow &= !is_test;
+        let Some(index) = reply.index.filter(|_| !is_test) else {
             let (ticket, why) = (open[at].ticket, Unconfirmed::ByLeader);
             open.remove(at);
             return self.out.push(Output::ReadRefused { ticket, why });
@@ -433,6 +444,7 @@ impl Raft {
     pub(super) fn drop_unconfirmed_reads(&mut self, why: Unconfirmed) {
         // That leader may have named an index that does not exist.
         self.pending_reads.missed = None;
+        self.pending_reads.is_leader_slow = false;
         self.pending_reads.open.retain(|it| {
             if it.index.is_none() {
                 let ticket = it.ticket;
@@ -448,7 +460,9 @@ impl Raft {
             && due.at <= now
             && let Some(PendingRead { ticket, index, .. }) = self.pending_reads.open.pop_front()
         {
-            self.pending_reads.missed = self.pending_reads.missed.or(index);
+            let reads = &mut self.pending_reads;
+            reads.missed = reads.missed.or(index);
+            reads.is_leader_slow |= ticket == Ticket::LEASE && reads.missed.is_none();
             let why = Unconfirmed::Late;
             self.out.push(Output::ReadRefused { ticket, why });
         }

@@ -61,13 +61,15 @@ pub(super) struct LeaderState {
     pub(super) reads: VecDeque<Read>,
     /// Due at once while a majority is still to be asked about some of them.
     pub(super) read_check: Timer,
-    /// When each other node last wanted to read; kept also of those that are gone.
-    pub(super) last_reads: BTreeMap<NodeId, Time>,
+    /// When each other node last asked to renew its lease; kept also of those that are gone.
+    pub(super) last_renewals: BTreeMap<NodeId, Time>,
     /// The leadership transfer under way.
     pub(super) transfer: Option<Transfer>,
     /// A leader that should not lead transfers leadership only after this: the last target did not
     /// take over, and during a transfer no proposal is accepted.
     pub(super) transfer_after: Time,
+    /// What its disk held when it last stalled.
+    pub(super) stalled_at: Option<LogIndex>,
     /// A recent entry, which shows whose disks work, and until when it counts as recent.
     pub(super) disk_test: (LogIndex, Time),
     pub(super) lease: Lease,

@@ -115,7 +115,7 @@ impl Snapshot {
         SnapshotPart {
             of: self.meta.clone(),
             offset: from as u64,
-            bytes: Payload::copy_from(&self.state[from..to]),
+            bytes: self.state.slice(from..to),
         }
     }
 
@@ -213,6 +213,12 @@ impl Raft {
         let eighths = usize::try_from(self.me.0.wrapping_sub(1) % 8).unwrap_or(0);
         let is_long = self.bytes_since_snapshot >= least.saturating_add(least / 8 * eighths);
         is_long && self.begin_snapshot()
+    }
+
+    /// Whether the last snapshot was refused as too large, so that the log grows.
+    #[must_use]
+    pub fn was_snapshot_too_large(&self) -> bool {
+        self.was_snapshot_too_large
     }
 
     /// The last entry that the last snapshot covers; 0 without a snapshot.

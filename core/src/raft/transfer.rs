@@ -17,7 +17,8 @@
 //!
 //! * I1. The leader sends `TimeoutNow` only to a voter that holds every entry durably.
 //! * I2. Within one election timeout the transfer has happened or is over: then the leader accepts
-//!   proposals again, or, with a stalled disk, steps down.
+//!   proposals again, or, with a stalled disk, steps down. While the target answers, measured
+//!   delays extend that timeout as they do an election's: it may need two syncs to catch up.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -39,6 +40,8 @@ pub(super) struct Transfer {
     is_asked: bool,
     is_timeout_now_sent: bool,
     give_up_at: Time,
+    /// `give_up_at` moves up to here while the target answers.
+    give_up_at_most: Time,
 }
 
 impl Transfer {
@@ -89,6 +92,9 @@ impl Raft {
         {
             self.begin_transfer(now, target, TransferCause::DiskStalled);
         }
+        if let RaftState::Leader(state) = &mut self.state {
+            state.stalled_at = Some(state.matched);
+        }
     }
 
     /// Whether the other voters can elect a leader and commit without this node's disk. A silent
@@ -100,13 +106,16 @@ impl Raft {
     /// Whether every voter that could take over seems to wait for its disk as this leader does: it
     /// has acknowledged no more than the leader's own disk, nor answered the last heartbeat. Such a
     /// successor would only pass leadership on. If they stay silent the quorum check ends this
-    /// leadership, and a stall that lasts is reported again.
+    /// leadership, and a stall that lasts is reported again. Until then, a recent slow sync of a
+    /// voter counts, too: it may just have finished one.
     fn are_all_disks_slow(&self, now: Time) -> bool {
         let RaftState::Leader(state) = &self.state else {
             return false;
         };
+        let is_new = state.stalled_at != Some(state.matched);
         let is_slow = |it: &Progress| {
             it.matched <= state.matched && !it.is_reachable(now, self.config.heartbeat_interval)
+                || is_new && now < it.disk_slow_until
         };
         let mut followers = state.followers.iter();
         state.matched < self.log.last_index()
@@ -147,13 +156,22 @@ impl Raft {
         let RaftState::Leader(state) = &mut self.state else {
             return;
         };
-        let Some(transfer) = state.transfer.take_if(|it| it.give_up_at <= now) else {
+        let timeout = self.config.election_timeout_max;
+        let is_over = |transfer: &mut Transfer| {
+            let progress = state.followers.get(&transfer.to);
+            if let Some(heard) = progress.and_then(|it| it.last_contact.max(it.syncing_at)) {
+                let until = transfer.give_up_at_most.min(heard + timeout);
+                transfer.give_up_at = transfer.give_up_at.max(until);
+            }
+            transfer.give_up_at <= now
+        };
+        let Some(transfer) = state.transfer.take_if(is_over) else {
             return;
         };
         if let Some(progress) = state.followers.get_mut(&transfer.to) {
             progress.transfers_timed_out += 1;
         }
-        state.transfer_after = now + self.config.election_timeout_max * 2;
+        state.transfer_after = now + self.jitter.extend(now, timeout, &self.config) * 2;
         transfer.report_end(Err(TransferRefused::TimedOut), &mut self.out);
         if transfer.why == TransferCause::DiskStalled {
             self.step_down(now, Cause::DiskStalled);
@@ -200,6 +218,7 @@ impl Raft {
 
     fn begin_transfer(&mut self, now: Time, to: NodeId, why: TransferCause) {
         self.stats.leadership_transfers += 1;
+        let give_up_at_most = now + self.extended(now, self.config.election_timeout_max);
         if let RaftState::Leader(state) = &mut self.state {
             state.transfer = Some(Transfer {
                 to,
@@ -207,6 +226,7 @@ impl Raft {
                 is_asked: why == TransferCause::Asked,
                 is_timeout_now_sent: false,
                 give_up_at: now + self.config.election_timeout_max,
+                give_up_at_most,
             });
         }
         self.note(Notice::TransferBegun { to, why });

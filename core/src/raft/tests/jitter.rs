@@ -242,3 +242,16 @@ fn late_answers_extend_the_quorum_check_if_the_own_disk_is_slow_too() {
         assert_eq!(steps_down_at(&mut raft), 9260 + timeout);
     }
 }
+
+#[test]
+fn slow_sync_delays_the_campaign_of_a_voter_and_not_that_of_a_follower() {
+    for (message, waits) in [(vote(1, (0, 0)), true), (append(1, (0, 0), 0, &[]), false)] {
+        let mut raft = machine(1, Recovered::default());
+        receive(&mut raft, 10, 2, message);
+        do_step(&mut raft, 110, Input::SlowSync(Duration::from_millis(400)));
+        for now in 111..700 {
+            do_step(&mut raft, now, Input::Tick);
+        }
+        assert_eq!(raft.stats().pre_votes_started == 0, waits);
+    }
+}

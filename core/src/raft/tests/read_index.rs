@@ -212,6 +212,39 @@ fn node_that_lacked_the_entries_for_a_read_asks_again_when_it_has_them() {
 }
 
 #[test]
+fn node_whose_renewal_got_no_answer_renews_again_only_after_one_in_time() {
+    let (mut raft, lease) = (following(1), Ticket::LEASE.0);
+    assert!(ask(&mut raft, 20, lease).is_renewal);
+    for at in [1300, 2600] {
+        receive(&mut raft, at - 10, LEADER, append(1, (1, 1), 1, &[]));
+        let out = answers(do_step(&mut raft, at, Input::Tick));
+        assert_eq!(out, [refused(lease, Unconfirmed::Late)]);
+        let test = ask(&mut raft, at, lease);
+        assert!(!test.is_renewal);
+        if at == 2600 {
+            let out = receive(&mut raft, at, LEADER, reported(test, Some(1)));
+            assert_eq!(out, [refused(lease, Unconfirmed::ByLeader)], "no lease");
+        }
+    }
+    assert!(ask(&mut raft, 2610, lease).is_renewal);
+}
+
+#[test]
+fn leader_counts_only_renewals_for_a_lease() {
+    let mut raft = super::helpers::leading_connected();
+    for (from, is_renewal) in [(2, true), (3, false)] {
+        let (boot, number) = (5, 6);
+        let request = ReadIndex {
+            boot,
+            number,
+            is_renewal,
+        };
+        receive(&mut raft, 1010, from, Message::ReadIndex(request));
+    }
+    assert!(raft.last_renewals().expect("it leads").keys().eq([&n(2)]));
+}
+
+#[test]
 fn read_without_a_leader_or_with_a_full_queue_is_refused_at_once() {
     let mut raft = machine(1, Recovered::default());
     let ticket = Ticket(1);
