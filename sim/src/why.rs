@@ -223,7 +223,7 @@ mod tests {
     }
 
     fn explained(events: &str, node: u64, fact: Fact, at_ms: Option<u64>) -> String {
-        let text = format!("nodes 3\n{events}\nend at 9s");
+        let text = format!("nodes 3\n{events}\nend at 29s");
         let plan = Scenario::parse("test", &text).unwrap().plan(1).unwrap();
         let at = at_ms.map(|it| it * 1_000_000);
         let evidence = why(&des::record(&plan).1, NodeId(node), fact, at);
@@ -254,6 +254,35 @@ mod tests {
             assert!(text.contains(words), "{words}: {text}");
         }
         assert!(!text.contains("crash"), "{text}");
+    }
+
+    #[test]
+    fn death_is_not_explained_by_an_earlier_one_that_was_refuted() {
+        let text = explained(
+            "at 2s pause n3 for 7s\nat 20s crash n3",
+            3,
+            Fact::Dead,
+            None,
+        );
+        assert!(
+            text.contains("crash n3") && !text.contains("pause"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn suspicion_of_a_paused_node_shows_the_probe_that_failed() {
+        let text = explained("at 2s pause n3 for 7s", 3, Fact::Suspect, Some(0));
+        assert!(text.contains("relay asked"), "{text}");
+    }
+
+    #[test]
+    fn former_leader_does_not_blame_its_own_predecessor() {
+        let events = "at 1s transfer leadership to n2\nat 3s transfer leadership to n1\n\
+                      at 5s crash n3\nat 6s pause n2 for 4s";
+        let text = explained(events, 1, Fact::NoLeader, Some(8_000));
+        assert!(!text.contains("last heartbeat"), "{text}");
+        assert!(text.contains("pause n2"), "{text}");
     }
 
     #[test]

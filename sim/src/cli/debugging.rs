@@ -314,7 +314,12 @@ pub(super) fn why(args: &Why, json: bool) -> VerbResult {
         say(json!({ "ok": ok, "evidence": evidence, "down_since_ns": down }));
     } else if evidence.is_empty() && down.is_none() {
         let when = if at.is_some() { " from then on" } else { "" };
-        say(format!("that never happened to {node}{when}"));
+        say(match is_recording_path(&args.what) {
+            true => format!(
+                "these recordings do not show that for {node}{when}; `replay` lists what they cover"
+            ),
+            false => format!("that never happened to {node}{when}"),
+        });
     } else {
         evidence.iter().for_each(|piece| say(why::line(piece)));
     }

@@ -15,6 +15,7 @@ impl Explanation<'_> {
     fn origin(
         &mut self,
         mut number: usize,
+        peer: Peer,
         part: &'static str,
         is: impl Fn(&TraceEvent) -> bool,
     ) -> usize {
@@ -24,7 +25,7 @@ impl Explanation<'_> {
                 return number;
             };
             let node = self.record.all[sent].node;
-            let Some(earlier) = self.last(sent + 1, |it| it.node == node && is(it)) else {
+            let Some(earlier) = self.unrefuted(sent + 1, node, peer, &is) else {
                 return number;
             };
             self.add(sent, "told by");
@@ -33,16 +34,37 @@ impl Explanation<'_> {
         }
     }
 
+    /// The last event before `until` in which `node` took a view of `peer` that satisfies `is`,
+    /// unless it has seen `peer` alive since.
+    fn unrefuted(
+        &self,
+        until: usize,
+        node: Option<NodeId>,
+        peer: Peer,
+        is: impl Fn(&TraceEvent) -> bool,
+    ) -> Option<usize> {
+        let revives = |notice: &Notice| {
+            matches!(
+                notice,
+                Notice::Member(it @ (MemberEvent::Refuted { .. } | MemberEvent::Joined(_)))
+                    if it.peer() == peer
+            )
+        };
+        let changes = |it: &TraceEvent| is(it) || it.is_start() || it.notices().any(revives);
+        let last = self.last(until, |it| it.node == node && changes(it));
+        last.filter(|last| is(&self.record.all[*last]))
+    }
+
     pub(super) fn explain_death(&mut self, number: usize, peer: Peer) {
         let died = |it: &TraceEvent| {
             it.notices().any(|notice| {
                 matches!(notice, Notice::Member(MemberEvent::Died { peer: p, .. }) if *p == peer)
             })
         };
-        let origin = self.origin(number, "declared dead", died);
+        let origin = self.origin(number, peer, "declared dead", died);
         let node = self.record.all[origin].node;
-        let is = |it: &TraceEvent| it.node == node && is_suspicion(it, peer);
-        if let Some(suspected) = self.last(origin + 1, is) {
+        let is = |it: &TraceEvent| is_suspicion(it, peer);
+        if let Some(suspected) = self.unrefuted(origin + 1, node, peer, is) {
             self.add(suspected, "suspicion");
             self.explain_suspicion(suspected, peer, origin);
         } else {
@@ -54,7 +76,7 @@ impl Explanation<'_> {
     /// Explains a leave: the node was asked to leave, or a later boot replaced it.
     pub(super) fn explain_leave(&mut self, number: usize, peer: Peer) {
         let left = Notice::Member(MemberEvent::Left { peer });
-        let origin = self.origin(number, "seen to leave", |it| {
+        let origin = self.origin(number, peer, "seen to leave", |it| {
             it.notices().any(|notice| *notice == left)
         });
         let is_its = |it: &TraceEvent| it.node == Some(peer.node);
@@ -65,7 +87,7 @@ impl Explanation<'_> {
                     command: Command::Leave,
                     ..
                 })
-            ) || matches!(it.what, What::Started { boot, .. } if boot > 1)
+            ) || matches!(it.what, What::Started { boot, .. } if boot > peer.boot)
         };
         let Some(begun) = self.last(origin + 1, |it| is_its(it) && begins(it)) else {
             return;
@@ -96,7 +118,7 @@ impl Explanation<'_> {
 
     /// Explains a suspicion, and adds further suspicions of the same peer up to `until`.
     pub(super) fn explain_suspicion(&mut self, number: usize, peer: Peer, until: usize) {
-        let origin = self.origin(number, "suspicion", |it| is_suspicion(it, peer));
+        let origin = self.origin(number, peer, "suspicion", |it| is_suspicion(it, peer));
         for (number, this) in self.between(origin, until + 1) {
             if is_suspicion(this, peer) {
                 self.add(number, "also suspected");
@@ -118,10 +140,9 @@ impl Explanation<'_> {
             self.add(answered, "last answer");
         }
         let by = |it: &TraceEvent| it.node == Some(accuser);
-        let pinged = self.last(origin + 1, |it| by(it) && ping_of(it, peer.node).is_some());
-        let asked = self.last(origin + 1, |it| {
-            by(it) && ping_req_of(it, peer.node).is_some()
-        });
+        // The step that suspects a node pings it again.
+        let pinged = self.last(origin, |it| by(it) && ping_of(it, peer.node).is_some());
+        let asked = self.last(origin, |it| by(it) && ping_req_of(it, peer.node).is_some());
         // The later of the two belongs to the probe that failed; without a connection there may
         // have been no ping at all.
         let probe = pinged.max(asked);

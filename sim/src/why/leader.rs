@@ -116,14 +116,21 @@ impl Explanation<'_> {
     }
 
     /// Adds the node's last heartbeat up to `begun`, and what happened to the leader that sent it.
+    /// If the node has led since then, adds its own step down instead.
     fn add_former_leader(&mut self, begun: usize, number: usize, node: NodeId) {
-        let heartbeat = self.last(begun + 1, |it| it.node == Some(node) && is_append(it));
-        if let Some(heartbeat) = heartbeat {
+        let steps_down = |it: &TraceEvent| changes_role(it, |from, _| from == Role::Leader);
+        let had_leader = |it: &TraceEvent| is_append(it) || steps_down(it);
+        let last = self.last(begun + 1, |it| it.node == Some(node) && had_leader(it));
+        if let Some(own) = last.filter(|last| !is_append(&self.record.all[*last])) {
+            self.add(own, "former leader");
+            for voter in self.voters_known_to(node, own) {
+                self.circumstances(own, number, [node, voter]);
+            }
+        } else if let Some(heartbeat) = last {
             self.add(heartbeat, "last heartbeat");
             let former = self.record.all[heartbeat].peer.unwrap_or(node);
             // It may have ended while that heartbeat was on its way.
             let since = self.record.all[heartbeat].cause.unwrap_or(heartbeat);
-            let steps_down = |it: &TraceEvent| changes_role(it, |from, _| from == Role::Leader);
             for (number, this) in self.between(since, number) {
                 if this.node == Some(former) && steps_down(this) {
                     self.add(number, "former leader");
