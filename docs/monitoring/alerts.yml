@@ -60,6 +60,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is {{ $value }} entries behind"
           runbook: docs/operations.md#quorateapplylag
+      - alert: QuorateDiskStalled
+        expr: quorate_raft_is_disk_stalled == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} completes no write"
+          runbook: docs/operations.md#quoratediskstalled
       - alert: QuorateQueueDelay
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(quorate_communication_queue_delay_seconds_bucket{priority="critical"}[5m]))) > 0.1
         for: 5m

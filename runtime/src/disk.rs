@@ -562,7 +562,26 @@ impl Files {
             file.write_all(bytes)?;
         }
         *written = end;
-        file.sync_data()
+        file.sync_data()?;
+        self.check_directory()
+    }
+
+    /// Fails if the path leads to another directory now, or to none. The next start would not find
+    /// what is written here, and a new segment would damage the log that it finds.
+    fn check_directory(&self) -> io::Result<()> {
+        #[cfg(unix)]
+        if let Some(entries) = &self.entries {
+            use std::os::unix::fs::MetadataExt as _;
+            let ours = entries.metadata()?;
+            let is_gone = match self.directory.metadata() {
+                Ok(found) => (found.dev(), found.ino()) != (ours.dev(), ours.ino()),
+                Err(error) => error.kind() == io::ErrorKind::NotFound,
+            };
+            if is_gone {
+                return Err(io::Error::other("it was moved, replaced or deleted"));
+            }
+        }
+        Ok(())
     }
 
     fn take_out(
@@ -633,5 +652,19 @@ mod tests {
         assert!(open().is_err());
         drop(files);
         assert!(open().is_ok());
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn write_fails_after_the_directory_was_moved_or_replaced() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let data = directory.path().join("data");
+        let mut files = Files::open(data.clone()).expect("it is free");
+        files.open_next().expect("room");
+        files.begin(Segment::name(Lsn(1)), b"one").expect("room");
+        std::fs::rename(&data, directory.path().join("old")).expect("it moves");
+        assert!(files.append(b"two").is_err());
+        std::fs::create_dir(&data).expect("room");
+        assert!(files.append(b"three").is_err());
     }
 }

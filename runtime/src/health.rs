@@ -89,11 +89,11 @@ impl HealthCheckResult {
     }
 
     /// Derives the result from a view. The node's certificate expires in `certificate_left`.
-    /// `state_problems` are those of its replicated states.
+    /// `host_problems` are those of its replicated states and transactions.
     pub(crate) fn of(
         view: &PublishedView,
         certificate_left: Option<Duration>,
-        state_problems: &[String],
+        host_problems: &[String],
     ) -> HealthCheckResult {
         let (status, quorum, members) = (&view.status, &view.quorum, &view.members);
         let mut problems = Vec::from_iter(view.rejection());
@@ -105,13 +105,18 @@ impl HealthCheckResult {
                  by themselves; if this lasts, switch over the roles of one of its voters"
             )
         }));
-        if view.is_disk_stalled {
-            let node = status.me.node;
-            problems.push(format!(
-                "the disk of {node} completes no write: check its device"
-            ));
-        }
-        problems.extend_from_slice(state_problems);
+        let own = view.is_disk_stalled.then_some(&status.me.node);
+        let stalled = own.into_iter().chain(&view.stalled_voters);
+        problems.extend(
+            stalled.map(|node| format!("the disk of {node} completes no write: check its device")),
+        );
+        problems.extend(view.was_snapshot_too_large.then(|| {
+            "the replicated states exceed the 128 MiB of a snapshot, so the log grows: shrink \
+             them, or keep the large ones on disk (`StateOnDisk`). `quorate backup` then tries \
+             again at once"
+                .to_owned()
+        }));
+        problems.extend_from_slice(host_problems);
         problems.extend(problems_of_members(members));
         problems.extend(problem_of_partition(&view.partition));
         let mut worst_links: Vec<LinkHealth> = view.links.to_vec();
@@ -338,6 +343,14 @@ mod tests {
         let (view, problems) = (view(&[1, 2], &[State::Alive; 2], &[]), ["halted".into()]);
         let health = HealthCheckResult::of(&view, None, &problems);
         assert_eq!(health.to_string(), "degraded, n2 leads\n  halted");
+    }
+
+    #[test]
+    fn snapshot_that_is_too_large_degrades_the_health() {
+        let mut view = view(&[1, 2], &[State::Alive; 2], &[]);
+        view.was_snapshot_too_large = true;
+        let text = HealthCheckResult::of(&view, None, &[]).to_string();
+        assert!(text.contains("the log grows"), "{text}");
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! * I1: [`CONNECTIONS_MAX`] connections are open at a time. A further one ends the oldest.
 //! * I2: a request has `HEAD_BYTES_MAX` bytes and [`REQUEST_TIMEOUT`]; one request, one
 //!   connection.
+//! * I3: long answers are rendered one at a time, and the node's tasks run between them.
 //!
 //! Example: 10 000 clients connect and send nothing. 64 of their connections are open at any
 //! moment. HAProxy connects, sends its request in the same millisecond and has its answer before 64
@@ -46,6 +47,8 @@ use crate::yielding::yield_now;
 const CONNECTIONS_MAX: usize = 64;
 /// Longest piece of a recording that is read at once.
 const RECORDING_PIECE_BYTES: usize = 1 << 20;
+/// Reads of recordings at a time. Each takes one of the threads that also write the log.
+const RECORDING_READS_MAX: usize = 16;
 /// How long a connection may take, from its first byte to its end.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long accepting pauses after it failed, as it does without file descriptors.
@@ -70,7 +73,14 @@ pub(crate) async fn page<S: Runtime>(
         let directory = directory.ok_or("it records nothing: see [recorder] in quorate.toml")?;
         let (node, rest) = (context.name.node, rest.to_owned());
         let max = context.transport.part_bytes(RECORDING_PIECE_BYTES);
-        let read = move || recorder::read_piece(&directory, node, &rest, max);
+        let reading = context.recording_reads.clone();
+        if Arc::strong_count(&reading) > RECORDING_READS_MAX + 1 {
+            return Err("its recordings are being read already, or their disk hangs".into());
+        }
+        let read = move || {
+            let _reading = reading;
+            recorder::read_piece(&directory, node, &rest, max)
+        };
         let read = context.runtime.blocking(read).await.flatten();
         return read.map_err(|error| error.to_string());
     }
@@ -120,7 +130,7 @@ async fn follow_events<S: Runtime>(context: &NodeContext<S>) {
             Ok(happened) => history::lock(history).add(happened.at, &happened.event),
             Err(Lagged { count }) => {
                 let text = format!("{count} events came too fast to be listed");
-                history::lock(history).push(context.runtime.now(), "warn", text);
+                history::lock(history).push(context.runtime.now(), "warn", text, false);
             }
         }
     }
@@ -133,7 +143,7 @@ async fn serve<S: Runtime>(context: Arc<NodeContext<S>>, listener: S::Listener) 
         let endpoints = endpoints.clone();
         async move {
             let (response, method) = match read_request(&mut reader).await {
-                Ok(request) => (endpoints.respond(&request), request.method),
+                Ok(request) => (endpoints.respond_in_turn(&request).await, request.method),
                 Err(refused) => (refused, Method::Get),
             };
             let bytes = response.encode(method);

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
-use event_listener::Event;
 use quorate_core::balance::Viewpoint;
 use quorate_core::id::{LogIndex, NodeId, Peer as Process};
 use quorate_core::node::{Answer, Command, Refusal};
@@ -64,12 +63,12 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) transfers: Transfers,
     pub(crate) router: Router,
     pub(crate) published: Published,
-    /// Notified when a call of `join_cluster` ends.
-    pub(crate) join_ended: Event,
     pub(crate) checks: Checks,
     pub(crate) history: Mutex<History>,
     /// Where the node records its boots, if it does.
     pub(crate) recordings: Option<PathBuf>,
+    /// Each read of a recording holds a clone.
+    pub(crate) recording_reads: Arc<()>,
     /// The data directory, unless the log lives elsewhere.
     pub(crate) data: Option<PathBuf>,
     /// The hello of this boot, without the log origin and the number of the process; known once the
@@ -134,10 +133,10 @@ impl<S: Runtime> NodeContext<S> {
             machines: Slots::default(),
             transfers: Transfers::default(),
             published: Published::default(),
-            join_ended: Event::new(),
             checks: Checks::default(),
             history: Mutex::default(),
             recordings: parts.recordings,
+            recording_reads: Arc::default(),
             data: parts.data,
             hello: OnceLock::new(),
             process: RandomState::new(),
@@ -182,9 +181,12 @@ impl<S: Runtime> NodeContext<S> {
         Some(hello)
     }
 
-    /// The problems of the replicated states, for a person.
-    pub(crate) fn state_problems(&self) -> Vec<String> {
-        self.machines.problems(self.runtime.now(), BATCH_SLOW)
+    /// The problems of the host's replicated states and transactions, for a person.
+    pub(crate) fn host_problems(&self) -> Vec<String> {
+        let now = self.runtime.now();
+        let mut problems = self.machines.problems(now, BATCH_SLOW);
+        problems.extend(self.services.stats().problem(now));
+        problems
     }
 
     /// The problems that take this node out of a load balancer.

@@ -13,7 +13,7 @@ use event_listener::Event;
 use quorate_core::control::{RestartPlan, RoleSpec, RoleState};
 use quorate_core::health::{LinkHealth, PartitionStatus, PublishedLink};
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName, Zone};
-use quorate_core::membership::Member;
+use quorate_core::membership::{Member, State};
 use quorate_core::metrics::Metrics;
 use quorate_core::node::{Quorum, Status, View};
 use quorate_core::time::Time;
@@ -27,6 +27,8 @@ pub(crate) struct Published {
     pub(crate) roles_changed: Event,
     /// Notified when the view has a later applied entry.
     applied_changed: Event,
+    /// Notified when the node is a member again after a leave.
+    pub(crate) rejoined: Event,
     /// For each role, the last epoch that the host has given up. The view shows this node as the
     /// holder until it applies the entry, but by then another node may act on the role.
     given_up: RwLock<BTreeMap<RoleName, Epoch>>,
@@ -46,8 +48,12 @@ impl Published {
         let before = published.as_ref();
         let has_other_roles = before.is_none_or(|before| before.has_other_roles(&view));
         let has_applied = before.is_none_or(|it| it.status.applied != view.status.applied);
+        let has_rejoined = before.is_some_and(|it| it.has_left && !view.has_left);
         *published = Some(Arc::new(view));
         drop(published);
+        if has_rejoined {
+            self.rejoined.notify(usize::MAX);
+        }
         if has_other_roles {
             self.roles_changed.notify(usize::MAX);
         }
@@ -125,6 +131,9 @@ pub(crate) struct PublishedView {
     /// The other voters reach a majority only through this node.
     pub(crate) is_only_bridge: bool,
     pub(crate) is_disk_stalled: bool,
+    /// The other voters whose disks stall.
+    pub(crate) stalled_voters: Vec<NodeId>,
+    pub(crate) was_snapshot_too_large: bool,
     /// The last rolling restart.
     pub(crate) restart_plan: Option<RestartPlan>,
     /// The boots that have asked to drain.
@@ -140,6 +149,7 @@ pub(crate) struct PublishedView {
     links_changes: u64,
     /// The node leaves the cluster.
     pub(crate) is_leaving: bool,
+    pub(crate) has_left: bool,
     /// A voter has rejected this node, and no voter has admitted it since.
     pub(crate) is_rejected: bool,
     pub(crate) metrics: Metrics,
@@ -158,9 +168,11 @@ impl PublishedView {
             Some(before) => Quorum::new(status.has_quorum, before.quorum.shortfalls.clone()),
             None => node.quorum(),
         };
+        let own = node.membership().member(node.me().node);
         let placement = node.control().state().placement();
         let is_draining = placement.is_draining(node.me());
         let seconds = |time: Time| time.since(Time::ZERO).as_secs();
+        let same_second = before.filter(|it| seconds(it.at) == seconds(now));
         let specs = || node.config().roles.iter().chain(&placement.roles);
         let same_specs = before.filter(|before| before.role_specs.iter().eq(specs()));
         PublishedView {
@@ -190,12 +202,14 @@ impl PublishedView {
             role_lease_end: node.role_lease_end(),
             is_draining,
             // Cached for up to a second: during a partition it scans all members.
-            is_only_bridge: match before.filter(|it| !is_draining && seconds(it.at) == seconds(now))
-            {
+            is_only_bridge: match same_second.filter(|_| !is_draining) {
                 Some(before) => before.is_only_bridge,
                 None => node.is_only_bridge(),
             },
             is_disk_stalled: node.is_disk_stalled(),
+            stalled_voters: same_second
+                .map_or_else(|| node.stalled_voters(), |it| it.stalled_voters.clone()),
+            was_snapshot_too_large: node.raft().was_snapshot_too_large(),
             restart_plan: placement.restart.clone(),
             draining: placement.draining.clone(),
             pause: placement.pause.map(|(began, _)| began),
@@ -210,6 +224,7 @@ impl PublishedView {
             },
             links_changes,
             is_leaving: node.is_leaving(),
+            has_left: own.is_some_and(|it| it.state == State::Left),
             is_rejected: node.raft().is_rejected(),
             metrics: node.metrics(),
             status,
@@ -324,6 +339,8 @@ pub(crate) mod tests {
             is_draining: false,
             is_only_bridge: false,
             is_disk_stalled: false,
+            stalled_voters: Vec::new(),
+            was_snapshot_too_large: false,
             restart_plan: None,
             draining: BTreeMap::new(),
             pause: None,
@@ -332,6 +349,7 @@ pub(crate) mod tests {
             links_of_others: Arc::default(),
             links_changes: 0,
             is_leaving: false,
+            has_left: false,
             is_rejected: false,
             metrics: Metrics::default(),
         }

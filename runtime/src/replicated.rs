@@ -23,6 +23,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_channel::oneshot;
+use futures_lite::future::or;
 use quorate_core::control::{Guard, MachineCommand, MachineOperation, outside_client};
 use quorate_core::id::{ClientId, Epoch, LogIndex, MachineName, RequestId, RoleName};
 use quorate_core::node::Refusal;
@@ -205,7 +206,10 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
             self.slot.confirm_read(context, leaderless).await?;
             Ok(self.slot.turn_to_read().await)
         };
-        let _reading = self.limited(turn).await?;
+        let _reading = match self.limited(turn).await {
+            Err(Error::Stopped) => return Err(self.manager.stop_reason()),
+            turn => turn?,
+        };
         self.read_local(read)
     }
 
@@ -311,7 +315,14 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         let context = self.manager.context()?;
         // A node that is cut off may never apply what a leader said is decided.
         let timeout = self.timeout.unwrap_or(context.proposal_timeout);
-        let done = context.runtime.within(timeout, work).await;
+        let done = match timeout > context.proposal_timeout {
+            // Nor does one that has left. Other calls do not pay for this second timer.
+            true => {
+                let work = Box::pin(or(work, self.manager.given_up()));
+                context.runtime.within(timeout, work).await
+            }
+            false => context.runtime.within(timeout, work).await,
+        };
         done.unwrap_or(Err(Error::Refused(Refusal::Unknown)))
     }
 }

@@ -12,6 +12,7 @@ pub(crate) mod service_task;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use quorate_core::id::{NodeId, Peer};
@@ -30,6 +31,9 @@ const RECEIVED_MAX: usize = 16 * 1024;
 const RECEIVED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// What the shortest message counts as, so that one node takes at most half of the places.
 const COST_MIN: usize = 2 * RECEIVED_BYTES_MAX / RECEIVED_MAX;
+
+/// A transaction that takes longer at the host degrades the health of its node.
+const UNFINISHED_MAX: Duration = Duration::from_secs(30);
 
 /// What the task receives.
 pub(crate) enum ServiceEvent {
@@ -65,6 +69,25 @@ pub(crate) struct ServiceStats {
     /// When the host got the oldest transaction that it has not finished.
     pub(crate) unfinished_since: Option<Time>,
     pub(crate) sessions: sessions::Status,
+}
+
+impl ServiceStats {
+    /// Describes a transaction that has held the host's locks for too long, if there is one.
+    pub(crate) fn problem(&self, now: Time) -> Option<String> {
+        let is_late = |since: Option<Time>| since.is_some_and(|it| now.since(it) > UNFINISHED_MAX);
+        let problem = match self.in_doubt_since {
+            since @ Some(_) if is_late(since) => {
+                "a prepared transaction has held its locks for over 30 s: either there is no \
+                 quorum, or the host's `commit` or `abort` fails or hangs; see the log"
+            }
+            None if is_late(self.unfinished_since) => {
+                "the host's `in_doubt` or `prepare` has not returned for over 30 s, and \
+                 transactions wait for it"
+            }
+            Some(_) | None => return None,
+        };
+        Some(problem.into())
+    }
 }
 
 /// How others reach the task.
@@ -205,6 +228,19 @@ impl Drop for Inbox {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn transaction_that_does_not_end_is_a_problem_after_half_a_minute() {
+        let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
+        let mut stats = Services::new(None).stats();
+        assert_eq!(stats.problem(at(30)), None);
+        assert!(stats.problem(at(31)).unwrap().contains("`in_doubt`"));
+        // The host reports a transaction of an earlier boot.
+        stats.in_doubt_since = Some(at(40));
+        assert_eq!(stats.problem(at(70)), None);
+        assert!(stats.problem(at(71)).unwrap().contains("its locks"));
+        assert_eq!(ServiceStats::default().problem(at(71)), None);
+    }
 
     #[test]
     fn sender_of_long_messages_leaves_room_for_others() {

@@ -48,7 +48,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
     // A learner may start late, and know no address that is still right. So this boot goes on
     // dialling the addresses at which it has not met a member, although the file drops them.
     let mut unmet = kept.clone();
-    let (mut is_over, mut join_ended) = (false, context.join_ended.listen());
+    let (mut is_over, mut rejoined) = (false, context.published.rejoined.listen());
     while !is_over {
         let changed = async {
             loop {
@@ -61,8 +61,8 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         // A leave deletes the file, and a join after it may change no address.
         let mut has_joined = false;
         let joined = async {
-            (&mut join_ended).await;
-            (has_joined, join_ended) = (true, context.join_ended.listen());
+            (&mut rejoined).await;
+            (has_joined, rejoined) = (true, context.published.rejoined.listen());
             false
         };
         is_over = context
@@ -73,8 +73,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         let Some(view) = context.published.view() else {
             continue;
         };
-        let (left, mut there): (Vec<_>, Vec<_>) =
-            view.members.iter().partition(|it| it.state == State::Left);
+        let mut there = Vec::from_iter(view.members.iter().filter(|it| it.state != State::Left));
         if there.len() > ADDRESSES_MAX {
             // Members that have answered come first: the others may be invented.
             let measured = view.links.iter().filter(|it| it.latency.samples > 0);
@@ -87,7 +86,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         let others = there.iter().filter(|it| it.node != me);
         let mut known: Vec<SocketAddr> = others.map(|it| it.address).collect();
         let is_known = |node: NodeId| view.members.iter().any(|it| it.node == node);
-        if left.iter().any(|it| it.node == me) {
+        if view.has_left {
             // A node that has left rejoins only on request.
             known.clear();
             unmet.clear();

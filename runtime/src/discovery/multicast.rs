@@ -77,7 +77,7 @@ async fn serve<S: Runtime>(
     random: &mut Random,
     port: u16,
 ) -> io::Result<()> {
-    let socket = context.runtime.datagrams(open(settings)?)?;
+    let mut socket = context.runtime.datagrams(open(settings)?)?;
     let ours = Announcement {
         node: context.name.node,
         cluster: context.name.cluster.clone(),
@@ -99,6 +99,9 @@ async fn serve<S: Runtime>(
         match context.tasks.until_stopped(or(is_due, received)).await {
             None => return Ok(()),
             Some(Woken::Due) => {
+                // A socket stays in the group on the interface that it found when it was opened,
+                // even if that has been replaced, or another one has the route now.
+                socket = context.runtime.datagrams(open(settings)?)?;
                 context
                     .runtime
                     .send_to(&socket, &bytes, settings.group)

@@ -52,7 +52,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             self.inner.runtime.sleep(JOIN_AGAIN).await;
             answer = self.reach(join.clone()).await;
         }
-        self.running()?.context.join_ended.notify(1);
         if let Err(Error::Refused(Refusal::NobodyAnswered { .. })) = answer {
             let status = self.status().await?;
             let node = status.me.node;
@@ -161,8 +160,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Leaves the cluster gracefully and permanently, so that no member suspects this node. A
     /// leader first transfers leadership. A voter is replaced by another node, or else the cluster
     /// continues with one voter fewer. This usually takes less than a second. Afterwards the node
-    /// still runs but is not a member: call [`shutdown`](Self::shutdown). If it joins again, it may
-    /// become a voter again.
+    /// still runs but is not a member, and routes by what it knew when it left: call
+    /// [`shutdown`](Self::shutdown). If it joins again, it may become a voter again.
     ///
     /// If the cluster has sessions and placement is not paused, the node first drains and hands
     /// them over. It goes on after `membership.leave_timeout`, or when all other nodes drain, too.
@@ -206,14 +205,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Fails once this node is a former member, which would wait for the others for ever.
-    pub(super) async fn given_up<T>(&self) -> Result<T, Error> {
-        let is_out = |view: &PublishedView| {
-            let mut own = view
-                .members
-                .iter()
-                .filter(|it| it.node == view.status.me.node);
-            own.any(|it| it.state == State::Left) || view.rejection().is_some()
-        };
+    pub(crate) async fn given_up<T>(&self) -> Result<T, Error> {
+        let is_out = |view: &PublishedView| view.has_left || view.rejection().is_some();
         let context = &self.running()?.context;
         loop {
             context.runtime.sleep(FORMER_MEMBER_TIMEOUT).await;

@@ -112,7 +112,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             let view = self.view().await?;
             let context = &self.running()?.context;
             let left = context.access.settings().validity_left();
-            let result = HealthCheckResult::of(&view, left, &context.state_problems());
+            let result = HealthCheckResult::of(&view, left, &context.host_problems());
             context.checks.count(result.status == HealthStatus::Healthy);
             Ok(result)
         };

@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use async_channel::{Receiver, Sender};
 use quorate_core::balance;
 use quorate_core::control::RestartEnd;
 use quorate_core::health::{Delays, LinkHealth};
@@ -36,6 +37,7 @@ use crate::metrics::Metrics;
 use crate::node_context::NodeContext;
 use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
+use crate::yielding::yield_now;
 
 /// Checks fail if the view is older than this. The driver publishes one every half second at least.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(3);
@@ -59,11 +61,35 @@ pub(super) type Check = Result<String, String>;
 /// Answers the requests for one node.
 pub(super) struct Endpoints<S: Runtime> {
     context: Arc<NodeContext<S>>,
+    /// Has room for one request, whose long answer is rendered next.
+    turn: (Sender<()>, Receiver<()>),
+}
+
+/// Makes room for the next request when it is dropped.
+struct Turn<'a>(&'a Receiver<()>);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let _was_ours = self.0.try_recv();
+    }
 }
 
 impl<S: Runtime> Endpoints<S> {
     pub(super) fn new(context: Arc<NodeContext<S>>) -> Endpoints<S> {
-        Endpoints { context }
+        let turn = async_channel::bounded(1);
+        Endpoints { context, turn }
+    }
+
+    /// Like `respond`, but a burst of requests for long answers delays the node, which may share
+    /// this thread, by only one of them at a time. Checks do not wait.
+    pub(super) async fn respond_in_turn(&self, request: &Request) -> Response {
+        if !["/cluster", "/members", "/metrics"].contains(&request.path.as_str()) {
+            return self.respond(request);
+        }
+        let _never_closed = self.turn.0.send(()).await;
+        let _turn = Turn(&self.turn.1);
+        yield_now::<S>().await;
+        self.respond(request)
     }
 
     fn host(&self, view: Option<&PublishedView>) -> Host {
@@ -181,7 +207,7 @@ impl<S: Runtime> Endpoints<S> {
     /// All that the page shows.
     fn cluster(&self, now: Time, view: &PublishedView) -> Value {
         let left = self.context.access.settings().validity_left();
-        let health = HealthCheckResult::of(view, left, &self.context.state_problems());
+        let health = HealthCheckResult::of(view, left, &self.context.host_problems());
         let status = &view.status;
         // Thousands may have left, and the page draws a cell for each pair of members.
         let is_shown = |it: &&Member| it.state != State::Left || it.node == status.me.node;

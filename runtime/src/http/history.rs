@@ -12,6 +12,8 @@ use crate::event::ClusterEvent;
 
 /// Events that are kept.
 const EVENTS_MAX: usize = 200;
+/// How many of them may be refusals of peers, which any host on the network can cause.
+const REFUSALS_MAX: usize = 50;
 /// Leaders that are kept.
 const LEADERS_MAX: usize = 64;
 
@@ -24,6 +26,7 @@ pub(super) struct Entry {
     /// How bad it is: `good`, `info`, `warn` or `bad`.
     pub(super) tone: &'static str,
     pub(super) text: String,
+    is_refusal: bool,
 }
 
 /// The latest events and leaders, the oldest first.
@@ -44,19 +47,26 @@ impl History {
             self.leaders.push_back((at, *term, *leader));
         }
         if let Some((tone, text)) = describe(event) {
-            self.push(at, tone, text);
+            let is_refusal = matches!(event, ClusterEvent::PeerRefused { .. });
+            self.push(at, tone, text, is_refusal);
         }
     }
 
-    pub(super) fn push(&mut self, at: Time, tone: &'static str, text: String) {
+    pub(super) fn push(&mut self, at: Time, tone: &'static str, text: String, is_refusal: bool) {
         self.count += 1;
         let entry = Entry {
             number: self.count,
             at,
             tone,
             text,
+            is_refusal,
         };
-        if self.events.len() >= EVENTS_MAX {
+        let mut refusals = (0..self.events.len()).filter(|it| self.events[*it].is_refusal);
+        if let Some(oldest) = refusals.next().filter(|_| is_refusal)
+            && 1 + refusals.count() >= REFUSALS_MAX
+        {
+            self.events.remove(oldest);
+        } else if self.events.len() >= EVENTS_MAX {
             self.events.pop_front();
         }
         self.events.push_back(entry);
@@ -199,4 +209,26 @@ fn describe_member(event: &ClusterEvent) -> Option<(&'static str, String)> {
         _ => return None,
     };
     Some(described)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer_refusal::PeerRefusal;
+
+    #[test]
+    fn flood_of_refusals_leaves_other_events_in_the_history() {
+        let mut history = History::default();
+        history.add(Time::ZERO, &ClusterEvent::DiskStalled);
+        let refused = ClusterEvent::PeerRefused {
+            address: ([10, 0, 0, 9], 7000).into(),
+            reason: PeerRefusal::NoCertificate,
+            repeats: 0,
+        };
+        for _ in 0..1000 {
+            history.add(Time::ZERO, &refused);
+        }
+        let numbers = history.events.iter().map(|it| it.number);
+        assert!(numbers.eq([1].into_iter().chain(952..=1001)));
+    }
 }

@@ -64,7 +64,8 @@ fn parse(head: &[u8]) -> Result<Option<Request>, Response> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     Ok(Some(Request {
         method,
-        path: path.to_owned(),
+        // No other character of a role's name is ever escaped.
+        path: path.replace("%2F", "/").replace("%2f", "/"),
         query: query.to_owned(),
     }))
 }
@@ -96,6 +97,12 @@ mod tests {
             query: "verbose".into(),
         };
         assert_eq!(parse(whole).expect("well formed"), Some(request));
+    }
+
+    #[test]
+    fn escaped_slash_in_the_name_of_a_role_is_decoded() {
+        let request = parse(b"GET /health/role/a%2Fb%2fc HTTP/1.1\r\n\r\n").expect("well formed");
+        assert_eq!(request.expect("complete").path, "/health/role/a/b/c");
     }
 
     #[test]

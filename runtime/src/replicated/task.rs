@@ -358,8 +358,10 @@ impl<M: StateMachine> Task<M> {
                 let _nobody_waits = done.send(());
             }
             (Work::Open { index, opened }, Some(on_disk)) => {
-                let len = (on_disk.size)(state);
-                match len.and_then(|len| Ok((len, (on_disk.snapshot)(state)?))) {
+                // A panic must not halt the state: the other node would halt each voter in turn.
+                let open = || Ok(((on_disk.size)(state)?, (on_disk.snapshot)(state)?));
+                let copy = catch_unwind(AssertUnwindSafe(open));
+                match copy.unwrap_or_else(|_| Err(io::Error::other("the host panicked"))) {
                     Ok((len, state)) => {
                         let _nobody_waits = opened.send(Opened {
                             index: replica.applied().max(index),

@@ -165,14 +165,14 @@ async fn give<S: Runtime>(
     loop {
         let sent = send(context, peer, Message::Answer { ticket, answer }).await;
         if is_last {
-            return;
+            break;
         }
         if sent.is_err() {
-            return refuse(peer, ticket);
+            break refuse(peer, ticket);
         }
         let asked = context.runtime.within(IDLE_TIMEOUT, next.recv()).await;
         let Some(Ok(next)) = asked else {
-            return;
+            break;
         };
         ticket = next;
         let reading = move || (read_part(&mut reader, part), reader);
@@ -191,10 +191,13 @@ async fn give<S: Runtime>(
             Err(error) => {
                 let (node, to) = (context.name.node, peer.node());
                 tracing::warn!(%node, %to, %error, "cannot read a state that another node wants");
-                return refuse(peer, ticket);
+                break refuse(peer, ticket);
             }
         };
     }
+    // The host's reader may block when it is dropped, for example to delete its copy.
+    drop(next);
+    let _panicked = context.runtime.blocking(|| drop(reader)).boxed().await;
 }
 
 /// The next `len` bytes; fewer at the end.
@@ -542,6 +545,8 @@ async fn fetch_from<S: Runtime>(
     index: LogIndex,
 ) -> io::Result<Fetched> {
     let machine = slot.name.clone();
+    let fetch = context.transfers.fetch_from(voter.node);
+    let _fetch = fetch.ok_or_else(|| io::Error::other("another state is fetched from it"))?;
     let peer = reach(context, voter.node).await?;
     let opened = ask(context, &peer, Request::Open { machine, index }).await?;
     let Answer::Opened(size) = wait(context, voter, opened, COPY_TIMEOUT).await? else {

@@ -8,7 +8,7 @@ use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_lite::StreamExt;
@@ -729,6 +729,7 @@ struct Large {
 
 const LARGE_LEN: u64 = 17 << 20;
 static STUCK_NODE: AtomicU64 = AtomicU64::new(0);
+static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 static STUCK: Semaphore = Semaphore::const_new(0);
 static SYNCED_NODES: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
 static NODE_IS_DEAD: Semaphore = Semaphore::const_new(0);
@@ -774,6 +775,7 @@ impl StateOnDisk for Large {
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        assert!(HAS_PANICKED.swap(true, Relaxed), "a defect of the host");
         let first = STUCK_NODE.compare_exchange(0, self.node, Relaxed, Relaxed);
         let half = io::repeat(7).take(LARGE_LEN / 2 - 8);
         let begin = io::Cursor::new(self.count.to_le_bytes()).chain(half);
@@ -833,6 +835,13 @@ async fn new_node_gets_a_large_state_although_its_sender_dies() {
         synced >= 2,
         "the log was cut, and only {synced} voters have its effect"
     );
+    for (_, state) in nodes.values() {
+        assert_eq!(
+            state.read_local(|_| ()),
+            Ok(()),
+            "after a panic in `snapshot`"
+        );
+    }
     let stuck = STUCK_NODE.load(Relaxed);
     let (sender, _) = nodes.remove(&stuck).expect("one of the first nodes");
     sender.shutdown().await;
@@ -1729,4 +1738,20 @@ async fn other_tasks_run_while_a_restarted_node_replays_its_log() {
     let state = node.replicated::<Turns>("t").await.expect("it runs");
     wait_for_status(&node, |it| (it.applied > LogIndex(4)).then_some(())).await;
     assert_eq!(state.read(|it| it.0.len() > 1).await, Ok(true));
+}
+
+#[tokio::test]
+async fn calls_without_a_timeout_end_on_a_node_that_has_left() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let [one, two, _] = three_unjoined(&cluster).await;
+    let seeds = Vec::from_iter(one.local_addr());
+    two.join_cluster(seeds).await.expect("it joins");
+    let _at_leader = one.replicated::<Counter>("counter").await.expect("it runs");
+    let state = two.replicated::<Counter>("counter").await.expect("it runs");
+    let state = state.within(Duration::MAX);
+    assert_eq!(state.apply(1).await, Ok(1));
+    two.leave().await.expect("it leaves");
+    let calls = async { tokio::join!(state.apply(1), state.read(|_| ())) };
+    let _either_outcome = with_timeout(&runtime, "the answers", calls).await;
 }

@@ -630,6 +630,28 @@ async fn stalled_disk_is_reported_and_acknowledges_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn health_names_another_voter_whose_disk_stalls() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (cluster, disk) = (TestCluster::new(directory.path()), FaultyDisk::default());
+    let one = cluster.started::<TokioRuntime>(1, 2).await;
+    let two = cluster.node(2, 2).disk(Box::new(disk.clone())).build();
+    let two: ClusterNetworkManager = two.await.expect("a node");
+    two.start().await.expect("it starts");
+    let seeds = Vec::from_iter(one.local_addr());
+    two.join_cluster(seeds).await.expect("it joins");
+    assert!(one.propose(Command::Barrier).await.is_ok());
+    disk.is_stuck.store(true, Ordering::SeqCst);
+    assert!(poll_once(one.propose(Command::Barrier)).await.is_none());
+    let is_named = async {
+        while !(one.health_check().await.to_string()).contains("the disk of n2 completes no") {
+            futures_lite::future::yield_now().await;
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "the stall", is_named).await;
+    assert_eq!(two.get_all_metrics().node.is_disk_stalled, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn configure_cannot_contradict_the_certificate() {
     let directory = tempfile::tempdir().expect("a directory");
     let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
@@ -694,6 +716,9 @@ async fn node_with_a_custom_disk_remembers_members_in_its_data_directory() {
         .await
         .expect("it joins");
     with_timeout(&runtime, "the file after a leave", written()).await;
+    two.leave().await.expect("it leaves");
+    futures_lite::future::poll_once(two.join_cluster(Vec::from_iter(one.local_addr()))).await;
+    with_timeout(&runtime, "the file after a dropped join", written()).await;
 }
 
 #[test]

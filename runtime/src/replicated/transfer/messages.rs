@@ -1,6 +1,6 @@
 //! The messages for transferring large states, and the transfers in progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use async_channel::{Receiver, Sender};
@@ -74,6 +74,17 @@ pub(crate) struct Transfers {
     asked: Mutex<BTreeMap<u64, (NodeId, oneshot::Sender<Answer>)>>,
     /// What this node does for which other one.
     served: Mutex<BTreeMap<NodeId, Served>>,
+    /// The nodes that this one fetches a state from.
+    sources: Mutex<BTreeSet<NodeId>>,
+}
+
+/// The right to fetch a state from a node, until it is dropped.
+pub(super) struct Fetch<'a>(&'a Transfers, NodeId);
+
+impl Drop for Fetch<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.sources).remove(&self.1);
+    }
 }
 
 struct Served {
@@ -113,6 +124,13 @@ impl Transfers {
         Some(questions)
     }
 
+    /// Begins to fetch a state from a node; `None` while another one is fetched from it. `Next`
+    /// names no state, so the last requests of one transfer would get the first parts of the next.
+    pub(super) fn fetch_from(&self, node: NodeId) -> Option<Fetch<'_>> {
+        let is_free = lock(&self.sources).insert(node);
+        is_free.then(|| Fetch(self, node))
+    }
+
     /// Whether somebody serves this request for a part.
     pub(super) fn on_next(&self, from: NodeId, ticket: u64) -> bool {
         let served = lock(&self.served);
@@ -146,6 +164,16 @@ mod tests {
         let asked = (0..).take_while(|ticket| transfers.on_next(NodeId(1), *ticket));
         assert_eq!(asked.count(), PARTS_IN_FLIGHT);
         assert!(!transfers.on_next(NodeId(77), 0), "it has opened nothing");
+    }
+
+    #[test]
+    fn one_state_at_a_time_is_fetched_from_a_node() {
+        let transfers = Transfers::default();
+        let first = transfers.fetch_from(NodeId(1)).expect("it is free");
+        assert!((0..2).all(|_| transfers.fetch_from(NodeId(1)).is_none()));
+        assert!(transfers.fetch_from(NodeId(2)).is_some());
+        drop(first);
+        assert!(transfers.fetch_from(NodeId(1)).is_some());
     }
 
     #[test]
