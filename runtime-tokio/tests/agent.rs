@@ -357,3 +357,49 @@ async fn agent_on_the_home_of_a_running_node_stops_no_program_even_with_a_wrong_
     assert!(!agent.output().expect("it runs").status.success());
     assert!(!cluster.file("stopped").exists());
 }
+
+#[tokio::test]
+async fn program_starts_only_after_a_slow_first_lost_has_ended() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let _writer = cluster.role("writer").await;
+    let roles = "[roles.writer]\nacquired = ['sh', '-c', 'echo started >> order']\n\
+                 lost = ['sh', '-c', 'while [ -e slow ]; do sleep 0.1; done; echo lost >> order']\n\
+                 stops_within = '10ms'";
+    fs::write(cluster.file("slow"), "").expect("room");
+    cluster.start_agent(roles, Stdio::null());
+    let has_declined = async || cluster.read("log").contains("`lost` still runs");
+    cluster.until("it gives the role back", has_declined).await;
+    fs::remove_file(cluster.file("slow")).expect("it is there");
+    let has_started = async || cluster.read("order").contains("started");
+    cluster.until("it starts", has_started).await;
+    assert_eq!(cluster.read("order"), "lost\nstarted\n");
+}
+
+#[tokio::test]
+async fn first_lost_is_repeated_until_the_agent_holds_the_role() {
+    let mut cluster = Cluster::new("[1]").await;
+    let _writer = cluster.role("writer").await;
+    let lost = "['sh', '-c', 'echo >> calls; false']\nstops_within = '10ms'";
+    cluster.start_agent(&WRITER.replace("['true']", lost), Stdio::null());
+    let is_repeated = async || {
+        let members = cluster.node.get_alive_members().await.expect("it runs");
+        members.len() == 2 && cluster.read("calls").len() >= 3
+    };
+    cluster.until("it is repeated", is_repeated).await;
+    let vote = control::Command::ChangeVoters(VoterChange::add(AGENT));
+    cluster.decide(vote).await;
+    let runs = async || cluster.file("started").exists();
+    cluster.until("it starts", runs).await;
+}
+
+#[tokio::test]
+async fn commands_that_print_work_after_the_reader_of_the_output_has_gone() {
+    let (reader, output) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let _writer = cluster.role("writer").await;
+    let roles = WRITER.replace("['true']", "['sh', '-c', 'echo stopping && touch stopped']");
+    cluster.start_agent(&roles, output.into());
+    let has_stopped = async || cluster.file("stopped").exists();
+    cluster.until("it stops", has_stopped).await;
+}

@@ -59,7 +59,10 @@ async fn recover_refuses_directories_of_different_clusters_bootstraps_or_generat
     refused([&one, &two], &["n1, n2 are a majority"]);
     refused([&one, &foreign], &["cluster prod", "cluster staging"]);
     refused([&one, &same_name], &["bootstrapped twice"]);
-    quorate("recover --yes", &[&one]).expect("n1 is no majority");
+    let done = quorate("recover --yes", &[&one]).expect("n1 is no majority");
+    assert!(done.contains("delete `voters`"), "{done}");
+    let again = quorate("recover --yes", &[&one]).expect_err("it is done");
+    assert!(again.contains("n1 was already recovered"), "{again}");
     let advice = ["already recovered", "Start n1, then n2 with"];
     refused([&one, &two], &advice);
     refused([&two, &one], &advice);

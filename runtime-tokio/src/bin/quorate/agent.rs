@@ -10,10 +10,14 @@ use std::fs::{File, TryLockError};
 use std::future::pending;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use clap::Args;
@@ -22,12 +26,13 @@ use quorate_tokio::{
     Candidate, ClusterEvent, ClusterNetworkManager, DATA_DIRECTORY, DiskError, Error, Events,
     LOCK_FILE, Placement, RoleHandle, StartError, effective_config,
 };
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Deserializer, de};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cluster::{duration, home};
 use crate::log::{self, Log, say};
@@ -166,18 +171,13 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     } else {
         STOP_BEFORE_REFUSAL
     };
-    let left = settings
-        .roles
-        .clone()
-        .into_iter()
-        .map(|(name, hooks)| async move {
-            let _tried = timeout(
-                hooks.stops_within.saturating_mul(2).min(stop_limit),
-                stop(&hooks, &name, ""),
-            )
-            .await;
-        });
-    left.collect::<JoinSet<()>>().join_all().await;
+    let began = Instant::now();
+    let leftovers = settings.roles.iter();
+    let mut leftovers = Vec::from_iter(leftovers.map(|(name, it)| Leftover::stop(name, it)));
+    for (leftover, hooks) in leftovers.iter_mut().zip(settings.roles.values()) {
+        let limit = hooks.stops_within.saturating_mul(2).min(stop_limit);
+        let _goes_on = timeout_at(began + limit, leftover.task.join_next()).await;
+    }
     checked?;
     for (role, hooks) in &settings.roles {
         let mut stoppers = hooks.lost.first().into_iter().chain(hooks.kill.first());
@@ -191,7 +191,17 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     let mut end = signal(SignalKind::terminate())?;
     let hangup = hangup().await?;
     let events = manager.subscribe_to_events();
-    manager.start().await?;
+    let mut must_end = pin!(async {
+        tokio::select! {
+            _ = end.recv() => {}
+            () = hangup => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    });
+    tokio::select! {
+        started = manager.start() => started?,
+        () = &mut must_end => return Ok(Report::silent()),
+    }
     let (joining, seeds) = (manager.clone(), settings.join);
     tokio::spawn(async move {
         // The node goes on trying by itself.
@@ -204,14 +214,12 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     let halted = tokio::spawn(halted);
     let slowest = settings.roles.values().map(|it| it.stops_within).max();
     let mut programs = JoinSet::new();
-    for (name, hooks) in settings.roles {
-        programs.spawn(serve(manager.clone(), name, hooks));
+    for ((name, hooks), leftover) in settings.roles.into_iter().zip(leftovers) {
+        programs.spawn(serve(manager.clone(), name, hooks, leftover));
     }
     tell_supervisor("READY=1");
     tokio::select! {
-        _ = end.recv() => {}
-        () = hangup => {}
-        _ = tokio::signal::ctrl_c() => {}
+        () = must_end => {}
         reason = halted => {
             programs.join_all().await;
             return Err(reason?.into());
@@ -267,8 +275,33 @@ async fn hangup() -> io::Result<impl Future<Output = ()>> {
     })
 }
 
+/// A program that an earlier agent may have left running. This one tries to stop it until that
+/// succeeds, or until it holds the role.
+struct Leftover {
+    task: JoinSet<()>,
+    may_run: Arc<AtomicBool>,
+}
+
+impl Leftover {
+    fn stop(role: &str, hooks: &Hooks) -> Leftover {
+        let (mut task, may_run) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
+        let (role, hooks, gives_up) = (role.to_owned(), hooks.clone(), may_run.clone());
+        task.spawn(async move { stop_unless(&hooks, &role, "", || gives_up.load(Relaxed)).await });
+        Leftover { task, may_run }
+    }
+
+    /// Waits for the last attempt, which would stop a program that starts now. Returns false if it
+    /// takes longer than `limit`; the attempts then go on.
+    async fn give_up(&mut self, limit: Duration) -> bool {
+        self.may_run.store(true, Relaxed);
+        let has_ended = timeout(limit, self.task.join_next()).await.is_ok();
+        self.may_run.store(has_ended, Relaxed);
+        has_ended
+    }
+}
+
 /// Starts and stops the program of a role for as long as the agent runs.
-async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
+async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks, mut leftover: Leftover) {
     if create(&manager, &name).await.is_err() {
         return;
     }
@@ -276,6 +309,12 @@ async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks) {
         let epoch = held.epoch().0.to_string();
         let held_here = format!("{name} is held here under epoch {epoch}");
         say(Log::Stdout, &held_here);
+        if !leftover.give_up(hooks.stops_within * 2 + AGAIN).await {
+            let why = format!("{name} goes to another node: the first `lost` still runs");
+            say(Log::Stderr, &why);
+            give_back(&manager, &name, held.epoch()).await;
+            continue;
+        }
         let mut starting = None;
         let end = tokio::select! {
             // A program that must stop already is not started.
@@ -399,9 +438,17 @@ async fn cancel(mut child: Child, hooks: &Hooks, role: &str, epoch: &str) {
 
 /// Returns when the program of a role has stopped.
 async fn stop(hooks: &Hooks, role: &str, epoch: &str) {
+    stop_unless(hooks, role, epoch, || false).await;
+}
+
+/// Like [`stop`], but repeats no failed command once `gives_up` is true.
+async fn stop_unless(hooks: &Hooks, role: &str, epoch: &str, gives_up: impl Fn() -> bool + Sync) {
     let succeeds = async |command: &[String]| {
-        while !call(hooks, command, role, epoch).await {
+        while !call(hooks, command, role, epoch).await && !gives_up() {
             sleep(AGAIN).await;
+            if gives_up() {
+                break;
+            }
         }
     };
     let by_force = async {
@@ -497,7 +544,21 @@ fn command(words: &[String], role: &str, epoch: &str) -> Option<Command> {
         .env("QUORATE_ROLE", role)
         .env("QUORATE_EPOCH", epoch)
         .kill_on_drop(true);
+    // The command would die of SIGPIPE at its first message, before it has done its work.
+    if has_no_reader(io::stdout()) {
+        command.stdout(Stdio::null());
+    }
+    if has_no_reader(io::stderr()) {
+        command.stderr(Stdio::null());
+    }
     Some(command)
+}
+
+/// Whether the other end of a pipe, a socket or a terminal is closed.
+fn has_no_reader(output: impl AsFd) -> bool {
+    let mut polled = [PollFd::new(&output, PollFlags::OUT)];
+    let _no_events = poll(&mut polled, Some(&Timespec::default()));
+    (polled[0].revents()).intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
 /// Whether a command succeeded. Logs why not.

@@ -60,6 +60,17 @@ pub(crate) fn say(mut to: Log, line: &str) {
     let _never_fails = to.write_all(format!("{line}\n").as_bytes());
 }
 
+/// Writes the error that ends the process. An agent must end even if nobody reads it.
+pub(crate) fn say_last(line: String) {
+    let (written, confirmed) = mpsc::channel();
+    let write = move || written.send(writeln!(io::stderr(), "{line}"));
+    if QUEUE.get().is_none() {
+        let _nowhere_to_report = write();
+    } else if thread::Builder::new().spawn(write).is_ok() {
+        let _nobody_reads = confirmed.recv_timeout(FLUSH);
+    }
+}
+
 impl Write for Log {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if let Some(queue) = QUEUE.get() {

@@ -12,9 +12,11 @@ mod recovery;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use tokio::runtime::Builder;
 
 use crate::output::{Format, Report, Result};
 
@@ -110,10 +112,17 @@ async fn run(command: Command, format: Format) -> Result<Report> {
     }
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
+fn run_to_end(command: Command, format: Format) -> Result<Report> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(run(command, format));
+    // Dropping it would wait for a thread that hangs on a disk.
+    runtime.shutdown_timeout(Duration::from_secs(1));
+    done
+}
+
+fn main() -> ExitCode {
     let cli = Cli::parse();
-    let done = run(cli.command, cli.output).await;
+    let done = run_to_end(cli.command, cli.output);
     let printed = done.and_then(|report| {
         let text = report.render(cli.output);
         Ok(io::stdout().write_all(text.as_bytes())?)
@@ -121,7 +130,7 @@ async fn main() -> ExitCode {
     match printed {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let _nowhere_to_report = writeln!(io::stderr(), "quorate: {error}");
+            log::say_last(format!("quorate: {error}"));
             ExitCode::FAILURE
         }
     }

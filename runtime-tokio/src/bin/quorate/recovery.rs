@@ -8,10 +8,16 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_tokio::core::quorum::{self, Verdict};
 use quorate_tokio::core::voters::Voters;
+use quorate_tokio::id::Generation;
 use quorate_tokio::{Backup, Builder, ClusterNetworkManager, NodeId, Survivor};
 
 use crate::output::Result;
 use crate::{certs, cluster};
+
+/// What to do after the first node runs. With `voters`, empty nodes may bootstrap a second cluster.
+const OTHERS: &str = "On each other node, move away the data directory and the files of states on \
+                      disk, and delete `voters` from quorate.toml. Then start them, and let them \
+                      join it.";
 
 #[derive(Args)]
 pub(crate) struct BackupOptions {
@@ -66,8 +72,8 @@ pub(crate) async fn restore(options: &RestoreOptions) -> Result<String> {
     let backup = Backup::decode(&bytes).map_err(|error| format!("{file}: {error}"))?;
     stopped(&home).restore(&backup).await?;
     Ok(format!(
-        "{}: begins with the state of the cluster {} as of entry {}. Start this node first, then \
-         the others with empty data directories, and let them join it.\n",
+        "{}: begins with the state of the cluster {} as of entry {}. Start this node first. \
+         {OTHERS}\n",
         home.display(),
         backup.cluster,
         backup.snapshot.meta().index
@@ -94,11 +100,8 @@ pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
         return Ok(text);
     }
     stopped(home).recover().await?;
-    let node = best.node;
-    writeln!(
-        text,
-        "Done. Start {node}, then the others with empty data directories, and let them join it."
-    )?;
+    let (node, home) = (best.node, home.display());
+    writeln!(text, "Done. Start {node} with the home {home}. {OTHERS}")?;
     Ok(text)
 }
 
@@ -143,6 +146,10 @@ fn refuse_mixed(survivors: &[&Survivor], best: &Survivor) -> Result<()> {
 fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
     let here: BTreeSet<NodeId> = survivors.iter().map(|it| it.node).collect();
     let majority = best.voters.tally(|node| Some(here.contains(&node)));
+    if best.voters.is_only(best.node) && best.generation > Generation::default() {
+        let node = best.node;
+        return Err(format!("{node} was already recovered or restored: start it. {OTHERS}").into());
+    }
     if majority == Verdict::Won {
         let here = list(here.iter());
         return Err(format!(
