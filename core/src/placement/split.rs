@@ -36,8 +36,9 @@ use crate::id::NodeId;
 use crate::membership::State;
 use crate::time::{Deadline, Time, Timer, Wake};
 
-/// Nothing is advised before the members have been the same for this long. If they change again and
-/// again for 1.75 times as long, nodes are advised to stop (I2).
+/// Nothing is advised before the members have been the same for this long, or for ten probes on a
+/// side that wins by count. If changes less than this apart go on for 1.75 times that wait, nodes
+/// are advised to stop (I2).
 pub const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// How often the members and the quorum are looked at while any member is lost.
 const POLL: Duration = Duration::from_secs(1);

@@ -140,8 +140,11 @@ impl Explanation<'_> {
             self.add(answered, "last answer");
         }
         let by = |it: &TraceEvent| it.node == Some(accuser);
-        // The step that suspects a node pings it again.
-        let pinged = self.last(origin, |it| by(it) && ping_of(it, peer.node).is_some());
+        // The step that suspects a node pings it again, and a relay pings it for others.
+        let relays =
+            |it: &TraceEvent| matches!(received(it), Some(membership::Message::PingReq(_)));
+        let pings = |it: &TraceEvent| !relays(it) && ping_of(it, peer.node).is_some();
+        let pinged = self.last(origin, |it| by(it) && pings(it));
         let asked = self.last(origin, |it| by(it) && ping_req_of(it, peer.node).is_some());
         // The later of the two belongs to the probe that failed; without a connection there may
         // have been no ping at all.

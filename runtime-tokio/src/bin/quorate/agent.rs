@@ -214,8 +214,14 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     let halted = tokio::spawn(halted);
     let slowest = settings.roles.values().map(|it| it.stops_within).max();
     let mut programs = JoinSet::new();
-    for ((name, hooks), leftover) in settings.roles.into_iter().zip(leftovers) {
-        programs.spawn(serve(manager.clone(), name, hooks, leftover));
+    for ((name, hooks), mut leftover) in settings.roles.into_iter().zip(leftovers) {
+        let manager = manager.clone();
+        programs.spawn(async move {
+            serve(manager, name.clone(), hooks, &mut leftover).await;
+            if !leftover.give_up().await {
+                say(Log::Stderr, &format!("{name}: its program may still run"));
+            }
+        });
     }
     tell_supervisor("READY=1");
     tokio::select! {
@@ -280,28 +286,40 @@ async fn hangup() -> io::Result<impl Future<Output = ()>> {
 struct Leftover {
     task: JoinSet<()>,
     may_run: Arc<AtomicBool>,
+    /// How long the last attempt may take.
+    limit: Duration,
 }
 
 impl Leftover {
     fn stop(role: &str, hooks: &Hooks) -> Leftover {
         let (mut task, may_run) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
+        let limit = hooks.stops_within.saturating_mul(2).saturating_add(AGAIN);
         let (role, hooks, gives_up) = (role.to_owned(), hooks.clone(), may_run.clone());
         task.spawn(async move { stop_unless(&hooks, &role, "", || gives_up.load(Relaxed)).await });
-        Leftover { task, may_run }
+        Leftover {
+            task,
+            may_run,
+            limit,
+        }
     }
 
     /// Waits for the last attempt, which would stop a program that starts now. Returns false if it
-    /// takes longer than `limit`; the attempts then go on.
-    async fn give_up(&mut self, limit: Duration) -> bool {
+    /// takes too long; the attempts then go on.
+    async fn give_up(&mut self) -> bool {
         self.may_run.store(true, Relaxed);
-        let has_ended = timeout(limit, self.task.join_next()).await.is_ok();
+        let has_ended = timeout(self.limit, self.task.join_next()).await.is_ok();
         self.may_run.store(has_ended, Relaxed);
         has_ended
     }
 }
 
 /// Starts and stops the program of a role for as long as the agent runs.
-async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks, mut leftover: Leftover) {
+async fn serve(
+    manager: ClusterNetworkManager,
+    name: String,
+    hooks: Hooks,
+    leftover: &mut Leftover,
+) {
     if create(&manager, &name).await.is_err() {
         return;
     }
@@ -309,7 +327,7 @@ async fn serve(manager: ClusterNetworkManager, name: String, hooks: Hooks, mut l
         let epoch = held.epoch().0.to_string();
         let held_here = format!("{name} is held here under epoch {epoch}");
         say(Log::Stdout, &held_here);
-        if !leftover.give_up(hooks.stops_within * 2 + AGAIN).await {
+        if !leftover.give_up().await {
             let why = format!("{name} goes to another node: the first `lost` still runs");
             say(Log::Stderr, &why);
             give_back(&manager, &name, held.epoch()).await;
