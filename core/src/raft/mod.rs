@@ -667,6 +667,12 @@ impl Raft {
         self.last_contact
     }
 
+    /// Whether the last snapshot was refused as too large, so that the log grows.
+    #[must_use]
+    pub fn was_snapshot_too_large(&self) -> bool {
+        self.was_snapshot_too_large
+    }
+
     /// When each other node last asked this leader to renew its lease.
     #[must_use]
     pub fn last_renewals(&self) -> Option<&BTreeMap<NodeId, Time>> {

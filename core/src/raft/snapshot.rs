@@ -215,12 +215,6 @@ impl Raft {
         is_long && self.begin_snapshot()
     }
 
-    /// Whether the last snapshot was refused as too large, so that the log grows.
-    #[must_use]
-    pub fn was_snapshot_too_large(&self) -> bool {
-        self.was_snapshot_too_large
-    }
-
     /// The last entry that the last snapshot covers; 0 without a snapshot.
     fn snapshot_index(&self) -> LogIndex {
         let snapshot = self.snapshot.as_ref();
