@@ -3,9 +3,9 @@
 //! The control state remembers the last request of each client, and in which entry it took effect;
 //! this module keeps what the machine replied to that entry.
 //!
-//! * I1. There is a reply for each request that the control state remembers, unless newer replies
-//!   have more than [`BYTES_MAX`] bytes. It remembers the clients that were heard last, and no more
-//!   than [`CLIENTS_MAX`] of them.
+//! * I1. There is a reply for the last request of each of the [`CLIENTS_MAX`] clients that were
+//!   heard last, unless newer replies have more than [`BYTES_MAX`] bytes. The control state may
+//!   remember an older request, whose repetition then has no effect and no reply.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

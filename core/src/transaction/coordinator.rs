@@ -60,6 +60,11 @@ struct ParticipantState {
     operations: Option<Vec<Payload>>,
     /// It has said since the last `Prepare` that it has the operations.
     is_preparing: bool,
+    /// How often the operations were sent.
+    copies: u8,
+    /// It has only read, but may have prepared another copy of the operations since. Its vote
+    /// counts once it confirms that it holds nothing: otherwise the log would tell it to commit.
+    is_dismissed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -246,6 +251,8 @@ impl Coordinator {
                     boot,
                     operations,
                     is_preparing: false,
+                    copies: 0,
+                    is_dismissed: false,
                 },
             );
         }
@@ -277,9 +284,14 @@ impl Coordinator {
                 };
                 self.again.set(transaction, cx.now + pause);
                 for (to, part) in &mut running.participants {
+                    if part.is_dismissed {
+                        send_finish(cx, *to, transaction, false);
+                        continue;
+                    }
                     // Copies of long operations would crowd out other transactions.
                     let has_them = core::mem::take(&mut part.is_preparing);
                     let operations = part.operations.as_ref().filter(|_| !has_them);
+                    part.copies = part.copies.saturating_add(operations.is_some().into());
                     let prepare = Message::Prepare {
                         transaction,
                         coordinator: self.me,
@@ -332,14 +344,17 @@ impl Coordinator {
             return;
         };
         let participants = &mut running.participants;
+        let Some(part) = participants.get_mut(&from).filter(|it| !it.is_dismissed) else {
+            return;
+        };
         match vote {
-            Vote::Yes => {
-                _ = participants
-                    .entry(from)
-                    .and_modify(|it| it.operations = None)
-            }
+            Vote::Yes => part.operations = None,
             // A lone participant remembers its vote until it learns that the vote has arrived.
             Vote::ReadOnly if is_alone => {}
+            Vote::ReadOnly if part.copies > 1 => {
+                part.is_dismissed = true;
+                return send_finish(cx, from, id, false);
+            }
             Vote::ReadOnly => _ = participants.remove(&from),
             Vote::No { why } => {
                 // A lone participant keeps refusing until it learns that its vote has arrived.
@@ -349,7 +364,17 @@ impl Coordinator {
                 return self.abort(cx, id, Abort::Refused { by: from, why });
             }
         }
-        if is_alone || participants.is_empty() {
+        match is_alone {
+            true => self.finish(cx, id, Outcome::Committed),
+            false => self.commit_if_all_voted(cx, id),
+        }
+    }
+
+    fn commit_if_all_voted(&mut self, cx: &mut Context, id: TransactionId) {
+        let Some(running) = self.running.get_mut(&id) else {
+            return;
+        };
+        if running.participants.is_empty() {
             self.finish(cx, id, Outcome::Committed);
         } else if running.missing_vote().is_none() {
             self.again.stop(&id);
@@ -436,13 +461,17 @@ impl Coordinator {
     }
 
     pub(super) fn on_finished(&mut self, cx: &mut Context, from: NodeId, id: TransactionId) {
-        if let Some(running) = self.running.get_mut(&id)
-            && let Phase::Finishing { .. } = running.phase
-        {
+        let Some(running) = self.running.get_mut(&id) else {
+            return;
+        };
+        if running.is_finishing() {
             running.participants.remove(&from);
             if running.participants.is_empty() {
                 self.forget(cx, id);
             }
+        } else if (running.participants.get(&from)).is_some_and(|it| it.is_dismissed) {
+            running.participants.remove(&from);
+            self.commit_if_all_voted(cx, id);
         }
     }
 

@@ -407,6 +407,43 @@ fn refusal_that_was_asked_for_twice_leaves_nobody_in_doubt() {
 }
 
 #[test]
+fn reader_that_was_asked_twice_commits_nothing() {
+    let mut cluster = Cluster::new(3);
+    cluster.begin(1, &[(2, READ), (3, YES)]);
+    while cluster.hosts[2].prepared.is_empty() {
+        cluster.run_once();
+    }
+    let transaction = cluster.first();
+    // The `Prepare` is repeated while the votes are on their way, and n2 says yes this time.
+    cluster.now = cluster.now + RETRANSMIT_INTERVAL;
+    cluster.step(0, Input::Tick);
+    let mut messages = cluster.messages.iter_mut();
+    let repeated = messages.find(|it| it.1 == NodeId(2)).expect("it is sent");
+    repeated.2 = question_of_first_node(transaction);
+    while cluster.hosts[1].prepared.is_empty() {
+        cluster.run_once();
+    }
+    cluster.crash(2);
+    cluster.run();
+    cluster.restart(2);
+    cluster.settle();
+    assert_eq!(cluster.ended(transaction)[1], Some(false));
+}
+
+#[test]
+fn reader_that_was_asked_twice_does_not_prevent_the_commit() {
+    let mut cluster = Cluster::new(3);
+    cluster.begin(1, &[(2, READ), (3, YES)]);
+    while cluster.hosts[2].prepared.is_empty() {
+        cluster.run_once();
+    }
+    cluster.messages.clear();
+    cluster.settle();
+    assert_eq!(cluster.outcomes, [Outcome::Committed]);
+    assert_eq!(cluster.ended(cluster.first()), [None, None, Some(true)]);
+}
+
+#[test]
 fn participant_takes_the_end_of_a_transaction_from_its_coordinator_only() {
     let mut cluster = Cluster::new(3);
     cluster.has_quorum = false;

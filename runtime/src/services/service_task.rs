@@ -169,9 +169,9 @@ fn warn_of_forgotten(node: NodeId, command: &TransactionCommand, outcome: Option
     if let TransactionCommand::Resolve { epoch, numbers, .. } = command
         && let Some(Ok(Effect::Transactions(effect))) = outcome
         && let TransactionEffect::Decided { decisions, .. } = effect
-        && (decisions.contains(&Decision::Forgotten) || decisions.contains(&Decision::Unopened))
+        && (decisions.iter()).any(|it| !matches!(it, Decision::Committed | Decision::Aborted))
     {
-        // The log forgets an epoch as a whole, or loses it in a disaster recovery.
+        // The log forgets what all have confirmed and whole epochs, or loses them in a recovery.
         tracing::warn!(%node, %epoch, ?numbers, "the log does not know how these transactions \
             ended: compare those that stay in doubt with their other participants");
     }
