@@ -372,7 +372,7 @@ impl<H> Routes<H> {
     }
 
     fn capacity(&self, index: usize) -> u64 {
-        self.snapshot.targets()[index].offer.capacity.into()
+        self.snapshot.targets()[index].offer.capacity.max(1).into()
     }
 
     /// Weights a node by the square root of its speed relative to the mean. The comparison of two

@@ -442,6 +442,7 @@ impl Health {
         // A boot that was wrongly declared dead does not publish its list again, so that is kept.
         if self.boots.insert(node, boot) != Some(boot) {
             self.lists.remove(&node);
+            _ = self.links.publish(node, &[]);
             self.monitor.on_new_boot(node);
         }
         self.lost.stop(&node);

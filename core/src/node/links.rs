@@ -409,9 +409,9 @@ impl Links {
             out.push(Output::Detour { node, relay: None });
         }
         // The direct connection is gone, so the node's own messages use the detour too.
-        if let (Some(detour), Some(address)) = (detour, address) {
+        if let Some(detour) = detour {
             self.detours.remove(&detour.link);
-            out.push(Output::Up(Arrival { address, ..detour }));
+            out.extend(address.map(|address| Output::Up(Arrival { address, ..detour })));
         }
         self.remove_if_gone(node);
     }

@@ -197,6 +197,10 @@ impl Roles {
     fn lease_start(&mut self, role: &RoleName, holder: Option<Peer>, review: &Review) -> Time {
         let Review { now, cluster, .. } = *review;
         let began = |holder: Option<Peer>, at_least: Time| {
+            if holder == Some(cluster.me) {
+                // The leader renews its own lease without a request.
+                return now;
+            }
             let asked = holder.and_then(|it| cluster.lease_requests?.get(&it.node).copied());
             asked.map_or(at_least, |asked| asked.max(at_least))
         };
@@ -304,5 +308,8 @@ fn is_unknown(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool {
 fn serving(node: NodeId, cluster: &Cluster<'_>) -> Option<Peer> {
     let member = cluster.live_member(node)?;
     let peer = member.peer();
-    (!member.is_witness && !cluster.state.placement().is_draining(peer)).then_some(peer)
+    // This node has adopted a later boot that its peers remember, and its host does not run that.
+    let is_adopted = node == cluster.me.node && peer != cluster.me;
+    let is_draining = cluster.state.placement().is_draining(peer);
+    (!member.is_witness && !is_adopted && !is_draining).then_some(peer)
 }

@@ -230,6 +230,13 @@ mod roles {
     }
 
     #[test]
+    fn leader_that_has_adopted_a_later_boot_takes_no_role() {
+        let mut fixture = failover(Placement::Leader);
+        step(&mut fixture, 0, alive(peer(1, 7)));
+        assert_eq!(step(&mut fixture, 1, leading), []);
+    }
+
+    #[test]
     fn unknown_holder_keeps_its_role_until_a_timeout() {
         let mut fixture = failover(Placement::Voter);
         step(&mut fixture, 0, granted(peer(2, 3), 5));
@@ -850,6 +857,16 @@ mod exclusive {
         fixture.owners.apply(6, expire(&role, 5));
         assert_eq!(step(&mut fixture, 0, leading), []);
         let out = step(&mut fixture, 3_300, tick);
+        assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
+    }
+
+    #[test]
+    fn leader_waits_for_its_own_lease() {
+        let (role, mut fixture) = exclusive_role();
+        step(&mut fixture, 0, granted(&role, peer(1, 1), 5));
+        assert_eq!(step(&mut fixture, 0, leading), []);
+        assert_eq!(step(&mut fixture, 60_000, applied(6, expire(&role, 5))), []);
+        let out = step(&mut fixture, 63_300, tick);
         assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
     }
 

@@ -306,6 +306,7 @@ impl Raft {
                 transfer.on_step_down(leader, cause, &mut self.out);
             }
             state.refuse_reads(&mut self.out);
+            self.leaving.retain(|node| *node == self.me);
         }
         if term > self.term {
             self.term = term;

@@ -395,7 +395,6 @@ impl Raft {
         state.quorum_check.set(now + quorum_timeout);
         self.election.stop();
         self.leader = Some(self.me);
-        self.leaving.retain(|node| *node == self.me);
         self.last_contact = None;
         self.attempts = 0;
         self.change_state(RaftState::Leader(Box::new(state)), Cause::VotesWon);

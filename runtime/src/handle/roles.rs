@@ -238,6 +238,13 @@ impl<S: Runtime> RoleHandle<S> {
         if let Some(ended) = ended.filter(|it| *it != state.epoch) {
             // If the role was revoked, the next holder need not wait for the lease.
             let _has_moved = self.confirm_stopped(ended).await;
+            if let Some(holder) = state.holder {
+                let (current, holder) = (state.epoch, Some(holder.node));
+                return Err(Error::NotDecided(control::Refused::StaleEpoch {
+                    current,
+                    holder,
+                }));
+            }
         }
         let view = self.manager.view().await?;
         let spec = view.role_spec(&role);

@@ -13,6 +13,7 @@ use quorate_runtime::{
 use quorate_tests::cluster::{
     CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
+use quorate_tokio::runtime::TokioRuntime;
 
 const ROLE: &str = "orders/primary";
 
@@ -391,4 +392,29 @@ async fn holder_without_a_majority_is_warned_before_its_deadline<S: Runtime>() {
         .expect("it still holds")
         .since(manager.now());
     assert!(left <= margin, "{left:?}");
+}
+
+#[tokio::test]
+async fn hand_over_under_an_old_epoch_does_not_move_a_role_on_the_leader() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<TokioRuntime>(&TestCluster::new(directory.path())).await;
+    let created = all[0].role(ROLE).create(Placement::Leader).await;
+    created.expect("a quorum decides");
+    let first = holder(&all).await;
+    let (old, other) = (acquired(&all[first]).await, &all[(first + 1) % 3]);
+    let (me, next) = (all[first].me().node, other.me().node);
+    all[first]
+        .role(ROLE)
+        .switch_over(next)
+        .await
+        .expect("it is up to date");
+    other
+        .role(ROLE)
+        .switch_over(me)
+        .await
+        .expect("it is up to date");
+    acquired(&all[first]).await;
+    let handed = old.hand_over(next).await;
+    let is_stale = matches!(handed, Err(Error::NotDecided(Refused::StaleEpoch { .. })));
+    assert!(is_stale, "{handed:?}");
 }

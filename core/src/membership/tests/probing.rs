@@ -33,6 +33,26 @@ fn only_the_target_or_a_relay_may_answer_a_probe() {
 }
 
 #[test]
+fn answer_to_a_later_ping_ends_a_probe() {
+    let mut machine = knowing(&[2]);
+    let began = play(&mut machine, Time::from_millis(1_000))[0].0;
+    let measuring = step(&mut machine, began, Input::Measure { node: NodeId(2) });
+    let [(2, Message::Ping(later))] = &sent(&measuring)[..] else {
+        panic!("{measuring:?}");
+    };
+    let ack = Ack {
+        probe: later.probe,
+        alive: NodeId(2),
+        incarnation: Incarnation::of_boot(1),
+        fingerprint: 0,
+        updates: Vec::new(),
+    };
+    step(&mut machine, began, received(2, Message::Ack(ack)));
+    play(&mut machine, began + lan().probe_interval);
+    assert_eq!(machine.stats().failed_ping_count, 0);
+}
+
+#[test]
 fn nack_of_a_member_that_was_not_asked_does_not_end_a_probe() {
     let mut machine = knowing(&[2, 3]);
     let pinged = play(&mut machine, Time::from_millis(1_000));
