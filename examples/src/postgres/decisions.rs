@@ -17,10 +17,23 @@ pub(crate) struct Decisions {
     /// The latest checkpoint that the last primary has reported. Data without it is not the data
     /// that this node had.
     pub(crate) checkpoint: Option<Checkpoint>,
+    /// The system identifier of the database, from the first checkpoint on.
+    pub(crate) system: Option<u64>,
+    /// How far each standby had replayed when the last primary last reported it, in bytes.
+    pub(crate) replayed: BTreeMap<NodeId, u64>,
     /// What operators want of nodes.
     pub(crate) orders: BTreeMap<NodeId, Order>,
     /// The entry that began a pause of the placement of roles, and when that is over.
     pub(crate) pause: Option<(LogIndex, SystemTime)>,
+}
+
+impl Decisions {
+    /// Whether a standby has this database, and at least as much of it as it had. One that was
+    /// restored from a backup lacks rows that it has acknowledged.
+    pub(crate) fn is_intact(&self, standby: NodeId, system: u64, position: u64) -> bool {
+        self.system.is_none_or(|it| it == system)
+            && self.replayed.get(&standby).is_none_or(|it| *it <= position)
+    }
 }
 
 /// The last checkpoint of a data directory.
@@ -65,6 +78,8 @@ pub(crate) enum Decision {
     /// By an operator: this node counts as the last primary instead of the one that was promoted
     /// under this epoch, and rows that only others have are lost.
     AcceptLoss(NodeId, Epoch),
+    /// By the primary.
+    Replayed(BTreeMap<NodeId, u64>),
 }
 
 impl StateMachine for Decisions {
@@ -76,13 +91,16 @@ impl StateMachine for Decisions {
             Decision::Promoted(node, epoch, synchronous) => {
                 // The same node may fail to start, and then get other data.
                 if self.primary.is_none_or(|(last, _)| last != node) {
-                    self.checkpoint = None;
+                    (self.checkpoint, self.replayed) = (None, BTreeMap::new());
                 }
                 self.primary = Some((node, epoch));
                 self.synchronous = synchronous;
             }
             Decision::Synchronous(nodes) => self.synchronous = nodes,
-            Decision::Checkpoint(checkpoint) => self.checkpoint = Some(checkpoint),
+            Decision::Checkpoint(checkpoint) => {
+                (self.checkpoint, self.system) = (Some(checkpoint), Some(checkpoint.system));
+            }
+            Decision::Replayed(standbys) => self.replayed.extend(standbys),
             Decision::Order(node, order) => self.orders.extend([(node, order)]),
             Decision::Done(node) => self.orders.retain(|it, _| *it != node),
             Decision::Pause(pause) => self.pause = pause,
@@ -91,6 +109,7 @@ impl StateMachine for Decisions {
                 if self.primary.is_some_and(|(_, last)| last == epoch) {
                     self.primary = Some((node, epoch));
                     (self.synchronous, self.checkpoint) = (BTreeSet::new(), None);
+                    (self.replayed, self.system) = (BTreeMap::new(), None);
                 }
             }
         }
@@ -101,16 +120,38 @@ impl StateMachine for Decisions {
 mod tests {
     use super::*;
 
+    fn apply_to(decisions: &mut Decisions, command: Decision) {
+        let (index, number) = (LogIndex(1), 0);
+        decisions.apply(Entry {
+            index,
+            number,
+            command,
+        });
+    }
+
+    #[test]
+    fn standby_with_another_database_or_less_than_it_had_is_not_intact() {
+        let (mut decisions, standby) = (Decisions::default(), NodeId(3));
+        let mut after = |command| {
+            apply_to(&mut decisions, command);
+            [(7, 499), (7, 500), (8, 900)]
+                .map(|(system, at)| decisions.is_intact(standby, system, at))
+        };
+        let promoted = |node, epoch| Decision::Promoted(NodeId(node), Epoch(epoch), [].into());
+        let (system, position) = (7, 100);
+        assert_eq!(after(promoted(1, 5)), [true; 3]);
+        after(Decision::Checkpoint(Checkpoint { system, position }));
+        after(Decision::Replayed([(standby, 500)].into()));
+        assert_eq!(after(promoted(1, 6)), [false, true, false]);
+        assert_eq!(after(promoted(2, 7)), [true, true, false], "it may rewind");
+        assert_eq!(after(Decision::AcceptLoss(standby, Epoch(7))), [true; 3]);
+    }
+
     #[test]
     fn accepted_loss_overrides_only_the_primary_that_the_operator_saw() {
         let mut decisions = Decisions::default();
         let mut apply = |command| {
-            let (index, number) = (LogIndex(1), 0);
-            decisions.apply(Entry {
-                index,
-                number,
-                command,
-            });
+            apply_to(&mut decisions, command);
             decisions.primary
         };
         apply(Decision::Promoted(NodeId(1), Epoch(5), BTreeSet::new()));

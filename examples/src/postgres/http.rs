@@ -255,6 +255,10 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
         };
         let late = |_| "there is no new primary yet; see `list` and the logs of the nodes";
         timeout(2 * REQUEST_TIMEOUT, moved).await.map_err(late)?;
+        let new = node.decided().primary.map(|(new, _)| new);
+        if let Some((new, named)) = new.zip(named).filter(|(new, named)| new != named) {
+            return Err(format!("{new} has become the primary, and not {named}").into());
+        }
     }
     Ok(())
 }

@@ -106,9 +106,19 @@ pub(crate) struct DataState {
     /// The timeline, and bytes of the write-ahead log; `None` without data. An old primary may have
     /// written more on its timeline than there is on the next one.
     pub(crate) position: Option<(u64, u64)>,
+    /// The system identifier, if PostgreSQL runs.
+    pub(crate) system: Option<u64>,
     /// Its data was last that of a standby.
     pub(crate) is_standby: bool,
     pub(crate) priority: u8,
+}
+
+impl DataState {
+    /// Whether this is not the data that the standby had.
+    pub(crate) fn is_replaced(&self, standby: NodeId, decided: &Decisions) -> bool {
+        let found = self.system.zip(self.position);
+        found.is_some_and(|(system, (_, bytes))| !decided.is_intact(standby, system, bytes))
+    }
 }
 
 impl Node {
@@ -307,7 +317,7 @@ impl Node {
         if self.server.is_partial() {
             return Err("its data is not complete".into());
         }
-        let (mut position, is_standby) = (None, self.server.is_standby());
+        let (mut position, mut system, is_standby) = (None, None, self.server.is_standby());
         let timeline = || self.server.newest_timeline();
         if self.has_replaced_data(&self.decided()).await {
             // Replaced data has no position, like a lost disk.
@@ -317,6 +327,7 @@ impl Node {
                 return Err("it still reads its own log".into());
             }
             position = Some((timeline()?, server.position));
+            system = Some(server.checkpoint.system);
         } else if self.server.has_data() {
             if is_standby {
                 return Err("it has not started yet".into());
@@ -330,6 +341,7 @@ impl Node {
         let priority = self.config.tags.priority();
         Ok(DataState {
             position,
+            system,
             is_standby,
             priority,
         })
@@ -383,6 +395,7 @@ impl Node {
     async fn follow_once(&self, known: &mut (Instant, Option<Status>)) -> Result<(), Failure> {
         let (followed, last) = known;
         let decided = self.decided();
+        self.server.finish_shutdown(decided.pause.is_some()).await;
         let primary = self.follow_primary().await?;
         // After a restart, the primary publishes the position 0.
         if let Some(primary) = primary.as_ref().filter(|it| it.position > 0) {
@@ -526,6 +539,10 @@ impl Node {
     async fn copy_from(&self, primary: &Status) -> Result<(), Failure> {
         let copied = self.server.copy_from(primary.server).await;
         if copied.is_err() {
+            if self.server.is_partial() {
+                let data = self.config.data.display();
+                eprintln!("if there is no room for the copy, move {data} to another disk");
+            }
             sleep(COPY_PAUSE).await;
         }
         copied

@@ -36,12 +36,17 @@ type Held = HeldRole<TokioRuntime>;
 const TICK: Duration = Duration::from_millis(100);
 /// A standby may be away for this long before commits no longer count on it.
 const ABSENCE: Duration = Duration::from_secs(1);
+/// How often the primary reports how far its standbys are.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A holder that cannot be promoted for this long offers the role to the last primary.
 const RETURN_AFTER: Duration = Duration::from_secs(5);
 
 /// Why the last primary is not promoted again.
 const REPLACED: &str =
     "its data is another database or an older copy, not what it had as the primary";
+
+/// Why a standby counts as having lost its data.
+const NOT_INTACT: &str = "has another database, or less of it than it had";
 
 /// What commits wait for.
 struct Waiting {
@@ -52,6 +57,8 @@ struct Waiting {
     /// Ends once PostgreSQL waits at all, for certain.
     in_force: Option<JoinHandle<()>>,
     last_seen: BTreeMap<NodeId, Instant>,
+    /// PostgreSQL, and perhaps the log, may have fewer than `synchronous`.
+    is_shrinking: bool,
 }
 
 /// Whether a holder of the role may be the primary.
@@ -198,8 +205,28 @@ impl Node {
             // It has had names since it started as a standby.
             in_force: None,
             last_seen: BTreeMap::new(),
+            is_shrinking: false,
         };
-        self.supervise(held, waiting).await
+        tokio::select! {
+            end = self.supervise(held, waiting) => end,
+            never = self.report_standbys(epoch) => match never {},
+        }
+    }
+
+    /// Tells the cluster how far the standbys have replayed.
+    async fn report_standbys(&self, epoch: Epoch) -> Infallible {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            if self.config.synchronous == Synchronous::Off || !self.server.runs() {
+                continue;
+            }
+            let mut replayed = self.server.replayed().await.unwrap_or_default();
+            let known = self.decided().replayed;
+            replayed.retain(|node, position| known.get(node) != Some(position));
+            if !replayed.is_empty() {
+                let _next_time = self.decide(epoch, Decision::Replayed(replayed)).await;
+            }
+        }
     }
 
     /// The last primary, if that is another node, answers, and still has its data.
@@ -247,9 +274,13 @@ impl Node {
             Some(_) => &decided.synchronous - &BTreeSet::from([self.me]),
         };
         let mut answers = self.compare(&others, &needed, last, epoch).await;
+        let mut asked = answers.iter().filter(|(node, _)| needed.contains(node));
+        if let Some((node, _)) = asked.find(|(node, it)| it.is_replaced(**node, &decided)) {
+            return Ok(Verdict::Wait(format!("{node} {NOT_INTACT}")));
+        }
         if last.is_some() {
             // What a node had that has lost its disk is as unknown as if it did not answer.
-            answers.retain(|_, it| it.position.is_some());
+            answers.retain(|node, it| it.position.is_some() && !it.is_replaced(*node, &decided));
         }
         let missing = needed.iter().filter(|it| !answers.contains_key(it));
         let missing: Vec<String> = missing.map(NodeId::to_string).collect();
@@ -262,6 +293,13 @@ impl Node {
         }
         // What it still gets from an old primary would be missing in what the others are asked for.
         let own = match self.fenced(epoch).await {
+            Ok(own) if own.is_replaced(self.me, &decided) => {
+                let best = standbys(&answers)
+                    .into_iter()
+                    .max_by_key(|it| answers[it].position);
+                let why = || Verdict::Wait(format!("it {NOT_INTACT}"));
+                return Ok(best.map_or_else(why, Verdict::HandOver));
+            }
             Ok(own) => own,
             Err(error) => {
                 // Nobody else can be the primary before it is known what this node has.
@@ -354,6 +392,7 @@ impl Node {
         let mut changes = self.decisions.changes();
         loop {
             let decided = self.decided();
+            self.server.finish_shutdown(decided.pause.is_some()).await;
             if !self.server.runs() && decided.pause.is_none() {
                 // An operator may have started it during a pause.
                 self.server.stop_unmanaged().await?;
@@ -386,7 +425,7 @@ impl Node {
                     }
                 }
                 Some(Order::Restart) => {
-                    self.server.checkpoint().await?;
+                    self.shorten_stop().await;
                     self.server.end_logical_replication().await?;
                     self.server.stop().await;
                     let until = self.until(held).ok_or("the role is lost")?;
@@ -432,8 +471,7 @@ impl Node {
         synchronous: &BTreeSet<NodeId>,
     ) -> Result<(), Failure> {
         if self.server.runs() {
-            // What is written now need not be written while nobody serves.
-            self.server.checkpoint().await?;
+            self.shorten_stop().await;
             let names = synchronous.iter().chain([&to]).map(NodeId::to_string);
             self.server.stop_quickly(&names.collect()).await;
         } else {
@@ -442,6 +480,13 @@ impl Node {
         self.is_primary.store(false, Ordering::SeqCst);
         self.change(|it| (it.is_primary, it.state) = (false, State::Stopped));
         Ok(())
+    }
+
+    /// Tries a checkpoint: what is written now need not be written while nobody serves.
+    async fn shorten_stop(&self) {
+        if let Err(error) = self.server.checkpoint().await {
+            eprintln!("no checkpoint: {error}");
+        }
     }
 
     /// Hands over if this node is the primary, and stops PostgreSQL.
@@ -471,6 +516,7 @@ impl Node {
             logged,
             in_force,
             last_seen,
+            is_shrinking,
         } = waiting;
         let server = self.server.inspect().await?;
         self.change(|it| it.update(&server));
@@ -527,8 +573,17 @@ impl Node {
         let left: BTreeSet<NodeId> = synchronous.iter().copied().filter(is_here).collect();
         if left == *synchronous || left.is_empty() && self.config.synchronous == Synchronous::Strict
         {
+            if *is_shrinking {
+                // The standby is back before the others have caught up.
+                if !logged.is_empty() {
+                    self.log(epoch, logged, synchronous).await?;
+                }
+                self.server.set(None, synchronous).await?;
+                *is_shrinking = false;
+            }
             return Ok(());
         }
+        *is_shrinking = true;
         let names: Vec<String> = left.iter().map(NodeId::to_string).collect();
         eprintln!("commits wait for these standbys: {}", names.join(", "));
         if left.is_empty() {
@@ -557,7 +612,7 @@ impl Node {
                 self.log(epoch, logged, &left).await?;
             }
         }
-        *synchronous = left;
+        (*synchronous, *is_shrinking) = (left, false);
         Ok(())
     }
 
@@ -639,6 +694,7 @@ mod tests {
     fn standby(timeline: u64, bytes: u64) -> DataState {
         DataState {
             position: Some((timeline, bytes)),
+            system: None,
             is_standby: true,
             priority: 1,
         }

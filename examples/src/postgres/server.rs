@@ -1,6 +1,6 @@
 //! One PostgreSQL: its data directory, its processes, and a session for questions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
@@ -133,6 +133,10 @@ const SERVER_STATUS: &str = "SELECT NOT r OR pg_last_wal_receive_lsn() IS NOT NU
   (SELECT checkpoint_lsn - '0/0' FROM pg_control_checkpoint())
   FROM pg_is_in_recovery() r;";
 
+/// Whether a standby in `pg_stat_replication` receives this primary's log. One that is ahead of the
+/// fork may look so for a moment, with its position on the old timeline.
+const FOLLOWS: &str = "state = 'streaming' AND flush_lsn <= sent_lsn AND replay_lsn <= sent_lsn";
+
 /// Whether the names that [`Server::set`] gives are in force.
 const HAS_NAMES: &str = "SELECT setting <> '' AND sourcefile LIKE '%/quorate.conf'
   FROM pg_settings WHERE name = 'synchronous_standby_names';";
@@ -247,11 +251,27 @@ impl Server {
 
     /// Whether PostgreSQL has written that it accepts connections, and has not been killed since.
     pub(crate) fn accepts(&self) -> bool {
+        self.has_status("ready")
+    }
+
+    fn has_status(&self, status: &str) -> bool {
         let written = fs::read_to_string(self.file("postmaster.pid")).unwrap_or_default();
         let pid = written.lines().next().and_then(|it| it.parse().ok());
         let pid = pid.filter(|it| *it > 0).and_then(Pid::from_raw);
-        let is_ready = written.lines().nth(7).map(str::trim) == Some("ready");
-        is_ready && pid.is_some_and(|pid| test_kill_process(pid).is_ok())
+        let is_so = written.lines().nth(7).map(str::trim) == Some(status);
+        is_so && pid.is_some_and(|pid| test_kill_process(pid).is_ok())
+    }
+
+    /// Completes a shutdown that somebody else has begun. After SIGTERM, PostgreSQL refuses new
+    /// sessions and waits for the old ones. In a pause, only this node's own session is ended.
+    pub(crate) async fn finish_shutdown(&self, is_paused: bool) {
+        if !self.has_status("stopping") {
+            return;
+        }
+        self.session.lock().await.take();
+        if !is_paused {
+            self.stop().await;
+        }
     }
 
     /// The [`LIMITS`] that are higher on the primary, with its values: `max_connections=200`.
@@ -680,9 +700,23 @@ impl Server {
     pub(crate) async fn standbys_at(&self, position: u64) -> Result<BTreeSet<String>, Failure> {
         let sql = format!(
             "SELECT application_name FROM pg_stat_replication
-             WHERE state = 'streaming' AND flush_lsn - '0/0' >= {position};"
+             WHERE {FOLLOWS} AND flush_lsn - '0/0' >= {position};"
         );
         Ok(self.ask(&sql).await?.into_iter().flatten().collect())
+    }
+
+    /// How far each standby that receives has replayed. Unlike what it has flushed, that is the end
+    /// of a record, which it reaches again after a crash.
+    pub(crate) async fn replayed(&self) -> Result<BTreeMap<NodeId, u64>, Failure> {
+        let sql = format!(
+            "SELECT substr(application_name, 2), replay_lsn - '0/0' FROM pg_stat_replication
+             WHERE {FOLLOWS} AND application_name ~ '^n[0-9]+$';"
+        );
+        let parse = |row: &Vec<String>| {
+            let number = |column: usize| row.get(column)?.parse().ok();
+            Some((NodeId(number(0)?), number(1)?))
+        };
+        Ok(self.ask(&sql).await?.iter().filter_map(parse).collect())
     }
 
     /// Keeps one replication slot for each of these nodes, so that a standby that was away finds
