@@ -71,7 +71,7 @@ fn an_unmet_expectation_fails_and_the_plan_file_repeats_it() {
     let many = Expectation::count(Count::Leaders, Compare::AtLeast, 99, plan.end);
     plan.expect.push(many);
     plan.schedule_for(5_000, Fault::Pause(Who::Role(RaftRole::Leader)), 900);
-    let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("too-much.plan");
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("too-much.plan");
     plan.write(&path).expect("the file is written");
     let path = path.display().to_string();
     let (first, second) = (sim(&["run", &path]), sim(&["replay", &path]));
@@ -657,4 +657,13 @@ fn nodes_that_restart_one_by_one_beside_a_dead_member_are_not_advised_to_stop() 
             "{advice:?}"
         );
     }
+}
+
+#[test]
+fn why_names_the_command_that_removed_a_node() {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("removed.scenario");
+    let scenario = "nodes 4\nvoters 3\nat 5s hostile n4 removed\nend at 20s\n";
+    std::fs::write(&path, scenario).expect("room");
+    let out = text(&sim(&["why", &path.display().to_string(), "n4", "left"]));
+    assert!(out.contains("  command  "), "{out}");
 }

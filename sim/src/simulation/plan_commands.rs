@@ -7,7 +7,6 @@ use core::time::Duration;
 use quorate_core::control::{self, PlacementCommand, RestartSchedule};
 use quorate_core::id::{Epoch, NodeId, Peer, RoleName, Ticket};
 use quorate_core::level::Level;
-use quorate_core::membership::State;
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::payload::Payload;
 use quorate_core::voters::VoterChange;
@@ -152,11 +151,11 @@ impl Simulation {
         }
     }
 
-    /// A rolling restart of all members that the node considers alive.
+    /// A rolling restart of all members that the node considers alive or suspects.
     fn restart_order(&self, index: usize) -> RestartSchedule {
         let members = self.hosts[index].view().map(|it| it.membership().members());
         let alive = members.into_iter().flatten();
-        let alive = alive.filter(|member| member.state == State::Alive);
+        let alive = alive.filter(|member| member.state.is_live());
         RestartSchedule {
             nodes: alive.map(|member| member.peer()).collect(),
             verify: Duration::from_millis(500),

@@ -1,6 +1,7 @@
 //! Explains a death, a suspicion or a leave: which nodes passed it on, which node detected it, and
 //! the failed probe or the command behind it.
 
+use quorate_core::control;
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::membership::{self, MemberEvent};
 use quorate_core::node::{Command, Event};
@@ -73,12 +74,15 @@ impl Explanation<'_> {
         }
     }
 
-    /// Explains a leave: the node was asked to leave, or a later boot replaced it.
+    /// Explains a leave: the node was removed or asked to leave, or a later boot replaced it.
     pub(super) fn explain_leave(&mut self, number: usize, peer: Peer) {
         let left = Notice::Member(MemberEvent::Left { peer });
         let origin = self.origin(number, peer, "seen to leave", |it| {
             it.notices().any(|notice| *notice == left)
         });
+        if self.add_removal(origin, peer.node) {
+            return;
+        }
         let is_its = |it: &TraceEvent| it.node == Some(peer.node);
         let begins = |it: &TraceEvent| {
             matches!(
@@ -114,6 +118,26 @@ impl Explanation<'_> {
             self.add(number, "hand-over");
         }
         self.circumstances(begun, number, [node; 2]);
+    }
+
+    /// If the step `origin` applied the removal of a node, adds the command that asked for it.
+    fn add_removal(&mut self, origin: usize, removed: NodeId) -> bool {
+        let applies = |it: &Notice| matches!(it, Notice::Removed { node, .. } if *node == removed);
+        if !self.record.all[origin].notices().any(applies) {
+            return false;
+        }
+        let removal = control::Command::RemoveNode { node: removed };
+        let asks = |it: &TraceEvent| {
+            matches!(
+                it.event(),
+                Some(Event::Command { command: Command::Propose { command, .. }, .. })
+                    if *command == removal
+            )
+        };
+        if let Some(asked) = self.last(origin, asks) {
+            self.add(asked, "command");
+        }
+        true
     }
 
     /// Explains a suspicion, and adds further suspicions of the same peer up to `until`.
