@@ -2,9 +2,10 @@
 
 #![cfg(target_os = "linux")]
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -132,7 +133,18 @@ async fn start(home: PathBuf) -> ClusterNetworkManager {
 #[tokio::test]
 async fn agent_does_not_start_without_a_way_to_stop_its_program() {
     let mut cluster = Cluster::new("[1]").await;
+    for (name, script) in [
+        ("dos", "#!/usr/bin/env sh\r\n"),
+        ("bare", "true\n"),
+        ("ksh", "#! /no/such -e\n"),
+    ] {
+        fs::write(cluster.file(name), script).expect("room");
+        fs::set_permissions(cluster.file(name), Permissions::from_mode(0o755)).expect("it is ours");
+    }
     for (lost, why) in [
+        ("['./dos']", "CR LF"),
+        ("['./bare']", "does not begin with `#!`"),
+        ("['true']\nkill = ['./ksh']", "interpreter is missing"),
         ("[]", "`lost` is empty"),
         ("['/no/such']", "cannot execute /no/such"),
         ("['n2/agent.toml']", "cannot execute n2/agent.toml"),
@@ -402,4 +414,38 @@ async fn commands_that_print_work_after_the_reader_of_the_output_has_gone() {
     cluster.start_agent(&roles, output.into());
     let has_stopped = async || cluster.file("stopped").exists();
     cluster.until("it stops", has_stopped).await;
+}
+
+#[tokio::test]
+async fn signal_during_the_first_lost_does_not_prevent_kill() {
+    let mut cluster = Cluster::new("[1]").await;
+    let roles = "[roles.writer]\nacquired = ['true']\nkill = ['touch', 'killed']\n\
+                 lost = ['sh', '-c', 'kill $PPID; while [ -e log ]; do sleep 0.1; done']";
+    cluster.start_agent(roles, Stdio::null());
+    let is_killed = async || cluster.file("killed").exists();
+    cluster.until("`kill` runs", is_killed).await;
+    let ended = cluster.agent.as_mut().map(Child::wait);
+    assert_eq!(ended.and_then(|it| it.ok()?.code()), Some(0));
+}
+
+#[tokio::test]
+async fn agent_stops_waiting_for_a_successor_when_the_majority_is_gone() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let _writer = cluster.role("writer").await;
+    // The role is not given back, so the drain lasts.
+    let lost = "['sh', '-c', '[ ! -e started ] || { touch stopping; [ -e alone ]; }']";
+    cluster.start_agent(&WRITER.replace("['true']", lost), Stdio::null());
+    let exists = async |name| cluster.file(name).exists();
+    cluster
+        .until("it starts", async || exists("started").await)
+        .await;
+    let agent = cluster.agent.as_ref().expect("it runs");
+    kill_process(Pid::from_child(agent), Signal::TERM).expect("it runs");
+    cluster
+        .until("it drains", async || exists("stopping").await)
+        .await;
+    cluster.node.shutdown().await;
+    fs::write(cluster.file("alone"), "").expect("room");
+    let has_ended = async || !is_running(&agent.id().to_string());
+    cluster.until("it ends", has_ended).await;
 }

@@ -333,10 +333,14 @@ impl<S: Runtime> FileDisk<S> {
     }
 
     /// Waits until there is a file for the next segment. The usual reason why there is none is that
-    /// the process has no file descriptor left.
+    /// the process has no file descriptor left. A log that is only being created fails instead.
     async fn open_next(&self) -> io::Result<()> {
         let mut is_reported = false;
-        while let Err(error) = self.with_files(|files| Ok(files.open_next())).await? {
+        let open = |files: &mut Files| match files.last {
+            Some(_) => Ok(files.open_next()),
+            None => files.open_next().map(Ok),
+        };
+        while let Err(error) = self.with_files(open).await? {
             if !is_reported {
                 let log = self.directory.display();
                 tracing::warn!(%log, %error, "cannot open the next segment; trying again");

@@ -27,7 +27,7 @@ impl Identity {
     pub fn load(directory: &Path) -> Result<Identity, IdentityError> {
         let missing: Vec<&'static str> = [CA_FILE, CERTIFICATE_FILE, KEY_FILE]
             .into_iter()
-            .filter(|file| !directory.join(file).exists())
+            .filter(|file| matches!(directory.join(file).try_exists(), Ok(false)))
             .collect();
         if !missing.is_empty() {
             return Err(IdentityError::Missing {

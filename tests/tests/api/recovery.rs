@@ -135,7 +135,7 @@ async fn cluster_recovers_from_the_most_advanced_survivor<S: Runtime>() {
 
     // n2 returns with its log from before the recovery, and is refused.
     let two = started::<S>(&cluster, 2, 3, None).await;
-    let mut events = three.subscribe_to_events();
+    let (mut events, mut its_events) = (three.subscribe_to_events(), two.subscribe_to_events());
     let (seed, joining) = (three.local_addr().expect("it listens"), two.clone());
     S::default().spawn(async move { drop(joining.join_cluster(vec![seed]).await) });
     event::<S, _>(&mut events, "a refusal", |event| {
@@ -146,6 +146,13 @@ async fn cluster_recovers_from_the_most_advanced_survivor<S: Runtime>() {
             .then_some(())
     })
     .await;
+    event::<S, _>(&mut its_events, "its own refusal", |event| {
+        matches!(event, ClusterEvent::PeerRefused { .. }).then_some(())
+    })
+    .await;
+    let (old, new) = (two.health_check().await, three.health_check().await);
+    assert!(old.to_string().contains("a log from before"), "{old}");
+    assert!(!new.to_string().contains("a log from before"), "{new}");
     two.shutdown().await;
     drop(two);
     fs::remove_dir_all(cluster.home(2).join("data")).expect("it was there");
@@ -227,6 +234,14 @@ async fn cluster_is_restored_from_a_backup<S: Runtime>() {
     let refused = cluster.node::<S>(1, 1).restore(&backup).await;
     let in_the_way = matches!(refused, Err(StartError::Disk(DiskError::InTheWay { .. })));
     assert!(in_the_way, "{refused:?}");
+
+    let no_file = cluster.home(7).join("data/quorate-next");
+    fs::create_dir_all(&no_file).expect("there is room");
+    let failing = cluster.node::<S>(7, 1).restore(&backup);
+    let failed = with_timeout(&S::default(), "a restore without a file", failing).await;
+    let says_why = matches!(failed, Err(StartError::Disk(DiskError::Io { .. })));
+    assert!(says_why, "{failed:?}");
+    fs::remove_dir(no_file).expect("it is empty");
 
     let other = cluster.node::<S>(7, 1).restore(&backup).await;
     other.expect("it has no log");

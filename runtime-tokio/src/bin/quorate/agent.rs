@@ -8,10 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
 use std::future::pending;
-use std::io;
+use std::io::{self, Read};
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsFd;
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -21,12 +20,14 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use clap::Args;
+use quorate_tokio::core::quorum::Shortfall;
 use quorate_tokio::id::{Epoch, RoleName};
 use quorate_tokio::{
     Candidate, ClusterEvent, ClusterNetworkManager, DATA_DIRECTORY, DiskError, Error, Events,
     LOCK_FILE, Placement, RoleHandle, StartError, effective_config,
 };
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Deserializer, de};
 use tokio::process::{Child, Command};
@@ -133,17 +134,29 @@ fn is_in_use(directory: &Path) -> bool {
     lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
-/// Whether a command would find this program, and could execute it.
-fn is_executable(program: &str) -> bool {
-    let is_one = |file: &Path| {
-        let found = file.metadata();
-        found.is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
-    };
-    match std::env::var_os("PATH") {
-        _ if program.contains('/') => is_one(Path::new(program)),
-        Some(path) => std::env::split_paths(&path).any(|it| is_one(&it.join(program))),
+/// Checks that a command would find this program, and that the system would execute it.
+fn check_program(program: &str) -> std::result::Result<(), &'static str> {
+    let may_execute = |file: &Path| file.is_file() && access(file, Access::EXEC_OK).is_ok();
+    let files = match std::env::var_os("PATH") {
+        _ if program.contains('/') => vec![PathBuf::from(program)],
+        Some(path) => Vec::from_iter(std::env::split_paths(&path).map(|it| it.join(program))),
         // The C library has a default, which only it knows.
-        None => true,
+        None => return Ok(()),
+    };
+    let file = files.into_iter().find(|it| may_execute(it));
+    let file = file.ok_or("it is missing, or this user may not execute it")?;
+    let mut start = Vec::new();
+    let read = File::open(file).and_then(|it| it.take(256).read_to_end(&mut start));
+    let start = String::from_utf8_lossy(&start);
+    let Some(script) = start.strip_prefix("#!") else {
+        let is_binary = read.is_err() || start.contains('\0');
+        return is_binary.then_some(()).ok_or("it does not begin with `#!`");
+    };
+    let line = script.split('\n').next().unwrap_or_default();
+    match line.split_whitespace().next() {
+        _ if line.ends_with('\r') => Err("its lines end in CR LF"),
+        Some(interpreter) if may_execute(Path::new(interpreter)) => Ok(()),
+        Some(_) | None => Err("its interpreter is missing"),
     }
 }
 
@@ -163,6 +176,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         let address = settings.listen;
         return Err(StartError::Listen { address, error }.into());
     }
+    let mut must_end = pin!(signal_to_end().await?);
     // An agent before this one may have left programs, which another node may start soon. They are
     // stopped even if this one cannot start, for example because its certificate has expired.
     let checked = settings.check(&home);
@@ -180,27 +194,29 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     }
     checked?;
     for (role, hooks) in &settings.roles {
-        let mut stoppers = hooks.lost.first().into_iter().chain(hooks.kill.first());
-        if let Some(program) = stoppers.find(|it| !is_executable(it)) {
-            return Err(format!("{role}: cannot execute {program} to stop it").into());
+        for program in hooks.lost.first().into_iter().chain(hooks.kill.first()) {
+            check_program(program)
+                .map_err(|why| format!("{role}: cannot execute {program} to stop it: {why}"))?;
         }
+    }
+    if std::process::id() == 1 {
+        let warning = "as process 1 the agent leaves stopped daemons as zombies, for which `lost` \
+                       may wait forever: run it under an init, as `docker run --init` does";
+        say(Log::Stderr, warning);
     }
 
     let builder = ClusterNetworkManager::builder(settings.listen);
     let manager = builder.home(home).build().await?;
-    let mut end = signal(SignalKind::terminate())?;
-    let hangup = hangup().await?;
     let events = manager.subscribe_to_events();
-    let mut must_end = pin!(async {
-        tokio::select! {
-            _ = end.recv() => {}
-            () = hangup => {}
-            _ = tokio::signal::ctrl_c() => {}
-        }
-    });
     tokio::select! {
+        biased;
+        () = &mut must_end => {
+            for (name, leftover) in settings.roles.keys().zip(leftovers) {
+                leftover.end(name).await;
+            }
+            return Ok(Report::silent());
+        }
         started = manager.start() => started?,
-        () = &mut must_end => return Ok(Report::silent()),
     }
     let (joining, seeds) = (manager.clone(), settings.join);
     tokio::spawn(async move {
@@ -218,9 +234,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         let manager = manager.clone();
         programs.spawn(async move {
             serve(manager, name.clone(), hooks, &mut leftover).await;
-            if !leftover.give_up().await {
-                say(Log::Stderr, &format!("{name}: its program may still run"));
-            }
+            leftover.end(&name).await;
         });
     }
     tell_supervisor("READY=1");
@@ -233,12 +247,19 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     }
     tell_supervisor("STOPPING=1");
     // The roles go back one by one, as their programs stop.
-    let limit = match is_only_possible_leader(&manager).await {
-        // Its drain never completes.
-        Ok(true) => slowest.unwrap_or_default() + AGAIN,
-        Ok(false) | Err(_) => DRAIN,
+    let cannot_complete = async {
+        let mut since = Instant::now();
+        while since.elapsed() < slowest.unwrap_or_default() + AGAIN {
+            sleep(AGAIN / 10).await;
+            if has_successor(&manager).await.unwrap_or(true) {
+                since = Instant::now();
+            }
+        }
     };
-    let drained = manager.drain(limit).await;
+    let drained = tokio::select! {
+        drained = manager.drain(DRAIN) => drained.map_err(|error| error.to_string()),
+        () = cannot_complete => Err("no other node can take over".to_owned()),
+    };
     manager.shutdown().await;
     programs.join_all().await;
     // Without a majority nobody takes the roles over: the programs have still stopped.
@@ -248,35 +269,37 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     Ok(Report::silent())
 }
 
-/// Whether this node leads, and all other voters are dead or witnesses.
-async fn is_only_possible_leader(manager: &ClusterNetworkManager) -> Result<bool> {
-    let (status, members) = (
-        manager.status().await?,
-        manager.get_cluster_members().await?,
-    );
-    let me = status.me.node;
+/// Whether a majority of the voters lives, and another one of them can lead.
+async fn has_successor(manager: &ClusterNetworkManager) -> Result<bool> {
+    let (status, quorum) = (manager.status().await?, manager.quorum().await?);
+    let members = manager.get_cluster_members().await?;
     let mut others = members
         .iter()
-        .filter(|it| it.node != me && status.voters.contains(it.node));
-    Ok(status.leader == Some(me) && others.all(|it| it.is_witness || !it.state.is_live()))
+        .filter(|it| it.node != status.me.node && status.voters.contains(it.node));
+    let lacks_voters = |it: &Shortfall| matches!(it, Shortfall::Voters { .. });
+    let has_majority = !quorum.shortfalls.iter().any(lacks_voters);
+    Ok(has_majority && others.any(|it| it.state.is_live() && !it.is_witness))
 }
 
-/// Returns a future that waits for SIGHUP, which would kill the agent and leave its programs
-/// running. If the signal is ignored, as under `nohup`, it stays so.
-async fn hangup() -> io::Result<impl Future<Output = ()>> {
+/// Returns a future that waits for SIGTERM, SIGINT or SIGHUP, which would kill the agent and leave
+/// its programs running. If SIGHUP is ignored, as under `nohup`, it stays so.
+async fn signal_to_end() -> io::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     // A child inherits an ignored signal. Asking the system would need unsafe code.
     let probe = Command::new("sh")
         .args(["-c", "kill -HUP $$"])
         .status()
         .await;
     let is_ignored = probe.is_ok_and(|status| status.success());
-    let hangup = (!is_ignored)
+    let mut hangup = (!is_ignored)
         .then(|| signal(SignalKind::hangup()))
         .transpose()?;
     Ok(async move {
-        match hangup {
-            Some(mut hangup) => _ = hangup.recv().await,
-            None => pending().await,
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+            Some(()) = async { hangup.as_mut()?.recv().await } => {}
         }
     })
 }
@@ -310,6 +333,13 @@ impl Leftover {
         let has_ended = timeout(self.limit, self.task.join_next()).await.is_ok();
         self.may_run.store(has_ended, Relaxed);
         has_ended
+    }
+
+    /// Gives up because the agent ends.
+    async fn end(mut self, role: &str) {
+        if !self.give_up().await {
+            say(Log::Stderr, &format!("{role}: its program may still run"));
+        }
     }
 }
 
@@ -472,6 +502,8 @@ async fn stop_unless(hooks: &Hooks, role: &str, epoch: &str, gives_up: impl Fn()
     let by_force = async {
         sleep(hooks.stops_within).await;
         if hooks.kill.is_empty() {
+            let late = format!("{role}: not stopped within `stops_within`, and there is no `kill`");
+            say(Log::Stderr, &late);
             pending::<()>().await;
         }
         succeeds(&hooks.kill).await;

@@ -3,13 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_tokio::core::quorum::{self, Verdict};
 use quorate_tokio::core::voters::Voters;
 use quorate_tokio::id::Generation;
-use quorate_tokio::{Backup, Builder, ClusterNetworkManager, NodeId, Survivor};
+use quorate_tokio::{Backup, Builder, ClusterNetworkManager, DATA_DIRECTORY, NodeId, Survivor};
+use rustix::process::geteuid;
 
 use crate::output::Result;
 use crate::{certs, cluster};
@@ -70,6 +72,7 @@ pub(crate) async fn restore(options: &RestoreOptions) -> Result<String> {
     let bytes = std::fs::read(&options.backup);
     let bytes = bytes.map_err(|error| format!("cannot read {file}: {error}"))?;
     let backup = Backup::decode(&bytes).map_err(|error| format!("{file}: {error}"))?;
+    refuse_root(&home)?;
     stopped(&home).restore(&backup).await?;
     Ok(format!(
         "{}: begins with the state of the cluster {} as of entry {}. Start this node first. \
@@ -83,6 +86,10 @@ pub(crate) async fn restore(options: &RestoreOptions) -> Result<String> {
 pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
     let mut found = Vec::new();
     for home in &options.homes {
+        if !home.join(DATA_DIRECTORY).exists() {
+            // Examining it would create one.
+            refuse_root(home)?;
+        }
         let survivor = stopped(home).examine().await;
         let survivor = survivor.map_err(|error| format!("{}: {error}", home.display()))?;
         found.push((survivor, home));
@@ -99,6 +106,7 @@ pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
                  add --yes.\n";
         return Ok(text);
     }
+    refuse_root(home)?;
     stopped(home).recover().await?;
     let (node, home) = (best.node, home.display());
     writeln!(text, "Done. Start {node} with the home {home}. {OTHERS}")?;
@@ -199,6 +207,20 @@ fn could_decide(voters: &Voters, missing: &BTreeSet<NodeId>) -> bool {
 fn list<'a>(nodes: impl Iterator<Item = &'a NodeId>) -> String {
     let nodes: Vec<String> = nodes.map(NodeId::to_string).collect();
     nodes.join(", ")
+}
+
+/// Refuses to let root create files in the log of another user, whose node could not open them.
+fn refuse_root(home: &Path) -> Result<()> {
+    let found = home.join(DATA_DIRECTORY).metadata();
+    match found.or_else(|_| home.metadata()).map(|it| it.uid()) {
+        Ok(owner) if owner != 0 && geteuid().is_root() => Err(format!(
+            "{} belongs to another user, who could not open the files that root creates: put \
+             `sudo -u '#{owner}'` before this command, or `chown` it if the node runs as root",
+            home.display()
+        )
+        .into()),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// A node that is not started here.
