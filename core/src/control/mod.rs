@@ -247,8 +247,9 @@ pub struct Control {
     /// No proposal times out before this fires.
     give_up_timer: Timer,
     forward_timer: Timer,
-    /// What else this leader has appended and not yet applied, and who proposed it.
-    forwarded: BTreeMap<Key, NodeId>,
+    /// What else this leader has appended and not yet applied, who waits for it, and for which
+    /// command.
+    forwarded: BTreeMap<Key, (NodeId, Arc<Envelope>)>,
     stats: Stats,
 }
 
@@ -317,7 +318,7 @@ impl Control {
             return self.state.skip(entry);
         };
         let ended = self.state.transactions().ended_by(&envelope.command);
-        let mut applied = self.state.apply(entry, envelope);
+        let applied = self.state.apply(entry, envelope);
         self.stats.commands_applied += 1;
         match &applied.outcome {
             // A repeated request has the index of its first entry, where it took effect.
@@ -337,13 +338,18 @@ impl Control {
             self.withdraw_voter_changes(out);
         }
         let key = envelope.key();
-        self.answer_proposer(key, &applied, out);
-        if let Some(own) = self.pending.remove(key) {
-            // Another node may have used the number of this proposal for something else.
-            if !core::ptr::eq(&*own.envelope, envelope) && *own.envelope != *envelope {
+        // A proposer may have used the number of its proposal for something else before.
+        let result_of = |proposed: &Envelope, mut applied: Applied| {
+            if !core::ptr::eq(proposed, envelope) && proposed != envelope {
                 applied.outcome = Err(Refused::Superseded);
             }
-            self.reply(&own, &applied.into(), out);
+            applied
+        };
+        if let Some((to, proposed)) = self.forwarded.remove(&key) {
+            self.send_answer(to, key, result_of(&proposed, applied.clone()), out);
+        }
+        if let Some(own) = self.pending.remove(key) {
+            self.reply(&own, &result_of(&own.envelope, applied).into(), out);
         }
     }
 
@@ -371,8 +377,10 @@ impl Control {
         if self.give_up_timer.fire(now) {
             for key in self.pending.keys(|it| it.give_up_at <= now) {
                 // Its entry may still commit: a repetition must not be appended again.
-                if self.is_appended(key) {
-                    self.forwarded.insert(key, self.me);
+                if self.is_appended(key)
+                    && let Some(own) = self.pending.get_mut(key)
+                {
+                    self.forwarded.insert(key, (self.me, own.envelope.clone()));
                 }
                 self.stats.commands_unanswered += 1;
                 self.end(key, ProposalResult::Unknown, out);
@@ -511,13 +519,17 @@ impl Control {
         }
         let key = envelope.key();
         if let Some(applied) = self.state.repeated(&envelope) {
-            self.forwarded.insert(key, proposer);
+            self.forwarded.insert(key, (proposer, envelope));
             return self.answer(key, applied, out);
         }
         // A repetition while the first is still in flight must not be appended again. The answer
         // goes to the first node alone: another one may have asked for something else.
-        if self.forwarded.len() < FORWARDED_MAX && !self.is_appended(key) {
-            self.forwarded.insert(key, proposer);
+        if let Some((first, proposed)) = self.forwarded.get_mut(&key) {
+            if *first == proposer && *proposed != envelope {
+                *proposed = envelope;
+            }
+        } else if self.forwarded.len() < FORWARDED_MAX && !self.is_appended(key) {
+            self.forwarded.insert(key, (proposer, envelope.clone()));
             out.push(Output::Append { envelope, proposer });
         }
     }
@@ -646,20 +658,22 @@ impl Control {
 
     /// Answers all waiting proposers, here and on other nodes.
     fn answer(&mut self, key: Key, applied: Applied, out: &mut Vec<Output>) {
-        self.answer_proposer(key, &applied, out);
+        if let Some((to, _)) = self.forwarded.remove(&key) {
+            self.send_answer(to, key, applied.clone(), out);
+        }
         self.on_leader_answer(key, applied, out);
     }
 
-    /// Answers the node that forwarded a proposal, if one did.
-    fn answer_proposer(&mut self, key: Key, applied: &Applied, out: &mut Vec<Output>) {
-        if let Some(to) = self.forwarded.remove(&key).filter(|to| *to != self.me) {
-            let (client, request, epoch) = key;
+    /// Answers the node that forwarded a proposal.
+    fn send_answer(&self, to: NodeId, key: Key, applied: Applied, out: &mut Vec<Output>) {
+        if to != self.me {
+            let ((client, request, epoch), Applied { index, outcome }) = (key, applied);
             let message = Message::Answer(Answer {
                 client,
                 request,
                 epoch,
-                index: applied.index,
-                outcome: applied.outcome.clone(),
+                index,
+                outcome,
             });
             out.push(Output::Send { to, message });
         }
@@ -862,6 +876,34 @@ mod tests {
             assert_eq!(repeated.collect::<Vec<_>>(), [200, 400, 800]);
             let out = step(&mut control, 950, Input::Leader(Some(NodeId(3))));
             assert!(matches!(out[..], [Output::Send { to: NodeId(3), .. }]));
+        }
+    }
+
+    #[test]
+    fn leader_does_not_report_success_for_another_command_of_the_same_number() {
+        let other = Envelope {
+            command: Command::AdmitNode { node: OTHER },
+            ..envelope(1)
+        };
+        // The entry is inherited from the last leader, or was forwarded by the same node before.
+        for forwarded in [[other.clone(), other.clone()], [envelope(1), other]] {
+            let mut control = control();
+            step(&mut control, 0, Input::Leader(Some(ME)));
+            for envelope in forwarded.map(Arc::new) {
+                let (from, message) = (OTHER, Message::Forward(Forward { envelope }));
+                step(&mut control, 0, Input::Received { from, message });
+            }
+            let out = commit(&mut control, 1, &envelope(1));
+            let [
+                Output::Send {
+                    message: Message::Answer(answer),
+                    ..
+                },
+            ] = &out[..]
+            else {
+                panic!("{out:?}");
+            };
+            assert_eq!(answer.outcome, Err(Refused::Superseded));
         }
     }
 

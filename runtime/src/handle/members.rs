@@ -46,8 +46,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     pub async fn join_cluster(&self, mut seeds: Vec<SocketAddr>) -> Result<(), Error> {
         let listens_on = self.running()?.listens_on;
         seeds.retain(|seed| !is_own(listens_on, *seed));
-        let view = self.context()?.published.view();
-        let left_draining = view.is_some_and(|it| it.has_left && it.is_draining);
         let join = Command::Join { seeds };
         let mut answer = self.reach(join.clone()).await;
         while answer == Err(Refusal::Pending.into()) {
@@ -68,10 +66,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let Answer::Joined = answer? else {
             return Err(Error::WrongAnswer);
         };
-        // The leader ends the drain of a node that has left, unless placement is paused.
-        if left_draining && let Err(error) = self.end_drain().await {
-            tracing::warn!(%error, "this node may still drain: call `end_drain`");
-        }
         Ok(())
     }
 

@@ -525,23 +525,3 @@ async fn only_bridge_between_the_other_voters_does_not_restart() {
     let end = end::<TokioRuntime>(&mut events, plan).await;
     assert_eq!((end, turn.len()), (RestartEnd::NotBack { node }, 0));
 }
-
-#[tokio::test]
-async fn node_that_leaves_and_joins_again_in_a_pause_does_not_drain() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (cluster, (turns, _)) = (
-        TestCluster::new(directory.path()),
-        async_channel::unbounded(),
-    );
-    let all = three::<TokioRuntime>(&cluster, &turns).await;
-    let seeds = vec![all[0].local_addr().expect("it listens")];
-    let learner = start::<TokioRuntime>(&cluster, 4, seeds.clone(), &turns).await;
-    assert_eq!(learner.drain(TIMEOUT).await, Ok(()));
-    all[0]
-        .pause_placement(10 * TIMEOUT)
-        .await
-        .expect("a quorum");
-    assert_eq!(learner.leave().await, Ok(()));
-    assert_eq!(learner.join_cluster(seeds).await, Ok(()));
-    assert!(!learner.is_draining());
-}
