@@ -31,6 +31,7 @@ use self::usage::{Reserved, SharedRoom, Usage};
 use crate::error::Error;
 use crate::holder::Holder;
 use crate::link::peer::Peer;
+use crate::link::reassembly::SessionGeneration;
 use crate::message::{Incoming, Serving};
 use crate::runtime::{Clock, Runtime};
 use crate::stream::IncomingStream;
@@ -119,16 +120,18 @@ struct Held {
     is_closed: bool,
 }
 
-/// Consecutive messages from one sender.
+/// Consecutive messages from one session of one sender.
 #[derive(Debug)]
 struct Run {
     from: Option<Arc<Peer>>,
+    session: Option<SessionGeneration>,
     messages: usize,
 }
 
 impl Run {
     fn is_of(&self, peer: Option<&Arc<Peer>>) -> bool {
         self.from.as_ref().map(Arc::as_ptr) == peer.map(Arc::as_ptr)
+            && self.session == peer.map(|it| it.delivering())
     }
 }
 
@@ -175,12 +178,14 @@ impl Held {
         usage.subtract(costs.iter().sum());
         room.give_back(usage, shared);
         run.messages -= taken.len();
+        let session = run.session;
         let from = if run.messages == 0 {
             self.runs.pop_front()?.from
         } else {
             run.from.clone()
         };
-        from.map(|to| Due { to, costs })
+        let to = from.filter(|it| session == Some(it.delivering()))?;
+        Some(Due { to, costs })
     }
 }
 
@@ -415,6 +420,7 @@ impl Inbox {
             Some(run) if run.is_of(from) => run.messages += count,
             Some(_) | None => held.runs.push_back(Run {
                 from: from.cloned(),
+                session: from.map(|it| it.delivering()),
                 messages: count,
             }),
         }
@@ -646,6 +652,12 @@ mod tests {
         assert_eq!(take(3), (1, None));
         assert_eq!(take(3), (1, Some((3, 16))));
         assert_eq!(take(3), (0, None));
+
+        inbox.put(Some(&a), &mut costing(&[1]));
+        a.set_delivering(SessionGeneration(1));
+        inbox.put(Some(&a), &mut costing(&[2]));
+        assert_eq!(take(3), (1, None), "its session is over");
+        assert_eq!(take(3), (1, Some((2, 2))));
     }
 
     #[test]

@@ -302,6 +302,7 @@ fn open<S: Runtime>(
     ends: (SocketAddr, Option<Relay>),
 ) -> Option<Arc<Connection>> {
     let hello = context.hello_to(&found)?;
+    let id = context.registry.next_link();
     let peer = match found {
         Holder::Node(node) => {
             let (peer, is_new) = context.peer(node);
@@ -312,18 +313,16 @@ fn open<S: Runtime>(
             }
             peer
         }
-        external @ (Holder::Operator(_) | Holder::Client(_)) => context.external_peer(external),
+        external @ (Holder::Operator(_) | Holder::Client(_)) => {
+            let peer = context.external_peer(external);
+            // The client may not have given up its last session yet, and must not resume it.
+            peer.lock().traffic.session.begin_after(id.0 << 16);
+            peer
+        }
     };
     let (now, inbox) = (context.runtime.now(), context.inbox.clone());
     let link = Link::new(context.transport.clone(), hello, Some(peer.node()), now);
-    let connection = Connection::new(
-        context.registry.next_link(),
-        peer,
-        inbox,
-        ends,
-        session,
-        link,
-    );
+    let connection = Connection::new(id, peer, inbox, ends, session, link);
     Some(connection)
 }
 

@@ -341,7 +341,6 @@ impl<S: Runtime> ConnectionTask<S> {
                 return Some(ConnectionEnd::Refused(PeerRefusal::Undecodable(error)));
             }
             ConnectionEvent::Untaken(incoming) => {
-                peer.took(incoming.priority, incoming.cost());
                 if let Some(reply) = incoming.reply {
                     let _connection_gone = reply.refuse(&Answered::Busy);
                 }

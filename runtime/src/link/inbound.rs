@@ -109,11 +109,18 @@ impl PeerState {
             self.give_up();
             self.has_room = true;
         } else {
+            peer.set_delivering(self.reassembly.generation);
             inbox.put(Some(peer), &mut received.delivered);
         }
         received.reserved.clear();
         let untaken = received.delivered.drain(..).map(ConnectionEvent::Untaken);
         received.events.extend(untaken);
+        // At once: the connection may end before its task gets to them, and the session goes on.
+        for event in &received.events {
+            if let ConnectionEvent::Untaken(it) = event {
+                self.traffic.session.consume(now, it.priority, it.cost());
+            }
+        }
         // Refusals first: a stream that has ended and is consumed counts as delivered.
         for stream in take(&mut self.reassembly.refused) {
             self.traffic.session.refuse_stream(now, stream);

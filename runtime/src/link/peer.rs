@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::mem::take;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
@@ -54,6 +54,8 @@ pub(crate) struct Peer {
     watched: Event,
     taken: [Taken; Priority::ALL.len()],
     taken_step: usize,
+    /// The generation of the session that last delivered, to be read without the lock.
+    delivering: AtomicU64,
 }
 
 /// The connections to a peer.
@@ -154,6 +156,7 @@ impl Peer {
             watched: Event::new(),
             taken: Default::default(),
             taken_step: config.credit_bytes / 64,
+            delivering: AtomicU64::new(0),
         })
     }
 
@@ -277,6 +280,22 @@ impl Peer {
     /// The longest message or request in one piece.
     pub(crate) fn plain_bytes_max(&self) -> usize {
         self.lock().traffic.session.plain_bytes_max()
+    }
+
+    /// The session whose messages earn credit when the host takes them. Those of an earlier one do
+    /// not: each lost session would leave a slow host with another window of messages for good.
+    pub(crate) fn delivering(&self) -> SessionGeneration {
+        SessionGeneration(self.delivering.load(Ordering::Relaxed))
+    }
+
+    /// Messages of this session follow. The caller holds the lock.
+    pub(crate) fn set_delivering(&self, generation: SessionGeneration) {
+        if self.delivering() != generation {
+            self.delivering.store(generation.0, Ordering::Relaxed);
+            for taken in &self.taken {
+                taken.0.store(0, Ordering::Relaxed);
+            }
+        }
     }
 
     /// The host has taken a message or a request.

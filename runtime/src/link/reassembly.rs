@@ -10,7 +10,7 @@ use crate::inbox::usage::{Charge, Reserved};
 /// The generation of a session with a peer. A stream or a request of an earlier generation is void
 /// in this one, even if its number is the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SessionGeneration(u64);
+pub(crate) struct SessionGeneration(pub(crate) u64);
 
 /// The streams of the other end, and long messages being reassembled.
 #[derive(Default)]
