@@ -351,7 +351,7 @@ impl Coordinator {
             Vote::Yes => part.operations = None,
             // A lone participant remembers its vote until it learns that the vote has arrived.
             Vote::ReadOnly if is_alone => {}
-            Vote::ReadOnly if part.copies > 1 => {
+            Vote::ReadOnly if part.copies > 1 && part.operations.is_some() => {
                 part.is_dismissed = true;
                 return send_finish(cx, from, id, false);
             }

@@ -25,7 +25,8 @@
 //!
 //! Two short cuts: a participant that only reads leaves after its vote unless it is alone, and a
 //! lone participant decides by itself, without the log. If it dies before it reports its decision,
-//! the outcome is unknown.
+//! the outcome is unknown. A reader that was sent its operations twice may have prepared the second
+//! copy, so its vote counts only once it has confirmed an abort.
 //!
 //! Deliberately absent: locks, and the data itself. Both belong to the host.
 

@@ -427,7 +427,7 @@ fn reader_that_was_asked_twice_commits_nothing() {
     cluster.run();
     cluster.restart(2);
     cluster.settle();
-    assert_eq!(cluster.ended(transaction)[1], Some(false));
+    assert_eq!(cluster.ended(transaction), [None, Some(false), Some(false)]);
 }
 
 #[test]
@@ -435,6 +435,13 @@ fn reader_that_was_asked_twice_does_not_prevent_the_commit() {
     let mut cluster = Cluster::new(3);
     cluster.begin(1, &[(2, READ), (3, YES)]);
     while cluster.hosts[2].prepared.is_empty() {
+        cluster.run_once();
+    }
+    // The first votes are lost, and then the first request to confirm an abort.
+    cluster.messages.clear();
+    cluster.now = cluster.now + RETRANSMIT_INTERVAL;
+    cluster.step(0, Input::Tick);
+    while !matches!(cluster.messages[0].2, Message::Finish { .. }) {
         cluster.run_once();
     }
     cluster.messages.clear();

@@ -135,7 +135,7 @@ const SERVER_STATUS: &str = "SELECT NOT r OR pg_last_wal_receive_lsn() IS NOT NU
 
 /// Whether a standby in `pg_stat_replication` receives this primary's log. One that is ahead of the
 /// fork may look so for a moment, with its position on the old timeline.
-const FOLLOWS: &str = "state = 'streaming' AND flush_lsn <= sent_lsn AND replay_lsn <= sent_lsn";
+const FOLLOWS: &str = "state = 'streaming' AND flush_lsn <= sent_lsn";
 
 /// Whether the names that [`Server::set`] gives are in force.
 const HAS_NAMES: &str = "SELECT setting <> '' AND sourcefile LIKE '%/quorate.conf'
@@ -710,7 +710,7 @@ impl Server {
     pub(crate) async fn replayed(&self) -> Result<BTreeMap<NodeId, u64>, Failure> {
         let sql = format!(
             "SELECT substr(application_name, 2), replay_lsn - '0/0' FROM pg_stat_replication
-             WHERE {FOLLOWS} AND application_name ~ '^n[0-9]+$';"
+             WHERE {FOLLOWS} AND replay_lsn <= sent_lsn AND application_name ~ '^n[0-9]+$';"
         );
         let parse = |row: &Vec<String>| {
             let number = |column: usize| row.get(column)?.parse().ok();

@@ -206,9 +206,13 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     }
 
     let builder = ClusterNetworkManager::builder(settings.listen);
-    let manager = builder.home(home).build().await?;
-    let events = manager.subscribe_to_events();
-    tokio::select! {
+    let starting = async {
+        let manager = builder.home(home).build().await?;
+        let events = manager.subscribe_to_events();
+        manager.start().await?;
+        Result::<_>::Ok((manager, events))
+    };
+    let (manager, events) = tokio::select! {
         biased;
         () = &mut must_end => {
             for (name, leftover) in settings.roles.keys().zip(leftovers) {
@@ -216,8 +220,8 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
             }
             return Ok(Report::silent());
         }
-        started = manager.start() => started?,
-    }
+        started = starting => started?,
+    };
     let (joining, seeds) = (manager.clone(), settings.join);
     tokio::spawn(async move {
         // The node goes on trying by itself.
