@@ -184,7 +184,12 @@ impl Held {
         } else {
             run.from.clone()
         };
-        let to = from.filter(|it| session == Some(it.delivering()))?;
+        let to = from?;
+        if session != Some(to.delivering()) {
+            // These bytes are not of the present window. With full credit for them, each lost
+            // session would add a window to what a slow host keeps; with none, senders give up.
+            costs = costs.map(|it| it / 2);
+        }
         Some(Due { to, costs })
     }
 }
@@ -653,10 +658,10 @@ mod tests {
         assert_eq!(take(3), (1, Some((3, 16))));
         assert_eq!(take(3), (0, None));
 
-        inbox.put(Some(&a), &mut costing(&[1]));
+        inbox.put(Some(&a), &mut costing(&[8]));
         a.set_delivering(SessionGeneration(1));
         inbox.put(Some(&a), &mut costing(&[2]));
-        assert_eq!(take(3), (1, None), "its session is over");
+        assert_eq!(take(3), (1, Some((2, 4))), "its session is over");
         assert_eq!(take(3), (1, Some((2, 2))));
     }
 

@@ -318,7 +318,7 @@ impl Control {
             return self.state.skip(entry);
         };
         let ended = self.state.transactions().ended_by(&envelope.command);
-        let applied = self.state.apply(entry, envelope);
+        let mut applied = self.state.apply(entry, envelope);
         self.stats.commands_applied += 1;
         match &applied.outcome {
             // A repeated request has the index of its first entry, where it took effect.
@@ -338,18 +338,16 @@ impl Control {
             self.withdraw_voter_changes(out);
         }
         let key = envelope.key();
-        // A proposer may have used the number of its proposal for something else before.
-        let result_of = |proposed: &Envelope, mut applied: Applied| {
-            if !core::ptr::eq(proposed, envelope) && proposed != envelope {
-                applied.outcome = Err(Refused::Superseded);
-            }
-            applied
-        };
-        if let Some((to, proposed)) = self.forwarded.remove(&key) {
-            self.send_answer(to, key, result_of(&proposed, applied.clone()), out);
+        // The number of a proposal may have been used for something else.
+        let is_applied = |it: &Envelope| core::ptr::eq(it, envelope) || it == envelope;
+        if let Some((to, _)) = self.forwarded.remove(&key).filter(|(_, it)| is_applied(it)) {
+            self.send_answer(to, key, applied.clone(), out);
         }
         if let Some(own) = self.pending.remove(key) {
-            self.reply(&own, &result_of(&own.envelope, applied).into(), out);
+            if !is_applied(&own.envelope) {
+                applied.outcome = Err(Refused::Superseded);
+            }
+            self.reply(&own, &applied.into(), out);
         }
     }
 
@@ -526,7 +524,8 @@ impl Control {
         // goes to the first node alone: another one may have asked for something else.
         if let Some((first, proposed)) = self.forwarded.get_mut(&key) {
             if *first == proposer && *proposed != envelope {
-                *proposed = envelope;
+                // It is unknown which of the two it waits for, so only the log answers it.
+                *first = self.me;
             }
         } else if self.forwarded.len() < FORWARDED_MAX && !self.is_appended(key) {
             self.forwarded.insert(key, (proposer, envelope.clone()));
@@ -893,17 +892,7 @@ mod tests {
                 let (from, message) = (OTHER, Message::Forward(Forward { envelope }));
                 step(&mut control, 0, Input::Received { from, message });
             }
-            let out = commit(&mut control, 1, &envelope(1));
-            let [
-                Output::Send {
-                    message: Message::Answer(answer),
-                    ..
-                },
-            ] = &out[..]
-            else {
-                panic!("{out:?}");
-            };
-            assert_eq!(answer.outcome, Err(Refused::Superseded));
+            assert_eq!(commit(&mut control, 1, &envelope(1)), []);
         }
     }
 

@@ -282,20 +282,14 @@ impl Peer {
         self.lock().traffic.session.plain_bytes_max()
     }
 
-    /// The session whose messages earn credit when the host takes them. Those of an earlier one do
-    /// not: each lost session would leave a slow host with another window of messages for good.
+    /// The session whose messages come into the inbox now.
     pub(crate) fn delivering(&self) -> SessionGeneration {
         SessionGeneration(self.delivering.load(Ordering::Relaxed))
     }
 
     /// Messages of this session follow. The caller holds the lock.
     pub(crate) fn set_delivering(&self, generation: SessionGeneration) {
-        if self.delivering() != generation {
-            self.delivering.store(generation.0, Ordering::Relaxed);
-            for taken in &self.taken {
-                taken.0.store(0, Ordering::Relaxed);
-            }
-        }
+        self.delivering.store(generation.0, Ordering::Relaxed);
     }
 
     /// The host has taken a message or a request.
