@@ -11,6 +11,8 @@
 //! * While no standby has everything, the set in the log is empty, and only this node may be the
 //!   primary again. PostgreSQL waits for standbys already, and the log names them once one of them
 //!   has caught up.
+//! * PostgreSQL never waits for a standby that may be ahead of it on another timeline. It would
+//!   take that position for an acknowledgement of all commits before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -57,8 +59,6 @@ struct Waiting {
     /// Ends once PostgreSQL waits at all, for certain.
     in_force: Option<JoinHandle<()>>,
     last_seen: BTreeMap<NodeId, Instant>,
-    /// PostgreSQL, and perhaps the log, may have fewer than `synchronous`.
-    is_shrinking: bool,
 }
 
 /// Whether a holder of the role may be the primary.
@@ -168,7 +168,7 @@ impl Node {
         if !self.server.has_data() {
             self.server.initialise().await?;
         }
-        self.server.set(None, &synchronous).await?;
+        self.wait_for(&synchronous).await?;
         let (node, epoch) = (self.me, held.epoch());
         let promoted = Decision::Promoted(node, epoch, logged.clone());
         self.decide(epoch, promoted).await?;
@@ -205,7 +205,6 @@ impl Node {
             // It has had names since it started as a standby.
             in_force: None,
             last_seen: BTreeMap::new(),
-            is_shrinking: false,
         };
         tokio::select! {
             end = self.supervise(held, waiting) => end,
@@ -280,7 +279,10 @@ impl Node {
         }
         if last.is_some() {
             // What a node had that has lost its disk is as unknown as if it did not answer.
-            answers.retain(|node, it| it.position.is_some() && !it.is_replaced(*node, &decided));
+            answers.retain(|node, it| {
+                let is_its_own = it.is_standby || Some(*node) == last;
+                it.position.is_some() && is_its_own && !it.is_replaced(*node, &decided)
+            });
         }
         let missing = needed.iter().filter(|it| !answers.contains_key(it));
         let missing: Vec<String> = missing.map(NodeId::to_string).collect();
@@ -291,22 +293,25 @@ impl Node {
         if let Some(last) = last.filter(|last| needed.contains(last)) {
             return Ok(Verdict::HandOver(last));
         }
+        // Any other may be on a timeline that was abandoned by `failover --accept-loss`.
+        let may_succeed =
+            |node: &NodeId| is_asynchronous || last.is_none() || decided.synchronous.contains(node);
+        let best = standbys(&answers).into_iter().filter(may_succeed);
+        let best = best.max_by_key(|it| (answers[it].position, answers[it].priority));
+        let hand_over_or_wait = |why| Ok(best.map_or(Verdict::Wait(why), Verdict::HandOver));
         // What it still gets from an old primary would be missing in what the others are asked for.
         let own = match self.fenced(epoch).await {
             Ok(own) if own.is_replaced(self.me, &decided) => {
-                let best = standbys(&answers)
-                    .into_iter()
-                    .max_by_key(|it| answers[it].position);
-                let why = || Verdict::Wait(format!("it {NOT_INTACT}"));
-                return Ok(best.map_or_else(why, Verdict::HandOver));
+                return hand_over_or_wait(format!("it {NOT_INTACT}"));
+            }
+            Ok(_) if !has_all && !may_succeed(&self.me) => {
+                return hand_over_or_wait("no synchronous standby may be promoted".into());
             }
             Ok(own) => own,
             Err(error) => {
                 // Nobody else can be the primary before it is known what this node has.
                 let has_more = decided.synchronous.is_empty() && !is_asynchronous;
                 let is_needed = has_more || decided.synchronous.contains(&self.me);
-                let standbys = standbys(&answers).into_iter();
-                let best = standbys.max_by_key(|it| answers[it].position);
                 return Ok(match best.filter(|_| !is_needed) {
                     Some(best) => Verdict::HandOver(best),
                     None => Verdict::Wait(error.to_string()),
@@ -315,13 +320,10 @@ impl Node {
         };
         let (verdict, lag) = if has_all {
             // The standbys from before can still replace it, in case that it does not start.
-            let synchronous = &decided.synchronous | &standbys(&answers);
-            let logged = match decided.synchronous.is_empty() {
-                true => BTreeSet::new(),
-                false => synchronous.clone(),
-            };
-            (Verdict::Promote(synchronous, logged), 0)
+            let synchronous = decided.synchronous.clone();
+            (Verdict::Promote(synchronous.clone(), synchronous), 0)
         } else {
+            answers.retain(|node, it| may_succeed(node) || it.position <= own.position);
             let statuses = self.statuses().await;
             let end = statuses.iter().find(|it| Some(it.node) == last);
             let end = end.map_or(0, |it| it.position);
@@ -347,12 +349,7 @@ impl Node {
                 "it lacks {lag} bytes of the last primary"
             )));
         }
-        let is_strict = self.config.synchronous == Synchronous::Strict;
-        let synchronous = match is_strict && standbys.is_empty() {
-            true => others,
-            false => standbys,
-        };
-        Ok(Verdict::Promote(synchronous, logged))
+        Ok(Verdict::Promote(standbys, logged))
     }
 
     /// How much the others have, once those needed have answered or nobody else will.
@@ -516,7 +513,6 @@ impl Node {
             logged,
             in_force,
             last_seen,
-            is_shrinking,
         } = waiting;
         let server = self.server.inspect().await?;
         self.change(|it| it.update(&server));
@@ -536,26 +532,33 @@ impl Node {
                 "no standby can replace this primary, because commits may not wait for any: \
                  synchronous_standby_names is set elsewhere; pg_settings shows where"
             );
-            self.log(epoch, logged, &BTreeSet::new()).await?;
+            self.log(epoch, logged, &BTreeSet::new()).await;
             *in_force = Some(self.until_in_force());
         }
-        let (mut fit, now) = (BTreeSet::new(), Instant::now());
         let alive = self.manager.get_alive_members().await?;
         let streaming = self.server.standbys_at(0).await?;
-        for it in self.statuses().await {
+        let mut up = self.statuses().await;
+        up.retain(|it| {
             let is_there = alive.iter().any(|member| member.node == it.node);
-            if is_there && it.tags.priority() > 0 && streaming.contains(&it.node.to_string()) {
-                fit.insert(it.node);
-            }
+            is_there && streaming.contains(&it.node.to_string())
+        });
+        // A standby that may not be promoted is still better than commits that hang.
+        let is_strict = self.config.synchronous == Synchronous::Strict;
+        if !is_strict || up.iter().any(|it| it.tags.priority() > 0) {
+            up.retain(|it| it.tags.priority() > 0);
         }
+        let (fit, now) = (
+            BTreeSet::from_iter(up.iter().map(|it| it.node)),
+            Instant::now(),
+        );
         last_seen.extend(fit.iter().map(|node| (*node, now)));
         if !fit.is_subset(synchronous) {
             let more = &*synchronous | &fit;
             if !logged.is_empty() {
-                self.log(epoch, logged, &more).await?;
+                self.log(epoch, logged, &more).await;
             }
             self.server.set(None, &more).await?;
-            if synchronous.is_empty() {
+            if synchronous.is_empty() && !is_strict {
                 *in_force = Some(self.until_in_force());
             }
             *synchronous = more;
@@ -566,29 +569,20 @@ impl Node {
             sleep(POLL_INTERVAL).await;
             let there = self.server.standbys_at(position).await?;
             if synchronous.iter().any(|it| there.contains(&it.to_string())) {
-                self.log(epoch, logged, synchronous).await?;
+                self.log(epoch, logged, synchronous).await;
             }
         }
         let is_here = |it: &NodeId| now - *last_seen.entry(*it).or_insert(now) < ABSENCE;
         let left: BTreeSet<NodeId> = synchronous.iter().copied().filter(is_here).collect();
-        if left == *synchronous || left.is_empty() && self.config.synchronous == Synchronous::Strict
-        {
-            if *is_shrinking {
-                // The standby is back before the others have caught up.
-                if !logged.is_empty() {
-                    self.log(epoch, logged, synchronous).await?;
-                }
-                self.server.set(None, synchronous).await?;
-                *is_shrinking = false;
-            }
-            return Ok(());
+        if left == *synchronous || left.is_empty() && is_strict {
+            // An attempt to shrink the set may have ended halfway.
+            return self.wait_for(synchronous).await;
         }
-        *is_shrinking = true;
         let names: Vec<String> = left.iter().map(NodeId::to_string).collect();
         eprintln!("commits wait for these standbys: {}", names.join(", "));
         if left.is_empty() {
             // From now on only this node has everything.
-            self.log(epoch, logged, &left).await?;
+            self.log(epoch, logged, &left).await;
             self.server.set(None, &left).await?;
         } else {
             self.server.set(None, &left).await?;
@@ -609,11 +603,19 @@ impl Node {
             };
             caught_up?;
             if !logged.is_empty() {
-                self.log(epoch, logged, &left).await?;
+                self.log(epoch, logged, &left).await;
             }
         }
-        (*synchronous, *is_shrinking) = (left, false);
+        *synchronous = left;
         Ok(())
+    }
+
+    /// Has commits wait for any of these. With none, those of a strict primary wait for ever.
+    async fn wait_for(&self, standbys: &BTreeSet<NodeId>) -> Result<(), Failure> {
+        let blocks = standbys.is_empty() && self.config.synchronous == Synchronous::Strict;
+        let nobody = BTreeSet::from([self.me]);
+        let names = if blocks { &nobody } else { standbys };
+        self.server.set(None, names).await
     }
 
     /// Ends once each commit waits for a standby, after there were none to wait for.
@@ -630,17 +632,17 @@ impl Node {
         })
     }
 
-    /// Has the cluster know which standbys have everything, one or the other.
-    async fn log(
-        &self,
-        epoch: Epoch,
-        logged: &mut BTreeSet<NodeId>,
-        nodes: &BTreeSet<NodeId>,
-    ) -> Result<(), Failure> {
-        let decision = Decision::Synchronous(nodes.clone());
-        self.decide(epoch, decision).await?;
+    /// Has the cluster know which standbys have everything, one or the other. An attempt that fails
+    /// may still take effect, so this returns only when one has succeeded.
+    async fn log(&self, epoch: Epoch, logged: &mut BTreeSet<NodeId>, nodes: &BTreeSet<NodeId>) {
+        while let Err(error) = self
+            .decide(epoch, Decision::Synchronous(nodes.clone()))
+            .await
+        {
+            eprintln!("{error}");
+            sleep(TICK).await;
+        }
         logged.clone_from(nodes);
-        Ok(())
     }
 }
 
@@ -659,7 +661,7 @@ fn compare_positions(
     needed: &BTreeSet<NodeId>,
     is_first: bool,
 ) -> Verdict {
-    let standbys = standbys(answers);
+    let mut standbys = standbys(answers);
     // An earlier primary may have gone on for a moment after the promotion of the next one.
     let own = own.position.filter(|_| is_first || own.is_standby);
     let best = answers
@@ -679,6 +681,8 @@ fn compare_positions(
             "{node} has more of the data, and may not be promoted"
         ));
     }
+    let bytes = |position: Option<(u64, u64)>| position.map(|(_, bytes)| bytes);
+    standbys.retain(|it| bytes(answers[it].position) <= bytes(own));
     // Any standby may acknowledge the next commit, also one that lacks something now.
     let logged = match standbys.iter().any(|it| answers[it].position >= own) {
         true => standbys.clone(),
@@ -717,6 +721,13 @@ mod tests {
         let answers = BTreeMap::from([(NodeId(3), standby(1, 480))]);
         let verdict = compare_positions(standby(1, 500), &answers, &BTreeSet::new(), false);
         assert!(matches!(verdict, Verdict::Promote(_, logged) if logged.is_empty()));
+    }
+
+    #[test]
+    fn commits_do_not_wait_for_a_standby_that_is_ahead_on_an_old_timeline() {
+        let answers = BTreeMap::from([(NodeId(3), standby(1, 900)), (NodeId(4), standby(1, 400))]);
+        let verdict = compare_positions(standby(2, 500), &answers, &BTreeSet::new(), false);
+        assert!(matches!(verdict, Verdict::Promote(names, _) if names == [NodeId(4)].into()));
     }
 
     #[test]
