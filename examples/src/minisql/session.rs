@@ -9,8 +9,8 @@ use pgwire::api::Type;
 use quorate_tokio::Error;
 use serde::{Deserialize, Serialize};
 use sqlparser::ast::{
-    CastKind, CloseCursor, CreateTable, DataType, DollarQuotedString, Expr, FetchDirection, Ident,
-    ObjectType, Reset, Set, Statement as Parsed, visit_expressions_mut,
+    self, CastKind, CloseCursor, CreateTable, DataType, DollarQuotedString, Expr, FetchDirection,
+    Ident, ObjectType, Reset, Set, Statement as Parsed, visit_expressions_mut,
 };
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
@@ -156,26 +156,40 @@ fn parse_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<Parsed>, SqlError>
     // The parser stops without an error at `END`.
     parser.expect_token(&Token::EOF).map_err(syntax)?;
     let _all = visit_expressions_mut(&mut parsed, |it| {
-        if let Expr::Cast {
-            kind,
-            expr,
-            data_type: to,
-            ..
-        } = it
-            && *kind == CastKind::DoubleColon
-        {
-            // SQLite has few types: as a number, a date would be its year.
-            match type_of(Some(&to.to_string())) {
-                Type::INT8 | Type::FLOAT8 => {
-                    *kind = CastKind::Cast;
-                    *it = Expr::Nested(Box::new(it.clone()));
-                }
-                _ => *it = Expr::clone(expr),
-            }
-        }
+        translate_cast(it);
         ControlFlow::<()>::Continue(())
     });
     Ok(parsed)
+}
+
+/// SQLite has few types, and casts to all others as to a number: a date would be its year.
+fn translate_cast(cast: &mut Expr) {
+    let Expr::Cast {
+        kind,
+        expr,
+        data_type: to,
+        ..
+    } = cast
+    else {
+        return;
+    };
+    let name = to.to_string().to_uppercase();
+    let is_any = |words: &[&str]| words.iter().any(|word| name.contains(word));
+    if is_any(&["NUMERIC", "DECIMAL"]) && !is_any(&["["]) {
+        *to = DataType::Real;
+    }
+    let is_operator = std::mem::replace(kind, CastKind::Cast) == CastKind::DoubleColon;
+    let is_constant = matches!(**expr, Expr::Value(_));
+    let constant = is_constant.then(|| expr.to_string().to_lowercase());
+    let truth = |it| Expr::value(ast::Value::Boolean(it));
+    *cast = match (type_of(Some(&to.to_string())), constant.as_deref()) {
+        (Type::INT8 | Type::FLOAT8, _) => Expr::Nested(Box::new(cast.clone())),
+        (Type::BOOL, Some("'t'" | "'true'" | "'yes'" | "'on'" | "'1'")) => truth(true),
+        (Type::BOOL, Some("'f'" | "'false'" | "'no'" | "'off'" | "'0'")) => truth(false),
+        _ if is_operator => Expr::clone(expr),
+        _ if is_any(&["CHAR", "TEXT", "BLOB", "BOOL"]) => return,
+        _ => Expr::Nested(expr.clone()),
+    };
 }
 
 impl Session {
@@ -199,8 +213,8 @@ impl Session {
         }
     }
 
-    /// Does what the statements of a text say: all or none, unless they begin or end transactions
-    /// themselves, or create or drop tables.
+    /// Does what the statements of a text say: all or none of those between two ends of
+    /// transactions, unless the text creates or drops tables.
     pub(crate) async fn execute_all(
         &mut self,
         sql: &str,
@@ -212,20 +226,20 @@ impl Session {
             return Ok(vec![Done::Rows(Answer::default())]);
         }
         let statements = parse(sql)?;
-        let is_one = self.transaction.is_none() && statements.len() > 1;
-        let is_one = is_one && statements.iter().all(fits_in_transaction);
-        if is_one {
-            self.transaction = Some(Transaction::default());
-        }
-        let mut all = Vec::new();
+        let are_grouped = statements.len() > 1 && !statements.iter().any(changes_tables);
+        let (mut all, mut is_implicit) = (Vec::new(), false);
         for statement in statements {
+            if are_grouped && self.transaction.is_none() {
+                (self.transaction, is_implicit) = (Some(Transaction::default()), true);
+            }
+            is_implicit &= !matches!(statement, Parsed::StartTransaction { .. });
             let done = self.execute(statement, parameters.to_vec()).await;
-            if is_one && done.is_err() {
+            if is_implicit && done.is_err() {
                 self.transaction = None;
             }
             all.push(done?);
         }
-        if is_one {
+        if is_implicit {
             self.commit().await?;
         }
         Ok(all)
@@ -248,8 +262,7 @@ impl Session {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has hundreds")]
     async fn dispatch(&mut self, parsed: Parsed, parameters: Vec<Value>) -> Result<Done, SqlError> {
         let command = |name: &str| Ok(Done::Command(name.to_owned(), None));
-        let changes_tables = matches!(parsed, Parsed::CreateTable(_) | Parsed::Drop { .. });
-        if changes_tables && self.transaction.is_some() {
+        if changes_tables(&parsed) && self.transaction.is_some() {
             let message = "tables are created and dropped outside of transactions";
             return Err(SqlError::new("25001", message));
         }
@@ -465,9 +478,13 @@ impl Session {
         let page = format!("SELECT * FROM ({query}) AS page LIMIT {limit} OFFSET {at}");
         let done = self.run(page, Vec::new()).await?;
         if let Done::Rows(answer) = &done {
-            let at = at + answer.rows.len() as u64;
-            self.state.cursors.insert(name.to_owned(), (query, at));
-            self.save("FETCH").await?;
+            let next = (query.clone(), at + answer.rows.len() as u64);
+            self.state.cursors.insert(name.to_owned(), next);
+            if let Err(error) = self.save("FETCH").await {
+                // The client does not get these rows.
+                self.state.cursors.insert(name.to_owned(), (query, at));
+                return Err(error);
+            }
         }
         Ok(done)
     }
@@ -491,7 +508,12 @@ impl Session {
         let state = encode(&self.state);
         let saved = self.saved().await?;
         let next = saved.next_sequence();
-        saved.save(next, state, []).await.map_err(lost)?;
+        let done = saved.save(next, state, []).await;
+        if let Err(Error::SessionLost { .. }) = done {
+            // The state is still here, and the next change saves it in another session.
+            self.saved = None;
+        }
+        done.map_err(lost)?;
         Ok(Done::Command(command.to_owned(), None))
     }
 
@@ -537,15 +559,8 @@ pub(crate) fn is_about_rows(statement: &Parsed) -> bool {
     )
 }
 
-fn fits_in_transaction(statement: &Parsed) -> bool {
-    !matches!(
-        statement,
-        Parsed::StartTransaction { .. }
-            | Parsed::Commit { .. }
-            | Parsed::Rollback { .. }
-            | Parsed::CreateTable(_)
-            | Parsed::Drop { .. }
-    )
+fn changes_tables(statement: &Parsed) -> bool {
+    matches!(statement, Parsed::CreateTable(_) | Parsed::Drop { .. })
 }
 
 /// Whether the copies can keep a table. `sql` is as the parser prints it.
@@ -681,6 +696,22 @@ mod tests {
             parsed[0].to_string(),
             "SELECT (CAST(a AS FLOAT)) / b FROM t"
         );
+    }
+
+    #[test]
+    fn casts_give_what_postgresql_gives() {
+        for condition in [
+            "CAST('2024-03-05' AS date) = '2024-03-05'",
+            "101::numeric / 2 = 50.5",
+            "'TRUE'::boolean AND NOT CAST('off' AS boolean)",
+            "CAST(1 + 1 AS text) = '2'",
+            "NOT CAST(true OR true AS boolean) IS NULL",
+        ] {
+            let sql = parse(&format!("SELECT {condition}")).unwrap()[0].to_string();
+            let parameters = Vec::new();
+            let answer = run_alone(&Statement { sql, parameters }).unwrap();
+            assert_eq!(answer.rows, [[Value::Integer(1)]], "{condition}");
+        }
     }
 
     #[test]

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use quorate_tokio::id::Epoch;
 use quorate_tokio::{NodeId, TransactionId};
-use rusqlite::backup::Backup;
+use rusqlite::backup::{Backup, Progress};
 use rusqlite::config::DbConfig;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, MAIN_DB, OptionalExtension, params};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 
@@ -226,17 +226,20 @@ impl Table {
         Ok(())
     }
 
-    /// The whole file. The caller keeps the table quiet.
+    /// A whole file with what this copy holds. The caller keeps the table quiet.
+    ///
+    /// Only SQLite may open the file in use: closing any descriptor of it ends all of this
+    /// process's locks on it, and the next program that reads it would delete its log.
     pub(crate) fn bytes(&self) -> Result<Vec<u8>, SqlError> {
         block_in_place(|| {
             let database = lock(&self.database);
-            let is_busy =
-                database.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |it| it.get(0))?;
-            if is_busy {
-                return Err(SqlError::new(LOCKED, "another program reads the file"));
-            }
-            let file = database.path().unwrap_or_default();
-            fs::read(file).map_err(|error| SqlError::new("58030", error))
+            let file = format!("{}-sent", database.path().unwrap_or_default());
+            let _none_was_left = fs::remove_file(&file);
+            let copied = database.backup(MAIN_DB, &file, None::<fn(Progress)>);
+            let bytes = fs::read(&file);
+            let _none_was_made = fs::remove_file(&file);
+            copied?;
+            bytes.map_err(|error| SqlError::new("58030", error))
         })
     }
 
@@ -452,18 +455,19 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn file_that_lacks_commits_is_not_sent() {
+    async fn file_that_is_sent_has_all_commits_while_another_program_reads() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("1.db");
         let table = Table::open(&file).unwrap();
-        lock(&table.database)
-            .execute_batch("PRAGMA busy_timeout = 0")
-            .unwrap();
         let reader = Connection::open(&file).unwrap();
         reader
             .execute_batch("BEGIN; SELECT * FROM minisql_epoch")
             .unwrap();
         table.create("t", "CREATE TABLE t (a)").unwrap();
-        assert!(table.bytes().is_err());
+        let sent = directory.path().join("sent");
+        fs::write(&sent, table.bytes().unwrap()).unwrap();
+        let other = Table::open(&directory.path().join("2.db")).unwrap();
+        other.restore(&sent).unwrap();
+        lock(&other.database).execute_batch("DROP TABLE t").unwrap();
     }
 }
