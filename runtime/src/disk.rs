@@ -333,12 +333,12 @@ impl<S: Runtime> FileDisk<S> {
     }
 
     /// Waits until there is a file for the next segment. The usual reason why there is none is that
-    /// the process has no file descriptor left. A log that is only being created fails instead.
+    /// the process has no file descriptor left. A log that is being created waits only for that.
     async fn open_next(&self) -> io::Result<()> {
         let mut is_reported = false;
-        let open = |files: &mut Files| match files.last {
-            Some(_) => Ok(files.open_next()),
-            None => files.open_next().map(Ok),
+        let open = |files: &mut Files| match files.open_next() {
+            Err(error) if files.last.is_none() && !lacks_descriptor(&error) => Err(error),
+            opened => Ok(opened),
         };
         while let Err(error) = self.with_files(open).await? {
             if !is_reported {
@@ -614,6 +614,11 @@ impl Files {
             }
         }
     }
+}
+
+/// Whether this is `ENFILE` or `EMFILE`, which have no `ErrorKind`.
+fn lacks_descriptor(error: &io::Error) -> bool {
+    cfg!(unix) && matches!(error.raw_os_error(), Some(23 | 24))
 }
 
 fn options() -> OpenOptions {
