@@ -190,7 +190,7 @@ impl Membership {
             // The answer to an indirect probe, a late one, or that of a suspect probed again.
             self.learn_incarnation(now, from, from, ack.incarnation);
             self.send_relayed_ack(number, ack.incarnation);
-            // The target lived after its probe began, whose ping was lost with a connection.
+            // An answer to a later ping ends the probe too: its own ping may have been lost.
             let is_moot =
                 |it: &mut Probe| it.target == from && it.number < number && !it.is_refused;
             if self.prober.outstanding.take_if(is_moot).is_some() {

@@ -293,7 +293,7 @@ impl Node {
         if let Some(last) = last.filter(|last| needed.contains(last)) {
             return Ok(Verdict::HandOver(last));
         }
-        // Any other may be on a timeline that was abandoned by `failover --accept-loss`.
+        // A standby outside the synchronous set may be on a timeline that `--accept-loss` ended.
         let may_succeed =
             |node: &NodeId| is_asynchronous || last.is_none() || decided.synchronous.contains(node);
         let best = standbys(&answers).into_iter().filter(may_succeed);

@@ -316,6 +316,7 @@ fn open<S: Runtime>(
         external @ (Holder::Operator(_) | Holder::Client(_)) => {
             let peer = context.external_peer(external);
             // The client may not have given up its last session yet, and must not resume it.
+            // The shift leaves room for the further sessions of one connection.
             peer.lock().traffic.session.begin_after(id.0 << 16);
             peer
         }

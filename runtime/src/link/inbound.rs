@@ -115,7 +115,8 @@ impl PeerState {
         received.reserved.clear();
         let untaken = received.delivered.drain(..).map(ConnectionEvent::Untaken);
         received.events.extend(untaken);
-        // At once: the connection may end before its task gets to them, and the session goes on.
+        // The credit of refused requests goes back here, because the connection's task may end
+        // before it refuses them, while the session goes on.
         for event in &received.events {
             if let ConnectionEvent::Untaken(it) = event {
                 self.traffic.session.consume(now, it.priority, it.cost());
