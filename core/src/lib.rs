@@ -49,7 +49,7 @@
 //! [`transaction::Transactions`] and [`sessions::Sessions`], which exchange messages of their own.
 //! [`balance::Snapshot`] is a routing table that any thread can read.
 //!
-//! Modules are arranged in layers and import only lower ones; `tests/tidy.rs` checks that.
+//! Modules are arranged in layers; `tests/tidy.rs` checks what each may import.
 
 #![no_std]
 #![forbid(unsafe_code)]

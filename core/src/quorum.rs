@@ -99,8 +99,8 @@ pub enum Shortfall {
     },
 }
 
-/// Judges the live nodes: what is missing, nothing for a quorum. Who lives is a hint; whether a
-/// leader has a majority behind it is known to consensus alone.
+/// What the live nodes lack for a quorum; empty if they have one. Liveness is a hint: only Raft
+/// knows whether a leader has a majority.
 #[must_use]
 pub fn shortfalls(
     policy: &Policy,

@@ -315,8 +315,7 @@ impl<S: Runtime> Client<S> {
     /// node cannot execute it. [`Error::Timeout`] after 30 s. A `Command::Leave` can take longer
     /// than that and goes on: ask again to wait for it.
     pub async fn ask(&self, command: Command) -> Result<Answer, Error> {
-        let mut body = Vec::new();
-        codec::encode(&command, &mut body);
+        let body = codec::to_vec(&command);
         let reply = self.exchange(TO_NODE, &body, ANSWER_TIMEOUT).await?;
         let result = codec::decode::<Result<Answer, Refusal>>(&reply);
         Ok(result.map_err(|_malformed| Error::WrongAnswer)??)

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use quorate_core::id::{ClusterId, Incarnation, NodeId, Peer};
 use quorate_core::level::LevelRange;
 use quorate_core::membership::{
-    self, Gossip, Input, JoinReply, Lifeguard, LocalMember, MemberEvent, Membership, Message,
-    Output, Ping, State, UPDATES_MAX, Update,
+    self, Gossip, Input, JoinReply, Lifeguard, Member, MemberEvent, Membership, Message, Output,
+    Ping, State, UPDATES_MAX, Update,
 };
 use quorate_core::node::Config;
 use quorate_core::seed::{Seed, Stream};
@@ -132,8 +132,10 @@ impl Machine for Ours {
     const NAME: &'static str = "quorate";
 
     fn new(node: Node, setup: &Setup) -> Ours {
-        let me = LocalMember {
+        let me = Member {
             node: node_id(node),
+            incarnation: Incarnation::of_boot(1),
+            state: State::Alive,
             address: address(node),
             zone: None,
             is_witness: false,
@@ -143,7 +145,7 @@ impl Machine for Ours {
             .part(node as u64)
             .stream(Stream::Membership);
         let config = config(setup.detector);
-        let machine = Membership::new(config, me, Incarnation::of_boot(1), random);
+        let machine = Membership::new(config, me, random);
         Ours {
             machine,
             live: 1,

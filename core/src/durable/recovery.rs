@@ -103,7 +103,5 @@ fn encode(generation: Generation, request: RequestId, command: Command) -> Paylo
         request,
         command,
     };
-    let mut data = Vec::new();
-    codec::encode(&envelope, &mut data);
-    Payload::from(data)
+    Payload::from(codec::to_vec(&envelope))
 }

@@ -35,8 +35,7 @@ pub enum SnapshotError {
 /// Encodes a state.
 #[must_use]
 pub fn encode(state: &State) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    codec::encode(&(FORMAT, state.applied()), &mut bytes);
+    let mut bytes = codec::to_vec(&(FORMAT, state.applied()));
     for item in state.items() {
         let at = bytes.len();
         // The length is known once the item is encoded.

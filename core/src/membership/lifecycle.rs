@@ -129,6 +129,6 @@ impl Membership {
         };
         self.suspicions.postpone(now, true);
         self.flap_damping.clear();
-        self.become_alive_above(self.incarnation);
+        self.become_alive_above(self.me.incarnation);
     }
 }

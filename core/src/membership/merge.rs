@@ -418,9 +418,9 @@ impl Membership {
     fn on_update_about_me(&mut self, now: Time, from: NodeId, update: &Update) -> bool {
         if !self.is_plausible_incarnation(now, from, update, self.table.known(update.node)) {
             self.report(from, PeerFault::IncarnationLeap);
-            return update.incarnation > self.incarnation;
+            return update.incarnation > self.me.incarnation;
         }
-        let is_later_boot = update.incarnation.boot() > self.incarnation.boot();
+        let is_later_boot = update.incarnation.boot() > self.me.incarnation.boot();
         let last_report = self.later_boot_reports.get(&from).filter(|_| is_later_boot);
         if last_report.is_some_and(|at| now.since(*at) < self.config.probe_timeout) {
             // The sender repeats its belief in reply to each correction.
@@ -432,14 +432,14 @@ impl Membership {
         if update.state == State::Alive {
             // An incarnation that this node has forgotten: without a higher one its updates
             // would be ignored.
-            if update.incarnation > self.incarnation {
+            if update.incarnation > self.me.incarnation {
                 self.refute(update);
             }
             return false;
         }
         if update.state == State::Dead && mutant!(BelievesOwnDeath) {
             self.set_own_state(State::Dead);
-        } else if update.incarnation >= self.incarnation {
+        } else if update.incarnation >= self.me.incarnation {
             self.on_accused(now, from, update);
         }
         // While flap damping lasts there is nothing to correct.
@@ -495,17 +495,17 @@ impl Membership {
         self.become_alive_above(accusation.incarnation);
         self.note(Notice::Refuting {
             accuser: accusation.evidence.as_ref().map(|it| it.accuser),
-            incarnation: self.incarnation,
+            incarnation: self.me.incarnation,
         });
     }
 
     /// Takes an incarnation above `accusation` and disseminates it.
     pub(super) fn become_alive_above(&mut self, accusation: Incarnation) {
         if !mutant!(RefutesWithoutRising) {
-            let boot = self.incarnation.max(accusation).boot();
-            let above = self.incarnation.above(accusation);
+            let boot = self.me.incarnation.max(accusation).boot();
+            let above = self.me.incarnation.above(accusation);
             // The next boot would be another process to all members.
-            self.incarnation = match above.boot() == boot {
+            self.me.incarnation = match above.boot() == boot {
                 true => above,
                 false => Incarnation::of_boot(boot),
             };
@@ -516,8 +516,8 @@ impl Membership {
 
     /// Writes this node's own entry.
     pub(super) fn set_own_state(&mut self, state: State) {
-        let member = self.me.member(self.incarnation, state);
-        self.table.set(member, None);
+        self.me.state = state;
+        self.table.set(self.me.clone(), None);
     }
 }
 

@@ -85,35 +85,6 @@ use crate::time::{Deadline, Time, Timer, Timers, Wake};
 /// remember.
 pub const MEMBERS_MAX: usize = 16_384;
 
-/// What this node announces about itself.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct LocalMember {
-    /// The id in its certificate.
-    pub node: NodeId,
-    /// Where the others reach it.
-    pub address: SocketAddr,
-    /// Its failure domain.
-    pub zone: Option<Zone>,
-    /// It votes without holding data of the application.
-    pub is_witness: bool,
-    /// Which feature levels its build knows.
-    pub levels: LevelRange,
-}
-
-impl LocalMember {
-    fn member(&self, incarnation: Incarnation, state: State) -> Member {
-        Member {
-            node: self.node,
-            incarnation,
-            state,
-            address: self.address,
-            zone: self.zone.clone(),
-            is_witness: self.is_witness,
-            levels: self.levels,
-        }
-    }
-}
-
 /// A member as this node believes it to be.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
@@ -137,10 +108,8 @@ impl Member {
     /// The boot of this member.
     #[must_use]
     pub fn peer(&self) -> Peer {
-        Peer {
-            node: self.node,
-            boot: self.incarnation.boot(),
-        }
+        let (node, boot) = (self.node, self.incarnation.boot());
+        Peer { node, boot }
     }
 }
 
@@ -313,8 +282,8 @@ metrics! {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Membership {
     config: Config,
-    me: LocalMember,
-    incarnation: Incarnation,
+    /// What this node announces about itself.
+    me: Member,
     random: Random,
     stats: Stats,
     lifecycle: Lifecycle,
@@ -365,18 +334,13 @@ pub struct Membership {
 impl Membership {
     /// A machine that knows only itself and waits for [`Input::Started`].
     #[must_use]
-    pub fn new(
-        config: Config,
-        me: LocalMember,
-        incarnation: Incarnation,
-        random: Random,
-    ) -> Membership {
-        let table = Table::new(me.member(incarnation, State::Alive), config.tombstones_max);
+    pub fn new(config: Config, me: Member, random: Random) -> Membership {
+        let table = Table::new(me.clone(), config.tombstones_max);
+        let prober = Prober::new(me.incarnation);
         let health = LocalHealth::new(config.lifeguard.health_max);
         Membership {
             config,
             me,
-            incarnation,
             random,
             stats: Stats::default(),
             lifecycle: Lifecycle::Waiting,
@@ -384,7 +348,7 @@ impl Membership {
             table,
             queue: RetransmitQueue::default(),
             gossip_timer: Timer::stopped(),
-            prober: Prober::new(incarnation),
+            prober,
             relays: Relays::default(),
             suspicions: Suspicions::default(),
             health,
@@ -530,7 +494,7 @@ impl Membership {
     /// This node's current incarnation.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
-        self.incarnation
+        self.me.incarnation
     }
 
     /// The local health score (Lifeguard); 0 is healthy.

@@ -455,7 +455,7 @@ impl Membership {
         let ack = Ack {
             probe,
             alive: self.me.node,
-            incarnation: self.incarnation,
+            incarnation: self.me.incarnation,
             fingerprint: self.table.merkle_tree().root(),
             updates,
         };

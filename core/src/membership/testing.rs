@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddr};
 
-use super::{Config, Evidence, Input, LocalMember, Member, MemberEvent, Membership, State};
+use super::{Config, Evidence, Input, Member, MemberEvent, Membership, State};
 use crate::id::{Incarnation, NodeId, Peer};
 use crate::level::LevelRange;
 use crate::seed::{Seed, Stream};
@@ -46,15 +46,8 @@ fn evidence() -> Evidence {
 
 /// The member list of a node that knows no other.
 pub(crate) fn alone(peer: Peer) -> Membership {
-    let me = LocalMember {
-        node: peer.node,
-        address: address(peer.node.0),
-        zone: None,
-        is_witness: false,
-        levels: LevelRange::OURS,
-    };
     let random = Seed::from_number(1).stream(Stream::Membership);
-    Membership::new(Config::LAN, me, Incarnation::of_boot(peer.boot), random)
+    Membership::new(Config::LAN, member(peer, State::Alive), random)
 }
 
 /// Changes the list of node `me` as an event about another node says.

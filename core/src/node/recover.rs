@@ -127,16 +127,17 @@ fn begin_log(config: &Config, past: &mut raft::Recovered, seed: &Seed) -> Option
 }
 
 fn begin_membership(me: Peer, config: &Config, seed: &Seed) -> Membership {
-    let myself = membership::LocalMember {
+    let myself = membership::Member {
         node: me.node,
+        incarnation: Incarnation::of_boot(me.boot),
+        state: membership::State::Alive,
         address: config.address,
         zone: config.zone.clone(),
         is_witness: config.witness,
         levels: config.levels,
     };
-    let incarnation = Incarnation::of_boot(me.boot);
     let random = seed.stream(Stream::Membership);
-    Membership::new(config.membership.clone(), myself, incarnation, random)
+    Membership::new(config.membership.clone(), myself, random)
 }
 
 fn begin_raft(me: Peer, config: &Config, durable: raft::Recovered, seed: &Seed, now: Time) -> Raft {
@@ -169,7 +170,5 @@ fn bootstrap_entry(config: &Config, seed: &Seed) -> Payload {
             level: config.levels.max,
         },
     };
-    let mut bytes = Vec::new();
-    codec::encode(&envelope, &mut bytes);
-    Payload::from(bytes)
+    Payload::from(codec::to_vec(&envelope))
 }

@@ -225,7 +225,6 @@ impl Link {
         session: &mut Session,
         sink: &mut impl FnMut(Output<'_>),
     ) -> Result<(), CloseReason> {
-        self.stats.frames_received += 1;
         let &Frame { ref header, body } = frame;
         let handled = match header.kind {
             Kind::Hello => return self.on_hello(now, frame, sink),

@@ -40,7 +40,8 @@
 //! | Linux, by `TCP_USER_TIMEOUT` | a connection | TCP retransmits in vain |
 //!
 //! The messages of nodes are not numbered. They wait in a `DatagramQueue` of the link, and are lost
-//! with it.
+//! with it. Without a connection they wait in the outbox of `node/links.rs`, for at most 1 s. Only
+//! their subsystem sends them again.
 //!
 //! # Example
 //!

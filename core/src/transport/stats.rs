@@ -9,8 +9,6 @@ use crate::histogram::Histogram;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Frames received.
-    pub frames_received: u64,
     /// Bytes handed to the socket.
     pub bytes_sent: u64,
     /// Bytes taken from the socket.

@@ -67,6 +67,14 @@ pub fn encode<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
     }
 }
 
+/// Returns the bytes of `value`.
+#[must_use]
+pub fn to_vec<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode(value, &mut bytes);
+    bytes
+}
+
 /// Appends the bytes of a value whose type is the host's, and may have no such encoding.
 ///
 /// # Errors

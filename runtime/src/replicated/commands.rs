@@ -224,8 +224,7 @@ mod tests {
 
     #[test]
     fn reply_above_the_usual_decoding_limit_is_decoded() {
-        let mut all = Vec::new();
-        codec::encode(&"x".repeat(codec::BYTES_MAX), &mut all);
+        let all = codec::to_vec(&"x".repeat(codec::BYTES_MAX));
         let reply = Reply {
             part: 0..all.len(),
             all: all.into(),

@@ -256,8 +256,7 @@ mod tests {
             (|it| Tree::Values([(7, it)].into()), 2),
         ];
         let read = |tree: &Tree| {
-            let mut bytes = Vec::new();
-            codec::encode(tree, &mut bytes);
+            let bytes = codec::to_vec(tree);
             codec::decode(&bytes).ok().map(|Shallow::<Tree>(it)| it)
         };
         for (wrap, levels) in kinds {

@@ -136,9 +136,7 @@ impl Request {
                 done.unwrap_or_else(Outcome::from)
             }
         };
-        let mut bytes = Vec::new();
-        quorate_core::wire::codec::encode(&outcome, &mut bytes);
-        bytes
+        quorate_core::wire::codec::to_vec(&outcome)
     }
 
     async fn answer<S: Runtime>(

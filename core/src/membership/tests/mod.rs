@@ -46,8 +46,10 @@ fn address(node: u64) -> SocketAddr {
 }
 
 fn machine(node: u64, boot: u64) -> Membership {
-    let me = LocalMember {
+    let me = Member {
         node: NodeId(node),
+        incarnation: Incarnation::of_boot(boot),
+        state: State::Alive,
         address: address(node),
         zone: None,
         is_witness: false,
@@ -56,7 +58,7 @@ fn machine(node: u64, boot: u64) -> Membership {
     let random = Seed::from_number(node)
         .part(boot)
         .stream(Stream::Membership);
-    Membership::new(lan(), me, Incarnation::of_boot(boot), random)
+    Membership::new(lan(), me, random)
 }
 
 fn update(node: u64, boot: u64, state: State) -> Update {

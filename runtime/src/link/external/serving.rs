@@ -137,14 +137,10 @@ impl ExternalRequest {
             ExternalRequest::State(request) => return Some(request.serve(context, holder).await),
             ExternalRequest::Page(path) => {
                 let page = http::page(&context, &path).await;
-                let mut body = Vec::new();
-                codec::encode(&page.map(Payload::from), &mut body);
-                return Some(body);
+                return Some(codec::to_vec(&page.map(Payload::from)));
             }
         };
-        let mut body = Vec::new();
-        codec::encode(&result, &mut body);
-        Some(body)
+        Some(codec::to_vec(&result))
     }
 }
 
