@@ -296,7 +296,7 @@ async fn write<S: Runtime>(
             Some(End::Full) => {
                 queue.close();
                 let file = recording_file.path().display();
-                tracing::warn!(%node, %file, "the recording is full and ends; the node goes on");
+                tracing::warn!(%node, %file, "the recording or its disk is full; the node goes on");
                 return;
             }
             Some(End::Stopped | End::Halted | End::Behind | End::TooLong) => return,

@@ -63,7 +63,7 @@ pub enum End {
     Stopped,
     /// The node halted: its disk failed, or its build does not know the feature level in force.
     Halted,
-    /// The recording has reached its greatest length; the node ran on.
+    /// The recording has reached its greatest length, or its disk is almost full; the node ran on.
     Full,
     /// The recorder's disk was too slow; the node ran on.
     Behind,
@@ -76,7 +76,7 @@ impl fmt::Display for End {
         f.write_str(match self {
             End::Stopped => "the node was stopped",
             End::Halted => "the node halted",
-            End::Full => "the recording is full; the node ran on",
+            End::Full => "the recording or its disk is full; the node ran on",
             End::Behind => "the recorder fell behind; the node ran on",
             End::TooLong => "the next event is too long for a recording; the node ran on",
         })

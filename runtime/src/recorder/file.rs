@@ -69,6 +69,8 @@ pub(super) struct Gathered {
 const SUFFIX: &str = ".recording";
 /// Kept free for the frame that says why a recording ends.
 const END_BYTES: u64 = 64;
+/// Left free for the write-ahead log, which may share the disk. At most half of a disk is.
+const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// A recording being written.
 #[derive(Debug)]
@@ -87,6 +89,26 @@ pub(super) fn write_start(file: &mut impl Write, path: &Path, start: &[u8]) -> i
     file.write_all(start).inspect_err(|_| {
         let _the_first_error_counts = std::fs::remove_file(path);
     })
+}
+
+/// Whether `len` more bytes leave space for the write-ahead log: without it, the node halts.
+/// Blocks.
+pub(super) fn leaves_free_space(path: &Path, len: u64) -> bool {
+    size_and_free_space(path).is_none_or(|(size, free)| free >= len + FREE_BYTES_MIN.min(size / 2))
+}
+
+#[cfg(unix)]
+fn size_and_free_space(path: &Path) -> Option<(u64, u64)> {
+    // Some virtual file systems report no size.
+    let disk = rustix::fs::statvfs(path).ok();
+    let disk = disk.filter(|it| it.f_blocks > 0)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+    Some((bytes(disk.f_blocks), bytes(disk.f_bavail)))
+}
+
+#[cfg(not(unix))]
+fn size_and_free_space(_: &Path) -> Option<(u64, u64)> {
+    None
 }
 
 impl RecordingFile {
@@ -111,6 +133,10 @@ impl RecordingFile {
         // A recording holds what registers hold.
         private::create_directory(&recording.directory)?;
         let number = make_room(recording, node)?;
+        if !leaves_free_space(&recording.directory, len) {
+            let message = "the rest of the disk is left to the write-ahead log";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+        }
         let path = recording
             .directory
             .join(format!("n{}-{number:06}{SUFFIX}", node.0));
@@ -134,7 +160,10 @@ impl RecordingFile {
 
     /// Appends the batches that fit; returns the reason if the recording ends here. Blocks.
     pub(super) fn write(&mut self, gathered: &Gathered) -> io::Result<Option<End>> {
-        let room = self.bytes_max.saturating_sub(self.len + END_BYTES);
+        let room = match leaves_free_space(&self.path, gathered.bytes.len() as u64) {
+            true => self.bytes_max.saturating_sub(self.len + END_BYTES),
+            false => 0,
+        };
         let fitting = gathered
             .cuts
             .partition_point(|(len, _)| *len as u64 <= room);

@@ -327,3 +327,13 @@ fn file_is_removed_if_the_disk_has_no_room_for_its_start() {
     assert!(super::file::write_start(&mut room, &path, b"start").is_err());
     assert!(!path.exists());
 }
+
+#[cfg(unix)]
+#[test]
+fn recorder_leaves_free_space_to_the_log() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let disk = rustix::fs::statvfs(directory.path()).expect("its disk");
+    // This would still fit.
+    let len = (disk.f_bavail * disk.f_frsize).saturating_sub(1 << 20);
+    assert!(!super::file::leaves_free_space(directory.path(), len));
+}
