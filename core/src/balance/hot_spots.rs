@@ -81,7 +81,8 @@ impl HotSpots {
         let of_key = key.map(|_| add(bucket, table, key));
         // A flood is hot before its bucket is full.
         if [of_table, of_key].contains(&Some(HOT_COUNT)) {
-            self.verdict(changes);
+            // Less than a minute is counted now, so nothing cools.
+            self.verdict(false, changes);
         }
         let mut hot = self.hot.keys();
         hot.any(|(name, hot_key)| name == table && (hot_key.is_none() || *hot_key == key))
@@ -91,7 +92,7 @@ impl HotSpots {
     fn rotate(&mut self, now: Time, changes: &mut Vec<HotSpot>) {
         let idle = now.since(self.until).as_secs() / BUCKET.as_secs();
         for _ in 0..=idle.min(BUCKETS as u64) {
-            self.verdict(changes);
+            self.verdict(true, changes);
             if self.buckets.len() == BUCKETS {
                 self.buckets.pop_front();
             }
@@ -100,13 +101,16 @@ impl HotSpots {
         self.until = now + BUCKET;
     }
 
-    fn verdict(&mut self, changes: &mut Vec<HotSpot>) {
+    fn verdict(&mut self, may_cool: bool, changes: &mut Vec<HotSpot>) {
         let mut sums: BTreeMap<&Subject, (u64, u64)> = BTreeMap::new();
         for counter in self.buckets.iter().flatten() {
             let sum = sums.entry(&counter.subject).or_default();
             *sum = (sum.0 + counter.count - counter.error, sum.1 + counter.count);
         }
-        let mut hot = BTreeMap::new();
+        let mut hot = match may_cool {
+            true => BTreeMap::new(),
+            false => self.hot.clone(),
+        };
         for (subject, (at_least, at_most)) in sums {
             let stays = self.hot.contains_key(subject) && at_most * 10 >= HOT_COUNT * LEAVE_TENTHS;
             if stays || at_least >= HOT_COUNT {
@@ -171,6 +175,17 @@ mod tests {
             }
         }
         changes
+    }
+
+    #[test]
+    fn flood_of_one_table_does_not_cool_another() {
+        let (mut spots, mut changes) = (HotSpots::default(), Vec::new());
+        run(&mut spots, 0..61, 2000, 0);
+        assert_eq!(run(&mut spots, 61..130, 800, 0), []);
+        for _ in 0..HOT_COUNT {
+            spots.count(Time::from_millis(130_000), "users", None, &mut changes);
+        }
+        assert!(matches!(changes[..], [HotSpot { is_hot: true, .. }]));
     }
 
     #[test]

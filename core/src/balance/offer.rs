@@ -72,6 +72,13 @@ impl Offer {
         lookup(&self.tables, table).map(Option::as_ref)
     }
 
+    /// How well the name that decides fits a table. The table's own name fits best.
+    pub(super) fn fit(&self, table: &str) -> Option<usize> {
+        let prefixes = self.tables.keys().filter(|name| is_prefix(name, table));
+        let exact = self.tables.contains_key(table).then_some(usize::MAX);
+        exact.or_else(|| prefixes.map(String::len).max())
+    }
+
     pub(crate) fn apply(&mut self, change: Change) {
         match change {
             Change::Capacity(capacity) => self.capacity = capacity.clamp(1, CAPACITY_MAX),
@@ -86,8 +93,7 @@ impl Offer {
 
     /// The bytes that gossip carries.
     pub(crate) fn encode(&self) -> Result<Payload, StateRefused> {
-        let mut bytes = Vec::new();
-        codec::encode(self, &mut bytes);
+        let bytes = codec::to_vec(self);
         match bytes.len() {
             len if len > VALUE_BYTES_MAX => Err(StateRefused::Value { len }),
             _ => Ok(Payload::from(bytes)),
@@ -149,8 +155,7 @@ mod tests {
         assert_eq!(Offer::decode(&offer.encode().unwrap()), offer);
         assert_eq!(Offer::decode(b"?"), Offer::default());
         let tables = [("t".repeat(VALUE_BYTES_MAX), None)].into();
-        let mut too_long = Vec::new();
-        codec::encode(&Offer { tables, ..offer }, &mut too_long);
+        let too_long = codec::to_vec(&Offer { tables, ..offer });
         assert_eq!(Offer::decode(&too_long), Offer::default());
     }
 

@@ -456,16 +456,26 @@ impl<H> Routes<H> {
         rows.into_iter().map(table).collect()
     }
 
-    /// Finds the owner of a table among the nodes that offer it: the holder of the latest epoch.
+    /// Finds the owner of a table among the nodes that offer it: of the roles under which the
+    /// longest name fits it, the holder of the latest epoch.
     fn index_table(&self, name: &str, indices: &BTreeSet<usize>) -> Table {
         let targets = self.snapshot.targets();
         let offered = |index: &usize| Some((*index, targets[*index].offer.find(name)?));
         let having: Vec<_> = indices.iter().filter_map(offered).collect();
+        let claim = |&(index, role): &(usize, _)| {
+            // A misspelt role must not take a table from a real one.
+            let exists = self.snapshot.roles().contains_key(role?);
+            Some(((exists, targets[index].offer.fit(name)), role?))
+        };
+        let claims: Vec<(_, &RoleName)> = having.iter().filter_map(claim).collect();
+        let best = claims.iter().map(|(fit, _)| *fit).max();
+        let best = claims.iter().filter(|(fit, _)| Some(*fit) == best);
+        let roles: Vec<&RoleName> = best.map(|(_, role)| *role).collect();
         let held = having.iter().filter_map(|&(index, role)| {
             let (holder, epoch) = self.snapshot.holder(role?)?;
-            (holder == targets[index].peer).then_some((epoch, index))
+            (holder == targets[index].peer && roles.contains(&role?)).then_some((epoch, index))
         });
-        let owner = match (held.max(), having.iter().find_map(|(_, role)| *role)) {
+        let owner = match (held.max(), roles.first().copied()) {
             (Some((epoch, index)), _) => Owner::Node((index, epoch)),
             (None, Some(role)) => Owner::Missing(role.clone()),
             (None, None) => Owner::Nobody,
@@ -713,7 +723,9 @@ impl<H> Routes<H> {
         if self.snapshot.targets()[index].is_draining() || !self.has_all(index, &request.reads) {
             return None;
         }
-        let another = self.pick(request, now, turn).ok()?;
+        // The node may be the owner, which stays fit while the replicas are busy.
+        let with_owner = |_| self.pick_excluding(request, now, turn, None, true);
+        let another = self.pick(request, now, turn).or_else(with_owner).ok()?;
         if another.epoch.is_some() {
             return None;
         }

@@ -653,6 +653,29 @@ fn owner_reads_several_tables_if_no_replica_has_all_of_them() {
 }
 
 #[test]
+fn affinity_stays_at_the_owner_while_the_replicas_are_busy() {
+    let mut table = Table::of(2);
+    table.learn([1, 2].map(|node| offered(node, [has(Some("p"), &["orders"])])));
+    table.learn([granted("p", 1, 5)]);
+    let (pending, busy) = (0, Permille::new(1000));
+    table.done(2, Duration::ZERO, Some(Report { pending, busy }));
+    let read = Request::read("orders");
+    let stays = |node| table.routes.pick_sticky(&read, NOW, 0, peer(node));
+    assert!(stays(1).is_some() && stays(2).is_none());
+}
+
+#[test]
+fn longest_name_decides_the_role_of_a_table_across_nodes() {
+    let (mut table, rest) = (Table::of(2), || has(Some("a"), &["*"]));
+    let users = has(Some("b"), &["users"]);
+    table.learn([offered(1, [rest()]), offered(2, [rest(), users])]);
+    table.learn([granted("b", 2, 6), granted("a", 1, 7)]);
+    assert_eq!(table.picked(&Request::write("users"), 0), Ok(2));
+    table.learn([offered(2, [rest(), has(Some("misspelt"), &["orders"])])]);
+    assert_eq!(table.picked(&Request::write("orders"), 0), Ok(1));
+}
+
+#[test]
 fn draining_node_that_lacks_a_table_is_not_the_reason_of_a_failed_read() {
     let mut table = Table::of(3);
     table.learn([

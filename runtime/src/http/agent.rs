@@ -5,16 +5,18 @@
 
 use quorate_core::time::Time;
 
-use super::endpoints::readiness;
+use super::endpoints::{fresh, readiness, require_states};
 use crate::published_view::PublishedView;
 
 /// Returns the agent-check line for a view.
 pub(super) fn line(now: Time, view: Option<&PublishedView>, state_problems: &[String]) -> String {
-    match view {
-        Some(view) if view.is_leaving || view.is_draining => "drain\n".to_owned(),
-        view => match readiness(now, view, state_problems) {
-            Ok(_) => "up ready 100%\n".to_owned(),
-            Err(reason) => format!("down #{}\n", reason.replace('\n', " ")),
-        },
+    let drains = fresh(now, view).is_ok_and(|it| it.is_leaving || it.is_draining);
+    let state = match drains {
+        true => require_states(state_problems).map(|()| "drain"),
+        false => readiness(now, view, state_problems).map(|_| "up ready 100%"),
+    };
+    match state {
+        Ok(state) => format!("{state}\n"),
+        Err(reason) => format!("down #{}\n", reason.replace('\n', " ")),
     }
 }

@@ -361,7 +361,7 @@ fn member(view: &PublishedView, member: &Member) -> Value {
 }
 
 /// The view, unless it is too old to answer anything.
-fn fresh(now: Time, view: Option<&PublishedView>) -> Result<&PublishedView, String> {
+pub(super) fn fresh(now: Time, view: Option<&PublishedView>) -> Result<&PublishedView, String> {
     let view = view.ok_or("the node has not started yet")?;
     let age = now.since(view.at);
     if age > VIEW_AGE_MAX {
@@ -443,7 +443,7 @@ pub(super) fn readiness(
 
 /// Fails if the node cannot serve one of its replicated states. `/health/quorum` must not ask this:
 /// it is the startup probe, and is about the cluster.
-fn require_states(state_problems: &[String]) -> Result<(), String> {
+pub(super) fn require_states(state_problems: &[String]) -> Result<(), String> {
     state_problems.first().cloned().map_or(Ok(()), Err)
 }
 
@@ -677,6 +677,10 @@ mod tests {
         assert_eq!(line(&view), "up ready 100%\n");
         view.is_draining = true;
         assert_eq!(line(&view), "drain\n");
+        let (late, halted) = (Time::ZERO + VIEW_AGE_MAX * 2, ["halted".to_owned()]);
+        for (now, problems) in [(late, &[][..]), (Time::ZERO, &halted)] {
+            assert!(super::super::agent::line(now, Some(&view), problems).starts_with("down"));
+        }
         view.is_draining = false;
         view.status.voters = quorate_core::voters::Voters::default();
         assert!(line(&view).starts_with("down #n1 has not joined"));

@@ -95,6 +95,9 @@ impl Scanner<'_> {
             (b'-', b'-') if self.is_dash_comment() => self.skip_line()?,
             (b'-', it) if it.is_ascii_digit() && self.begins_item() => self.skip(1),
             (b'#', _) if self.dialect == SqlDialect::MySql => self.skip_line()?,
+            (b'#', _) if self.dialect == SqlDialect::Generic => {
+                return Err(Unknown::Ambiguous("a `#`, which begins a comment in MySQL"));
+            }
             (b'/', b'*') => self.skip_comment()?,
             (b'\'', _) => self.text(b'\'', self.dialect == SqlDialect::MySql)?,
             (b'"', _) if self.dialect == SqlDialect::MySql => self.text(b'"', true)?,
@@ -104,7 +107,7 @@ impl Scanner<'_> {
             (b'$', _) if self.has_dollar_quotes() => self.dollar()?,
             (it, _) if it.is_ascii_digit() => self.number()?,
             (b'.', it) if it.is_ascii_digit() && !self.follows_name() => self.number()?,
-            (it, _) if is_word(it) => self.word(),
+            (it, _) if is_word(it) => self.word()?,
             (b'?', _) if self.dialect != SqlDialect::PostgreSql => {
                 let digits = rest[1..].iter().take_while(|it| it.is_ascii_digit());
                 self.parameter(1 + digits.count());
@@ -226,10 +229,16 @@ impl Scanner<'_> {
         let tag = rest[1..].find(|it: char| !it.is_alphanumeric() && it != '_');
         let tag = tag.map_or(rest.len(), |len| len + 1);
         if tag > 1 && rest.as_bytes()[1].is_ascii_digit() {
+            // To SQLite, `$1::a(` is such a parameter as `@a(` in `word`.
+            let next = rest.bytes().skip(tag).find(|it| !is_word(*it));
+            if self.dialect == SqlDialect::Generic && next == Some(b'(') {
+                return Err(Unknown::Ambiguous("a parameter before a parenthesis"));
+            }
             self.parameter(tag);
             return Ok(());
         }
-        if rest.as_bytes().get(tag) != Some(&b'$') {
+        // To SQLite, `$$` is a parameter.
+        if self.dialect == SqlDialect::Generic || rest.as_bytes().get(tag) != Some(&b'$') {
             return Err(Unknown::Ambiguous("a dollar sign"));
         }
         let quote = &rest[..=tag];
@@ -287,7 +296,7 @@ impl Scanner<'_> {
         self.list == List::Comma || self.shape.ends_with('(')
     }
 
-    fn word(&mut self) {
+    fn word(&mut self) -> Result<(), Unknown> {
         // In `a@@$$b$$`, an operator ends and a text begins.
         let ends = |pair: &[u8]| {
             !is_word(pair[1]) || matches!(pair, [b'@' | b':', b'$']) && self.has_dollar_quotes()
@@ -295,6 +304,15 @@ impl Scanner<'_> {
         let last = self.rest().windows(2).position(ends);
         let len = last.map_or(self.rest().len(), |at| at + 1);
         let (word, rest) = self.rest().split_at(len);
+        // To SQLite, `@a(` begins a parameter that ends at the next `)`, whatever quotes it has.
+        let has_parameter = || {
+            let mut runs = word.chunk_by(|a, b| a == b);
+            runs.any(|it| matches!(it, [b'@' | b'$', ..]) || it[0] == b':' && it.len() != 2)
+        };
+        let may_be_sqlite = matches!(self.dialect, SqlDialect::Generic | SqlDialect::Sqlite);
+        if may_be_sqlite && rest.starts_with(b"(") && has_parameter() {
+            return Err(Unknown::Ambiguous("a parameter before a parenthesis"));
+        }
         let is_literal = self.begins_item()
             && LITERAL_WORDS.iter().any(|it| word.eq_ignore_ascii_case(it))
             && matches!(rest.trim_ascii_start().first(), Some(b',' | b')'));
@@ -302,6 +320,7 @@ impl Scanner<'_> {
             true => self.parameter(len),
             false => self.copy(len),
         }
+        Ok(())
     }
 
     fn mark(&mut self, mark: u8) -> Result<(), Unknown> {

@@ -83,9 +83,11 @@ pub(super) fn of(shape: &str, dialect: SqlDialect, volatile: &BTreeSet<String>) 
 }
 
 /// Turns keywords as in `a.ceil(…)` and `table(…)` into names. The parser would read their
-/// arguments twice, at each level of nesting.
+/// arguments twice, at each level of nesting. It also reads all that follows MySQL's `BINARY`
+/// twice, so only the first few of those stay keywords.
 fn demote_keywords(tokens: &mut [TokenWithSpan]) {
     const CALLED: [Keyword; 3] = [Keyword::NESTED, Keyword::OPTIONS, Keyword::TABLE];
+    const BINARY_MAX: usize = 4;
     let mut tokens: Vec<_> = tokens.iter_mut().map(|it| &mut it.token).collect();
     tokens.retain(|it| !matches!(it, Token::Whitespace(_)));
     for at in 2..tokens.len() {
@@ -93,6 +95,17 @@ fn demote_keywords(tokens: &mut [TokenWithSpan]) {
             && (**before == Token::Period || CALLED.contains(&word.keyword))
         {
             word.keyword = Keyword::NoKeyword;
+        }
+    }
+    let mut seen = 0;
+    for token in tokens {
+        if let Token::Word(word) = token
+            && word.keyword == Keyword::BINARY
+        {
+            seen += 1;
+            if seen > BINARY_MAX {
+                word.keyword = Keyword::NoKeyword;
+            }
         }
     }
 }

@@ -621,6 +621,11 @@ fn statements_that_only_look_like_reads_are_unknown() {
         (Sqlite, "select changes()"),
         (Generic, r#"select "\""; delete from b; -- ""#),
         (Generic, "select 5--1; delete from b"),
+        (Generic, "select @a('); delete from b; --')"),
+        (Sqlite, "select :a('); delete from b; --')"),
+        (Generic, "select $1::a('); delete from b; --')"),
+        (Generic, "select $$; delete from b; select $$"),
+        (Generic, "select #x '\n1; delete from b; -- '"),
     ] {
         assert!(analyse(dialect, sql).is_err(), "{sql}");
     }
@@ -646,4 +651,14 @@ fn volatile_function_matches_in_any_schema() {
 fn dollar_quote_may_follow_an_operator_without_a_space() {
     let sql = "select * from a where t @@$$it's$$; delete from b where t @@$$it's$$";
     check(&[PostgreSql], &[(sql, "a", "b")]);
+}
+
+#[test]
+fn chain_of_binary_casts_is_not_parsed_exponentially() {
+    for cast in ["binary + ", "binary(1) + "] {
+        let sql = format!("select {}{}", cast.repeat(30), "a + ".repeat(100));
+        assert!(analyse(MySql, &sql).is_err());
+    }
+    let sql = "select * from a where binary x = 'y'";
+    check(&[MySql], &[(sql, "a", "")]);
 }
