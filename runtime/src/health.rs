@@ -89,7 +89,7 @@ impl HealthCheckResult {
     }
 
     /// Derives the result from a view. The node's certificate expires in `certificate_left`.
-    /// `host_problems` are those of its replicated states and transactions.
+    /// `host_problems` are those that the view does not show.
     pub(crate) fn of(
         view: &PublishedView,
         certificate_left: Option<Duration>,

@@ -181,17 +181,24 @@ impl<S: Runtime> NodeContext<S> {
         Some(hello)
     }
 
-    /// The problems of the host's replicated states and transactions, for a person.
+    /// The problems that the view does not show, for a person: those of the host's replicated
+    /// states and transactions, and a log of an old generation.
     pub(crate) fn host_problems(&self) -> Vec<String> {
         let now = self.runtime.now();
-        let mut problems = self.machines.problems(now, BATCH_SLOW);
+        let mut problems = Vec::from_iter(self.refusals.superseded(now));
+        problems.extend(self.machines.problems(now, BATCH_SLOW));
         problems.extend(self.services.stats().problem(now));
         problems
     }
 
-    /// The problems that take this node out of a load balancer.
+    /// Those of them that take this node out of a load balancer. The claim of a single peer does
+    /// not, while a leader talks to this node.
     pub(crate) fn state_failures(&self) -> Vec<String> {
-        self.machines.problems(self.runtime.now(), BATCH_HUNG)
+        let now = self.runtime.now();
+        let is_alone = || self.published.view().is_none_or(|it| !it.status.has_quorum);
+        let mut failures = self.machines.problems(now, BATCH_HUNG);
+        failures.extend(self.refusals.superseded(now).filter(|_| is_alone()));
+        failures
     }
 
     /// The peer of that id, and whether it is new.

@@ -49,6 +49,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
     // dialling the addresses at which it has not met a member, although the file drops them.
     let mut unmet = kept.clone();
     let (mut is_over, mut rejoined) = (false, context.published.rejoined.listen());
+    let mut has_write_failed = false;
     while !is_over {
         let changed = async {
             loop {
@@ -99,16 +100,15 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             );
         }
         known.truncate(ADDRESSES_MAX);
-        if known == kept && unmet.len() == unmet_before && !has_joined {
+        if known == kept && unmet.len() == unmet_before && !has_joined && !has_write_failed {
             continue;
         }
         let text: String = known.iter().map(|address| format!("{address}\n")).collect();
         let file = file.clone();
-        if let Ok(Err(error)) = context
-            .runtime
-            .blocking(move || replace(&file, &text))
-            .await
-        {
+        let written = context.runtime.blocking(move || replace(&file, &text));
+        let written = written.await.flatten();
+        has_write_failed = written.is_err();
+        if let Err(error) = written {
             tracing::warn!(%error, "the addresses of the members could not be kept");
         }
         let seeds = [known.as_slice(), &unmet].concat();
@@ -128,7 +128,9 @@ fn changes_addresses(next: &Result<TimestampedEvent, Lagged>) -> bool {
     next.as_ref().map_or(true, |it| {
         matches!(
             it.event,
-            ClusterEvent::ViewChanged(_) | ClusterEvent::Moved { .. }
+            ClusterEvent::ViewChanged(_)
+                | ClusterEvent::Moved { .. }
+                | ClusterEvent::Removed { .. }
         )
     })
 }

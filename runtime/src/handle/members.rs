@@ -16,6 +16,7 @@ use super::{Applied, ClusterNetworkManager};
 use crate::drain;
 use crate::error::Error;
 use crate::event::ClusterEvent;
+use crate::peer_refusal::PeerRefusal;
 use crate::published_view::PublishedView;
 use crate::replicated::transfer;
 use crate::runtime::Runtime;
@@ -42,7 +43,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error::Refused`] when no seed answered within `membership.join_timeout`.
     /// [`Error::PeersRefused`], with the reasons, when seeds answered but every connection was
-    /// refused.
+    /// refused. The only voter ignores seeds with a log from before its recovery.
     pub async fn join_cluster(&self, mut seeds: Vec<SocketAddr>) -> Result<(), Error> {
         let listens_on = self.running()?.listens_on;
         seeds.retain(|seed| !is_own(listens_on, *seed));
@@ -52,14 +53,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             self.inner.runtime.sleep(JOIN_AGAIN).await;
             answer = self.reach(join.clone()).await;
         }
-        if let Err(Error::Refused(Refusal::NobodyAnswered { .. })) = answer {
+        if answer.as_ref().is_err_and(has_found_no_member) {
             let status = self.status().await?;
             let node = status.me.node;
             if let Some(Waiting::InitialVoters(_)) = status.waiting {
                 return Ok(());
             }
             if status.voters.is_only(node) {
-                tracing::warn!(%node, "no seed answered; this node serves as the only voter");
+                tracing::warn!(%node, "no member answered; this node serves as the only voter");
                 return Ok(());
             }
         }
@@ -273,6 +274,18 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Whether each seed was silent, or has a log from before this node's recovery.
+fn has_found_no_member(error: &Error) -> bool {
+    let is_old = |(_, why): &(_, PeerRefusal)| {
+        let PeerRefusal::WrongGeneration { ours, theirs } = why else {
+            return false;
+        };
+        ours > theirs
+    };
+    matches!(error, Error::Refused(Refusal::NobodyAnswered { .. }))
+        || matches!(error, Error::PeersRefused { refusals } if refusals.iter().all(is_old))
 }
 
 /// Whether `address` leads to a node that listens on `listens_on`. A wildcard listener is reachable

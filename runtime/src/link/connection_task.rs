@@ -204,7 +204,11 @@ impl<S: Runtime> ConnectionTask<S> {
             context.runtime.sleep(GOODBYE_TIMEOUT).await;
             Ok(Ok(()))
         };
-        let read = async { Err(reading.as_mut().await) };
+        let read = async {
+            // Our hello leaves before theirs is judged, so that both ends learn of a mismatch.
+            yield_now().await;
+            Err(reading.as_mut().await)
+        };
         let written = async { Ok(writing.as_mut().await) };
         let end = match or(read, or(written, late)).await {
             Ok(Ok(())) => {
@@ -298,7 +302,9 @@ impl<S: Runtime> ConnectionTask<S> {
         let is_of_member = matches!(
             events,
             ConnectionEvent::Node(..)
-                | ConnectionEvent::Ended(ConnectionEnd::Refused(PeerRefusal::WrongNode { .. }))
+                | ConnectionEvent::Ended(ConnectionEnd::Refused(
+                    PeerRefusal::WrongNode { .. } | PeerRefusal::WrongGeneration { .. }
+                ))
         );
         if let Some(external) = peer.external().filter(|_| is_of_member) {
             let reason = PeerRefusal::not_joining(Holder::clone(&external.holder));

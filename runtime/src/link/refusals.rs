@@ -19,6 +19,9 @@ use crate::peer_refusal::PeerRefusal;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Kinds and addresses in one such time.
 const RECENT_MAX: usize = 32;
+/// A refusal by a later generation counts for this long. With the default rejoin intervals the
+/// node dials again sooner, so a true one is repeated.
+const SUPERSEDED_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct Refusals(Mutex<State>);
@@ -27,6 +30,7 @@ pub(crate) struct Refusals(Mutex<State>);
 struct State {
     count: u64,
     recent: Vec<Recent>,
+    superseded_until: Time,
 }
 
 /// Refusals of one kind share a report. Those about rights differ by holder and by right.
@@ -57,6 +61,9 @@ impl Refusals {
     pub(crate) fn add(&self, now: Time, from: IpAddr, reason: &PeerRefusal) -> Option<u64> {
         let mut state = self.lock();
         state.count += 1;
+        if matches!(reason, PeerRefusal::WrongGeneration { ours, theirs } if ours < theirs) {
+            state.superseded_until = now + SUPERSEDED_FOR;
+        }
         let kind = kind_of(reason);
         let is_over = |it: &Recent| now >= it.reported + INTERVAL;
         let mut known = state.recent.iter_mut();
@@ -81,6 +88,15 @@ impl Refusals {
             repeats: 0,
         });
         Some(0)
+    }
+
+    /// Describes that a peer belongs to a later generation of the cluster, if one has said so.
+    pub(crate) fn superseded(&self, now: Time) -> Option<String> {
+        (now < self.lock().superseded_until).then(|| {
+            "a peer says that the cluster was recovered, and that this node has a log from before \
+             that. If the recovery was intended, start this node with its data directory moved away"
+                .to_owned()
+        })
     }
 
     /// All of them.

@@ -135,7 +135,7 @@ async fn cluster_recovers_from_the_most_advanced_survivor<S: Runtime>() {
 
     // n2 returns with its log from before the recovery, and is refused.
     let two = started::<S>(&cluster, 2, 3, None).await;
-    let mut events = three.subscribe_to_events();
+    let (mut events, mut its_events) = (three.subscribe_to_events(), two.subscribe_to_events());
     let (seed, joining) = (three.local_addr().expect("it listens"), two.clone());
     S::default().spawn(async move { drop(joining.join_cluster(vec![seed]).await) });
     event::<S, _>(&mut events, "a refusal", |event| {
@@ -146,6 +146,15 @@ async fn cluster_recovers_from_the_most_advanced_survivor<S: Runtime>() {
             .then_some(())
     })
     .await;
+    event::<S, _>(&mut its_events, "its own refusal", |event| {
+        matches!(event, ClusterEvent::PeerRefused { .. }).then_some(())
+    })
+    .await;
+    let (old, new) = (two.health_check().await, three.health_check().await);
+    assert!(old.to_string().contains("a log from before"), "{old}");
+    assert!(!new.to_string().contains("a log from before"), "{new}");
+    let joined = three.join_cluster(Vec::from_iter(two.local_addr())).await;
+    assert_eq!(joined, Ok(()), "the survivor needs nobody");
     two.shutdown().await;
     drop(two);
     fs::remove_dir_all(cluster.home(2).join("data")).expect("it was there");
