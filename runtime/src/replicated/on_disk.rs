@@ -214,6 +214,20 @@ mod tests {
     }
 
     #[test]
+    fn state_that_was_synced_for_a_snapshot_of_another_node_is_not_missing() {
+        let large = || Counted {
+            size: 1 << 40,
+            ..Counted::default()
+        };
+        let (index, done) = (LogIndex(9), futures_channel::oneshot::channel().0);
+        let (_, saved) = boot(large(), vec![Work::Save { index }]);
+        let (held, _) = boot(large(), vec![Work::Sync { index, done }]);
+        let state = saved.unwrap().1.into();
+        let results = task(held).perform(vec![Work::Restore { state }]);
+        assert!(results.missing.is_none());
+    }
+
+    #[test]
     fn large_state_stays_on_disk_and_work_waits_where_it_is_missing() {
         let large = Counted {
             size: 1 << 40,

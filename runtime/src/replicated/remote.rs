@@ -36,6 +36,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// At most this many nodes are asked for a reply that others have forgotten.
 const FORGOTTEN_MAX: u32 = 5;
+/// Questions fail after this many attempts that a node has left unanswered: one of the answers is
+/// probably too long for a message.
+const UNANSWERED_MAX: u32 = 3;
 /// Pause before a node that could not help is asked again.
 const PAUSE: Duration = Duration::from_millis(10);
 /// The pause doubles up to this with each node that does not serve the state.
@@ -105,7 +108,8 @@ impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
     /// the future changes nothing.
     ///
     /// # Errors
-    /// [`Error`]; it is safe to retry. The client needs the right `read`.
+    /// [`Error`]; it is safe to retry. The client needs the right `read`. An answer that exceeds
+    /// `transport.message_bytes_max` gives [`Error::Unanswered`].
     pub async fn ask<Q, A>(&self, question: Q) -> Result<A, Error>
     where
         Q: Serialize + DeserializeOwned,
@@ -259,7 +263,8 @@ impl<S: Runtime> Requests<S> {
                     let _caller_asks_again = state.waiting.add(question, waiter, COMMANDS_MAX);
                 }
             }
-            if replies.as_ref().is_err_and(may_pass_in_halves) && waiters.len() > 1 {
+            let may_pass = |it: &Error| may_pass_in_halves(it) || self.is_unanswered_question(it);
+            if replies.as_ref().is_err_and(may_pass) && waiters.len() > 1 {
                 self.lock().waiting.retry_in_halves(&data, waiters);
             } else {
                 commands::answer(waiters, replies);
@@ -278,11 +283,10 @@ impl<S: Runtime> Requests<S> {
             },
             parts,
         };
-        let mut body = Vec::new();
-        codec::encode(&request, &mut body);
+        let body = codec::to_vec(&request);
         let end = self.access.lock().0.runtime().now() + TIMEOUT;
         let mut busy_since = None;
-        let (mut is_sent, mut forgotten) = (false, 0);
+        let (mut is_sent, mut forgotten, mut unanswered) = (false, 0, 0);
         let (mut attempt_timeout, mut pause) = (ATTEMPT_TIMEOUT, PAUSE);
         loop {
             let client = self.access.client().await;
@@ -298,8 +302,8 @@ impl<S: Runtime> Requests<S> {
             let is_repeated = is_sent;
             let has_arrived = reply.as_ref().err().is_none_or(Error::may_have_happened);
             let judged = self.judge(reply);
-            // A node that does not serve the state proposes nothing.
-            is_sent |= has_arrived && !matches!(judged, Err(Error::NotServed { .. }));
+            // A node that is busy, or does not serve the state, proposes nothing.
+            is_sent |= has_arrived && judged.as_ref().err().is_none_or(Error::may_have_happened);
             let error = match judged {
                 // An earlier node may have taken it.
                 Ok(Err(error))
@@ -319,7 +323,8 @@ impl<S: Runtime> Requests<S> {
             }
             let is_forgotten = matches!(error, Error::ReplyForgotten { .. });
             forgotten += u32::from(is_forgotten);
-            if forgotten == FORGOTTEN_MAX {
+            unanswered += u32::from(self.is_unanswered_question(&error));
+            if forgotten == FORGOTTEN_MAX || unanswered == UNANSWERED_MAX {
                 return Err(error);
             }
             let is_not_served = matches!(error, Error::NotServed { .. });
@@ -358,6 +363,10 @@ impl<S: Runtime> Requests<S> {
                 self.access.leave(&client, is_useless, is_late);
             }
         }
+    }
+
+    fn is_unanswered_question(&self, error: &Error) -> bool {
+        !self.is_write && matches!(error, Error::Unanswered { .. })
     }
 
     /// Returns `Ok` with the final result of a request, or `Err` with the reason to retry.

@@ -77,6 +77,7 @@ pub(crate) enum Work {
     Fetched(Fetched),
     /// Syncs the state on disk.
     Sync {
+        index: LogIndex,
         done: oneshot::Sender<()>,
     },
     /// Opens a state on disk for another node, as of this entry or later.
@@ -265,10 +266,11 @@ impl Slot {
         !std::mem::replace(&mut waiting.are_reads_announced, true)
     }
 
-    /// Syncs the state on disk after all queued work, and returns whether that succeeded.
-    pub(super) async fn sync(&self) -> bool {
+    /// Syncs the state on disk after all queued work, which must include the commands up to
+    /// `index`. Returns whether that succeeded.
+    pub(super) async fn sync(&self, index: LogIndex) -> bool {
         let (done, is_done) = oneshot::channel();
-        self.push(vec![Work::Sync { done }]);
+        self.push(vec![Work::Sync { index, done }]);
         is_done.await.is_ok()
     }
 

@@ -275,7 +275,7 @@ impl<M: StateMachine> Task<M> {
                 }
                 work @ (Work::Save { .. } | Work::Sync { .. } | Work::Open { .. }) => {
                     let mut applied = replica.applied();
-                    if let Work::Save { index } = work {
+                    if let Work::Save { index } | Work::Sync { index, .. } = work {
                         // A state without commands since then is as new as the snapshot, too.
                         applied = applied.max(index);
                     }
@@ -353,7 +353,7 @@ impl<M: StateMachine> Task<M> {
                 };
                 results.saved = Some((index, saved));
             }
-            (Work::Sync { done }, Some(on_disk)) => {
+            (Work::Sync { done, .. }, Some(on_disk)) => {
                 (on_disk.sync)(state).map_err(storage_failed)?;
                 let _nobody_waits = done.send(());
             }

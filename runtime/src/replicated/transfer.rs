@@ -116,7 +116,7 @@ pub(crate) fn receive<S: Runtime>(
                 return answer_at_once(&peer, ticket, answer);
             };
             let answer = match wanted {
-                None if slot.sync().await => Answer::Held,
+                None if hold(&context, &slot).await => Answer::Held,
                 None => Answer::No,
                 Some(index) => match slot.open(index).await {
                     Some(opened) => return give(&context, &peer, ticket, opened, next).await,
@@ -142,6 +142,15 @@ async fn ready<S: Runtime>(
     let confirmed = slot.confirm_read(context, None);
     let confirmed = context.runtime.within(APPLY_TIMEOUT, confirmed).await?;
     confirmed.ok().map(|()| slot)
+}
+
+/// Syncs a state as of the entry that this node has applied. With only the index of its last
+/// command, it would seem older than the other node's snapshot after a crash.
+async fn hold<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot) -> bool {
+    let view = context.published.view();
+    let index = view.map_or(LogIndex(0), |it| it.status.applied);
+    // The view is published before the state gets the commands up to that entry.
+    ready(context, &slot.name).await.is_some() && slot.sync(index).await
 }
 
 /// Sends a state, at the pace of the node that fetches it.
@@ -354,7 +363,8 @@ async fn wait<S: Runtime>(
 /// far as this node has applied it (I1); false when the node stops or its state halts.
 pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot) -> bool {
     let held = async {
-        if !slot.sync().await {
+        // Saving has already committed the index of the snapshot.
+        if !slot.sync(LogIndex(0)).await {
             return false;
         }
         let mut holders = BTreeSet::from([context.name.node]);

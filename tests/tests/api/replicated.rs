@@ -1543,6 +1543,25 @@ async fn question_whose_answer_cannot_be_encoded_fails_alone() {
 }
 
 #[tokio::test]
+async fn question_whose_answer_is_too_long_fails_alone() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let builder = test_cluster.node::<TokioRuntime>(1, 1);
+    let builder = builder.configure(|it| it.transport.message_bytes_max = 64 << 10);
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let state = node.replicated::<Counter>("c").await.expect("it runs");
+    state.answer(|_, len: usize| "x".repeat(len));
+    let remote = remote::<_, Counter>(&test_cluster, &node).await;
+    let ask = |len| remote.ask::<usize, String>(len);
+    let answers = all_of([1, 100_000, 2].into_iter().map(ask)).await;
+    assert!(
+        matches!(answers[..], [Ok(_), Err(Error::Unanswered { .. }), Ok(_)]),
+        "{answers:?}"
+    );
+}
+
+#[tokio::test]
 async fn node_without_a_quorum_begins_no_backup() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
