@@ -62,7 +62,8 @@ impl Source {
             }
         }
         Ok(Source {
-            directory: directory.to_owned(),
+            // The program may change its working directory.
+            directory: std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned()),
             contents: contents.finish(),
         })
     }

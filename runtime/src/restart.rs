@@ -123,8 +123,18 @@ impl Drop for RestartOnDrop {
     }
 }
 
-/// Where the program was when its first node was built: an upgrade puts another file there.
-static PROGRAM: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::current_exe().ok());
+/// The path of the program and its working directory when its first node was built. An upgrade puts
+/// another file there, or points a symbolic link in the path elsewhere.
+static PROGRAM: LazyLock<Option<(PathBuf, PathBuf)>> = LazyLock::new(|| {
+    let (file, directory) = (std::env::current_exe().ok()?, std::env::current_dir());
+    let directory = directory.unwrap_or_else(|_| ".".into());
+    let name = std::env::args_os().next().unwrap_or_default();
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let places = std::iter::once(PathBuf::new()).chain(std::env::split_paths(&search_path));
+    let mut paths = places.map(|place| directory.join(place).join(&name));
+    let path = paths.find(|path| path.canonicalize().is_ok_and(|it| it == file));
+    Some((path.unwrap_or(file), directory))
+});
 
 /// Remembers where the program is.
 pub(crate) fn note_program() {
@@ -136,10 +146,14 @@ pub(crate) fn note_program() {
 fn exec() {
     use std::os::unix::process::CommandExt;
 
-    let Some(program) = &*PROGRAM else {
+    let Some((program, directory)) = &*PROGRAM else {
         return;
     };
     let mut command = std::process::Command::new(program);
+    // An upgrade may have deleted it.
+    if directory.is_dir() {
+        command.current_dir(directory);
+    }
     let error = command.args(std::env::args_os().skip(1)).exec();
     tracing::error!(%error, "the program cannot be run anew; the process exits");
 }

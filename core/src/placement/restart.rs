@@ -36,6 +36,8 @@ pub(super) struct Restarts {
     step: Option<(LogIndex, Option<Peer>, Time)>,
     /// Since when the restarted node is back and healthy.
     healthy_since: Option<Time>,
+    /// When it first became unhealthy again. It gets one more timeout from then.
+    relapsed: Option<Time>,
     proposed: Option<Time>,
 }
 
@@ -71,7 +73,10 @@ impl Restarts {
                 next(plan, cluster)
             }
             Some(old) => {
-                self.healthy_since = None;
+                if self.healthy_since.take().is_some() {
+                    self.relapsed.get_or_insert(now);
+                }
+                since = self.relapsed.unwrap_or(since);
                 let needed = needed_for_quorum(old, cluster);
                 timeout = needed.map_or(timeout, |_| Duration::ZERO);
                 Err(needed.unwrap_or(RestartEnd::NotBack { node: old.node }))

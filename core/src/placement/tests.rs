@@ -1746,6 +1746,22 @@ mod restarts {
     }
 
     #[test]
+    fn node_that_is_suspected_while_it_is_verified_gets_one_more_timeout() {
+        let mut cluster = Cluster::new(&[1, 2, 3]);
+        assert_eq!(cluster.at(1), Ok(Some(2)));
+        assert_eq!(cluster.at(2), Ok(Some(2)));
+        let mut is = |state, second| {
+            cluster.fixture.set_member(peer(2, 2), state, |_| {});
+            cluster.at(second)
+        };
+        assert_eq!(is(MemberState::Alive, 21), Ok(Some(2)));
+        assert_eq!(is(MemberState::Suspect, 22), Ok(Some(2)));
+        assert_eq!(is(MemberState::Alive, 41), Ok(Some(2)));
+        let end = RestartEnd::NotBack { node: NodeId(2) };
+        assert_eq!(is(MemberState::Suspect, 42), Err(end));
+    }
+
+    #[test]
     fn restart_stops_when_a_node_restarts_before_its_turn_and_dies() {
         let mut cluster = Cluster::new(&[1, 2, 3, 4, 5, 6, 7]);
         assert_eq!(cluster.at(1), Ok(Some(2)));

@@ -42,7 +42,7 @@ pub(crate) struct Members {
     target: Target,
     /// Bring a running node into the cluster, such as n4@10.0.0.4:7000.
     #[arg(long, value_name = "NODE@ADDRESS", value_parser = node_at)]
-    add: Option<(NodeId, SocketAddr)>,
+    add: Option<(NodeId, Vec<SocketAddr>)>,
     /// Remove a node, alive or dead, such as n3. It stays out until it is added again.
     #[arg(long, value_name = "NODE", value_parser = node)]
     remove: Option<NodeId>,
@@ -236,16 +236,31 @@ pub(crate) async fn status(target: &Target) -> Result<Report> {
 
 pub(crate) async fn members(options: &Members) -> Result<Report> {
     let mut client = options.target.connect().await?;
-    if let Some((node, address)) = options.add {
+    if let Some((node, ref addresses)) = options.add {
         // That node may not have applied a removal yet. Adding must also work without a quorum.
         let is_current = client.ask(Command::ConfirmRead).await.is_ok();
-        let add = Command::AddNode { node, address };
-        let mut added = client.ask(add.clone()).await;
+        let add = async || {
+            let mut added = Ok(());
+            for &address in addresses {
+                added = client
+                    .ask(Command::AddNode { node, address })
+                    .await
+                    .map(drop);
+                if !matches!(
+                    added,
+                    Err(CallError::Refused(Refusal::NobodyAnswered { .. }))
+                ) {
+                    break;
+                }
+            }
+            added
+        };
+        let mut added = add().await;
         if let Err(CallError::Refused(Refusal::Removed { .. })) = added {
             let index = decide(&client, control::Command::AdmitNode { node }).await?;
             // The leader's answer can reach a follower before the commit index does.
             until(&client, options.timeout, |it| it.applied >= index).await?;
-            added = client.ask(add).await;
+            added = add().await;
         } else if !is_current && added.is_ok() && client.status().await?.applied > LogIndex(0) {
             eprintln!(
                 "quorate: this node may not know all removals; if {node} was removed, add it \
@@ -387,13 +402,14 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         )
         .into());
     }
+    // If this fails, nothing has changed yet.
+    let itself = options.target.connect_to([member.address]).await?;
     let LogIndex(index) = decide(
         &client,
         control::Command::Placement(PlacementCommand::Drain { peer }),
     )
     .await?;
     let decided_at = Instant::now();
-    let itself = options.target.connect_to([member.address]).await?;
     let handed_over = async {
         loop {
             let own = cluster(&itself).await?;
@@ -606,8 +622,8 @@ pub(crate) fn node(text: &str) -> std::result::Result<NodeId, String> {
     Ok(node)
 }
 
-fn node_at(text: &str) -> std::result::Result<(NodeId, SocketAddr), String> {
+fn node_at(text: &str) -> std::result::Result<(NodeId, Vec<SocketAddr>), String> {
     let form = || "write a node and its address like n4@10.0.0.4:7000".to_owned();
     let (name, address) = text.split_once('@').ok_or_else(form)?;
-    Ok((node(name)?, resolve(address)?.addresses[0]))
+    Ok((node(name)?, resolve(address)?.addresses))
 }

@@ -75,9 +75,9 @@ pub(crate) async fn events(options: &Events, format: Format) -> Result<Report> {
         has_failed = false;
         let mut members = cluster["members"].as_array().into_iter().flatten();
         let asked = members.find(|it| it["node"] == cluster["node"]);
-        let asked = asked.and_then(|it| it["boot"].as_u64());
+        let asked = asked.and_then(|it| it["node"].as_u64().zip(it["boot"].as_u64()));
         if asked != boot {
-            // It has restarted, and counts from 1 again.
+            // Each process counts its events from 1.
             (boot, last) = (asked, 0);
         }
         let mut out = std::io::stdout().lock();
@@ -146,7 +146,9 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
     let (mut shown, mut answered_at) = (Value::Null, Instant::now());
     loop {
         let mut page = cluster(&client).await.unwrap_or_default();
-        if page["has_quorum"] == true {
+        // The page's own verdict also counts the minimums of `[quorum]`, which the log ignores.
+        let has_quorum = !page.is_null() && client.status().await.is_ok_and(|it| it.has_quorum);
+        if has_quorum {
             answered_at = Instant::now();
         } else if answered_at.elapsed() > options.timeout.max(SILENCE_MIN) {
             return Err("no node with a quorum answers; the restart may still go on".into());
@@ -159,7 +161,7 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
             // A node that has just restarted knows nothing of the plan until it has applied the
             // log.
             Ordering::Less => Value::Null,
-            Ordering::Equal if page["has_quorum"] == true => page["restart"].take(),
+            Ordering::Equal if has_quorum => page["restart"].take(),
             Ordering::Equal => Value::Null,
             Ordering::Greater => return Err("it has ended, and another restart has begun".into()),
         };
