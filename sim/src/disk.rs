@@ -37,12 +37,11 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Writes a record; it is not durable yet. True if a sync must be started.
-    pub fn append(&mut self, lsn: Lsn, record: &Record) -> bool {
+    /// Writes a record; it is not durable yet.
+    pub fn append(&mut self, lsn: Lsn, record: &Record) {
         self.writer.push(lsn, record);
         self.unsynced.extend(self.writer.take());
         self.written = lsn;
-        self.syncing.is_none()
     }
 
     /// Starts a sync of everything written so far; false if there is nothing, or one is under way.
@@ -257,9 +256,10 @@ mod tests {
     #[test]
     fn only_synced_bytes_survive_a_crash() {
         let mut disk = Disk::default();
-        assert!(disk.append(Lsn(1), &Record::Boot { boot: 1 }) && disk.begin_sync());
-        assert!(!disk.append(Lsn(2), &vote(1, 2)), "one sync at a time");
-        assert!(!disk.begin_sync());
+        disk.append(Lsn(1), &Record::Boot { boot: 1 });
+        assert!(disk.begin_sync());
+        disk.append(Lsn(2), &vote(1, 2));
+        assert!(!disk.begin_sync(), "one sync at a time");
         assert_eq!(disk.end_sync(), Some(Lsn(1)));
         assert!(disk.begin_sync());
         disk.crash(

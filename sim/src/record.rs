@@ -349,13 +349,6 @@ impl Record {
         })
     }
 
-    /// A trace event and its chain of causes, nearest first.
-    #[must_use]
-    pub fn chain(&self, from: usize) -> Vec<usize> {
-        let cause = |number: &usize| self.all.get(*number).and_then(|this| this.cause);
-        std::iter::successors(Some(from), cause).collect()
-    }
-
     fn cause_of(&mut self, node: NodeId, event: &Event, conn: Option<End>) -> Option<usize> {
         match event {
             Event::Received { message, .. } => {

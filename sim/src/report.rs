@@ -5,9 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::checkers::Violation;
-use crate::margins;
 use crate::marks::Marks;
-use crate::plan::Plan;
 use crate::span::Span;
 use crate::steps::Steps;
 
@@ -68,15 +66,6 @@ impl Totals {
     }
 }
 
-/// Two numbers that two runs of one plan must agree in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fingerprint {
-    /// The trace hash.
-    pub trace: u64,
-    /// What the simulation's random streams would have drawn next.
-    pub draws: u64,
-}
-
 /// The result of one expectation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ExpectationResult {
@@ -134,28 +123,6 @@ pub struct Report {
 }
 
 impl Report {
-    /// The report of a run without a violation.
-    #[must_use]
-    pub fn new(
-        plan: &Plan,
-        fingerprint: Fingerprint,
-        totals: Totals,
-        expectations: Vec<ExpectationResult>,
-    ) -> Report {
-        Report {
-            name: plan.name.clone(),
-            seed: plan.seed,
-            trace: format!("{:016x}", fingerprint.trace),
-            fingerprint: format!("{:016x}-{:08x}", fingerprint.trace, fingerprint.draws >> 32),
-            expectations,
-            warnings: margins::warnings(plan),
-            violation: None,
-            totals,
-            marks: Marks::default(),
-            timeline: Vec::new(),
-        }
-    }
-
     /// The expectations that were not met.
     pub fn unmet(&self) -> impl Iterator<Item = &ExpectationResult> {
         self.expectations.iter().filter(|result| !result.met)

@@ -52,6 +52,9 @@ pub fn expand(seed: u64) -> Plan {
             let mut plan = all[random.index(all.len())].plan(seed);
             // A soak checks only the properties; the scenario's expectations are for `run`.
             plan.expect = Vec::new();
+            if let Some(heal) = plan.heal {
+                plan.end = plan.end.max(heal.plus(time_after_heal(&plan)));
+            }
             plan
         }
     }
@@ -90,6 +93,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
         make_witness(&mut plan, 300, &mut random);
         mix_builds(&mut plan, 250, &mut random);
         add_zones(&mut plan, 500);
+        narrow_appends(&mut plan, &mut random);
     }
     plan
 }
@@ -119,6 +123,20 @@ fn enable_agreed_bootstrap(plan: &mut Plan, random: &mut Random) {
 fn shorten_logs(plan: &mut Plan, random: &mut Random) {
     if random.chance(700) {
         plan.set("raft.snapshot_bytes", random.within(1_000..=6_000), None);
+    }
+}
+
+/// Sometimes makes a leader split its appends and snapshots, and wait for acknowledgements.
+fn narrow_appends(plan: &mut Plan, random: &mut Random) {
+    if plan.nodes > 7 || !random.chance(300) {
+        return;
+    }
+    plan.set("raft.bytes_per_append_max", 1024, None);
+    // With transactions, or with fewer entries per round trip, a distant follower cannot keep up.
+    if plan.workload.transactions.is_none() {
+        let (entries, appends) = pick(&[(1, 16), (4, 4), (16, 1)], random);
+        plan.set("raft.entries_per_append_max", entries, None);
+        plan.set("raft.appends_in_flight_max", appends, None);
     }
 }
 
@@ -172,6 +190,7 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     slow_a_link(&mut plan, 200);
     mix_role_leases(&mut plan, random);
     add_zones(&mut plan, 300);
+    narrow_appends(&mut plan, random);
     plan
 }
 
@@ -436,6 +455,16 @@ fn hostile(seed: u64, random: &mut Random) -> Plan {
     plan
 }
 
+/// How long a run must go on after the heal, so that the checkers which count from it can fail.
+/// They allow more time after a hostile peer, and for gossip in a large cluster.
+fn time_after_heal(plan: &Plan) -> Span {
+    let is_hostile = |it: &ScheduledFault| matches!(it.fault, Fault::Hostile(..));
+    match plan.faults.iter().any(is_hostile) || plan.nodes >= 16 {
+        true => ms(60_000),
+        false => ms(30_000),
+    }
+}
+
 /// Picks one of the items.
 fn pick<T: Copy>(items: &[T], random: &mut Random) -> T {
     items[random.index(items.len())]
@@ -458,7 +487,7 @@ fn add_faults(plan: &mut Plan, kinds: &[Kind], gap_ms: u64, random: &mut Random)
     } else {
         faults_end
     };
-    (plan.heal, plan.end) = (Some(ms(heal)), ms(heal + 30_000));
+    (plan.heal, plan.end) = (Some(ms(heal)), ms(heal).plus(time_after_heal(plan)));
     let mut chaos = Chaos::new(plan, random, kinds, faults_end);
     chaos.disturb_bootstrap();
     while at < faults_end && !kinds.is_empty() {

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use madsim::time::{sleep, timeout};
-use quorate_runtime::{Error, NodeId, Participant, Payload, SessionId, TransactionId, Turn, Vote};
+use quorate_runtime::{
+    Error, NodeId, Participant, Payload, SessionId, TransactionId, TransactionOutcome, Turn, Vote,
+};
 
 use crate::member::{ATTEMPT, NodeFixture, lock};
 use crate::runtime::ClusterNetworkManager;
@@ -22,7 +24,8 @@ pub struct Bank {
 #[derive(Debug, Default)]
 struct Account {
     balance: i64,
-    prepared: BTreeMap<TransactionId, i64>,
+    /// The number and the amount of each prepared transfer.
+    prepared: BTreeMap<TransactionId, (u64, i64)>,
 }
 
 impl Bank {
@@ -44,17 +47,26 @@ impl Bank {
 
     fn finish(&self, transaction: TransactionId, commits: bool) {
         let mut account = lock(&self.account);
-        let amount = account.prepared.remove(&transaction).unwrap_or(0);
-        account.balance += if commits { amount } else { 0 };
+        if let Some((transfer, amount)) = account.prepared.remove(&transaction) {
+            account.balance += if commits { amount } else { 0 };
+            lock(&self.record).transfer_ended(transfer, commits);
+        }
         lock(&self.record).ended(transaction, commits);
     }
 }
 
 impl Participant for Bank {
     async fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) -> Vote {
-        let amounts = operations.iter().map(|it| number(it).cast_signed());
+        let transfer = number(&operations[0][..8]);
+        let amounts = operations.iter().map(|it| number(&it[8..]).cast_signed());
+        let amount: i64 = amounts.sum();
+        if amount < 0 && transfer.is_multiple_of(8) {
+            lock(&self.record).transfer_ended(transfer, false);
+            let why = "it does not want to pay".into();
+            return Vote::No { why };
+        }
         let prepared = &mut lock(&self.account).prepared;
-        prepared.insert(transaction, amounts.sum());
+        prepared.insert(transaction, (transfer, amount));
         Vote::Yes
     }
 
@@ -82,9 +94,17 @@ pub async fn transfer(host: NodeFixture, manager: ClusterNetworkManager, interva
         }
         let to = |distance: u64| NodeId((host.node - 1 + distance) % host.nodes + 1);
         let changes = [(0, -2 * amount), (1, amount), (2, amount)];
-        let changes = changes.map(|(distance, by)| (to(distance), by.to_le_bytes()));
-        // The outcome does not matter here; the checks demand only that all accounts agree.
-        let _end = manager.transact(changes).await;
+        let transfer = {
+            let mut record = lock(&host.record);
+            record.begun += 1;
+            record.begun
+        };
+        let operation = |by: i64| [transfer.to_le_bytes(), by.to_le_bytes()].concat();
+        let changes = changes.map(|(distance, by)| (to(distance), operation(by)));
+        if let Ok(outcome) = manager.transact(changes).await {
+            let commits = matches!(outcome, TransactionOutcome::Committed);
+            lock(&host.record).transfer_ended(transfer, commits);
+        }
     }
 }
 

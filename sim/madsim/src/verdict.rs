@@ -34,6 +34,10 @@ pub struct Record {
     counted: u64,
     /// Whether each transaction was committed.
     transactions: BTreeMap<TransactionId, bool>,
+    /// The same by the number of the transfer, which is all that its client knows.
+    transfers: BTreeMap<u64, bool>,
+    /// Transfers begun.
+    pub begun: u64,
     /// What the hosts have sent each other.
     pub sends: Sends,
     violations: Vec<(&'static str, String)>,
@@ -51,6 +55,8 @@ impl Record {
             crashes: 0,
             counted: 0,
             transactions: BTreeMap::new(),
+            transfers: BTreeMap::new(),
+            begun: 0,
             sends: Sends::default(),
             violations: Vec::new(),
         }
@@ -86,6 +92,14 @@ impl Record {
         let known = *self.transactions.entry(transaction).or_insert(commits);
         if known != commits {
             let text = format!("{transaction} is committed here and aborted there");
+            self.violate("transfers_agree", text);
+        }
+    }
+
+    /// A participant or the client learns how a transfer ended.
+    pub fn transfer_ended(&mut self, transfer: u64, commits: bool) {
+        if *self.transfers.entry(transfer).or_insert(commits) != commits {
+            let text = format!("transfer {transfer} is committed here and aborted there");
             self.violate("transfers_agree", text);
         }
     }

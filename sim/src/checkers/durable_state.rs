@@ -127,6 +127,13 @@ impl DurableState {
     /// It does not find what was synced, followed by a prefix of what was not.
     pub fn recovered(&mut self, node: NodeId, found: &Durable) -> Verdict {
         let (found, synced) = (Disk::of(found), self.disk(node));
+        let boots = (synced.boot, found.boot);
+        must!(
+            boots.0 <= boots.1,
+            "{node} has synced boot {}, and recovers {}",
+            boots.0,
+            boots.1
+        )?;
         let mut model = synced.clone();
         while (model.vote, model.rebuild, model.base, &model.log)
             != (found.vote, found.rebuild, found.base, &found.log)

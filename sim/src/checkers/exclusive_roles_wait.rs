@@ -5,20 +5,20 @@ use quorate_core::time::Time;
 
 use super::Verdict;
 
-/// For this long after a clock jump, a lease may end early, so the check is skipped.
+/// For this long after a leader's clock jumps, it may end a lease early, so the check is skipped.
 const JUMP_NS: u64 = 30_000_000_000;
 
 /// A node that believes it holds the role, the end of its lease, and its current clock.
 pub type Belief = (Peer, Option<Time>, Time);
 
-/// When a clock last jumped.
+/// When a leader's clock last jumped.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     jumped: Option<u64>,
 }
 
 impl Checker {
-    /// Some clock jumps ahead.
+    /// The clock of a leader jumps ahead.
     pub fn jumped(&mut self, now: u64) {
         self.jumped = Some(now);
     }

@@ -23,12 +23,16 @@ impl Checker {
         self.heard.insert(node, (leader, now));
     }
 
-    /// Forgets a node's contact with the leader `whom`, or with any leader if that is `None`.
-    pub fn forget_leader(&mut self, node: NodeId, whom: Option<NodeId>) {
-        let heard = self.heard.get(&node).map(|(leader, _)| *leader);
-        if whom.is_none() || whom == heard {
+    /// Forgets a node's contact with this leader.
+    pub fn forget_leader(&mut self, node: NodeId, leader: NodeId) {
+        if self.heard.get(&node).is_some_and(|it| it.0 == leader) {
             self.heard.remove(&node);
         }
+    }
+
+    /// The process of a node has ended.
+    pub fn ended(&mut self, node: NodeId) {
+        self.heard.remove(&node);
     }
 
     /// A node gives `to` a vote or a pre-vote.
@@ -59,9 +63,9 @@ mod tests {
         checker.heard(me, NodeId(2), 10);
         assert!(checker.granted_vote(me, to, 9 + FRESH_NS, false).is_err());
         assert_eq!(checker.granted_vote(me, to, 10 + FRESH_NS, false), Ok(()));
-        checker.forget_leader(me, Some(NodeId(4)));
+        checker.forget_leader(me, NodeId(4));
         assert!(checker.granted_vote(me, to, 11, false).is_err());
-        checker.forget_leader(me, Some(NodeId(2)));
+        checker.forget_leader(me, NodeId(2));
         assert_eq!(checker.granted_vote(me, to, 11, false), Ok(()));
     }
 }

@@ -183,7 +183,7 @@ impl Checkers {
         let node = boot.node;
         self.roles_stay.gone(boot);
         self.sends_end.gone(boot);
-        self.leader_is_kept.forget_leader(node, None);
+        self.leader_is_kept.ended(node);
         self.relay_answers.excused(node, None);
         self.answered_once.ended(node);
         self.duplicates_settle.ended(node);

@@ -21,8 +21,8 @@ pub struct Checker {
     /// Version and epoch of the last accepted write.
     registers: BTreeMap<String, (u64, Epoch)>,
     requests: BTreeMap<ClientId, RequestId>,
-    /// The request of each accepted write, by log index.
-    written: BTreeMap<LogIndex, (ClientId, RequestId)>,
+    /// The log index of each accepted write.
+    written: BTreeMap<(ClientId, RequestId), LogIndex>,
 }
 
 impl Checker {
@@ -98,7 +98,7 @@ impl Checker {
         let is_accepted = current == epoch && holder.is_some();
         if is_accepted {
             let request = (envelope.client, envelope.request);
-            self.written.insert(index, request);
+            self.written.insert(request, index);
         }
         is_accepted
     }
@@ -172,8 +172,25 @@ impl Checker {
     /// The log says that it did not.
     pub fn acknowledged(&self, index: LogIndex, client: ClientId, request: RequestId) -> Verdict {
         must!(
-            self.written.get(&index) == Some(&(client, request)),
+            self.written_at(client, request) == Some(index),
             "{client} was told that {request} took effect at {index}; the log denies it"
+        )
+    }
+
+    /// Where the log has accepted a write, if it has.
+    #[must_use]
+    pub fn written_at(&self, client: ClientId, request: RequestId) -> Option<LogIndex> {
+        self.written.get(&(client, request)).copied()
+    }
+
+    /// A client was told that its write was refused at `index`.
+    ///
+    /// # Errors
+    /// It had taken effect by then.
+    pub fn refused_at(&self, index: LogIndex, client: ClientId, request: RequestId) -> Verdict {
+        must!(
+            self.written_at(client, request).is_none_or(|at| at > index),
+            "{client} was told that {request} was refused at {index}; it had taken effect"
         )
     }
 

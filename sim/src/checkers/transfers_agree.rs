@@ -2,7 +2,7 @@
 //! total balance stays the same, and no participant is in doubt ten seconds after the cluster
 //! regains its quorum.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::id::NodeId;
 
@@ -16,6 +16,7 @@ pub const DOUBT_MAX_NS: u64 = 10_000_000_000;
 pub struct Checker {
     /// By transfer: whether it committed, and who reported that first (`None`: the client).
     ended: BTreeMap<u64, (bool, Option<NodeId>)>,
+    committed_by: BTreeSet<(u64, NodeId)>,
 }
 
 impl Checker {
@@ -30,8 +31,10 @@ impl Checker {
     /// A participant commits or aborts a transfer.
     ///
     /// # Errors
-    /// The client or another participant saw the opposite outcome.
+    /// The client or another participant saw the opposite outcome, or this one commits twice.
     pub fn finished(&mut self, transfer: u64, by: NodeId, commits: bool) -> Verdict {
+        let is_first = !commits || self.committed_by.insert((transfer, by));
+        must!(is_first, "{by} commits transfer {transfer} twice")?;
         self.ended(transfer, commits, Some(by))
     }
 
@@ -86,7 +89,7 @@ mod tests {
     fn conflicting_outcomes_of_a_transfer_are_rejected() {
         let mut checker = Checker::default();
         assert_eq!(checker.finished(1, NodeId(1), true), Ok(()));
-        assert_eq!(checker.finished(1, NodeId(1), true), Ok(()), "repeated");
+        assert!(checker.finished(1, NodeId(1), true).is_err(), "twice");
         assert_eq!(checker.replied(1, true), Ok(()));
         assert!(checker.finished(1, NodeId(2), false).is_err());
         assert_eq!(checker.finished(2, NodeId(2), false), Ok(()));

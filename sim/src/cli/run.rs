@@ -96,7 +96,7 @@ impl Args {
             let plan = input.plan(seed)?;
             check_mutant(plan.mutant.as_deref())?;
             let mut report = des::run(&plan, Options::default());
-            if self.check && des::run(&plan, Options::default()).trace != report.trace {
+            if self.check && des::run(&plan, Options::default()).fingerprint != report.fingerprint {
                 let what = format!("nondeterminism: seed {seed} has two traces");
                 return Err(Failure::nondeterminism(what));
             }
@@ -153,12 +153,14 @@ fn run(plan: &Plan, warning: Option<String>, check: bool, quiet: bool, json: boo
     let timeline = !quiet && !json;
     let mut report = des::run(plan, Options { timeline });
     report.warnings.extend(warning);
-    let second = check.then(|| des::run(plan, Options::default()).trace);
-    let differs = second.as_ref().filter(|second| **second != report.trace);
+    let second = check.then(|| des::run(plan, Options::default()));
+    let differs = second
+        .as_ref()
+        .filter(|it| it.fingerprint != report.fingerprint);
     if json {
         let mut object = as_json(&report);
         if let Some(second) = &second {
-            object["second_trace"] = second.as_str().into();
+            object["second_trace"] = second.trace.as_str().into();
         }
         say(object);
     } else {
@@ -166,7 +168,8 @@ fn run(plan: &Plan, warning: Option<String>, check: bool, quiet: bool, json: boo
         say(summary(plan, &report));
     }
     if let Some(second) = differs {
-        let what = format!("nondeterminism: a second run had trace {second}");
+        let (first, second) = (&report.fingerprint, &second.fingerprint);
+        let what = format!("nondeterminism: two runs had the traces {first} and {second}");
         return Err(Failure::nondeterminism(what));
     }
     Ok(exit_code(report.is_ok()))

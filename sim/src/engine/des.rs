@@ -131,6 +131,11 @@ pub enum ProcessDue {
     },
     /// The host begins a transfer between accounts.
     Transfer,
+    /// The host is done with slow work on a transaction.
+    SlowWorkDone {
+        /// The number of that work.
+        number: u64,
+    },
     /// The senders and readers of the message workload run.
     Workload,
     /// A dial fails.

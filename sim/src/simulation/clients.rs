@@ -78,6 +78,13 @@ impl Simulation {
             return;
         };
         let client_id = asked.id;
+        if let Ok(Answer::Applied {
+            index,
+            outcome: Err(_),
+        }) = *answer
+        {
+            verify!(self: no_stale_epoch_write.refused_at(index, client_id, asked.request));
+        }
         let ending = match *answer {
             Ok(Answer::Applied {
                 index,

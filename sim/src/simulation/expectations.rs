@@ -320,6 +320,9 @@ impl Simulation {
     fn check_converged(&self) -> Evaluation {
         let views = || self.hosts.iter().filter_map(Host::view);
         let truth: BTreeSet<Peer> = views().map(|view| view.me()).collect();
+        if truth.is_empty() {
+            return Err("no node runs".into());
+        }
         for view in views() {
             let members = view.membership().members();
             let alive = members.filter(|member| member.state == State::Alive);

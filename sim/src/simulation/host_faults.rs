@@ -73,9 +73,12 @@ impl Simulation {
         let now = self.now;
         if let Some(process) = &mut self.hosts[index].process {
             process.clock.jump(now, ahead_ns);
+            // Only a leader waits for the lease of another node.
+            if process.soft_state.role == quorate_core::raft::Role::Leader {
+                self.checkers.exclusive_roles_wait.jumped(now);
+            }
         }
         self.checkers.suspects_may_refute.jumps(now);
-        self.checkers.exclusive_roles_wait.jumped(now);
         self.checkers.sessions_go_on.jumps(ahead_ns);
         self.rearm(index);
     }

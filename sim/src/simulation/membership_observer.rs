@@ -70,9 +70,7 @@ impl Simulation {
 
     fn observe_gone(&mut self, by: NodeId, peer: Peer) {
         self.checkers.roles_stay.gone(peer);
-        self.checkers
-            .leader_is_kept
-            .forget_leader(by, Some(peer.node));
+        self.checkers.leader_is_kept.forget_leader(by, peer.node);
     }
 
     pub(super) fn is_running(&self, peer: Peer) -> bool {

@@ -84,7 +84,7 @@ use crate::marks::Marks;
 use crate::network::{Conn, NetworkLinks};
 use crate::plan::{CrashPoint, Plan};
 use crate::record::{Record, Step};
-use crate::report::{Fingerprint, Report, Totals};
+use crate::report::{Report, Totals};
 use crate::steps::Kind;
 use crate::timeline;
 use crate::trace::{StableHasher, Trace};
@@ -335,6 +335,7 @@ impl Simulation {
                 }
             }
             ProcessDue::Transfer => self.on_transfer(host),
+            ProcessDue::SlowWorkDone { number } => self.on_slow_work_done(host, number),
             ProcessDue::DialFailed { dial, is_refused } => {
                 self.on_dial_failed(host, dial, is_refused);
             }
@@ -363,20 +364,20 @@ impl Simulation {
         let progress = &self.checkers.progress;
         self.totals.progress_after_ns = progress.acknowledged_after();
         self.totals.all_serve_after_ns = progress.all_serve_after(live);
-        let draws = self.last_draws();
-        let print = Fingerprint {
-            trace: self.trace.hash(),
-            draws,
+        let (draws, trace) = (self.last_draws(), self.trace.hash());
+        let timeline = self.record.as_deref().map(timeline::all);
+        let report = Report {
+            name: self.plan.name.clone(),
+            seed: self.plan.seed,
+            trace: format!("{trace:016x}"),
+            fingerprint: format!("{trace:016x}-{:08x}", draws >> 32),
+            expectations: self.verdicts(),
+            warnings: crate::margins::warnings(&self.plan),
+            violation: self.violation,
+            totals: self.totals,
+            marks: self.marks,
+            timeline: timeline.unwrap_or_default(),
         };
-        let expectations = self.verdicts();
-        let mut report = Report::new(&self.plan, print, self.totals, expectations);
-        report.violation = self.violation;
-        report.marks = self.marks;
-        report.timeline = self
-            .record
-            .as_deref()
-            .map(timeline::all)
-            .unwrap_or_default();
         memory::release(self.hosts.len(), (self.hosts, self.conns));
         report
     }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::control::Register;
-use quorate_core::id::Ticket;
+use quorate_core::id::{ClientId, RequestId, Ticket};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::raft::Unconfirmed;
 use quorate_core::seed::Random;
@@ -182,6 +182,12 @@ impl Simulation {
         self.totals.reads += 1;
         self.marks.hit(Mark::ReadConfirmed);
         verify!(self: reads_are_linearizable.read(of, least, value, written));
+        let model = &self.checkers.no_stale_epoch_write;
+        let at = model.written_at(ClientId(of as u64 + 1), RequestId(value));
+        if value > 0 && at.is_none() {
+            let what = format!("a read of register {of} gives write {value}, which the log lacks");
+            self.verify("reads_are_linearizable", Err(what));
+        }
     }
 }
 

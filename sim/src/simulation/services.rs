@@ -41,6 +41,9 @@ const SERVICES: u64 = 1 << 34;
 const TICKETS: u64 = 0x4000 << 48;
 /// How long a client of a session waits before it tries elsewhere.
 const RETRY_TIMEOUT_NS: core::ops::RangeInclusive<u64> = 300_000_000..=3_000_000_000;
+/// How long a slow host takes to prepare or finish: often longer than a coordinator waits before it
+/// retransmits.
+const SLOW_WORK_NS: core::ops::RangeInclusive<u64> = 0..=800_000_000;
 /// Transfers from this number on are those of hostile peers, who may move money that is not there.
 pub(super) const FORGED_TRANSFERS: u64 = 1 << 63;
 
@@ -65,11 +68,19 @@ enum Input {
     Sessions(sessions::Input),
 }
 
+/// What a participant asks of its host.
+#[derive(Debug)]
+enum Work {
+    Prepare(Vec<Payload>),
+    Finish { commits: bool },
+}
+
 /// The machines of one process.
 pub(super) struct ProcessServices {
     transactions: Transactions,
     sessions: Sessions,
     inputs: VecDeque<Input>,
+    slow_work: BTreeMap<u64, (TransactionId, Work)>,
     armed: u64,
 }
 
@@ -184,6 +195,7 @@ impl Simulation {
             transactions: Transactions::new(me),
             sessions: Sessions::new(me),
             inputs: VecDeque::new(),
+            slow_work: BTreeMap::new(),
             armed: NEVER,
         }));
         self.push_for(index, self.now, ProcessDue::Transfer);
@@ -345,21 +357,52 @@ impl Simulation {
                 transaction::Output::Prepare {
                     transaction,
                     operations,
-                } => {
-                    let vote = self.prepare_transfer(index, transaction, &operations);
-                    let prepared = transaction::Input::Prepared { transaction, vote };
-                    self.step_transactions(index, prepared);
-                }
+                } => self.begin_work(index, transaction, Work::Prepare(operations)),
                 transaction::Output::Finish {
                     transaction,
                     commits,
-                } => {
-                    self.finish_transfer(index, transaction, commits);
-                    self.step_transactions(index, transaction::Input::Finished { transaction });
-                }
+                } => self.begin_work(index, transaction, Work::Finish { commits }),
             }
         }
         self.arm_services(index)
+    }
+
+    /// A host usually works at once. Now and then messages and crashes come in between.
+    fn begin_work(&mut self, index: usize, transaction: TransactionId, work: Work) {
+        if !self.services.random.chance(100) {
+            return self.do_work(index, transaction, work);
+        }
+        let number = self.services.next();
+        let at = self.now + self.services.random.within(SLOW_WORK_NS);
+        if let Some(services) = self.services_of(index) {
+            services.slow_work.insert(number, (transaction, work));
+            self.push_for(index, at, ProcessDue::SlowWorkDone { number });
+        }
+    }
+
+    pub(super) fn on_slow_work_done(&mut self, index: usize, number: u64) {
+        let services = self.services_of(index);
+        if let Some((transaction, work)) = services.and_then(|it| it.slow_work.remove(&number)) {
+            self.do_work(index, transaction, work);
+        }
+    }
+
+    fn do_work(&mut self, index: usize, transaction: TransactionId, work: Work) {
+        match work {
+            Work::Prepare(_) if self.services.random.chance(20) => {
+                let why = "its host panicked".to_string();
+                self.step_transactions(index, transaction::Input::Undoing { transaction, why });
+                self.begin_work(index, transaction, Work::Finish { commits: false });
+            }
+            Work::Prepare(operations) => {
+                let vote = self.prepare_transfer(index, transaction, &operations);
+                self.step_transactions(index, transaction::Input::Prepared { transaction, vote });
+            }
+            Work::Finish { commits } => {
+                self.finish_transfer(index, transaction, commits);
+                self.step_transactions(index, transaction::Input::Finished { transaction });
+            }
+        }
     }
 
     /// A host begins a transfer between the accounts of one to three hosts.
@@ -414,11 +457,17 @@ impl Simulation {
                 .unwrap_or_default()
         };
         let (transfer, amount) = (u64::from_le_bytes(read(0)), i64::from_le_bytes(read(8)));
-        if self.services.random.chance(100) {
+        // Other transfers may be refused once and accepted when they are retransmitted.
+        let is_never_accepted = transfer % 16 == 1 && transfer < FORGED_TRANSFERS;
+        if is_never_accepted {
+            verify!(self: transfers_agree.finished(transfer, self.hosts[index].id, false));
+        }
+        if is_never_accepted || self.services.random.chance(50) {
             let why = "it does not want to".to_string();
             return Vote::No { why };
         }
-        if amount == 0 {
+        // A sole participant moves no money. If it says yes, it commits in one phase.
+        if amount == 0 && transfer % 2 == 0 {
             return Vote::ReadOnly;
         }
         let prepared = Prepared {
@@ -729,6 +778,12 @@ impl Simulation {
         let at = state.at.clone().filter(|_| state.asked.is_none());
         let at = at.filter(|it| self.is_current_boot(it.host, it.boot) && live.contains(&it.host));
         match at.and_then(|it| Some((it.host, it.holder, it.record?))) {
+            Some((host, holder, _)) if self.services.random.chance(10) => {
+                self.ask_session(client, host, holder, Request::End);
+                // The client does not wait for the answer, and opens another session.
+                let state = &mut self.services.clients[client];
+                (state.session, state.at, state.asked) = (None, None, None);
+            }
             Some((host, holder, record)) => self.serve(client, host, holder, record),
             None => {
                 self.connect(client, &live);
@@ -756,7 +811,13 @@ impl Simulation {
         let peer = self.hosts[host].view()?.me();
         let number = self.services.next();
         let holder = Holder { peer, number };
-        let high = u128::from(self.services.random.word()) << 64;
+        // Under every other seed, the sessions share two buckets.
+        let shift = if self.plan.seed.is_multiple_of(2) {
+            9
+        } else {
+            0
+        };
+        let high = u128::from(self.services.random.word() >> shift) << 64;
         let id = SessionId(high | u128::from(number));
         let state = &mut self.services.clients[client];
         let request = match state.session {

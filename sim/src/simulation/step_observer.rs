@@ -243,9 +243,7 @@ impl Simulation {
                 }
             }
             Notice::LinkDown { peer } => {
-                self.checkers
-                    .leader_is_kept
-                    .forget_leader(id, Some(peer.node));
+                self.checkers.leader_is_kept.forget_leader(id, peer.node);
                 self.checkers.relay_answers.excused(id, Some(peer.node));
             }
             Notice::Raft(notice) => self.observe_raft_notice(id, notice),
@@ -409,9 +407,9 @@ impl Simulation {
         let (id, view) = (self.hosts[index].id, process.node.view());
         let (raft, soft_state) = (view.raft(), view.raft().soft_state());
         if soft_state.leader != before.soft_state.leader {
-            self.checkers
-                .leader_is_kept
-                .forget_leader(id, before.soft_state.leader);
+            if let Some(former) = before.soft_state.leader {
+                self.checkers.leader_is_kept.forget_leader(id, former);
+            }
             if view.control().stats().commands_forwarded > before.commands_forwarded {
                 self.marks.hit(Mark::ProposalResent);
             }

@@ -17,6 +17,7 @@ use crate::plan::{
     Plan, RaftRole, RestartOptions, Who,
 };
 use crate::simulation::RESTART_MS;
+use crate::simulation::{EXCLUSIVE, PRIMARY};
 use crate::span::Span;
 
 /// At most this many nodes of a plan join late.
@@ -392,7 +393,7 @@ impl<'a> Chaos<'a> {
 
     /// A role, and perhaps a guess under which epoch it is held.
     fn placement(&mut self) -> (String, Option<u64>) {
-        let role = pick(&["archive", crate::simulation::PRIMARY], self.random).to_string();
+        let role = pick(&["archive", PRIMARY, EXCLUSIVE], self.random).to_string();
         let guess = self.random.within(1..=EPOCHS);
         (role, self.random.chance(500).then_some(guess))
     }
@@ -407,7 +408,7 @@ impl<'a> Chaos<'a> {
             11 => NodeCommand::Release(role, epoch),
             0 => NodeCommand::Members,
             1 => NodeCommand::Status,
-            2 => NodeCommand::Role(crate::simulation::PRIMARY.to_string()),
+            2 => NodeCommand::Role(PRIMARY.to_string()),
             3 => NodeCommand::Read(key),
             4 => NodeCommand::Write(key, random.word().to_string()),
             5 => NodeCommand::Barrier,
