@@ -5,7 +5,7 @@ use std::process::Command;
 #[test]
 fn process_with_a_damaged_log_is_rebuilt_without_losing_acknowledged_commands() {
     let demo = Command::new(env!("CARGO_BIN_EXE_demo"))
-        .args(["--nodes", "3", "--json", "--kill-loop", "12", "--damage"])
+        .args(["--nodes", "3", "--json", "--kill-loop", "30", "--damage"])
         .output()
         .expect("the demo starts");
     let told = String::from_utf8_lossy(&demo.stdout);

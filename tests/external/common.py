@@ -3,10 +3,22 @@
 import os
 import signal
 import subprocess
+import sys
 import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+LATE = 75
+
+
+def report(kind, error, trace):
+    """Gives a timeout its own exit code, so that CI repeats a late run and never a wrong one."""
+    sys.__excepthook__(kind, error, trace)
+    if isinstance(error, (TimeoutError, subprocess.TimeoutExpired)) or getattr(error, "returncode", 0) == LATE:
+        sys.exit(LATE)
+
+
+sys.excepthook = report
 
 
 def build(program, profile="dev"):

@@ -30,9 +30,12 @@ port=$((20000 + RANDOM % 10000))
 at() { echo "127.0.0.1:$((port + $1))"; }
 
 # Runs node $1, and waits for nothing. What is written to $dir/n1.in is the input of node 1.
+# If there is a program $dir/3, node 3 runs that one.
 start() {
     [ -p "$dir/n$1.in" ] || mkfifo "$dir/n$1.in"
-    QUORATE_HOME=$dir/certs/n$1 "$programs/$program" "$(at "$1")" "$(at 1)" \
+    local file=$programs/$program
+    [ ! -x "$dir/$1" ] || file=$dir/$1
+    QUORATE_HOME=$dir/certs/n$1 "$file" "$(at "$1")" "$(at 1)" \
         0<>"$dir/n$1.in" >>"$dir/n$1.log" 2>&1 &
     pids[$1]=$!
     disown

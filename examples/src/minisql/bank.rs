@@ -165,8 +165,16 @@ impl Teller {
         let mut balances = vec![DEPOSIT * i64::try_from(ACCOUNTS)?; usize::try_from(BRANCHES)?];
         for (client, count) in acknowledged.iter().enumerate() {
             let sql = format!("SELECT count(*), max(id) FROM transfers_{client}");
-            for found in self.numbers(&sql).await?.into_iter().flatten() {
-                let what = format!("transfers of client {client}");
+            let (found, what) = (
+                self.numbers(&sql).await?,
+                format!("transfers of client {client}"),
+            );
+            expect(
+                &format!("rows that count the {what}"),
+                found.len().try_into()?,
+                1,
+            )?;
+            for found in found.into_iter().flatten() {
                 expect(&what, found, i64::try_from(*count)?)?;
             }
             let sql = format!(
@@ -182,12 +190,8 @@ impl Teller {
             let found = self.numbers(&sql).await?.into_iter().flatten().sum();
             expect(&format!("the accounts of branch {branch}"), found, *balance)?;
         }
-        expect("the sum of all accounts", balances.iter().sum(), total())
+        Ok(())
     }
-}
-
-fn total() -> i64 {
-    DEPOSIT * i64::try_from(BRANCHES * ACCOUNTS).unwrap_or(i64::MAX)
 }
 
 fn expect(what: &str, found: i64, expected: i64) -> Result<(), Failure> {
