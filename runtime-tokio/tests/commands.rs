@@ -9,7 +9,7 @@ use quorate_tests::cluster::{event, leader, members, wait_for_status, with_timeo
 use quorate_tokio::core::level::Level;
 use quorate_tokio::core::node::Config;
 use quorate_tokio::{
-    CONFIG_FILE, ClusterEvent, ClusterNetworkManager, NodeId, Placement, TokioRuntime,
+    CONFIG_FILE, ClusterEvent, ClusterNetworkManager, NodeId, Placement, TokioRuntime, control,
 };
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -157,6 +157,30 @@ async fn only_voter_is_not_drained() {
 }
 
 #[tokio::test]
+async fn node_that_the_operator_cannot_reach_is_not_drained() {
+    let cluster = Cluster::new(2).await;
+    let certs = quorate(cluster.directory.path(), "certs add n3 --out .").await;
+    certs.expect("room");
+    let home = cluster.directory.path().join("n3");
+    let config = "voters = [1, 2]\nidentity.allow_only = ['n1', 'n2', 'n3']\n";
+    fs::write(home.join(CONFIG_FILE), config).expect("room");
+    let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
+    let third: ClusterNetworkManager = builder.build().await.expect("a node");
+    third.start().await.expect("it starts");
+    let seeds = vec![address(&cluster.nodes[0])];
+    third.join_cluster(seeds).await.expect("it joins");
+    members(&cluster.nodes[0], 3).await;
+
+    let text = cluster.ask("drain", "n3").await.expect_err("n3 refuses");
+    assert!(text.contains("it refused us"), "{text}");
+    // A drain of n3 would come before this entry of the log.
+    let applied = cluster.nodes[0].propose(control::Command::Barrier).await;
+    let _index = applied.expect("a quorum");
+    let text = cluster.ask("status", "").await.expect("it answers");
+    assert!(!text.contains("drains"), "{text}");
+}
+
+#[tokio::test]
 async fn drain_of_a_holder_during_a_pause_needs_force() {
     let cluster = Cluster::new(2).await;
     let (first, role) = (&cluster.nodes[0], cluster.nodes[0].role("writer"));
@@ -215,11 +239,34 @@ async fn removal_waits_for_its_effect_and_remarks_on_an_unknown_node() {
 }
 
 #[tokio::test]
+async fn address_of_a_dead_member_is_forgotten_when_it_is_removed() {
+    let cluster = Cluster::with_dead_voter().await;
+    let file = cluster.directory.path().join("n1/data/members");
+    let lists = async |count| {
+        while !fs::read_to_string(&file).is_ok_and(|it| it.lines().count() == count) {
+            tokio::task::yield_now().await;
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "the file with n3", lists(2)).await;
+    let removed = cluster.ask("members", "--remove n3 --timeout 1m").await;
+    removed.expect("it is dead");
+    with_timeout(&TokioRuntime::default(), "the file without n3", lists(1)).await;
+}
+
+#[tokio::test]
 async fn restart_names_the_dead_members_that_it_skips() {
     let cluster = Cluster::with_dead_voter().await;
     let restarted = cluster.ask("restart", "--verify 0s --timeout 1s").await;
     let text = restarted.expect_err("no voter can be spared");
     assert!(text.contains("n3 is dead and is skipped"), "{text}");
+}
+
+#[tokio::test]
+async fn restart_reports_its_end_while_a_minimum_of_the_quorum_is_unmet() {
+    let cluster = Cluster::configured(2, |it| it.quorum.zones_min = 2).await;
+    let restarted = cluster.ask("restart", "--verify 0s --timeout 1s").await;
+    let text = restarted.expect_err("no voter can be spared");
+    assert!(text.contains("needs at least three voters"), "{text}");
 }
 
 #[tokio::test]
