@@ -69,7 +69,7 @@ pub(super) struct Gathered {
 const SUFFIX: &str = ".recording";
 /// Kept free for the frame that says why a recording ends.
 const END_BYTES: u64 = 64;
-/// Left free for the write-ahead log, which may share the disk. At most half of a disk is.
+/// Left free for the write-ahead log, which may share the disk. On a small disk, half is left.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// A recording being written.

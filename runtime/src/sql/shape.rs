@@ -230,7 +230,7 @@ impl Scanner<'_> {
         let tag = tag.map_or(rest.len(), |len| len + 1);
         if tag > 1 && rest.as_bytes()[1].is_ascii_digit() {
             // To SQLite, `$1::a(` is such a parameter as `@a(` in `word`.
-            let next = rest.bytes().skip(tag).find(|it| !is_word(*it));
+            let next = rest[tag..].bytes().find(|it| !is_word(*it) || *it == b'$');
             if self.dialect == SqlDialect::Generic && next == Some(b'(') {
                 return Err(Unknown::Ambiguous("a parameter before a parenthesis"));
             }

@@ -624,6 +624,7 @@ fn statements_that_only_look_like_reads_are_unknown() {
         (Generic, "select @a('); delete from b; --')"),
         (Sqlite, "select :a('); delete from b; --')"),
         (Generic, "select $1::a('); delete from b; --')"),
+        (Generic, "select $1::a$2('); delete from b; --')"),
         (Generic, "select $$; delete from b; select $$"),
         (Generic, "select #x '\n1; delete from b; -- '"),
     ] {
