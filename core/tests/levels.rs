@@ -182,6 +182,9 @@ fn node_halts_on_a_snapshot_of_an_unsupported_level_and_does_not_acknowledge_it(
     }
     assert!(ask(&mut newer, 1, Command::Backup { offset: 0 }).is_ok());
     let snapshot = newer.node(1).view().raft().snapshot().expect("the backup");
+    // A newer build also writes what this one cannot read.
+    let (meta, state) = (snapshot.meta(), [snapshot.state(), &b"new"[..]].concat());
+    let snapshot = raft::Snapshot::new(meta.index, meta.term, meta.voters.clone(), state.into());
 
     let older = three_nodes(OLD);
     let leader = older.leader().expect("settled");

@@ -15,7 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::State;
 use crate::id::BootstrapId;
+use crate::level::Level;
 use crate::raft::{self, Snapshot};
+use crate::wire::codec;
 use contents::Contents;
 use snapshot_encoding::SnapshotError;
 
@@ -80,6 +82,11 @@ pub fn read(snapshot: &Snapshot) -> Result<Contents, SnapshotError> {
         true => Ok(contents),
         false => Err(SnapshotError::Impossible(0)),
     }
+}
+
+/// The feature level that a snapshot names, even if this version cannot read the rest of it.
+pub(crate) fn level(snapshot: &Snapshot) -> Option<Level> {
+    snapshot_encoding::level(codec::borrow_first(snapshot.state())?.0)
 }
 
 #[cfg(test)]

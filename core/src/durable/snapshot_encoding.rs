@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 
 use crate::control::{SnapshotItem, State};
 use crate::id::LogIndex;
+use crate::level::Level;
 use crate::wire::codec;
 
 const FORMAT: u32 = 1;
@@ -68,6 +69,15 @@ pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
     Ok(state)
 }
 
+/// The feature level of an encoded state. A version that cannot decode the rest can read this.
+pub(super) fn level(bytes: &[u8]) -> Option<Level> {
+    let (_, items) = codec::borrow_first::<(u32, LogIndex)>(bytes)?;
+    let (SnapshotItem::Level(level), _) = item(items)? else {
+        return None;
+    };
+    Some(level)
+}
+
 fn item(bytes: &[u8]) -> Option<(SnapshotItem, &[u8])> {
     let (len, rest) = codec::borrow_first::<u32>(bytes)?;
     let (body, behind) = rest.split_at_checked(usize::try_from(len).ok()?)?;
@@ -79,7 +89,6 @@ mod tests {
     use super::*;
     use crate::control::{Command, Envelope};
     use crate::id::{ClientId, Epoch, NodeId, Peer, RequestId, RoleName};
-    use crate::level::Level;
     use crate::payload::Payload;
     use crate::seed::{Random, Seed, Stream};
 

@@ -14,6 +14,7 @@ use crate::control::{
 use crate::durable;
 use crate::durable::contents::Contents;
 use crate::id::{LogIndex, NodeId, Ticket};
+use crate::level::Level;
 use crate::notice::Notice;
 use crate::payload::Payload;
 use crate::raft::{Snapshot, Unconfirmed};
@@ -76,6 +77,10 @@ impl Node {
         snapshot: Snapshot,
         next: &mut Vec<Work>,
     ) {
+        let level = durable::level(&snapshot).unwrap_or(Level::FIRST);
+        if let Some(incompatible) = self.config.levels.incompatibility_with(level) {
+            return self.halt(incompatible);
+        }
         let index = snapshot.meta().index;
         let Contents { state, machines } = match durable::read(&snapshot) {
             Ok(contents) => contents,
@@ -84,9 +89,6 @@ impl Node {
                 return self.notify(notice);
             }
         };
-        if let Some(incompatible) = self.config.levels.incompatibility_with(state.level()) {
-            return self.halt(incompatible);
-        }
         // Restore the machines first: control then answers pending proposals from the snapshot, and
         // their replies are in the machines (`machines`, I2).
         self.restore_machines(index, machines);
