@@ -68,6 +68,8 @@ pub(crate) struct ServiceStats {
     pub(crate) in_doubt_since: Option<Time>,
     /// When the host got the oldest transaction that it has not finished.
     pub(crate) unfinished_since: Option<Time>,
+    /// Since when the host's oldest call of `in_doubt` or `prepare` runs.
+    pub(crate) preparing_since: Option<Time>,
     pub(crate) sessions: sessions::Status,
 }
 
@@ -75,16 +77,14 @@ impl ServiceStats {
     /// Describes a transaction that has held the host's locks for too long, if there is one.
     pub(crate) fn problem(&self, now: Time) -> Option<String> {
         let is_late = |since: Option<Time>| since.is_some_and(|it| now.since(it) > UNFINISHED_MAX);
-        let problem = match self.in_doubt_since {
-            since @ Some(_) if is_late(since) => {
-                "a prepared transaction has held its locks for over 30 s: either there is no \
-                 quorum, or the host's `commit` or `abort` fails or hangs; see the log"
-            }
-            None if is_late(self.unfinished_since) => {
-                "the host's `in_doubt` or `prepare` has not returned for over 30 s, and \
-                 transactions wait for it"
-            }
-            Some(_) | None => return None,
+        let problem = if is_late(self.in_doubt_since) {
+            "a prepared transaction has held its locks for over 30 s: either there is no quorum, \
+             or the host's `commit` or `abort` fails or hangs; see the log"
+        } else if is_late(self.preparing_since) {
+            "the host's `in_doubt` or `prepare` has not returned for over 30 s, and transactions \
+             wait for it"
+        } else {
+            return None;
         };
         Some(problem.into())
     }
@@ -142,6 +142,7 @@ impl Services {
             stats: Mutex::new(ServiceStats {
                 // Until the host has reported what an earlier boot prepared.
                 unfinished_since: Some(Time::ZERO),
+                preparing_since: Some(Time::ZERO),
                 ..ServiceStats::default()
             }),
             numbers: AtomicU64::new(1),
@@ -236,8 +237,10 @@ mod tests {
         assert_eq!(stats.problem(at(30)), None);
         assert!(stats.problem(at(31)).unwrap().contains("`in_doubt`"));
         // The host reports a transaction of an earlier boot.
-        stats.in_doubt_since = Some(at(40));
+        (stats.in_doubt_since, stats.preparing_since) = (Some(at(40)), None);
         assert_eq!(stats.problem(at(70)), None);
+        stats.preparing_since = Some(at(39));
+        assert!(stats.problem(at(70)).unwrap().contains("`prepare`"));
         assert!(stats.problem(at(71)).unwrap().contains("its locks"));
         assert_eq!(ServiceStats::default().problem(at(71)), None);
     }

@@ -332,6 +332,12 @@ impl Transactions {
         self.participant.unfinished_since()
     }
 
+    /// Since when the host owes its oldest vote, or its report of what an earlier boot prepared.
+    #[must_use]
+    pub fn preparing_since(&self) -> Option<Time> {
+        self.participant.preparing_since()
+    }
+
     fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         let (coordinator, participant) = (&mut self.coordinator, &mut self.participant);
         let stats = &mut self.stats;

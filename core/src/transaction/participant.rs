@@ -138,6 +138,15 @@ impl Participant {
         self.known.values().filter(is_open).map(|it| it.began).min()
     }
 
+    pub(super) fn preparing_since(&self) -> Option<Time> {
+        if !self.is_recovered {
+            return Some(Time::ZERO);
+        }
+        let is_preparing = |it: &&Known| matches!(it.phase, Phase::Preparing { .. });
+        let preparing = self.known.values().filter(is_preparing);
+        preparing.map(|it| it.began).min()
+    }
+
     /// What was prepared before the start is in doubt: its coordinator may have told the last boot
     /// how it ended. The log is asked at once.
     pub(super) fn on_recovered(&mut self, cx: &mut Context, transactions: Vec<TransactionId>) {

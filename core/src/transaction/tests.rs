@@ -1038,6 +1038,7 @@ fn transaction_is_unfinished_from_the_start_of_its_prepare() {
     let mut machine = Cluster::new(2).hosts.remove(1).machine;
     let mut step = |millis, input| {
         machine.step(Time::from_millis(millis), input, &mut Vec::new());
+        assert_eq!(machine.preparing_since().is_some(), millis == 1);
         machine.unfinished_since().map(Time::as_millis)
     };
     let (from, epoch, vote, commits) = (NodeId(1), Epoch(1), Vote::Yes, true);
@@ -1082,6 +1083,7 @@ fn what_an_earlier_boot_prepared_is_unfinished_from_the_start() {
             &mut Vec::new(),
         );
         assert_eq!(machine.unfinished_since(), since);
+        assert_eq!(machine.preparing_since(), None);
     }
 }
 

@@ -308,6 +308,7 @@ impl<S: Runtime> Task<S> {
         shown.transactions = self.transactions.stats();
         shown.in_doubt_since = in_doubt_since;
         shown.unfinished_since = self.transactions.unfinished_since();
+        shown.preparing_since = self.transactions.preparing_since();
         let sessions = sessions.unwrap_or(shown.sessions);
         let count = sessions.migrated - shown.sessions.migrated;
         shown.sessions = sessions;
