@@ -155,6 +155,11 @@ async fn agent_does_not_start_without_a_way_to_stop_its_program() {
         cluster.until(why, has_refused).await;
         let ended = cluster.agent.as_mut().map(Child::wait);
         assert_eq!(ended.and_then(|it| it.ok()?.code()), Some(1));
+        let mut check = Command::new(QUORATE);
+        check.args(["config", "check", "--home", "n2"]);
+        let checked = check.current_dir(&cluster.directory).output();
+        let said = String::from_utf8(checked.expect("it runs").stderr);
+        assert!(said.expect("text").contains(why), "{why}");
     }
 }
 

@@ -114,6 +114,17 @@ impl Settings {
         }
         Ok(())
     }
+
+    /// Checks the programs that stop a role, with this user, `PATH` and working directory.
+    fn check_programs(&self) -> Result<()> {
+        for (role, hooks) in &self.roles {
+            for program in hooks.lost.first().into_iter().chain(hooks.kill.first()) {
+                check_program(program)
+                    .map_err(|why| format!("{role}: cannot execute {program} to stop it: {why}"))?;
+            }
+        }
+        Ok(())
+    }
 }
 
 fn in_file(home: &Path, problem: impl std::fmt::Display) -> String {
@@ -123,7 +134,9 @@ fn in_file(home: &Path, problem: impl std::fmt::Display) -> String {
 /// Checks the settings of the agent, if this home has any.
 pub(crate) fn check(home: &Path) -> Result<()> {
     if home.join(FILE).exists() {
-        Settings::read(home)?.check(home)?;
+        let settings = Settings::read(home)?;
+        settings.check(home)?;
+        settings.check_programs()?;
     }
     Ok(())
 }
@@ -193,12 +206,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         let _goes_on = timeout_at(began + limit, leftover.task.join_next()).await;
     }
     checked?;
-    for (role, hooks) in &settings.roles {
-        for program in hooks.lost.first().into_iter().chain(hooks.kill.first()) {
-            check_program(program)
-                .map_err(|why| format!("{role}: cannot execute {program} to stop it: {why}"))?;
-        }
-    }
+    settings.check_programs()?;
     if std::process::id() == 1 {
         let warning = "as process 1 the agent leaves stopped daemons as zombies, for which `lost` \
                        may wait forever: run it under an init, as `docker run --init` does";
