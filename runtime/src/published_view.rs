@@ -180,7 +180,7 @@ impl PublishedView {
             former_voters: node.raft().former_voters(),
             origin: node.log_origin(),
             quorum,
-            crowded_zone: match same_voters.filter(|it| it.draining == placement.draining) {
+            crowded_zone: match same_voters.and(same_second) {
                 Some(before) => before.crowded_zone.clone(),
                 None => node.crowded_zone(),
             },

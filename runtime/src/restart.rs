@@ -40,7 +40,7 @@ pub enum RestartMethod {
     /// The node stops and the process executes its program again, with the same arguments. If the
     /// system cannot do that, the process exits as with `Exit`.
     Exec,
-    /// The node keeps running but refuses new requests, and calls this function. The host must then
+    /// The node keeps running but refuses requests of others, and calls this function. The host must then
     /// stop the node and start it again. The function may block. If it panics, or the rolling
     /// restart ends first, the node serves again.
     Hook(Arc<dyn Fn() + Send + Sync>),
@@ -128,10 +128,14 @@ impl Drop for RestartOnDrop {
 static PROGRAM: LazyLock<Option<(PathBuf, PathBuf)>> = LazyLock::new(|| {
     let (file, directory) = (std::env::current_exe().ok()?, std::env::current_dir());
     let directory = directory.unwrap_or_else(|_| ".".into());
+    // Unlike the system, the shell remembers the links through which the directory was entered.
+    let entered = std::env::var_os("PWD").map(PathBuf::from);
+    let entered = entered.filter(|it| it.canonicalize().is_ok_and(|it| it == directory));
+    let entered = directory.join(entered.unwrap_or_default());
     let name = std::env::args_os().next().unwrap_or_default();
     let search_path = std::env::var_os("PATH").unwrap_or_default();
     let places = std::iter::once(PathBuf::new()).chain(std::env::split_paths(&search_path));
-    let mut paths = places.map(|place| directory.join(place).join(&name));
+    let mut paths = places.map(|place| entered.join(place).join(&name));
     let path = paths.find(|path| path.canonicalize().is_ok_and(|it| it == file));
     Some((path.unwrap_or(file), directory))
 });
