@@ -62,8 +62,9 @@ impl Runtime for SmolRuntime {
     }
 
     fn split(&self, stream: Async<TcpStream>) -> (SmolReader, SmolWriter) {
-        let stream = Arc::new(stream);
-        (SmolReader(stream.clone()), SmolWriter(stream))
+        let socket = Arc::new(stream);
+        let writer = SmolWriter(socket.clone());
+        (SmolReader { socket, reads: 0 }, writer)
     }
 
     #[cfg(target_os = "linux")]
@@ -117,17 +118,29 @@ impl Runtime for SmolRuntime {
 
 /// The receiving half of a socket.
 #[derive(Debug)]
-pub struct SmolReader(Arc<Async<TcpStream>>);
+pub struct SmolReader {
+    socket: Arc<Async<TcpStream>>,
+    /// The reads since this task last let others run.
+    reads: u8,
+}
+
+/// A peer that keeps its socket full must not keep the node's other tasks from their thread.
+const READS_BEFORE_YIELD: u8 = 32;
 
 impl Reader for SmolReader {
     async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.reads == READS_BEFORE_YIELD {
+            self.reads = 0;
+            smol::future::yield_now().await;
+        }
+        self.reads += 1;
         loop {
-            match self.0.get_ref().read(buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            match self.socket.get_ref().read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.reads = 0,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 done => return done,
             }
-            self.0.readable().await?;
+            self.socket.readable().await?;
         }
     }
 }

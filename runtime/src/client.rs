@@ -36,6 +36,7 @@ use crate::runtime::Runtime;
 use crate::services::Services;
 use crate::single_flight::SingleFlight;
 use crate::tls::{self, Settings};
+use crate::yielding::yield_on_error;
 
 /// The maximum number of attempts at a backup. An attempt fails if the node replaces its snapshot
 /// meanwhile.
@@ -202,7 +203,7 @@ impl<S: Runtime> Client<S> {
     /// [`Error::Disconnected`].
     pub async fn send(&self, message: impl AsRef<[u8]> + Send + Sync) -> Result<(), Error> {
         let peer = self.connected().await?;
-        send_all(&peer, Priority::default(), &[message]).await
+        yield_on_error::<S, _, _>(send_all(&peer, Priority::default(), &[message]).await).await
     }
 
     /// Returns the status of the connected node. Dropping the future changes nothing.
@@ -436,7 +437,7 @@ impl<S: Runtime> Client<S> {
             }
         };
         let sent = runtime.within(timeout, sent).await;
-        let (target, mut call) = sent.ok_or_else(late)??;
+        let (target, mut call) = yield_on_error::<S, _, _>(sent.ok_or_else(late)?).await?;
         let answered = call.answer().await;
         let answered = answered.ok_or(Error::Disconnected { target })?;
         answered.into_result(target, timeout)

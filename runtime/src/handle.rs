@@ -159,7 +159,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error`] when the node is not running.
     pub async fn status(&self) -> Result<Status, Error> {
-        Ok(self.view().await?.status.clone())
+        Ok(self.view_after_yield().await?.status.clone())
     }
 
     /// Reads a register from the part of the log that this node has applied, so the value may be
@@ -396,6 +396,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let is_over = context.mailbox.is_closed() || context.halted.get().is_some();
         let view = context.published.view().filter(|_| !is_over);
         view.ok_or_else(|| self.stop_reason())
+    }
+
+    /// The view for a question of the host, which may ask in a loop until the answer changes.
+    async fn view_after_yield(&self) -> Result<Arc<PublishedView>, Error> {
+        // Unlike `Runtime::wake_later`, this ends under a `block_on` on a thread of the runtime.
+        futures_lite::future::yield_now().await;
+        self.view().await
     }
 
     async fn ask(&self, command: Command) -> Result<Answer, Error> {

@@ -283,7 +283,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
             let context = self.manager.context()?;
             let batch_max = context.transport.part_bytes(COMMANDS_MAX);
             let added = self.slot.add_command(&data, waiter, batch_max);
-            if yield_on_error::<S, _>(added).await? {
+            if yield_on_error::<S, _, _>(added).await? {
                 self.slot.announce(context);
             }
         } else {

@@ -139,6 +139,10 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
         async move {
             let work = async { Some(work.await) };
             let timer = async {
+                if span.is_zero() {
+                    // The caller may try again at once, and smol's timer would not yield.
+                    future::yield_now().await;
+                }
                 self.sleep(span).await;
                 None
             };

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use quorate_core::time::Time;
 
-use crate::error::Error;
 use crate::runtime::Runtime;
 
 /// A task yields after this many messages, reads or writes.
@@ -82,7 +81,7 @@ pub(crate) async fn yield_now<S: Runtime>() {
 }
 
 /// Yields before a refusal. The caller may retry at once, and only other tasks can make room.
-pub(crate) async fn yield_on_error<S: Runtime, T>(result: Result<T, Error>) -> Result<T, Error> {
+pub(crate) async fn yield_on_error<S: Runtime, T, E>(result: Result<T, E>) -> Result<T, E> {
     if result.is_err() {
         yield_now::<S>().await;
     }

@@ -163,7 +163,9 @@ impl Database {
                 let task = tasks.entry(table.id);
                 task.or_insert_with(|| (table.role.clone(), keep()));
             }
-            changes.next().await;
+            if changes.next().await.is_none() {
+                return;
+            }
         }
     }
 

@@ -239,7 +239,7 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
     node.decisions.apply(Decision::Order(to, order)).await?;
     let mut changes = node.decisions.changes();
     while node.decided().orders.contains_key(&to) {
-        changes.next().await;
+        changes.next().await.ok_or("the node has stopped")?;
     }
     if path == "/switchover" {
         // The log names a new primary before it is promoted.

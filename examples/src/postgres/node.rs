@@ -386,7 +386,7 @@ impl Node {
                 sleep(TICK).await;
             }
             tokio::select! {
-                _ = changes.next() => {}
+                Some(_) = changes.next() => {}
                 () = sleep(TICK) => {}
             }
         }

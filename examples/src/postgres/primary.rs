@@ -434,7 +434,7 @@ impl Node {
                 eprintln!("{error}");
             }
             tokio::select! {
-                _ = changes.next() => {}
+                Some(_) = changes.next() => {}
                 () = self.server.ended(), if self.server.runs() => {}
                 () = sleep(TICK) => {}
             }

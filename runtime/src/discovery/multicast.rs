@@ -22,6 +22,7 @@ use super::sources::Multicast;
 use crate::link::connecting;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
+use crate::yielding::yield_now;
 
 /// Dials per announcement interval, and those to one host.
 const DIALS_MAX: usize = 16;
@@ -88,6 +89,8 @@ async fn serve<S: Runtime>(
     let (mut dials, mut buffer) = (Dials::default(), [0; BUFFER]);
     let mut due = context.runtime.now();
     loop {
+        // Anybody on the network can keep this socket full.
+        yield_now::<S>().await;
         let received = async {
             let received = context.runtime.receive_from(&socket, &mut buffer).await;
             Woken::Datagram(received)

@@ -26,6 +26,7 @@ use crate::recorder;
 use crate::runtime::Runtime;
 use crate::services::Services;
 use crate::wal_writer;
+use crate::yielding::yield_on_error;
 
 /// The resources that must exist before the node is created.
 pub(super) struct Prepared<L> {
@@ -70,7 +71,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let Some(setup) = &mut lent.setup else {
             return Err(StartError::AlreadyStarted);
         };
-        let prepared = self.prepare(setup).await?;
+        // The port may belong to a node that was dropped, and that needs this thread to stop.
+        let prepared = yield_on_error::<S, _, _>(self.prepare(setup).await).await?;
         let Some(setup) = lent.setup.take() else {
             return Err(StartError::AlreadyStarted);
         };

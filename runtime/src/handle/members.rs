@@ -20,6 +20,7 @@ use crate::peer_refusal::PeerRefusal;
 use crate::published_view::PublishedView;
 use crate::replicated::transfer;
 use crate::runtime::Runtime;
+use crate::yielding::yield_on_error;
 
 /// How long a node that has left, or is removed, waits for a session or a transaction.
 const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -144,7 +145,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error`] when the node is not running.
     pub async fn get_cluster_members(&self) -> Result<Vec<Member>, Error> {
-        Ok(self.view().await?.members.to_vec())
+        Ok(self.view_after_yield().await?.members.to_vec())
     }
 
     /// Returns the members that this node considers alive. A suspected member is left out until it
@@ -195,7 +196,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// when the node is not running.
     pub async fn leave(&self) -> Result<(), Error> {
         let context = self.context()?;
-        transfer::until_others_hold(context).await?;
+        yield_on_error::<S, _, _>(transfer::until_others_hold(context).await).await?;
         let answer = drain::leave(context).await;
         let Answer::Left = answer.ok_or_else(|| self.stop_reason())?? else {
             return Err(Error::WrongAnswer);

@@ -132,11 +132,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         router.allow_retries();
         for left in (0..TRIES).rev() {
             let target = match self.pick_excluding(request, tried) {
-                Err(error) => {
-                    // The caller may try again at once.
-                    yield_now::<S>().await;
-                    return Err(self.or_no_quorum(error).await);
-                }
+                Err(error) => return Err(self.or_no_quorum(error).await),
                 Ok(target) => target,
             };
             let (node, timeout) = (target.peer.node, until.since(self.now()));
@@ -181,6 +177,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
     /// Turns `NoHolder` into `NoQuorum` if there is no quorum, since no role can be granted then.
     async fn or_no_quorum(&self, error: Error) -> Error {
+        // The caller may try again at once.
+        yield_now::<S>().await;
         if let Error::NoTarget(NoTarget::NoHolder { role }) = &error
             && matches!(self.has_quorum().await, Ok(false))
         {

@@ -74,7 +74,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error`] when the node is not running.
     pub async fn links(&self) -> Result<Vec<LinkHealth>, Error> {
-        Ok(self.view().await?.links.to_vec())
+        Ok(self.view_after_yield().await?.links.to_vec())
     }
 
     /// Returns whether the network is partitioned, and how, as this node sees it. Dropping the
@@ -83,7 +83,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error`] when the node is not running.
     pub async fn partition_status(&self) -> Result<PartitionStatus, Error> {
-        Ok(self.view().await?.partition.clone())
+        Ok(self.view_after_yield().await?.partition.clone())
     }
 
     /// Returns whether the cluster can serve and, if not, what is missing. Serving needs a leader
@@ -93,7 +93,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error`] when the node is not running.
     pub async fn quorum(&self) -> Result<Quorum, Error> {
-        Ok(self.view().await?.quorum.clone())
+        Ok(self.view_after_yield().await?.quorum.clone())
     }
 
     /// Returns whether the cluster can serve. [`quorum`](Self::quorum) has the details. Dropping
@@ -109,7 +109,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// result reports that as the problem. Dropping the future changes nothing.
     pub async fn health_check(&self) -> HealthCheckResult {
         let looked = async {
-            let view = self.view().await?;
+            let view = self.view_after_yield().await?;
             let context = &self.running()?.context;
             let left = context.access.settings().validity_left();
             let result = HealthCheckResult::of(&view, left, &context.host_problems());

@@ -89,7 +89,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// the future is dropped, the first of them may arrive, or all.
     ///
     /// # Errors
-    /// As [`send`](Self::send): any of them may have arrived.
+    /// As [`send`](Self::send): any of them may have arrived. None is sent if one is too long.
     pub async fn send_messages(
         &self,
         target: NodeId,
@@ -97,11 +97,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         messages: &[impl AsRef<[u8]> + Sync],
         priority: Priority,
     ) -> Result<(), Error> {
+        for message in messages {
+            self.inner.inbox.check_len(message.as_ref())?;
+        }
         if target == self.inner.name.node {
             return self.send_to_self(priority, messages).await;
         }
         let peer = self.connect(target, address.into()).await?;
-        send_all(&peer, priority, messages).await
+        yield_on_error::<S, _, _>(send_all(&peer, priority, messages).await).await
     }
 
     /// Sends without waiting: not for room, and not for the message to arrive.
@@ -135,7 +138,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Sends a message to the host of every other live member, suspected ones included, and returns
     /// the result for each. A host that reads nothing delays the first broadcast as long as it
     /// delays a [`send`](Self::send); later ones fail for it at once. If the future is dropped, the
-    /// message goes out all the same.
+    /// message may go out all the same.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -154,10 +157,16 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             }
             // Until it is known better: a node that stops runs no further task.
             results.insert(target, Err(Error::Stopped));
-            let (manager, message, outcome) = (self.clone(), message.clone(), outcome.clone());
-            let shared = context.clone();
+            // A handle in the task would keep the node running after the host has dropped its own.
+            let (shared, message, outcome) = (context.clone(), message.clone(), outcome.clone());
             context.tasks.spawn(async move {
-                let sent = manager.send_message(target, address, &*message);
+                let sent = async {
+                    let peer = match shared.directory.connected(target) {
+                        Some(peer) => peer,
+                        None => reach(&shared, target, Some(address)).await?,
+                    };
+                    send_all(&peer, Priority::default(), &[&*message]).await
+                };
                 if let Some(sent) = shared.tasks.until_stopped(sent).await {
                     let _caller_gone = outcome.try_send((target, sent));
                 }
@@ -187,7 +196,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return Err(Error::Unreachable { target, address });
         }
         let peer = self.connect(target, address.into()).await?;
-        yield_on_error::<S, _>(OutgoingStream::open(peer, priority, 0, S::wake_later)).await
+        yield_on_error::<S, _, _>(OutgoingStream::open(peer, priority, 0, S::wake_later)).await
     }
 
     /// What this node has counted since it started; all zero before.
@@ -288,7 +297,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let send = || peer.send_request(runtime.now(), priority, deadline, payload);
         let sent = runtime.within(left(), peer.when_taken(priority, payload.len(), send));
         let sent = sent.await.ok_or(Error::Backlog { target })?;
-        sent.map_err(|error| Error::of_submit(error, target))
+        yield_on_error::<S, _, _>(sent.map_err(|error| Error::of_submit(error, target))).await
     }
 
     /// What this node sends to itself. Waits for room as long as for that of another host.
@@ -298,9 +307,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         messages: &[impl AsRef<[u8]> + Sync],
     ) -> Result<(), Error> {
         let target = self.inner.name.node;
-        for message in messages {
-            self.inner.inbox.check_len(message.as_ref())?;
-        }
         for (before, message) in messages.iter().enumerate() {
             let counter = self.inner.inbox.yield_counter();
             poll_fn(|cx| counter.poll_proceed(cx, || self.now())).await;
@@ -355,58 +361,57 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         target: NodeId,
         address: Option<SocketAddr>,
     ) -> Result<Arc<Peer>, Error> {
-        match self.running()?.context.directory.connected(target) {
+        let context = &self.running()?.context;
+        match context.directory.connected(target) {
             Some(peer) => Ok(peer),
+            None if context.mailbox.is_closed() => Err(self.stop_reason()),
             // Boxed, or the future of each request would be as large as that of a dial.
-            None => Box::pin(self.connect_anew(target, address)).await,
+            None => Box::pin(reach(context, target, address)).await,
         }
     }
+}
 
-    async fn connect_anew(
-        &self,
-        target: NodeId,
-        address: Option<SocketAddr>,
-    ) -> Result<Arc<Peer>, Error> {
-        let context = &self.running()?.context;
-        if context.mailbox.is_closed() {
-            return Err(self.stop_reason());
-        }
-        // Both are dialled: the caller may be wrong, and the node may have moved.
-        let known = context.address_of(target);
-        let addresses: BTreeSet<SocketAddr> = known.into_iter().chain(address).collect();
-        if addresses.is_empty() {
-            let reached = context
-                .runtime
-                .within(REACH_TIMEOUT, context.directory.wait_for(target))
-                .await;
-            return reached.ok_or(Error::Unreachable {
-                target,
-                address: None,
-            });
-        }
-        let dial = |address| shared_dial(context, target, address);
-        let dials: Vec<_> = addresses.into_iter().map(dial).collect();
-        let reached = async { Some(context.directory.wait_for(target).await) };
-        let failed = async {
-            let mut was_there = false;
-            for dial in dials {
-                was_there |= dial.result().await == Some(true);
-            }
-            // What has failed as a duplicate of another connection says that this one is coming up.
-            match context.directory.connected(target) {
-                None if was_there => std::future::pending().await,
-                connected => connected,
-            }
-        };
+/// Dials `target`, and waits for a connection to it.
+async fn reach<S: Runtime>(
+    context: &Arc<NodeContext<S>>,
+    target: NodeId,
+    address: Option<SocketAddr>,
+) -> Result<Arc<Peer>, Error> {
+    // Both are dialled: the caller may be wrong, and the node may have moved.
+    let known = context.address_of(target);
+    let addresses: BTreeSet<SocketAddr> = known.into_iter().chain(address).collect();
+    if addresses.is_empty() {
         let reached = context
             .runtime
-            .within(REACH_TIMEOUT, or(reached, failed))
+            .within(REACH_TIMEOUT, context.directory.wait_for(target))
             .await;
-        reached.flatten().ok_or(Error::Unreachable {
+        return reached.ok_or(Error::Unreachable {
             target,
-            address: address.or(known),
-        })
+            address: None,
+        });
     }
+    let dial = |address| shared_dial(context, target, address);
+    let dials: Vec<_> = addresses.into_iter().map(dial).collect();
+    let reached = async { Some(context.directory.wait_for(target).await) };
+    let failed = async {
+        let mut was_there = false;
+        for dial in dials {
+            was_there |= dial.result().await == Some(true);
+        }
+        // What has failed as a duplicate of another connection says that this one is coming up.
+        match context.directory.connected(target) {
+            None if was_there => std::future::pending().await,
+            connected => connected,
+        }
+    };
+    let reached = context
+        .runtime
+        .within(REACH_TIMEOUT, or(reached, failed))
+        .await;
+    reached.flatten().ok_or(Error::Unreachable {
+        target,
+        address: address.or(known),
+    })
 }
 
 /// Dials `target` at `address`, unless another send already does. The result says whether `target`

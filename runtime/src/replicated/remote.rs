@@ -27,6 +27,7 @@ use super::serving::{Outcome, Request, RequestKind};
 use crate::client::Client;
 use crate::error::Error;
 use crate::runtime::Runtime;
+use crate::yielding::yield_on_error;
 
 /// Requests of a kind that are on their way at a time; what comes meanwhile goes with the next.
 const REQUESTS_IN_FLIGHT: usize = 2;
@@ -219,7 +220,7 @@ impl<S: Runtime> Requests<S> {
     async fn call(self: &Arc<Self>, data: &[u8]) -> Result<Reply, Error> {
         let (waiter, reply) = oneshot::channel();
         let client = self.access.lock().0.clone();
-        if let Some(number) = self.add(data, waiter)? {
+        if let Some(number) = yield_on_error::<S, _, _>(self.add(data, waiter)).await? {
             client.runtime().spawn(self.clone().send_all(number));
         }
         // For one that waits behind others. A request that was sent ends first, and says why.

@@ -211,6 +211,14 @@ async fn send_fails_when_the_receiving_host_does_not_read<S: Runtime, T: Runtime
         }
     };
     assert_eq!(error, Error::Backlog { target: B });
+    // Further calls fail without waiting. They yield, or a loop around them would stop the node.
+    let long = text(1 << 19);
+    assert_eq!(poll_once(pair.a.send(B, &long)).await, None);
+    assert_eq!(
+        poll_once(pair.a.request(B, &long, class, TIMEOUT)).await,
+        None
+    );
+    assert_eq!(pair.a.send(B, &long).await, Err(error));
     for _ in 0..sent {
         assert!(pair.next().await == text(1 << 19));
     }
@@ -604,7 +612,9 @@ async fn suspected_member_is_part_of_a_broadcast_and_of_a_rolling_restart() {
     members(&first, 1).await;
 
     let mut broadcast = pin!(first.broadcast_message("all hands"));
-    let early = poll_once(&mut broadcast).await;
+    let early = runtime
+        .within(Duration::from_millis(10), &mut broadcast)
+        .await;
     let restart = Restart {
         nodes: Some(vec![B]),
         ..Restart::default()
@@ -617,6 +627,66 @@ async fn suspected_member_is_part_of_a_broadcast_and_of_a_rolling_restart() {
     let outcomes = with_timeout(&runtime, "broadcast", broadcast).await;
     assert_eq!(outcomes, Ok(vec![(B, Ok(()))]));
     process.shutdown_background();
+}
+
+#[tokio::test]
+async fn broadcast_to_a_silent_member_does_not_keep_a_dropped_node_running() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let first = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
+        config.voter_management.target = 0;
+        config.membership.suspicion_permille = 100_000;
+        config.transport.idle_timeout = TIMEOUT * 2;
+        config.transport.retry_interval = TIMEOUT;
+    });
+    let first = first.build().await.expect("a node");
+    first.start().await.expect("it starts");
+    let (process, second) = pausable(&test_cluster).await;
+    let seeds = vec![first.local_addr().expect("it listens")];
+    second.join_cluster(seeds).await.expect("it joins");
+    members(&first, 2).await;
+    let paused = pause(&process).await;
+
+    let broadcast = first.broadcast_message("all hands");
+    let early = runtime.within(Duration::from_millis(50), broadcast).await;
+    assert_eq!(early, None);
+    let mut events = first.subscribe_to_events();
+    drop(first);
+    let ended = async { while events.next().await.is_some() {} };
+    let ended = runtime.within(Duration::from_secs(10), ended).await;
+    drop(paused);
+    process.shutdown_background();
+    assert!(ended.is_some());
+}
+
+#[tokio::test]
+async fn batch_with_a_message_that_is_too_long_is_not_sent() {
+    let limit = |config: &mut Config| config.transport.message_bytes_max = 2 << 20;
+    let pair = Pair::<TokioRuntime, TokioRuntime>::adjusted(limit).await;
+    let (class, len, max) = (MessagePriority::Normal, 3 << 20, 2 << 20);
+    let batch = [text(1), text(len)];
+    let sent = pair.a.send_messages(B, None, &batch, class).await;
+    assert_eq!(sent, Err(Error::TooLarge { len, max }));
+    assert_eq!(pair.send(class, text(2)).await, Ok(()));
+    assert!(pair.next().await == text(2));
+    pair.end().await;
+}
+
+#[tokio::test]
+async fn calls_that_a_host_may_repeat_in_a_loop_let_the_node_run() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<SmolRuntime>(1, 3).await;
+    assert_eq!(node.has_quorum().await, Ok(false));
+    let class = MessagePriority::Normal;
+    assert!(poll_once(node.has_quorum()).await.is_none());
+    node.serve_tables(None, &["other"]).await.expect("it runs");
+    let sql = "SELECT * FROM t";
+    assert!(node.route_query(sql, class).await.is_err());
+    let routed = node.route_query(sql, class);
+    assert!(poll_once(routed).await.is_none());
+    let asked = node.request(B, "?", class, Duration::ZERO);
+    assert!(poll_once(asked).await.is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
