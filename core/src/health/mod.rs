@@ -433,7 +433,7 @@ impl Health {
 
     // ---- Members and connections ----
 
-    fn on_joined(&mut self, cx: &mut Context, Peer { node, boot }: Peer) {
+    fn on_joined(&mut self, cx: &mut Context, peer @ Peer { node, boot }: Peer) {
         if node == self.me {
             return;
         }
@@ -444,6 +444,10 @@ impl Health {
             self.lists.remove(&node);
             _ = self.links.publish(node, &[]);
             self.monitor.on_new_boot(node);
+            // Nor does one that has left and joins again, and gossip may still have it.
+            let published = |key| Some(&**cx.cluster.published(peer, key)?);
+            self.on_list(peer, published(UNREACHABLE_KEY));
+            self.on_links(cx, peer, published(LINKS_KEY));
         }
         self.lost.stop(&node);
         // The connection may be older than the membership.
@@ -751,6 +755,8 @@ impl Health {
     fn judge_links(&mut self, cx: &mut Context) {
         let (now, out) = (cx.now, &mut *cx.out);
         let probes = match self.is_mesh {
+            // Membership would not send them, and they would count as lost.
+            _ if cx.cluster.has_left(self.me) => 0,
             true => PROBES_MAX,
             false => PROBES_BEYOND_MESH,
         };

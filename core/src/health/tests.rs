@@ -395,6 +395,23 @@ fn connected_member_that_returns_is_measured_and_keeps_what_it_published() {
     assert_eq!(scenario.health.status(), &PartitionStatus::Whole);
 }
 
+#[test]
+fn list_of_a_member_counts_again_when_it_has_left_and_joins_in_the_same_boot() {
+    let mut scenario = Scenario::of(4);
+    let (key, value) = (UNREACHABLE_KEY.into(), list(&[3]).unwrap());
+    scenario.owners.gossip.set_entry(peer(2), key, value);
+    scenario.publish(2, &[3]);
+    scenario.publish(3, &[2]);
+    scenario.lose(2, true);
+    scenario.join(2);
+    scenario.run(SETTLE * 2);
+    let status = scenario.health.status();
+    assert!(
+        matches!(status, PartitionStatus::Bridged { .. }),
+        "{status:?}"
+    );
+}
+
 /// Node 2 is to be reached through that one.
 fn relayed(relay: u64, is_detour: bool) -> (Relay, NodeId) {
     let node = NodeId(relay);
@@ -534,6 +551,18 @@ fn published_links_survive_their_bytes_whatever_their_ids() {
     // The table would keep the second one when that member goes, and point at nobody.
     let twice = PublishedLink::encode(&[7, 7].map(link)).unwrap();
     assert_eq!(PublishedLink::decode(&twice), None);
+}
+
+#[test]
+fn node_that_has_left_counts_no_probes_as_lost() {
+    let mut scenario = Scenario::of(3);
+    let (membership, leave) = (
+        &mut scenario.owners.membership,
+        crate::membership::Input::Leave,
+    );
+    membership.step(Time::ZERO, leave, &mut Vec::new());
+    scenario.run(Config::LAN.latency_interval * 20);
+    assert_eq!((scenario.probed, scenario.changed), (vec![], vec![]));
 }
 
 #[test]

@@ -20,7 +20,6 @@ use core::net::SocketAddr;
 use core::time::Duration;
 
 use super::lifecycle::Lifecycle;
-use super::message::State;
 use super::{Membership, Output};
 use crate::fingerprint;
 use crate::id::{NodeId, Peer};
@@ -339,8 +338,6 @@ impl Membership {
 
     fn ask_connected(&mut self, node: NodeId) {
         match self.table.state(node) {
-            // A member that left and is still connected sends an update itself when it returns.
-            Some(State::Left) if !self.join_timer.is_set() => {}
             Some(_) if !self.join_timer.is_set() => self.send_sync(node),
             Some(_) | None => self.send_join(node),
         }

@@ -507,17 +507,19 @@ fn leave_missed_during_a_partition_is_learnt_afterwards() {
 
 #[test]
 fn nodes_that_have_both_left_join_each_other_again() {
-    let mut net = Net::joined(2);
-    for node in [2, 1] {
-        net.step(NodeId(node), Input::Leave);
-        net.run(SECOND * 10);
+    for seed_of_first in [2, 1] {
+        let mut net = Net::joined(2);
+        for node in [2, 1] {
+            net.step(NodeId(node), Input::Leave);
+            net.run(SECOND * 10);
+        }
+        for (node, seed) in [(2, 1), (1, seed_of_first)] {
+            let seeds = [address(seed)].to_vec();
+            net.step(NodeId(node), Input::Join { seeds });
+            net.run(SECOND * 20);
+        }
+        net.assert_all_alive(2);
     }
-    for (node, seed) in [(2, 1), (1, 2)] {
-        let seeds = [address(seed)].to_vec();
-        net.step(NodeId(node), Input::Join { seeds });
-        net.run(SECOND * 20);
-    }
-    net.assert_all_alive(2);
 }
 
 #[test]
