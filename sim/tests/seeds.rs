@@ -403,3 +403,21 @@ fn drain_loses_no_session_to_a_node_that_has_just_crashed() {
     assert!(report.marks.has(Mark::SessionsMoved));
     assert!(!report.marks.has(Mark::SessionLost));
 }
+
+#[test]
+fn idle_cluster_replaces_a_dead_voter_although_proposals_are_repeated_seldom() {
+    let text = "nodes 4
+        voters 3
+        clients none
+        zombies none
+        readers none
+        messages none
+        config voter_management.target 3
+        config control.forward_interval 5s
+        at 10.6s crash follower
+        at 35s crash leader
+        expect new leader within 5s";
+    let plan = quorate_sim::plan::Plan::from_text("the test", text).expect("a plan");
+    let report = des::run(&plan, Options::default());
+    assert_eq!((&report.violation, report.unmet().count()), (&None, 0));
+}

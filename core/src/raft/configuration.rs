@@ -46,9 +46,8 @@ use crate::voters::{ChangeRefused, VoterChange, Voters};
 /// do not count: under load the voters lack thousands of them, too.
 const LAG_MAX: u64 = 256;
 
-/// For this many maximal election timeouts a learner that is to become a voter gets every
-/// heartbeat: until the change is proposed again. An entry is recent for as long (I7).
-const LEARNER_PROBE_TIMEOUTS: u32 = 10;
+/// An entry is recent for this many maximal election timeouts (I7).
+const RECENT_TIMEOUTS: u32 = 10;
 
 /// A rejected change is proposed again within this time, however the cluster is configured.
 const RETRY_MAX: Duration = FORWARD_INTERVAL_MAX.saturating_mul(2);
@@ -120,7 +119,7 @@ impl Raft {
                 && !(progress.is_reachable(now, timeout) && progress.can_vote)
                 && !progress.gets_every_heartbeat(now)
             {
-                progress.every_heartbeat_until = Some(now + timeout * LEARNER_PROBE_TIMEOUTS);
+                progress.every_heartbeat_until = Some(now + RETRY_MAX);
                 context.send(node, progress, false);
                 is_deferred = true;
             }
@@ -201,7 +200,7 @@ impl Raft {
         if let RaftState::Leader(state) = &mut self.state
             && now >= state.disk_test.1
         {
-            let until = now + self.config.election_timeout_max * LEARNER_PROBE_TIMEOUTS;
+            let until = now + self.config.election_timeout_max * RECENT_TIMEOUTS;
             state.disk_test = (index, until);
         }
     }
