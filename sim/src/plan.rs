@@ -39,6 +39,8 @@ pub struct Plan {
     pub absent: BTreeSet<u64>,
     /// The failure domain of each node; empty if none has one.
     pub zones: Vec<String>,
+    /// The nodes find each other through a source of addresses, and no host calls `join_cluster`.
+    pub discovery: bool,
     /// The base configuration of the nodes.
     pub preset: Preset,
     /// What differs from the preset.
@@ -346,6 +348,7 @@ impl Plan {
             mutant: None,
             attack: None,
             attack_interval: None,
+            discovery: false,
             fingerprint: None,
             network: Quality {
                 latency_min: Span::from_us(200),

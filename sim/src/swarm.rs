@@ -35,6 +35,8 @@ const SERVICES: u64 = 1;
 const SLOW_LINKS: u64 = 2;
 /// The same for zones.
 const ZONES: u64 = 3;
+/// The same for discovery.
+const DISCOVERY: u64 = 4;
 /// How long a repaired core runs while the faults of the other nodes persist.
 const CORE_MS: u64 = 16_000;
 
@@ -42,7 +44,7 @@ const CORE_MS: u64 = 16_000;
 #[must_use]
 pub fn expand(seed: u64) -> Plan {
     let mut random = Seed::from_number(seed).stream(Stream::Plan);
-    match random.below(20) {
+    let plan = match random.below(20) {
         0..=9 => swarm(seed, &mut random),
         10..=12 => fixed_mix(seed, &mut random),
         13..=15 => election_storm(seed, &mut random),
@@ -57,7 +59,15 @@ pub fn expand(seed: u64) -> Plan {
             }
             plan
         }
-    }
+    };
+    with_discovery(plan)
+}
+
+/// Sometimes lets the nodes find each other without `join_cluster`, as most real ones do.
+fn with_discovery(mut plan: Plan) -> Plan {
+    let seed = Seed::from_number(plan.seed).part(DISCOVERY);
+    plan.discovery |= seed.stream(Stream::Plan).chance(400);
+    plan
 }
 
 /// The plan of a seed in a search for one area, if there is one.
@@ -68,7 +78,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
     };
     let mut random = Seed::from_number(seed).stream(Stream::Plan);
     if area == Area::Hostile {
-        return hostile(seed, &mut random);
+        return with_discovery(hostile(seed, &mut random));
     }
     let nodes = area.nodes(&mut random);
     let mut plan = Plan::quiet(&format!("{}-{seed}", area.name()), seed, nodes);
@@ -95,7 +105,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
         add_zones(&mut plan, 500);
         narrow_appends(&mut plan, &mut random);
     }
-    plan
+    with_discovery(plan)
 }
 
 /// Sometimes enables lease reads, with a drift bound that no clock of the plan exceeds.

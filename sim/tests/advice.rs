@@ -42,9 +42,10 @@ fn short_isolation_brings_no_advice() {
 
 #[test]
 fn node_that_restarts_while_isolated_is_advised_to_stop() {
-    for voters in [2, 3] {
+    for voters in ["2", "3", "2\ndiscovery", "3\ndiscovery"] {
         let all = advice(&format!(
-            "nodes 3\nvoters {voters}\n{LIGHT}at 5s isolate n3 for 20s\n\
+            "nodes 3\nvoters {voters}\nconfig voter_management.target 0\n{LIGHT}\
+             at 5s isolate n3 for 20s\n\
              at 6s crash n3, restart after 1s\nend at 40s"
         ));
         let [(3, Verdict::Stop, 17..=19), (3, Verdict::GoOn, 25..)] = all[..] else {

@@ -261,6 +261,8 @@ impl Node {
         next.push(Work::Membership(membership::Input::Level(level)));
         next.push(Work::Membership(membership::Input::Started));
         next.push(Work::Gossip(gossip::Input::Started));
+        // A learner that reaches nobody has no other event, and may have to advise its host.
+        next.push(Work::Placement(placement::Input::Changed));
     }
 
     fn on_membership(&mut self, output: membership::Output, next: &mut Vec<Work>) {

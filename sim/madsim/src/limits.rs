@@ -114,6 +114,9 @@ fn head(plan: &Plan) -> Vec<(&'static str, &'static str)> {
     if !plan.absent.is_empty() {
         found.push(("absent", "its nodes all join"));
     }
+    if plan.discovery {
+        found.push(("discovery", "its hosts call `join_cluster`"));
+    }
     if !plan.zones.is_empty() {
         found.push(("zones", "its nodes have no zones"));
     }

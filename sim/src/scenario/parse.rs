@@ -20,7 +20,7 @@ use crate::span::Span;
 const HEADER: &str = "\
     scenario about nodes voters zones preset config seed seeds network disk clients zombies \
     readers messages senders sessions transactions queries workload mutant attack fingerprint \
-    absent heal end";
+    absent discovery heal end";
 /// The words that begin an event.
 const EVENTS: &str = "at between after every expect";
 /// Hosts send messages during the periodic check, so their interval is a multiple of this.
@@ -171,6 +171,7 @@ impl Draft {
                 }
             },
             "zones" => self.zones(&mut clause, place)?,
+            "discovery" => self.plan.discovery = true,
             "preset" => {
                 let preset = clause.one_of("a preset", "lan wan local")?;
                 self.plan.preset = Preset::find(preset).unwrap_or(self.plan.preset);

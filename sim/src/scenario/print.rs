@@ -37,6 +37,9 @@ impl Plan {
         if !self.zones.is_empty() {
             writeln!(text, "zones {}", self.zones.join(" "))?;
         }
+        if self.discovery {
+            writeln!(text, "discovery")?;
+        }
         writeln!(text, "preset {}", self.preset.name())?;
         for Setting { key, value, node } in &self.settings {
             let on = node.map_or(String::new(), |node| format!(" on n{node}"));

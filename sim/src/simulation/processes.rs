@@ -134,7 +134,10 @@ impl Simulation {
             .filter(|host| host.id != self.hosts[index].id);
         let seeds = others.take(SEEDS_MAX).map(|host| host.config.address);
         let seeds: Vec<SocketAddr> = seeds.collect();
-        if !seeds.is_empty() {
+        if self.plan.discovery {
+            let (source, addresses) = (0, seeds);
+            self.command(index, Ticket(0), Command::Discovered { source, addresses });
+        } else if !seeds.is_empty() {
             self.command(index, Ticket(0), Command::Join { seeds });
         }
     }
