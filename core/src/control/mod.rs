@@ -477,7 +477,10 @@ impl Control {
     fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
         let mut pending = core::mem::take(&mut self.pending);
         let mut room = REPEATED_BYTES_MAX;
-        for key in pending.keys(|_| true) {
+        // In the order of their making: the host may have given up on one, and undone it since.
+        let mut keys = pending.keys(|_| true);
+        keys.sort_by_key(|(_, request, _)| *request);
+        for key in keys {
             if let Some(proposal) = pending.get_mut(key) {
                 let bytes = codec::encoded_len(&*proposal.envelope).max(FORWARD_BYTES_MIN);
                 let left = room.checked_sub(bytes);

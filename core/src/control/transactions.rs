@@ -248,10 +248,15 @@ impl Transactions {
         self.coordinators.get(&epoch).map(|it| it.process)
     }
 
-    /// All coordinators that are held, by their epochs.
+    /// All coordinators that are held, each with the least epoch under which it can still commit.
     pub fn coordinators(&self) -> impl Iterator<Item = (Peer, Epoch)> {
         let all = self.coordinators.iter();
-        all.map(|(epoch, it)| (it.process, *epoch))
+        all.map(|(epoch, it)| {
+            (
+                it.process,
+                Epoch(epoch.0.saturating_add((!it.is_open).into())),
+            )
+        })
     }
 
     /// Whether an epoch was forgotten with its decisions, or never was one.
@@ -529,6 +534,7 @@ mod tests {
         assert_eq!(after, expected);
         assert_eq!(commit(&mut state, 3), Decision::Aborted);
         assert_eq!(state.len(), 1, "what is presumed takes no room");
+        assert!(state.coordinators().all(|(_, least)| least > EPOCH));
         let mut state = opened();
         assert!(state.apply(Epoch(20), &open(2, 1)).is_ok());
         assert_eq!(commit(&mut state, 0), Decision::Committed, "another node");
