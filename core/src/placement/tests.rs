@@ -785,6 +785,7 @@ mod voters {
             needed.owners.gossip.set_entry(peer(node, 1), key, never);
         }
         assert_eq!(step(&mut needed, 31, tick), None);
+        assert!(needed.deadline().is_some(), "the reports may change");
     }
 
     #[test]

@@ -99,6 +99,7 @@ impl VoterManagement {
 
     pub(super) fn step_down(&mut self) {
         (self.proposed, self.unbalanced) = (None, None);
+        self.not_ready.clear();
     }
 
     /// Raft refuses a change. True when another one is to be proposed at once.
@@ -264,6 +265,10 @@ impl VoterManagement {
         let change = (!is_restarting).then(|| self.to_other_zone(cluster, is_free));
         let Some(change) = change.flatten() else {
             self.unbalanced = None;
+            if self.crowded_zone(cluster).is_some() {
+                // A report may make a voter free, and reports do not wake placement.
+                review.wake(now + self.replace_after, Wake::VoterManagement);
+            }
             return None;
         };
         let due = *self.unbalanced.get_or_insert(now) + self.replace_after;
