@@ -41,7 +41,7 @@ use crate::yielding::yield_on_error;
 /// The maximum number of attempts at a backup. An attempt fails if the node replaces its snapshot
 /// meanwhile.
 const BACKUP_ATTEMPTS: usize = 5;
-/// How long a node may take to answer a command.
+/// How long a node may take to answer a command. Nodes give up two seconds later (`ANSWER_MAX`).
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection to a cluster for an operator or a client program. It is not a member: it does not

@@ -319,14 +319,26 @@ impl<S: Runtime> FileDisk<S> {
         &self,
         work: impl FnOnce(&mut Files) -> io::Result<T> + Send + 'static,
     ) -> Pending<'_, T> {
-        let files = self.files.clone();
+        self.with_slot(|slot| match slot {
+            Some(files) => work(files),
+            None => Err(io::Error::other("the log is not open")),
+        })
+    }
+
+    /// Runs `work` on another thread, unless the future is dropped before that has the files: the
+    /// work of a dropped `start` must not run after that of the next one.
+    fn with_slot<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Option<Files>) -> io::Result<T> + Send + 'static,
+    ) -> Pending<'_, T> {
+        let slot = self.files.clone();
         Box::pin(async move {
+            let awaited = Arc::new(());
+            let caller = Arc::downgrade(&awaited);
             let work = move || {
-                let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
-                match files.as_mut() {
-                    Some(files) => work(files),
-                    None => Err(io::Error::other("the log is not open")),
-                }
+                let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+                caller.upgrade().ok_or(io::ErrorKind::Interrupted)?;
+                work(&mut slot)
             };
             self.runtime.blocking(work).await?
         })
@@ -358,16 +370,11 @@ impl<S: Runtime> Disk for FileDisk<S> {
     }
 
     fn load(&mut self) -> Pending<'_, Vec<Segment>> {
-        let (directory, slot) = (self.directory.clone(), self.files.clone());
-        Box::pin(async move {
-            let work = move || {
-                let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
-                // An earlier attempt of ours must not lock this one out.
-                drop(slot.take());
-                let files = slot.insert(Files::open(directory)?);
-                files.read()
-            };
-            self.runtime.blocking(work).await?
+        let directory = self.directory.clone();
+        self.with_slot(move |slot| {
+            // An earlier attempt of ours must not lock this one out.
+            drop(slot.take());
+            slot.insert(Files::open(directory)?).read()
         })
     }
 

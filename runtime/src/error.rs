@@ -410,7 +410,9 @@ pub enum Error {
 impl Error {
     /// Returns whether the failed call may have taken effect, or may still do so. If `false`,
     /// this call has changed nothing and it is safe to retry. An earlier `apply_as` or
-    /// `propose_as` with the same ids stays in doubt.
+    /// `propose_as` with the same ids stays in doubt. There are two exceptions: a failed
+    /// [`hand_over`](crate::HeldRole::hand_over) may release the role, and a
+    /// [`save`](crate::Session::save) that found no room may find it when it is retransmitted.
     #[must_use]
     pub fn may_have_happened(&self) -> bool {
         match self {

@@ -111,7 +111,8 @@ pub enum ClusterEvent {
         /// The log index of the rolling restart in which it is this node's turn, if any.
         restart: Option<LogIndex>,
     },
-    /// A rolling restart made progress, or ended.
+    /// A rolling restart made progress, or ended. A node that lags may miss the end: an event with
+    /// another `id` says that the earlier one is over.
     Restart(RestartPlan),
     /// Advice on whether this node should keep serving during a partition, for hosts that would
     /// continue without a quorum. See `split_brain` in the configuration.
@@ -193,7 +194,7 @@ pub enum ClusterEvent {
     /// The link to a peer is degraded or bad: it has become slower, or loses packets. It is bad at
     /// once when the peer is dead or unreachable.
     LinkDegraded(LinkHealth),
-    /// The link with a peer is good again.
+    /// The link with a peer is good again. Not sent when the peer has left or restarted meanwhile.
     LinkRecovered(LinkHealth),
     /// Host traffic to a node takes a new route: through a relay, because that is faster or the
     /// only route, or directly again.

@@ -40,9 +40,9 @@ pub enum RestartMethod {
     /// The node stops and the process executes its program again, with the same arguments. If the
     /// system cannot do that, the process exits as with `Exit`.
     Exec,
-    /// The node keeps running but refuses requests of others, and calls this function. The host must then
-    /// stop the node and start it again. The function may block. If it panics, or the rolling
-    /// restart ends first, the node serves again.
+    /// The node keeps running but refuses requests of others, and calls this function. The host
+    /// must then stop the node and start it again. The function may block. If it panics, or the
+    /// rolling restart ends first, the node serves again.
     Hook(Arc<dyn Fn() + Send + Sync>),
 }
 

@@ -48,12 +48,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     pub async fn join_cluster(&self, mut seeds: Vec<SocketAddr>) -> Result<(), Error> {
         let listens_on = self.running()?.listens_on;
         seeds.retain(|seed| !is_own(listens_on, *seed));
-        let join = Command::Join { seeds };
-        let mut answer = self.reach(join.clone()).await;
-        while answer == Err(Refusal::Pending.into()) {
-            self.inner.runtime.sleep(JOIN_AGAIN).await;
-            answer = self.reach(join.clone()).await;
-        }
+        let answer = self.reach(Command::Join { seeds }).await;
         if answer.as_ref().is_err_and(has_found_no_member) {
             let status = self.status().await?;
             let node = status.me.node;
@@ -74,13 +69,18 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Adds a node to the cluster: dials it until it is a member, and announces it to the other
     /// members. If the node was removed earlier, this first readmits it through the control log.
     ///
+    /// A process that has called [`leave`](Self::leave) ignores this: it must call `join_cluster`.
+    ///
     /// The node must be running, with a certificate of the same cluster. Use this for a node that
-    /// does not know the cluster's addresses; otherwise it can call `join_cluster` itself. If the
-    /// future is dropped, the node may still be added.
+    /// does not know the cluster's addresses; otherwise it can call `join_cluster` itself. A call
+    /// first waits for an earlier one for that node. If the future is dropped, the node may still
+    /// be added.
     ///
     /// # Errors
     /// As [`join_cluster`](Self::join_cluster), and [`Error::Refused`] when a different node
-    /// answers at `address`. This node keeps dialling the address after an error.
+    /// answers at `address`. This node keeps dialling the address after an error. For a removed
+    /// node, [`Error::NotDecided`] when this one does not vote, [`Error::NoDecision`] without a
+    /// quorum, and `Refusal::Unknown` when it is admitted but has not joined yet.
     pub async fn add_node(&self, node: NodeId, address: SocketAddr) -> Result<Member, Error> {
         // This node may not have applied a removal yet. Adding must also work without a quorum.
         let _unconfirmed = self.ask(Command::ConfirmRead).await;
@@ -88,7 +88,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let mut answer = self.reach(add.clone()).await;
         if let Err(Error::Refused(Refusal::Removed { .. })) = answer {
             self.decide(control::Command::AdmitNode { node }).await?;
-            answer = self.reach(add).await;
+            // The node is admitted now, and may join whatever the error says.
+            let in_doubt = |error: Error| match error.may_have_happened() {
+                true => error,
+                false => Refusal::Unknown.into(),
+            };
+            answer = self.reach(add).await.map_err(in_doubt);
         }
         let Answer::Added(member) = answer? else {
             return Err(Error::WrongAnswer);
@@ -218,11 +223,16 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
     }
 
-    /// Runs a command that dials other nodes. If it fails, reports why their connections were
-    /// refused.
+    /// Runs a command that dials other nodes, after an earlier one of its kind has ended. If it
+    /// fails, reports why their connections were refused.
     async fn reach(&self, command: Command) -> Result<Answer, Error> {
-        let mut events = self.subscribe_to_events();
-        let answer = self.ask(command).await;
+        let (mut events, answer) = loop {
+            let events = self.subscribe_to_events();
+            match self.ask(command.clone()).await {
+                Err(Error::Refused(Refusal::Pending)) => self.inner.runtime.sleep(JOIN_AGAIN).await,
+                answer => break (events, answer),
+            }
+        };
         let Err(Error::Refused(Refusal::NobodyAnswered { seeds })) = &answer else {
             return answer;
         };

@@ -141,9 +141,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// each other only through it. If the future is dropped, the restart may still begin.
     ///
     /// # Errors
-    /// [`Error::NotDecided`] when another rolling restart is running. [`Error::Unreachable`] when a
-    /// node in `restart.nodes` is not a live member. [`Error::Refused`] without a quorum: the
-    /// restart may still begin.
+    /// [`Error::NotDecided`] when another rolling restart is running, or this node does not vote.
+    /// [`Error::Unreachable`] when a node in `restart.nodes` is not a live member.
+    /// [`Error::Refused`] without a quorum: the restart may still begin.
     pub async fn rolling_restart(&self, restart: Restart) -> Result<LogIndex, Error> {
         // A node that has just started knows only itself. It has joined once it follows a leader.
         self.catch_up().await?;
@@ -175,8 +175,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// dropped, the restart may still end.
     ///
     /// # Errors
-    /// [`Error::NotDecided`] when the restart has already ended; [`Error::NoDecision`] without a
-    /// quorum.
+    /// [`Error::NotDecided`] when the restart has already ended, or this node does not vote.
+    /// [`Error::NoDecision`] without a quorum.
     pub async fn cancel_restart(&self, plan: LogIndex) -> Result<(), Error> {
         let end = RestartEnd::Cancelled;
         let cancel = PlacementCommand::EndRestart { plan, end };

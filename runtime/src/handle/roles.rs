@@ -92,7 +92,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// dropped, the pause may still begin.
     ///
     /// # Errors
-    /// [`Error::Refused`] without a quorum: the pause may still begin.
+    /// [`Error::Refused`] without a quorum: the pause may still begin. [`Error::NotDecided`] when
+    /// this node does not vote.
     pub async fn pause_placement(&self, lasts: Duration) -> Result<LogIndex, Error> {
         let pause = control::Command::Placement(PlacementCommand::Pause { lasts });
         let applied = self.propose(pause).await?;
@@ -320,7 +321,9 @@ impl<S: Runtime> RoleHandle<S> {
         let (context, role) = (self.manager.context()?, self.name()?);
         // Closes when this call returns or is dropped.
         let (_call, call_ended) = async_channel::bounded::<Infallible>(1);
-        if is_holder(context, role, epoch) && context.published.give_up_role(role, epoch) {
+        let gives_up =
+            is_holder(context, role, epoch) && context.published.give_up_role(role, epoch);
+        if gives_up {
             let (shared, role) = (context.clone(), role.clone());
             context.tasks.spawn(async move {
                 let released = async {
@@ -330,7 +333,10 @@ impl<S: Runtime> RoleHandle<S> {
                 shared.tasks.until_stopped(released).await
             });
         }
-        self.manager.decide(command).await
+        match self.manager.decide(command).await {
+            Err(Error::Refused(Refusal::Busy)) if gives_up => Err(Refusal::Unknown.into()),
+            decided => decided,
+        }
     }
 
     /// Reports how suitable this node is for the role, so that the best candidate takes over when

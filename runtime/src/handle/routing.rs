@@ -17,7 +17,6 @@ use crate::link::requests::Answered;
 use crate::router::{RequestOutcome, RoutedTarget};
 use crate::runtime::Runtime;
 use crate::sql::Analysis;
-use crate::yielding::yield_now;
 
 /// The maximum number of attempts for one request.
 const TRIES: u32 = 3;
@@ -33,7 +32,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// changes nothing.
     ///
     /// # Errors
-    /// As [`pick`](Self::pick).
+    /// As [`pick`](Self::pick). [`Error::NoQuorum`] when a role is vacant for lack of a quorum.
     pub async fn route_query(&self, sql: &str, priority: Priority) -> Result<NodeId, Error> {
         let request = Request {
             priority,
@@ -120,7 +119,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// flight.
     ///
     /// # Errors
-    /// As [`pick`](Self::pick) and [`request`](Self::request).
+    /// As [`route_query`](Self::route_query) and [`request`](Self::request).
     pub async fn request_to(
         &self,
         request: &Request,
@@ -177,8 +176,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
     /// Turns `NoHolder` into `NoQuorum` if there is no quorum, since no role can be granted then.
     async fn or_no_quorum(&self, error: Error) -> Error {
-        // The caller may try again at once.
-        yield_now::<S>().await;
+        // The caller may try again at once, also under a `block_on`.
+        futures_lite::future::yield_now().await;
         if let Error::NoTarget(NoTarget::NoHolder { role }) = &error
             && matches!(self.has_quorum().await, Ok(false))
         {

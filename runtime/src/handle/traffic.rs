@@ -97,14 +97,17 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         messages: &[impl AsRef<[u8]> + Sync],
         priority: Priority,
     ) -> Result<(), Error> {
-        for message in messages {
-            self.inner.inbox.check_len(message.as_ref())?;
-        }
-        if target == self.inner.name.node {
-            return self.send_to_self(priority, messages).await;
-        }
-        let peer = self.connect(target, address.into()).await?;
-        yield_on_error::<S, _, _>(send_all(&peer, priority, messages).await).await
+        let sent = async {
+            for message in messages {
+                self.inner.inbox.check_len(message.as_ref())?;
+            }
+            if target == self.inner.name.node {
+                return self.send_to_self(priority, messages).await;
+            }
+            let peer = self.connect(target, address.into()).await?;
+            send_all(&peer, priority, messages).await
+        };
+        yield_on_error::<S, _, _>(sent.await).await
     }
 
     /// Sends without waiting: not for room, and not for the message to arrive.
@@ -138,7 +141,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Sends a message to the host of every other live member, suspected ones included, and returns
     /// the result for each. A host that reads nothing delays the first broadcast as long as it
     /// delays a [`send`](Self::send); later ones fail for it at once. If the future is dropped, the
-    /// message may go out all the same.
+    /// message may still reach some of them.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -167,7 +170,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                     };
                     send_all(&peer, Priority::default(), &[&*message]).await
                 };
-                if let Some(sent) = shared.tasks.until_stopped(sent).await {
+                let caller_gone = async {
+                    outcome.closed().await;
+                    None
+                };
+                if let Some(sent) = or(shared.tasks.until_stopped(sent), caller_gone).await {
                     let _caller_gone = outcome.try_send((target, sent));
                 }
             });
@@ -242,10 +249,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return asked.await.ok_or(Error::Timeout { target, timeout })?;
         }
         // Nearly every request finds a connection and room, and needs no timer of its own.
-        let peer = self.running()?.context.directory.connected(target);
+        let running = self.running().ok();
+        let peer = running.and_then(|it| it.context.directory.connected(target));
         let mut call = match peer.map(|peer| peer.send_request(now, priority, deadline, payload)) {
             Some(Ok(call)) => call,
-            Some(Err(_)) | None => Box::pin(self.call(target, priority, deadline, payload)).await?,
+            Some(Err(_)) | None => {
+                let call = Box::pin(self.call(target, priority, deadline, payload));
+                yield_on_error::<S, _, _>(call.await).await?
+            }
         };
         let answered = call.answer().await;
         answered.ok_or(Error::Disconnected { target })
@@ -297,7 +308,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let send = || peer.send_request(runtime.now(), priority, deadline, payload);
         let sent = runtime.within(left(), peer.when_taken(priority, payload.len(), send));
         let sent = sent.await.ok_or(Error::Backlog { target })?;
-        yield_on_error::<S, _, _>(sent.map_err(|error| Error::of_submit(error, target))).await
+        sent.map_err(|error| Error::of_submit(error, target))
     }
 
     /// What this node sends to itself. Waits for room as long as for that of another host.

@@ -58,8 +58,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// reported the outcome. [`Error::TooLarge`] when the operations for one node exceed 256 KiB,
     /// counting 8 extra bytes for each. [`Error::Refused`] with `Refusal::Busy` when too many
     /// transactions are under way, or one of the nodes has not confirmed the end of too many.
-    /// `Refusal::Unknown` when this node has left or is removed, and learns no outcome. The
-    /// transaction may have committed, or may commit if this node is added again.
+    /// `Refusal::Unknown` when this node has left, is removed, or was cut off until the log forgot
+    /// the outcome. The transaction may have committed, or may commit if this node is added again.
     pub async fn transact(
         &self,
         operations: impl IntoIterator<Item = (NodeId, impl AsRef<[u8]>)> + Send,
@@ -87,7 +87,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             }
             by_peer.entry(peer).or_default().push(operation);
         }
-        let alone = by_peer.keys().next().map(|peer| peer.node);
+        let alone = by_peer.keys().next().filter(|_| by_peer.len() == 1);
+        let alone = alone.map(|peer| peer.node);
         context.services.tell(ServiceEvent::Begin {
             operations: by_peer,
             answer,
@@ -97,8 +98,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             Outcome::Committed => Ok(TransactionOutcome::Committed),
             Outcome::Aborted { why } => Ok(TransactionOutcome::Aborted { why }),
             Outcome::Busy => Err(Refusal::Busy.into()),
-            Outcome::Unknown => Err(Error::OutcomeUnknown {
-                target: alone.unwrap_or(self.inner.name.node),
+            Outcome::Unknown => Err(match alone {
+                Some(target) => Error::OutcomeUnknown { target },
+                None => Refusal::Unknown.into(),
             }),
         }
     }

@@ -1,6 +1,7 @@
 //! Callers of a replicated state, who wait for the driver.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_channel::TrySendError;
@@ -13,11 +14,14 @@ use crate::error::Error;
 use crate::mailbox::DriverEvent;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
+use crate::yielding::yield_now;
 
 /// A read waits this long for a leader that confirms it ...
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 /// ... and asks again after each of these pauses.
 const READ_AGAIN: Duration = Duration::from_millis(20);
+/// While a state is fetched or hangs, its queue keeps the reads of callers that have given up.
+const QUEUED_READS_MAX: usize = 1 << 17;
 
 impl Slot {
     /// Waits until what the host reads holds everything that was acknowledged before this call;
@@ -27,6 +31,10 @@ impl Slot {
         context: &Arc<NodeContext<S>>,
         leaderless: Option<Duration>,
     ) -> Result<(), Error> {
+        if self.queued_reads.load(Ordering::Relaxed) > QUEUED_READS_MAX && !self.is_closed() {
+            yield_now::<S>().await;
+            return Err(Refusal::Busy.into());
+        }
         let end = context.runtime.now() + leaderless.unwrap_or(LEADERLESS_MAX);
         loop {
             let (waiter, confirmed) = oneshot::channel();

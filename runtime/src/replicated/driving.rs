@@ -182,6 +182,8 @@ impl Machines {
             MachineWaiter::Reads(slot, waiters) => {
                 self.of(&slot).is_confirming = false;
                 self.served.push(slot.clone());
+                slot.queued_reads
+                    .fetch_add(waiters.len(), Ordering::Relaxed);
                 (slot, Work::Confirmed { answer, waiters })
             }
             MachineWaiter::Nobody => return,

@@ -111,6 +111,8 @@ pub(crate) struct Slot {
     pub(super) unapplied: AtomicUsize,
     /// The entries that these commands are in.
     pub(super) backlog: AtomicU64,
+    /// Reads in the queue, also those whose callers have given up.
+    pub(super) queued_reads: AtomicUsize,
     /// The host keeps the state on disk by itself.
     pub(super) is_on_disk: AtomicBool,
     /// Coordinates readers with the task, if the state is on disk.
@@ -211,6 +213,7 @@ impl Slot {
             applied: AtomicU64::new(0),
             unapplied: AtomicUsize::new(0),
             backlog: AtomicU64::new(0),
+            queued_reads: AtomicUsize::new(0),
             is_on_disk: AtomicBool::new(false),
             turns: Arc::default(),
             is_missing: AtomicBool::new(false),

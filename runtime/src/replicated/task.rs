@@ -270,6 +270,8 @@ impl<M: StateMachine> Task<M> {
                     self.on_decided(&replica, answer, waiters, &mut results);
                 }
                 Work::Confirmed { answer, waiters } => {
+                    let queued = &self.slot.queued_reads;
+                    queued.fetch_sub(waiters.len(), Ordering::Relaxed);
                     let confirmed = self.of_read(answer);
                     results.confirmed.push((waiters, confirmed));
                 }

@@ -23,6 +23,8 @@ use crate::peer_refusal::PeerRefusal;
 use crate::replicated::serving;
 use crate::runtime::Runtime;
 
+/// No client waits this long for an answer. A request that stayed open would fail every drain.
+const ANSWER_MAX: Duration = Duration::from_secs(32);
 /// Commands of one connection that may wait for their answers.
 const COMMANDS_MAX: usize = 64;
 /// About what the task of a command takes, beside the command.
@@ -72,7 +74,9 @@ pub(in crate::link) fn serve<S: Runtime>(
     let len = request.payload.len() + TASK_BYTES;
     let charge = Charge::new(peer.usage(), Quota::Replies, len);
     context.tasks.spawn(async move {
-        if let Some(body) = asked.answer(context_of_task, holder).await {
+        let runtime = context_of_task.runtime.clone();
+        let answer = runtime.within(ANSWER_MAX, asked.answer(context_of_task, holder));
+        if let Some(Some(body)) = answer.await {
             let _connection_gone = reply.send(&body);
         }
         drop(charge);
