@@ -852,6 +852,36 @@ mod tests {
     }
 
     #[test]
+    fn waiting_proposals_are_forwarded_in_order_although_client_ids_are_reused() {
+        let mut control = control();
+        // The pool hands out the id that came back last, here the higher one.
+        for (client, _) in [(); 2].map(|()| control.client_ids.take().unwrap()) {
+            control.client_ids.give_back(client);
+        }
+        let commands = [Command::Barrier, Command::AdmitNode { node: OTHER }];
+        for (ticket, command) in (1..).map(Ticket).zip(commands.clone()) {
+            let propose = Input::Propose {
+                ticket,
+                request: None,
+                command,
+            };
+            assert_eq!(step(&mut control, 0, propose), []);
+        }
+        let out = step(&mut control, 5, Input::Leader(Some(OTHER)));
+        let forwarded = out.iter().map(|output| {
+            let Output::Send {
+                message: Message::Forward(forward),
+                ..
+            } = output
+            else {
+                panic!("{output:?}");
+            };
+            forward.envelope.command.clone()
+        });
+        assert_eq!(forwarded.collect::<Vec<_>>(), commands);
+    }
+
+    #[test]
     fn large_proposal_is_forwarded_with_backoff_and_at_once_to_a_new_leader() {
         let write = Command::Write {
             role: RoleName::new("primary").unwrap(),

@@ -487,3 +487,14 @@ async fn node_that_removes_itself_does_not_wait_for_the_entry() {
     let removed = with_timeout(&TokioRuntime::default(), "the removal", removal).await;
     removed.expect("a quorum decides");
 }
+
+#[tokio::test]
+async fn add_node_waits_for_an_earlier_call_for_that_node() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let first = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let second = test_cluster.started::<TokioRuntime>(2, 1).await;
+    let (node, address) = (NodeId(2), second.local_addr().expect("it listens"));
+    let add = async || first.add_node(node, address).await.map(|it| it.node);
+    assert_eq!(tokio::join!(add(), add()), (Ok(node), Ok(node)));
+}

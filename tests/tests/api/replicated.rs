@@ -19,8 +19,8 @@ use quorate_runtime::core::voters::VoterChange;
 use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, NodeId, RequestId, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    Client, ClusterEvent, ClusterNetworkManager, Entry, Error, Placement, RemoteState, Replicated,
-    StateMachine, StateOnDisk,
+    Client, ClusterEvent, ClusterNetworkManager, Entry, Error, Placement, Refusal, RemoteState,
+    Replicated, StateMachine, StateOnDisk,
 };
 use quorate_smol::SmolRuntime;
 use quorate_tests::broken_link::{BrokenLink, skip};
@@ -1680,6 +1680,85 @@ async fn state_that_hangs_at_the_leader_is_reported_and_its_client_uses_another_
     };
     with_timeout(&runtime, "a report", reported).await;
     assert!(!is_reported(&all[1]).await);
+}
+
+/// A single node whose state hangs in `apply` until the sender is dropped.
+async fn node_whose_state_hangs(
+    cluster: &TestCluster,
+) -> (
+    TokioNode,
+    Replicated<TokioRuntime, Hanging>,
+    async_channel::Sender<()>,
+) {
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let ((gate, apply), sync) = (async_channel::bounded(1), async_channel::bounded(1).1);
+    let state = node.replicated_on_disk("c", Hanging { apply, sync }).await;
+    let state = state.expect("it runs");
+    leader(&node).await;
+    {
+        // A command is not proposed if its caller has gone.
+        let mut applied = pin!(state.apply(()));
+        assert_eq!(poll_once(&mut applied).await, None);
+        for _ in 0..2 {
+            let _behind_it = node.propose(Command::Barrier).await.expect("a quorum");
+        }
+    }
+    (node, state, gate)
+}
+
+#[tokio::test]
+async fn reads_of_a_state_that_hangs_are_refused_until_it_continues() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let (_node, state, gate) = node_whose_state_hangs(&cluster).await;
+    let (read, busy) = (|| state.read(|_| ()), Some(Err(Refusal::Busy.into())));
+    let mut dropped = 0;
+    while runtime.within(Duration::from_millis(1), read()).await != busy {
+        assert!(dropped < 1 << 19, "the queue has no limit");
+        for _ in 0..4096 {
+            poll_once(read()).await;
+            dropped += 1;
+        }
+    }
+    drop(gate);
+    // This command is behind all the reads in the queue.
+    assert_eq!(state.apply(()).await, Ok(()));
+    assert_eq!(read().await, Ok(()));
+}
+
+#[tokio::test]
+async fn question_to_a_state_that_hangs_does_not_block_a_drain_forever() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let (node, _state, _gate) = node_whose_state_hangs(&cluster).await;
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    let identity = cluster.authority.certificates_for(&names).identity();
+    let client = Client::<TokioRuntime>::connect(&identity, node.local_addr()).await;
+    let remote = client.expect("connected").replicated::<Hanging>("c");
+    let remote = remote.expect("a name");
+    let mut question = pin!(remote.ask::<(), ()>(()));
+    assert_eq!(poll_once(&mut question).await, None);
+    let drain = || node.drain(Duration::from_millis(20));
+    let is_blocked = async {
+        while !matches!(
+            drain().await,
+            Err(Error::NotDrained {
+                unanswered: 1..,
+                ..
+            })
+        ) {}
+    };
+    with_timeout(&runtime, "an open request", is_blocked).await;
+    // The client may ask again after a jump of the clock.
+    for _ in 0..100 {
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(33)).await;
+        tokio::time::resume();
+        if let Ok(()) | Err(Error::NotDrained { unanswered: 0, .. }) = drain().await {
+            return;
+        }
+    }
+    panic!("the request stays open");
 }
 
 #[tokio::test(flavor = "multi_thread")]

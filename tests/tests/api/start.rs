@@ -15,9 +15,9 @@ use quorate_tokio::control::Command;
 use quorate_tokio::id::{ClusterId, Lsn, RoleName};
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
-    Abort, ClusterEvent, ClusterNetworkManager, ConfigFileError, Disk, DiskError, Error, Identity,
-    IdentityError, LOCK_FILE, MessagePriority, NodeId, Payload, Pending, Placement, Segment,
-    StartError, TransactionOutcome, Write,
+    Abort, ClusterEvent, ClusterNetworkManager, ConfigFileError, Disk, DiskError, Error, FileDisk,
+    Identity, IdentityError, LOCK_FILE, MessagePriority, NodeId, Payload, Pending, Placement,
+    Segment, StartError, TransactionOutcome, Write,
 };
 
 fn primary() -> RoleName {
@@ -244,6 +244,26 @@ async fn start_may_be_dropped_and_called_again() {
         node.shutdown().await;
     }
     panic!("`start` never waited for the disk");
+}
+
+#[test]
+fn disk_skips_the_work_of_a_dropped_call() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let log = directory.path().join("log");
+    let mut disk = FileDisk::new(TokioRuntime::default(), log.clone());
+    // One thread runs the blocking work, in order.
+    let mut process = tokio::runtime::Builder::new_current_thread();
+    let process = process.max_blocking_threads(1).build().expect("a runtime");
+    process.block_on(async {
+        let (resume, resumed) = std::sync::mpsc::channel::<()>();
+        process.spawn_blocking(move || resumed.recv());
+        assert!(poll_once(disk.load()).await.is_none());
+        drop(resume);
+        process.spawn_blocking(|| ()).await.expect("no panic");
+        assert!(!log.exists());
+        disk.load().await.expect("an empty log");
+        assert!(log.exists());
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,6 @@
 //! The guarantees of messages, requests and streams: on tokio, on smol, and between the two.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
 use std::net::TcpListener;
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_lite::AsyncReadExt;
 use futures_lite::future::{or, poll_once, zip};
-use quorate_runtime::runtime::Runtime;
+use quorate_runtime::runtime::{Reader, Runtime};
 use quorate_runtime::{
     Config, Error, MessagePriority, NodeId, Restart, RestartMethod, StreamAborted,
 };
@@ -630,7 +630,7 @@ async fn suspected_member_is_part_of_a_broadcast_and_of_a_rolling_restart() {
 }
 
 #[tokio::test]
-async fn broadcast_to_a_silent_member_does_not_keep_a_dropped_node_running() {
+async fn broadcast_to_a_silent_member_leaves_no_task_and_keeps_no_dropped_node_running() {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
     let first = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
@@ -647,16 +647,41 @@ async fn broadcast_to_a_silent_member_does_not_keep_a_dropped_node_running() {
     members(&first, 2).await;
     let paused = pause(&process).await;
 
-    let broadcast = first.broadcast_message("all hands");
-    let early = runtime.within(Duration::from_millis(50), broadcast).await;
-    assert_eq!(early, None);
+    let metrics = tokio::runtime::Handle::current().metrics();
+    let before = metrics.num_alive_tasks();
+    for _ in 0..50 {
+        let broadcast = first.broadcast_message("all hands");
+        let early = runtime.within(Duration::from_millis(1), broadcast).await;
+        assert_eq!(early, None);
+    }
+    let leaked = metrics.num_alive_tasks().saturating_sub(before);
     let mut events = first.subscribe_to_events();
     drop(first);
     let ended = async { while events.next().await.is_some() {} };
     let ended = runtime.within(Duration::from_secs(10), ended).await;
     drop(paused);
     process.shutdown_background();
-    assert!(ended.is_some());
+    assert!(ended.is_some() && leaked < 10, "{ended:?}, {leaked} tasks");
+}
+
+#[tokio::test]
+async fn smol_reader_yields_although_its_socket_always_has_data() {
+    let runtime = SmolRuntime::default();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("it listens");
+    let stream = runtime.connect(address).await.expect("connected");
+    let (mut peer, _) = listener.accept().expect("connected");
+    peer.write_all(&[0; 1000]).expect("room");
+    while stream.peek(&mut [0; 1000]).await.expect("data") < 1000 {}
+    let (mut reader, _writer) = runtime.split(stream);
+    let mut reads = 0;
+    while poll_once(Reader::read(&mut reader, &mut [0]))
+        .await
+        .is_some()
+    {
+        reads += 1;
+    }
+    assert!((1..1000).contains(&reads), "{reads}");
 }
 
 #[tokio::test]
