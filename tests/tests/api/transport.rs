@@ -690,7 +690,7 @@ async fn batch_with_a_message_that_is_too_long_is_not_sent() {
     let pair = Pair::<TokioRuntime, TokioRuntime>::adjusted(limit).await;
     let (class, len, max) = (MessagePriority::Normal, 3 << 20, 2 << 20);
     let batch = [text(1), text(len)];
-    let sent = pair.a.send_messages(B, None, &batch, class).await;
+    let sent = pair.a.send_messages(B, pair.address, &batch, class).await;
     assert_eq!(sent, Err(Error::TooLarge { len, max }));
     assert_eq!(pair.send(class, text(2)).await, Ok(()));
     assert!(pair.next().await == text(2));
