@@ -259,6 +259,15 @@ impl Transactions {
         })
     }
 
+    /// The coordinators with an open epoch, if they take more than half of the places.
+    pub(crate) fn open_when_crowded(&self) -> impl Iterator<Item = (Peer, Epoch)> {
+        let open = || self.coordinators.iter().filter(|(_, it)| it.is_open);
+        let half = COORDINATORS_MAX / 2;
+        let is_crowded = self.coordinators.len() > half && open().count() > half;
+        let crowd = is_crowded.then(open).into_iter().flatten();
+        crowd.map(|(epoch, it)| (it.process, *epoch))
+    }
+
     /// Whether an epoch was forgotten with its decisions, or never was one.
     #[must_use]
     pub fn has_forgotten(&self, epoch: Epoch) -> bool {

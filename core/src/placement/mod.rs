@@ -17,6 +17,7 @@
 //! Example: n1 leads, n2 holds "primary", and n2 dies. Membership marks it as dead and placement is
 //! notified. It grants "primary" to n3 at once, and lets a learner vote in n2's place after 30 s.
 
+mod cleanup;
 mod drain;
 mod lease;
 mod outage;
@@ -45,7 +46,8 @@ use crate::id::{LogIndex, NodeId, Peer, Zone};
 use crate::metric::metrics;
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::voters::ChangeRefused;
-use drain::{DrainCleanup, OwnDrain};
+use cleanup::Cleanup;
+use drain::OwnDrain;
 use lease::Lease;
 use outage::Outage;
 use restart::Restarts;
@@ -204,7 +206,7 @@ pub struct Placer {
     voters: VoterManagement,
     sessions: SessionPlacement,
     restarts: Restarts,
-    drains: DrainCleanup,
+    cleanup: Cleanup,
     own_drain: OwnDrain,
     lease: Lease,
     advisor: Advisor,
@@ -281,7 +283,7 @@ impl Placer {
         self.voters.review(review);
         self.sessions.review(review);
         self.restarts.review(review);
-        self.drains.review(review);
+        self.cleanup.review(review);
         self.leader_deadline = review.deadline;
     }
 

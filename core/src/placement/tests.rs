@@ -1172,6 +1172,31 @@ mod leases_and_drains {
     }
 
     #[test]
+    fn leader_ends_the_epochs_of_gone_coordinators_when_the_log_holds_many() {
+        use crate::control::TransactionCommand::{Open, Resolve};
+        let mut fixture = Fixture::new(&[1], 0, Vec::new());
+        step(&mut fixture, 0, leading);
+        for node in 1..=514 {
+            let coordinator = peer(node, 1);
+            let open = Command::Transactions(Open { coordinator });
+            fixture.owners.apply(node, open);
+        }
+        for node in [2, 3] {
+            let close = Command::Transactions(Resolve {
+                epoch: Epoch(node),
+                numbers: Vec::new(),
+                closes: true,
+            });
+            assert_eq!(
+                step(&mut fixture, 60_000, tick),
+                core::slice::from_ref(&close)
+            );
+            fixture.owners.apply(600 + node, close);
+        }
+        assert_eq!(step(&mut fixture, 60_000, tick), []);
+    }
+
+    #[test]
     fn leader_ends_the_drain_of_a_node_that_has_left() {
         let (mut fixture, peer) = (Fixture::new(&[1], 0, Vec::new()), peer(2, 1));
         fixture
