@@ -72,8 +72,9 @@ impl SessionPlacement {
         }
         let grace_end = review.leading + NEW_LEADER_GRACE;
         // A member known only by gossip may not exist, so it gets no buckets unless it has some.
-        let holds = |node| buckets.holders().keys().any(|it| it.node == node);
-        let counts = |it: &Member| !cluster.membership.is_hearsay(it.node) || holds(it.node);
+        let holders = BTreeSet::from_iter(buckets.holders().keys().map(|it| it.node));
+        let is_real = |it: &Member| it.state.is_live() && !cluster.membership.is_hearsay(it.node);
+        let counts = |it: &Member| is_real(it) || holders.contains(&it.node);
         let members = cluster.membership.members().filter(counts);
         let members = members.map(|it| (it.node, it)).collect();
         let mut plan = Plan::new(&members, buckets, now >= grace_end);

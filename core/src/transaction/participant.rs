@@ -113,7 +113,8 @@ pub(super) struct Participant {
     /// The epochs about which a question is pending. Their other transactions wait for the answer
     /// and then share one entry: without a leader, each would otherwise become an entry of its own.
     asked: BTreeSet<Epoch>,
-    gone: Vec<Peer>,
+    /// The last boot of each node that is dead or has left.
+    gone: BTreeMap<NodeId, Peer>,
     epochs: Epochs,
 }
 
@@ -171,7 +172,9 @@ impl Participant {
             return;
         }
         // A coordinator that was cut off for long was taken for dead.
-        self.gone.retain(|peer| *peer != coordinator);
+        if self.gone.get(&coordinator.node) == Some(&coordinator) {
+            self.gone.remove(&coordinator.node);
+        }
         let is_full = self.is_full_for(coordinator.node);
         let vote = match self.known.get_mut(&transaction) {
             Some(known) if known.coordinator != Some(coordinator) => return,
@@ -253,7 +256,7 @@ impl Participant {
                 return known.finish(cx, transaction, since, !is_aborted);
             }
             Vote::Yes => {
-                let is_gone = self.gone.contains(&coordinator);
+                let is_gone = self.gone.get(&coordinator.node) == Some(&coordinator);
                 let at = if is_gone {
                     since
                 } else {
@@ -389,8 +392,7 @@ impl Participant {
 
     /// A coordinator is dead: the log is asked about its transactions now.
     pub(super) fn on_gone(&mut self, cx: &mut Context, peer: Peer) {
-        self.gone.retain(|other| other.node != peer.node);
-        self.gone.push(peer);
+        self.gone.insert(peer.node, peer);
         for known in self.known.values_mut() {
             if known.coordinator == Some(peer) {
                 known.expedite(cx.now);
@@ -418,7 +420,9 @@ impl Participant {
                 && !self.asked.contains(&id.epoch)
             {
                 let (numbers, closes) = due.entry(id.epoch).or_default();
-                *closes |= known.coordinator.is_some_and(|it| self.gone.contains(&it));
+                *closes |= known
+                    .coordinator
+                    .is_some_and(|it| self.gone.get(&it.node) == Some(&it));
                 if numbers.len() < NUMBERS_MAX {
                     *ask_at = None;
                     numbers.push(id.number);

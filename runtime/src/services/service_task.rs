@@ -251,8 +251,8 @@ impl<S: Runtime> Task<S> {
     fn gone(&self, operations: &BTreeMap<Peer, Vec<Payload>>) -> Option<NodeId> {
         let view = self.context.published.view()?;
         let is_live = |peer: &Peer| {
-            let mut live = view.members.iter().filter(|it| it.state.is_live());
-            live.any(|it| it.peer() == *peer)
+            let at = view.members.binary_search_by_key(peer, |it| it.peer());
+            at.is_ok_and(|at| view.members[at].state.is_live())
         };
         let gone = operations.keys().find(|peer| !is_live(peer));
         gone.map(|peer| peer.node)
@@ -442,6 +442,7 @@ impl<S: Runtime> Task<S> {
             return;
         }
         if let Some(address) = self.context.address_of(to) {
+            self.dialled.retain(|_, at| is_dialled(at));
             self.dialled.insert(to, now);
             let context = self.context.clone();
             let dial = connecting::dial(context, address, Some(to), false);
