@@ -134,6 +134,17 @@ fn removed_voter_is_demoted_first_also_if_it_leads() {
         let answer = decide(&mut cluster, voter, control::Command::RemoveNode { node });
         assert!(matches!(answer, Ok(Answer::Applied { .. })), "{answer:?}");
         cluster.run_until(20_000, "everyone has let it go", |c| is_removed(c, removed));
+        cluster.run_for(1_000);
+        let by_transfer = |node| {
+            cluster
+                .node(node)
+                .view()
+                .raft()
+                .stats()
+                .elections_by_transfer
+        };
+        let transfers: u64 = (1..=4).map(by_transfer).sum();
+        assert_eq!(transfers, u64::from(removed == leader));
         for other in (1..=4).filter(|other| *other != removed) {
             let voters = cluster.node(other).view().raft().voters();
             assert!(

@@ -114,7 +114,10 @@ fn may_delay_writes(fault: &Fault) -> bool {
         fault,
         Fault::Ask(
             _,
-            NodeCommand::Leave | NodeCommand::Transfer(_) | NodeCommand::RollingRestart
+            NodeCommand::Leave
+                | NodeCommand::RemoveNode(_)
+                | NodeCommand::Transfer(_)
+                | NodeCommand::RollingRestart
         )
     );
     may_change_leader || !fault.is_benign()

@@ -35,8 +35,8 @@ const SERVICES: u64 = 1;
 const SLOW_LINKS: u64 = 2;
 /// The same for zones.
 const ZONES: u64 = 3;
-/// The same for discovery.
-const DISCOVERY: u64 = 4;
+/// The same for discovery and removals.
+const ENTRY_AND_EXIT: u64 = 4;
 /// How long a repaired core runs while the faults of the other nodes persist.
 const CORE_MS: u64 = 16_000;
 
@@ -60,13 +60,24 @@ pub fn expand(seed: u64) -> Plan {
             plan
         }
     };
-    with_discovery(plan)
+    vary_entry_and_exit(plan)
 }
 
-/// Sometimes lets the nodes find each other without `join_cluster`, as most real ones do.
-fn with_discovery(mut plan: Plan) -> Plan {
-    let seed = Seed::from_number(plan.seed).part(DISCOVERY);
-    plan.discovery |= seed.stream(Stream::Plan).chance(400);
+/// Sometimes lets the nodes find each other without `join_cluster`, as most real ones do, and has
+/// the leader remove a node that would leave for good.
+fn vary_entry_and_exit(mut plan: Plan) -> Plan {
+    let seed = Seed::from_number(plan.seed).part(ENTRY_AND_EXIT);
+    let random = &mut seed.stream(Stream::Plan);
+    plan.discovery |= random.chance(400);
+    for index in 0..plan.faults.len() {
+        if let Fault::Ask(who @ Who::Node(node), NodeCommand::Leave) = plan.faults[index].fault
+            && plan.faults.iter().all(|it| it.fault != Fault::Join(who))
+            && random.chance(400)
+        {
+            let leader = Who::Role(RaftRole::Leader);
+            plan.faults[index].fault = Fault::Ask(leader, NodeCommand::RemoveNode(node));
+        }
+    }
     plan
 }
 
@@ -78,7 +89,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
     };
     let mut random = Seed::from_number(seed).stream(Stream::Plan);
     if area == Area::Hostile {
-        return with_discovery(hostile(seed, &mut random));
+        return vary_entry_and_exit(hostile(seed, &mut random));
     }
     let nodes = area.nodes(&mut random);
     let mut plan = Plan::quiet(&format!("{}-{seed}", area.name()), seed, nodes);
@@ -105,7 +116,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
         add_zones(&mut plan, 500);
         narrow_appends(&mut plan, &mut random);
     }
-    with_discovery(plan)
+    vary_entry_and_exit(plan)
 }
 
 /// Sometimes enables lease reads, with a drift bound that no clock of the plan exceeds.

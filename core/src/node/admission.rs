@@ -2,7 +2,8 @@
 //!
 //! A removal is an entry of the control log. Every node that has applied the entry marks the
 //! removed node as left, closes its connections and rejects it. A voter is demoted first, by voter
-//! management, because removing a vote needs the agreement of the remaining voters.
+//! management, because removing a vote needs the agreement of the remaining voters. Until that is
+//! committed, the quorum may need it.
 //!
 //! A node that is not a member yet can join, and do nothing else.
 //!
@@ -17,7 +18,7 @@
 //! 2. n1 answers "I have applied entry 40, and the voters n1, n2 and n5 are not removed"
 //!    ([`AdmissionInfo`]). So an entry between 20 and 40 has admitted n5, and n4 accepts it.
 //!
-//! * I1: the rejected nodes are the removed ones without the voters, after every change of either.
+//! * I1: the rejected nodes are the removed ones, except the last committed voters and later ones.
 //!   But a node that catches up rejects no further node until it has applied what was committed
 //!   when it met the removal: one of those entries may admit the node again. Nor does it begin
 //!   to reject a node whose admission waits in its own log, as after a start from a snapshot.
@@ -212,14 +213,14 @@ impl Node {
         self.dispatch(Work::UpdateRemoved);
     }
 
-    /// The removed nodes or the voters have changed: updates the rejected nodes (I1).
+    /// Updates the rejected nodes (I1).
     pub(super) fn update_removed(&mut self) {
-        let (removed, voters) = (self.control.state().removed(), self.raft.voters());
+        let (removed, raft) = (self.control.state().removed(), &self.raft);
         let undone = &mut self.admission.undone;
         undone.retain(|node, at| removed.get(node) == Some(at));
         let mut removed: BTreeMap<NodeId, LogIndex> = removed
             .iter()
-            .filter(|(node, _)| !voters.contains(**node) && !undone.contains_key(node))
+            .filter(|(node, _)| !raft.is_voter_in_log(**node) && !undone.contains_key(node))
             .map(|(node, at)| (*node, *at))
             .collect();
         // The index stays fixed, so a node that always lags behind the leader still reaches it.

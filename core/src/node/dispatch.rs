@@ -52,7 +52,7 @@ pub(super) enum Work {
     },
     /// Send what the gate lets pass.
     Release,
-    /// The removed nodes or the voters have changed, or a postponed removal may be due.
+    /// The removed nodes, the voters or the committed voters have changed, or a removal is due.
     UpdateRemoved,
     /// Reject a node on all connections with it.
     RejectMember {

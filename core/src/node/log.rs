@@ -126,6 +126,7 @@ impl Node {
             let places = role == raft::Role::Leader
                 && entry.term == term
                 && (entry.voters.is_some() || self.raft.term_at(last) != Some(term));
+            let has_voters = entry.voters.is_some();
             // A change of the voters takes effect when it is over.
             let is_joint = entry.voters.as_ref().is_some_and(|it| it.is_joint());
             let own;
@@ -150,9 +151,8 @@ impl Node {
                 self.record_bootstrap_id();
             }
             self.on_control_outputs(next);
-            if places {
-                next.push(REVIEW_PLACEMENT);
-            }
+            next.extend(places.then_some(REVIEW_PLACEMENT));
+            next.extend(has_voters.then_some(Work::UpdateRemoved));
         }
         next.push(Work::Apply { up_to });
     }

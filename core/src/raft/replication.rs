@@ -483,6 +483,8 @@ impl Raft {
             return;
         }
         self.commit_up_to(held);
+        // First, or a follower would learn of its leader's removal, hang up, and miss TimeoutNow.
+        self.conclude_change(now);
         self.stream_to_all();
         self.for_each_follower(|context, to, progress| {
             if progress.is_idle() {
@@ -490,7 +492,6 @@ impl Raft {
             }
         });
         self.confirm_waiting_reads();
-        self.conclude_change(now);
     }
 
     /// Whether this term's leader knows the latest commit index: an entry of its own is committed

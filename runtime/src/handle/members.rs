@@ -107,8 +107,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// connections and rejects it until `add_node`.
     ///
     /// This does not wait for the demotion, which cannot happen during a pause, for the last voter,
-    /// or while too few of the other voters live. Stop a voter only when [`status`](Self::status)
-    /// on another node no longer lists it: until then the quorum may need it.
+    /// or while too few of the other voters live. Stop a voter only when another node lists it as
+    /// left ([`get_cluster_members`](Self::get_cluster_members)): until then the quorum may need
+    /// it. For sessions and exclusive roles a removal is like a crash, so [`drain`](Self::drain) a
+    /// live node first.
     ///
     /// The removed node keeps running on its own, and learns the reason from
     /// [`ClusterEvent::JoinRejected`](crate::ClusterEvent::JoinRejected). If the future is dropped,

@@ -33,6 +33,15 @@ impl Checker {
         )
     }
 
+    /// A node is told that it is removed.
+    ///
+    /// # Errors
+    /// Its demotion is not committed.
+    pub fn rejected(&self, node: NodeId) -> Verdict {
+        let is_voter = self.voters.as_ref().is_some_and(|it| it.contains(node));
+        must!(!is_voter, "{node} is rejected as removed while it votes")
+    }
+
     /// A node becomes leader.
     ///
     /// # Errors
@@ -58,7 +67,9 @@ mod tests {
         let joint = old.changing_to(some(&[2]));
         checker.changed(&joint);
         assert!(checker.left(one, &joint).is_err(), "not over yet");
+        assert!(checker.rejected(one).is_err());
         checker.changed(&joint.settled());
+        assert_eq!(checker.rejected(one), Ok(()));
         assert_eq!(checker.left(one, &joint.settled()), Ok(()));
         assert_eq!(checker.left(two, &joint.settled()), Ok(()));
         assert_eq!(checker.leads(two, true, &joint.settled()), Ok(()));

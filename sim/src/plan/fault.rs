@@ -116,6 +116,8 @@ pub enum NodeCommand {
     AddVoter(u64),
     /// To make this node a learner.
     RemoveVoter(u64),
+    /// To remove this node from the cluster. Its process ends when it learns of that.
+    RemoveNode(u64),
     /// To raise the feature level to this one.
     RaiseLevel(u8),
     /// To list its members.

@@ -11,8 +11,8 @@ use crate::plan::NodeCommand;
 
 /// The commands that `ask` can give a node.
 const COMMANDS: &str = "\
-    leave add-voter remove-voter transfer raise-level members status role grant release read \
-    write rolling-restart barrier set-state delete-state read-state";
+    leave add-voter remove-voter remove-node transfer raise-level members status role grant \
+    release read write rolling-restart barrier set-state delete-state read-state";
 
 impl Draft {
     /// Parses the command that follows `ask NODE`.
@@ -23,6 +23,7 @@ impl Draft {
             "transfer" => NodeCommand::Transfer(self.target(clause)?),
             "add-voter" => NodeCommand::AddVoter(self.numbered(clause)?),
             "remove-voter" => NodeCommand::RemoveVoter(self.numbered(clause)?),
+            "remove-node" => NodeCommand::RemoveNode(self.numbered(clause)?),
             "raise-level" => {
                 let to = values::number(clause, "a level", 1, u64::from(u8::MAX))?;
                 NodeCommand::RaiseLevel(u8::try_from(to).unwrap_or(u8::MAX))
@@ -84,6 +85,7 @@ impl fmt::Display for NodeCommand {
             NodeCommand::Transfer(Some(to)) => write!(f, "transfer to n{to}"),
             NodeCommand::AddVoter(node) => write!(f, "add-voter n{node}"),
             NodeCommand::RemoveVoter(node) => write!(f, "remove-voter n{node}"),
+            NodeCommand::RemoveNode(node) => write!(f, "remove-node n{node}"),
             NodeCommand::RaiseLevel(to) => write!(f, "raise-level {to}"),
             NodeCommand::Members => f.write_str("members"),
             NodeCommand::Status => f.write_str("status"),

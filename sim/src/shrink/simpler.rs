@@ -89,6 +89,7 @@ fn keeps(fault: &mut Fault, gone: u64) -> bool {
         NodeCommand::Transfer(Some(of))
         | NodeCommand::AddVoter(of)
         | NodeCommand::RemoveVoter(of)
+        | NodeCommand::RemoveNode(of)
         | NodeCommand::Grant(_, of, _),
     )
     | Fault::Hostile(_, Hostile::CopyOf(of)) = fault

@@ -55,7 +55,7 @@ use std::hash::Hasher;
 use std::time::{Duration, Instant};
 
 use quorate_core::id::{LinkId, NodeId, RoleName};
-use quorate_core::membership::MemberEvent;
+use quorate_core::membership::{MemberEvent, Notice::JoinRejected, Reason};
 use quorate_core::node::{Action, Event, ValidConfig};
 use quorate_core::notice::Notice;
 use quorate_core::seed::{Random, Seed, Stream};
@@ -588,6 +588,11 @@ impl Simulation {
                 self.note_services(index, notice);
                 if let Notice::Member(MemberEvent::Died { peer, .. }) = *notice {
                     self.on_peer_dead(index, peer);
+                }
+                if let Notice::Membership(JoinRejected { reason, .. }) = notice
+                    && matches!(reason, Reason::Removed { .. })
+                {
+                    self.on_removed(index);
                 }
                 if let Notice::Started { .. } = notice {
                     if let Some(process) = self.hosts[index].process.as_mut() {

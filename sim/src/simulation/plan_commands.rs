@@ -106,6 +106,9 @@ impl Simulation {
             NodeCommand::Transfer(to) => Command::TransferLeadership { to: to.map(NodeId) },
             NodeCommand::AddVoter(node) => change(VoterChange::add(NodeId(*node))),
             NodeCommand::RemoveVoter(node) => change(VoterChange::remove(NodeId(*node))),
+            NodeCommand::RemoveNode(node) => propose(control::Command::RemoveNode {
+                node: NodeId(*node),
+            }),
             NodeCommand::Members => Command::Members,
             NodeCommand::Status => Command::Status,
             NodeCommand::Role(role) => Command::Role {
@@ -214,6 +217,15 @@ impl Simulation {
         let fault = usize::try_from(ticket.0 & !TICKETS).unwrap_or(usize::MAX);
         self.record_result(fault, result);
         true
+    }
+
+    /// Ends the process of a node that learns of its removal, as its health check advises.
+    pub(super) fn on_removed(&mut self, index: usize) {
+        // A hostile peer may only claim it.
+        if !self.had_hostile_peer {
+            verify!(self: leavers_hand_over.rejected(self.hosts[index].id));
+            self.hosts[index].condition = Condition::Gone;
+        }
     }
 
     fn record_result(&mut self, fault: usize, answer: Result<(), String>) {

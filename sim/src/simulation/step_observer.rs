@@ -387,7 +387,9 @@ impl Simulation {
                 matched,
                 commit,
             } => {
-                if (soft_state.leader, soft_state.term) == (Some(from), term) {
+                // The append that commits a leader's removal also ends the connection to it.
+                let is_connected = view.link(from).is_some();
+                if (soft_state.leader, soft_state.term) == (Some(from), term) && is_connected {
                     let local_ns = process.clock.at(self.now).0;
                     self.checkers.leader_is_kept.heard(id, from, local_ns);
                 }

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use quorate_tokio::control::{self, PlacementCommand};
 use quorate_tokio::core::durable::STALL_TIMEOUT;
 use quorate_tokio::core::node::Command;
+use quorate_tokio::core::raft::Role;
 use quorate_tokio::core::voters::VoterChange;
 use quorate_tokio::id::LogIndex;
 use quorate_tokio::{
@@ -302,9 +303,17 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
             eprintln!("quorate: {node} may not learn of its own removal; check on another node");
         }
         let index = decide(&client, control::Command::RemoveNode { node }).await?;
-        let is_current = |it: &Status| it.applied >= index || it.me.node == node;
-        let is_out = |it: &Status| is_current(it) && !it.voters.contains(node);
-        if !until(&client, options.timeout, is_out).await? {
+        // The voters of a status may be uncommitted. A learner's role and a leave are not.
+        let is_gone = async || {
+            let (status, members) = (client.status().await?, client.members().await?);
+            let member = members.iter().find(|it| it.node == node);
+            let is_out = match status.me.node == node {
+                true => status.role == Role::Learner,
+                false => status.applied >= index && member.is_none_or(|it| it.state == State::Left),
+            };
+            Ok(is_out && !status.voters.contains(node))
+        };
+        if !until_true(options.timeout, is_gone).await? {
             return Err(format!(
                 "{node} still votes, so do not stop it. It is removed as soon as the other voters \
                  can do without it and no pause is in force; `--add` undoes that"
@@ -601,8 +610,12 @@ pub(crate) async fn catch_up(client: &Client) -> Result<()> {
 
 /// Whether the status of the node is as wanted within `limit`.
 async fn until(client: &Client, limit: Duration, is_so: impl Fn(&Status) -> bool) -> Result<bool> {
+    until_true(limit, async || Ok(is_so(&client.status().await?))).await
+}
+
+async fn until_true(limit: Duration, is_so: impl AsyncFn() -> Result<bool>) -> Result<bool> {
     let start = Instant::now();
-    while !is_so(&client.status().await?) {
+    while !is_so().await? {
         if start.elapsed() >= limit {
             return Ok(false);
         }
