@@ -325,7 +325,7 @@ impl<S: Runtime> FileDisk<S> {
         })
     }
 
-    /// Runs `work` on another thread, unless the future is dropped before that has the files: the
+    /// Runs `work` on another thread, unless the future is dropped before `work` begins: the
     /// work of a dropped `start` must not run after that of the next one.
     fn with_slot<T: Send + 'static>(
         &self,

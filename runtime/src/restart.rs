@@ -128,7 +128,7 @@ impl Drop for RestartOnDrop {
 static PROGRAM: LazyLock<Option<(PathBuf, PathBuf)>> = LazyLock::new(|| {
     let (file, directory) = (std::env::current_exe().ok()?, std::env::current_dir());
     let directory = directory.unwrap_or_else(|_| ".".into());
-    // Unlike the system, the shell remembers the links through which the directory was entered.
+    // `current_dir` resolves symbolic links, and `PWD` keeps them.
     let entered = std::env::var_os("PWD").map(PathBuf::from);
     let entered = entered.filter(|it| it.canonicalize().is_ok_and(|it| it == directory));
     let entered = directory.join(entered.unwrap_or_default());

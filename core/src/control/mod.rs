@@ -477,7 +477,7 @@ impl Control {
     fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
         let mut pending = core::mem::take(&mut self.pending);
         let mut room = REPEATED_BYTES_MAX;
-        // In the order of their making: the host may have given up on one, and undone it since.
+        // Oldest first: a later proposal may undo one that the host has given up on.
         let mut keys = pending.keys(|_| true);
         keys.sort_by_key(|(_, request, _)| *request);
         for key in keys {

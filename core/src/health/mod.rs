@@ -444,7 +444,7 @@ impl Health {
             self.lists.remove(&node);
             _ = self.links.publish(node, &[]);
             self.monitor.on_new_boot(node);
-            // Nor does one that has left and joins again, and gossip may still have it.
+            // A boot that has left and joins again publishes nothing anew, so read from gossip.
             let published = |key| Some(&**cx.cluster.published(peer, key)?);
             self.on_list(peer, published(UNREACHABLE_KEY));
             self.on_links(cx, peer, published(LINKS_KEY));

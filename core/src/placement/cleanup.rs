@@ -1,4 +1,4 @@
-//! The leader ends what nodes that are gone have left in the log, where places are limited.
+//! The leader ends the drains and transaction epochs of former nodes, which would fill the log.
 //!
 //! The drain of a node that has left ends at once: a process that joins again would get no work. A
 //! dead node may only be cut off, so its drain ends only when half of the places are taken. So does

@@ -266,7 +266,7 @@ impl VoterManagement {
         let Some(change) = change.flatten() else {
             self.unbalanced = None;
             if self.crowded_zone(cluster).is_some() {
-                // A report may make a voter free, and reports do not wake placement.
+                // A candidate's report may allow the move, and reports do not wake placement.
                 review.wake(now + self.replace_after, Wake::VoterManagement);
             }
             return None;

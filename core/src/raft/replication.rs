@@ -483,7 +483,7 @@ impl Raft {
             return;
         }
         self.commit_up_to(held);
-        // First, or a follower would learn of its leader's removal, hang up, and miss TimeoutNow.
+        // TimeoutNow must leave before the commit index: followers hang up on a removed leader.
         self.conclude_change(now);
         self.stream_to_all();
         self.for_each_follower(|context, to, progress| {
