@@ -78,7 +78,11 @@ async fn serve<S: Runtime>(
     random: &mut Random,
     port: u16,
 ) -> io::Result<()> {
-    let mut socket = context.runtime.datagrams(open(settings)?)?;
+    let open = || {
+        let socket = open(settings)?;
+        io::Result::Ok((socket.try_clone()?, context.runtime.datagrams(socket)?))
+    };
+    let (mut options, mut socket) = open()?;
     let ours = Announcement {
         node: context.name.node,
         cluster: context.name.cluster.clone(),
@@ -102,9 +106,10 @@ async fn serve<S: Runtime>(
         match context.tasks.until_stopped(or(is_due, received)).await {
             None => return Ok(()),
             Some(Woken::Due) => {
-                // A socket stays in the group on the interface that it found when it was opened,
-                // even if that has been replaced, or another one has the route now.
-                socket = context.runtime.datagrams(open(settings)?)?;
+                // A new socket would miss the announcements that wait in this one.
+                if !is_in_group(&options, settings) {
+                    (options, socket) = open()?;
+                }
                 context
                     .runtime
                     .send_to(&socket, &bytes, settings.group)
@@ -135,6 +140,17 @@ fn is_ours_to_dial<S: Runtime>(context: &NodeContext<S>, node: NodeId) -> bool {
     let mut live = routes.targets().iter().map(|target| target.peer.node);
     let is_first = live.all(|member| context.name.node <= member && member != node);
     is_first && context.directory.connected(node).is_none()
+}
+
+/// Whether the socket is in the group on the interface that `settings` select now. It joined on the
+/// one that it found when it was opened, which may have been replaced or have lost the route since.
+fn is_in_group(socket: &UdpSocket, settings: &Multicast) -> bool {
+    let IpAddr::V4(group) = settings.group.ip() else {
+        return false;
+    };
+    let interface = settings.interface.unwrap_or(Ipv4Addr::UNSPECIFIED);
+    let joined = socket.join_multicast_v4(&group, &interface);
+    joined.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
 /// A socket of the group; several nodes of one host may share the port.

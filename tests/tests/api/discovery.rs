@@ -10,6 +10,7 @@ use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     ClusterEvent, ClusterNetworkManager, Discovery, Multicast, NodeId, SeedName, State,
 };
+use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{CLUSTER, TIMEOUT, TestCluster, event, leader, members};
 use quorate_tokio::TokioRuntime;
 
@@ -203,7 +204,8 @@ fn await_announcements(group: &Multicast, count: usize) -> io::Result<()> {
     socket.set_reuse_address(true)?;
     #[cfg(unix)]
     socket.set_reuse_port(true)?;
-    socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, group.group.port())).into())?;
+    // The wildcard address would collide with another test's socket on the loopback.
+    socket.bind(&group.group.into())?;
     let socket = UdpSocket::from(socket);
     if let SocketAddr::V4(address) = group.group {
         socket.join_multicast_v4(address.ip(), &Ipv4Addr::LOCALHOST)?;
@@ -245,6 +247,26 @@ async fn announcement_of_unknown_node_is_dialled_once<S: Runtime>() {
     for manager in all {
         manager.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn announcement_that_arrives_while_a_node_is_stalled_is_dialled() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (test_cluster, group) = (TestCluster::new(directory.path()), group());
+    let stalled = announcing::<TokioRuntime>(&test_cluster, 1, &group).await;
+    let other = announcing::<SmolRuntime>(&test_cluster, 2, &group).await;
+    members(&other, 2).await;
+    let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
+    let listener = listener.expect("a port");
+    let port = listener.local_addr().expect("it is bound").port();
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    socket.send_to(&forged(port), group.group).expect("sent");
+    // This blocks the only thread of node 1 until its own announcement is overdue.
+    await_announcements(&group, 5).expect("node 2 announces itself");
+    let dial = tokio::time::timeout(TIMEOUT, listener.accept()).await;
+    assert!(dial.is_ok(), "nobody dials");
+    other.shutdown().await;
+    stalled.shutdown().await;
 }
 
 async fn forged_announcement_costs_one_refused_dial<S: Runtime>() {
