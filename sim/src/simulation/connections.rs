@@ -10,7 +10,7 @@ use quorate_core::transport::{
 use quorate_core::wire::Message;
 
 use super::host::{PendingDial, host_at};
-use super::traffic::SessionIds;
+use super::traffic::{MESSAGE_BYTES, SessionIds};
 use super::{NEVER, Simulation, slot};
 use crate::engine::des::{Due, ProcessDue};
 use crate::marks::Mark;
@@ -238,6 +238,7 @@ impl Simulation {
         let (mut bytes, mut verdict) = (self.spare_segments.pop().unwrap_or_default(), Ok(()));
         let checker = self.checkers.critical_first.get_mut(&(from.host, peer));
         let mut checker = checker.filter(|_| from.link.carries(session));
+        let low_bytes = session.waiting_bytes(Priority::Low);
         let mut has_more = true;
         while has_more && bytes.len() < SEGMENT_BYTES.min(room) {
             let record = |record: &[u8]| {
@@ -252,6 +253,12 @@ impl Simulation {
         }
         if bytes.is_empty() {
             return None;
+        }
+        if low_bytes > 0 {
+            let direction = (from.host, process.node.view().me().boot, peer, session.id());
+            let sent = low_bytes.saturating_sub(session.waiting_bytes(Priority::Low));
+            let checker = self.checkers.link_delivers.entry(direction).or_default();
+            checker.sent_while_low_waited(bytes.len(), sent.div_ceil(MESSAGE_BYTES));
         }
         state.pipes[end].bytes += bytes.len();
         self.verify("critical_first", verdict);

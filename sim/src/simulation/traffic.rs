@@ -11,6 +11,8 @@ const CLASSES: [Priority; 3] = [Priority::Low, Priority::Normal, Priority::Criti
 
 /// A message body that belongs to no send of the message workload.
 const FILLER: [u8; 8] = [0; 8];
+/// A message with that body and its header.
+pub(super) const MESSAGE_BYTES: usize = FILLER.len() + 16;
 
 /// One direction of a session: the sending host, its boot, the receiving host, and the sender's
 /// session id.
