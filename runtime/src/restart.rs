@@ -70,8 +70,10 @@ pub(crate) async fn run<S: Runtime>(
             .runtime
             .within(DRAIN, serving.answered_so_far())
             .await;
-        // Its stop would end the quorum. The plan times out unless the other links heal.
-        while (context.published.view()).is_some_and(|view| view.is_only_bridge) {
+        // The stop of a bridge would end the quorum, and the plan times out unless the other links
+        // heal. During a pause the leader does not check the quorum.
+        let must_wait = |view: &PublishedView| view.is_only_bridge || view.pause.is_some();
+        while context.published.view().is_some_and(|it| must_wait(&it)) {
             context.runtime.sleep(REFUSE).await;
         }
         serving.refuse(plan);

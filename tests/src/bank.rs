@@ -29,6 +29,8 @@ struct Inner {
 struct Ledger {
     accounts: BTreeMap<String, i64>,
     prepared: BTreeMap<TransactionId, Changes>,
+    /// Yes votes since the bank was opened.
+    yes_votes: usize,
 }
 
 impl Bank {
@@ -98,6 +100,16 @@ impl Bank {
         }
     }
 
+    /// Waits until `count` transactions have been prepared, including those that have finished.
+    ///
+    /// # Panics
+    /// Never: the sender lives as long as the bank.
+    pub async fn voted_yes(&self, count: usize) {
+        while self.lock().yes_votes < count {
+            self.inner.on_change.recv().await.expect("the bank lives");
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Ledger> {
         let ledger = self.inner.ledger.lock();
         ledger.unwrap_or_else(PoisonError::into_inner)
@@ -158,6 +170,7 @@ impl Bank {
         }
         let mut after = ledger.clone();
         after.prepared.insert(id, changes);
+        after.yes_votes += 1;
         self.persist(&after).map_err(|error| error.to_string())?;
         *ledger = after;
         Ok(Vote::Yes)

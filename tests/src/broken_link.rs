@@ -33,13 +33,13 @@ pub struct BrokenLink<S, const N: usize>(S);
 
 impl<S, const N: usize> BrokenLink<S, N> {
     /// Makes new connections from this runtime to `address` fail.
-    pub fn cut(address: SocketAddr) {
-        Self::set(address, None);
+    pub fn cut(address: SocketAddr) -> LinkGuard<N> {
+        Self::set(address, None)
     }
 
     /// Delays by `delay` all reads on new connections to `address`.
-    pub fn slow(address: SocketAddr, delay: Duration) {
-        Self::set(address, Some(delay));
+    pub fn slow(address: SocketAddr, delay: Duration) -> LinkGuard<N> {
+        Self::set(address, Some(delay))
     }
 
     fn link(address: SocketAddr) -> Option<Option<Duration>> {
@@ -47,9 +47,22 @@ impl<S, const N: usize> BrokenLink<S, N> {
         links.get(&address).copied()
     }
 
-    fn set(address: SocketAddr, link: Option<Duration>) {
+    fn set(address: SocketAddr, link: Option<Duration>) -> LinkGuard<N> {
         let mut links = LINKS[N].lock().unwrap_or_else(PoisonError::into_inner);
         links.insert(address, link);
+        LinkGuard(address)
+    }
+}
+
+/// Restores a cut or slow link when it is dropped, because a later test may get the same port.
+#[derive(Debug)]
+#[must_use]
+pub struct LinkGuard<const N: usize>(SocketAddr);
+
+impl<const N: usize> Drop for LinkGuard<N> {
+    fn drop(&mut self) {
+        let mut links = LINKS[N].lock().unwrap_or_else(PoisonError::into_inner);
+        links.remove(&self.0);
     }
 }
 

@@ -25,6 +25,7 @@ pub struct TestCluster {
     /// Signs all its nodes.
     pub authority: Authority,
     directory: PathBuf,
+    has_stable_leader: bool,
 }
 
 impl TestCluster {
@@ -34,7 +35,16 @@ impl TestCluster {
         TestCluster {
             authority: Authority::new("test authority"),
             directory: directory.to_owned(),
+            has_stable_leader: false,
         }
+    }
+
+    /// Gives the nodes election timeouts of seconds, so that a stalled thread neither deposes the
+    /// leader nor ends a leadership transfer. The first election takes up to a second.
+    #[must_use]
+    pub fn with_stable_leader(mut self) -> TestCluster {
+        self.has_stable_leader = true;
+        self
     }
 
     /// The home directory of a node.
@@ -52,10 +62,17 @@ impl TestCluster {
     /// Like [`node`](Self::node), but listens on `listen`.
     #[must_use]
     pub fn node_at<S: Runtime>(&self, listen: SocketAddr, node: u64, voters: u64) -> Builder<S> {
-        ClusterNetworkManager::<S>::builder(listen)
+        let builder = ClusterNetworkManager::<S>::builder(listen)
             .home(self.home(node))
             .identity(self.authority.certificates(node, CLUSTER).identity())
-            .voters((1..=voters).map(NodeId))
+            .voters((1..=voters).map(NodeId));
+        if !self.has_stable_leader {
+            return builder;
+        }
+        builder.configure(|config| {
+            config.raft.election_timeout_min = Duration::from_secs(3);
+            config.raft.election_timeout_max = Duration::from_secs(6);
+        })
     }
 
     /// Builds and starts a [`node`](Self::node).

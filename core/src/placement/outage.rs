@@ -29,11 +29,14 @@ pub(super) struct Outage {
     doubted: BTreeSet<NodeId>,
     /// Until when they may refute that.
     grace_end: Time,
+    /// When this node started.
+    started: Option<Time>,
 }
 
 impl Outage {
     /// Notes whether there is a leader, and who dies without one.
     pub(super) fn observe(&mut self, now: Time, input: Input, cluster: &Cluster<'_>) {
+        self.started.get_or_insert(now);
         let is_long = self.since.is_some_and(|since| now.since(since) >= LONG);
         if is_long {
             self.grace_end = now + NEW_LEADER_GRACE;
@@ -47,6 +50,12 @@ impl Outage {
             };
         }
         self.since = cluster.leader.is_none().then(|| self.since.unwrap_or(now));
+    }
+
+    /// Whether this node has started or had an outage so lately that it may lack what others have
+    /// published.
+    pub(super) fn is_catching_up(&self, now: Time) -> bool {
+        now < self.grace_end || self.started.is_none_or(|at| now < at + NEW_LEADER_GRACE)
     }
 
     /// Until when a dead node keeps what it has, if its death is in doubt.

@@ -37,6 +37,9 @@ use crate::time::Time;
 /// for whatever reason: perhaps it only looks alive.
 const COOLDOWN: Duration = Duration::from_secs(60);
 
+/// How often the leader looks for a report that it waits for.
+const REPORT_POLL: Duration = Duration::from_millis(100);
+
 /// Where a host reports how fit it is for a role: this and the role's name are the key of its state
 /// (see `gossip`).
 pub const CANDIDATE_PREFIX: &str = "role/";
@@ -177,6 +180,9 @@ impl Roles {
         {
             return review.again_at(stopped);
         }
+        if awaits_report(spec, review) {
+            return review.again_at(now + REPORT_POLL);
+        }
         let Some(holder) = self.candidate(spec, review) else {
             // Placement is not notified of a better report.
             return review.again_at(now + RETRY);
@@ -216,9 +222,9 @@ impl Roles {
         began(holder, since)
     }
 
-    /// The best live voter: most advanced, with a disk that does not stall, not lately gone, of the
-    /// highest priority, in the zone that the role prefers, following the log, with the fewest
-    /// roles, of the lowest id.
+    /// The best live voter: most advanced, staying in the cluster, with a disk that does not stall,
+    /// not lately gone, of the highest priority, in the zone that the role prefers, following the
+    /// log, with the fewest roles, of the lowest id.
     fn candidate(&self, spec: &RoleSpec, review: &Review) -> Option<Peer> {
         let cluster = review.cluster;
         if spec.placement == Placement::Leader {
@@ -235,13 +241,15 @@ impl Roles {
                 .count()
         };
         let rank = |peer: Peer| {
-            let Candidate { position, priority } = report(peer, &spec.name, cluster);
+            let report = report(peer, &spec.name, cluster);
+            let Candidate { position, priority } = report.unwrap_or_default();
             let zone = cluster.live_member(peer.node).and_then(|it| it.zone);
             let is_elsewhere = spec.zone.is_some() && zone != spec.zone;
             // If all have lost a role they take turns, so that a broken one does not keep it.
             let lost_at = self.cooldowns.get(&peer.node).copied();
+            let goes = cluster.is_removed_or_leaving(peer.node);
             // The data comes first: what a holder lacks is lost.
-            let fitness = (Reverse(position), is_stalled(cluster, peer), lost_at);
+            let fitness = (Reverse(position), goes, is_stalled(cluster, peer), lost_at);
             let preference = (Reverse(priority), is_elsewhere, review.is_behind(peer.node));
             (priority > 0).then(|| (fitness, preference, load(&peer), peer))
         };
@@ -252,15 +260,35 @@ impl Roles {
 }
 
 /// How fit a node says that it is for a role.
-fn report(peer: Peer, role: &RoleName, cluster: &Cluster<'_>) -> Candidate {
-    let report = cluster.published(peer, &format!("{CANDIDATE_PREFIX}{role}"));
-    (report.and_then(|it| Candidate::of_text(it))).unwrap_or_default()
+fn report(peer: Peer, role: &RoleName, cluster: &Cluster<'_>) -> Option<Candidate> {
+    Candidate::of_text(cluster.published(peer, &format!("{CANDIDATE_PREFIX}{role}"))?)
+}
+
+/// Whether some voters report for a role, and the report of another may still be on its way. That
+/// one may have the most data, or priority 0.
+fn awaits_report(spec: &RoleSpec, review: &Review) -> bool {
+    let Review { now, cluster, .. } = *review;
+    let has_report = |node| {
+        let member = cluster.membership.member(node);
+        member.is_some_and(|it| report(it.peer(), &spec.name, cluster).is_some())
+    };
+    let is_awaited = |node| match cluster.membership.member(node) {
+        None => true,
+        Some(member) if member.is_witness => false,
+        Some(member) if member.state.is_live() => !has_report(node),
+        Some(_) => review.outage.grace_end(node, cluster).is_some(),
+    };
+    spec.placement == Placement::Voter
+        && review.outage.is_catching_up(now)
+        && cluster.voters.iter().any(has_report)
+        && cluster.voters.iter().any(is_awaited)
 }
 
 /// Whether a voter holds a role, or is its only possible successor among `others` and itself.
 pub(super) fn depend_on(voter: Peer, others: &[NodeId], cluster: &Cluster<'_>) -> bool {
     cluster.state.roles().iter().any(|(role, state)| {
-        let may_get = |peer| Some(peer) != state.holder && report(peer, role, cluster).priority > 0;
+        let priority = |peer| report(peer, role, cluster).unwrap_or_default().priority;
+        let may_get = |peer| Some(peer) != state.holder && priority(peer) > 0;
         let may_succeed = |node: &NodeId| serving(*node, cluster).is_some_and(may_get);
         state.holder == Some(voter) || may_succeed(&voter.node) && !others.iter().any(may_succeed)
     })

@@ -995,16 +995,54 @@ mod candidates {
             step(&mut fixture, 0, alive(peer(node, 1)));
         }
         let chosen = |fixture: &Fixture| match &step(&mut fixture.clone(), 1, leading)[..] {
-            [Command::GrantRole { holder, .. }] => holder.node.0,
+            [Command::GrantRole { holder, .. }, ..] => holder.node.0,
             other => panic!("{other:?}"),
         };
         assert_eq!(chosen(&fixture), 1);
+        step(&mut fixture, 0, reports(1, 0, 1));
         step(&mut fixture, 0, reports(2, 90, 1));
         step(&mut fixture, 0, reports(3, 90, 5));
         step(&mut fixture, 0, reports(4, 70, 9));
         assert_eq!(chosen(&fixture), 3);
         step(&mut fixture, 0, reports(3, 90, 0));
         assert_eq!(chosen(&fixture), 2, "n3 never gets it");
+        fixture.owners.leaving.insert(NodeId(2));
+        assert_eq!(chosen(&fixture), 2, "it leaves, but has the most data");
+        step(&mut fixture, 0, reports(1, 90, 1));
+        step(&mut fixture, 0, reports(2, 90, 9));
+        assert_eq!(chosen(&fixture), 1, "it stays");
+    }
+
+    #[test]
+    fn leader_waits_for_missing_reports_after_its_start_and_after_an_outage() {
+        let spec = RoleSpec::new(RoleName::new("primary").unwrap(), Placement::Voter);
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
+        let chosen = |out: Vec<Command>| match &out[..] {
+            [] => None,
+            [Command::GrantRole { holder, .. }] => Some(holder.node.0),
+            other => panic!("{other:?}"),
+        };
+        step(&mut fixture, 0, reports(1, 5, 1));
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, reports(2, 5, 1));
+        let mut cut_off = fixture.clone();
+        assert_eq!(chosen(step(&mut fixture, 200, leading)), None, "unknown");
+        assert_eq!(chosen(step(&mut fixture, 300, alive(peer(3, 1)))), None);
+        assert_eq!(chosen(step(&mut fixture.clone(), 5000, tick)), Some(1));
+        assert_eq!(chosen(step(&mut fixture, 400, reports(3, 9, 1))), Some(3));
+
+        step(&mut cut_off, 0, alive(peer(3, 1)));
+        step(&mut cut_off, 10_000, gone(peer(3, 1)));
+        assert_eq!(
+            chosen(step(&mut cut_off, 99_000, leading)),
+            None,
+            "in doubt"
+        );
+        assert_eq!(chosen(step(&mut cut_off, 99_100, alive(peer(3, 1)))), None);
+        assert_eq!(
+            chosen(step(&mut cut_off, 99_200, reports(3, 9, 1))),
+            Some(3)
+        );
     }
 
     #[test]
@@ -1051,6 +1089,7 @@ mod candidates {
         assert_eq!(step(&mut fixture, 2, gone(peer(2, 1))), [grant(1, 5)]);
         step(&mut fixture, 3, apply(9, grant(3, 5)));
         step(&mut fixture, 4, alive(peer(2, 1)));
+        step(&mut fixture, 5, reports(1, 0, 1));
         step(&mut fixture, 5, reports(2, 90, 1));
         assert_eq!(step(&mut fixture, 6, gone(peer(3, 1))), [grant(2, 9)]);
     }

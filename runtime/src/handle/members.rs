@@ -280,12 +280,17 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 self.context()?.until_applied(applied.index).await;
                 Ok(effect)
             }
-            Err(Error::Refused(Refusal::Unknown)) => {
-                let problems = self.health_check().await.problems;
-                Err(Error::NoDecision { problems })
-            }
-            Err(error) => Err(error),
+            Err(error) => Err(self.with_problems(error).await),
         }
+    }
+
+    /// Adds the cluster's problems to the error of a proposal whose outcome is unknown.
+    pub(super) async fn with_problems(&self, error: Error) -> Error {
+        if !matches!(error, Error::Refused(Refusal::Unknown)) {
+            return error;
+        }
+        let problems = self.health_check().await.problems;
+        Error::NoDecision { problems }
     }
 }
 

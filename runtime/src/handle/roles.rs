@@ -116,8 +116,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 }
 
 impl<S: Runtime> RoleHandle<S> {
-    /// Creates the role for the whole cluster, or changes its placement. It is safe to repeat. If
-    /// the future is dropped, the role may still be created.
+    /// Creates the role for the whole cluster, or changes its placement and keeps the rest of its
+    /// [`RoleSpec`]. It is safe to repeat. If the future is dropped, the role may still be created.
     ///
     /// # Errors
     /// [`Error::Name`] when the name is malformed. [`Error::NotDecided`] when the control log
@@ -136,7 +136,14 @@ impl<S: Runtime> RoleHandle<S> {
         placement: Placement,
         adjust: impl FnOnce(&mut RoleSpec),
     ) -> Result<(), Error> {
-        let mut spec = RoleSpec::new(self.name()?.clone(), placement);
+        let name = self.name()?;
+        // A node that has just restarted may not know yet that the role is exclusive.
+        if let Err(error) = self.manager.catch_up().await {
+            return Err(self.manager.with_problems(error).await);
+        }
+        let known = self.manager.view().await?.role_spec(name).cloned();
+        let mut spec = known.unwrap_or_else(|| RoleSpec::new(name.clone(), placement));
+        spec.placement = placement;
         adjust(&mut spec);
         let create = PlacementCommand::CreateRole(spec);
         let create = control::Command::Placement(create);

@@ -10,9 +10,7 @@ use quorate_runtime::{
     control,
 };
 use quorate_tests::broken_link::BrokenLink;
-use quorate_tests::cluster::{
-    TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
-};
+use quorate_tests::cluster::{TIMEOUT, TestCluster, event, members, wait_for_status, with_timeout};
 use quorate_tokio::TokioRuntime;
 
 async fn start<S: Runtime>(builder: Builder<S>) -> ClusterNetworkManager<S> {
@@ -98,22 +96,21 @@ async fn node_without_a_link_to_the_leader_is_served_through_another<S: Runtime>
     let three = start(test_cluster.node::<BrokenLink<S, 1>>(3, 3)).await;
     let addresses = [one.local_addr(), two.local_addr(), three.local_addr()];
     let [first, second, third] = addresses.map(|address| address.expect("it listens"));
-    BrokenLink::<S, 0>::cut(third);
-    BrokenLink::<S, 1>::cut(first);
+    let _cut = BrokenLink::<S, 0>::cut(third);
+    let _cut = BrokenLink::<S, 1>::cut(first);
     one.join_cluster(vec![second]).await.expect("it joins");
     three.join_cluster(vec![second]).await.expect("it joins");
     members(&one, 3).await;
     members(&three, 3).await;
     // If n2 leads, it transfers leadership to n1, so that an end of the broken link leads.
+    let leader_of_three = || wait_for_status(&three, |it| it.leader.filter(|_| it.has_quorum));
     let moved = async {
-        while leader(&two).await == NodeId(2) {
+        while leader_of_three().await == NodeId(2) {
             // On a busy machine an election can come in between.
             let _tried_again = two.transfer_leadership(Some(NodeId(1))).await;
         }
     };
     with_timeout(&S::default(), "a transfer", moved).await;
-    let led = wait_for_status(&three, |status| status.leader.filter(|_| status.has_quorum)).await;
-    assert_ne!(led, NodeId(2), "an end of the broken link leads");
     let written = [
         with_timeout(&S::default(), "n1", one.propose(control::Command::Barrier)).await,
         with_timeout(
@@ -158,8 +155,8 @@ async fn host_traffic_uses_a_faster_relay_until_it_stops<S: Runtime>() {
     let addresses = [one.local_addr(), two.local_addr(), three.local_addr()];
     let [first, second, third] = addresses.map(|address| address.expect("it listens"));
     let late = Duration::from_millis(60);
-    BrokenLink::<S, 0>::slow(third, late);
-    BrokenLink::<S, 1>::slow(first, late);
+    let _slow = BrokenLink::<S, 0>::slow(third, late);
+    let _slow = BrokenLink::<S, 1>::slow(first, late);
     one.join_cluster(vec![second]).await.expect("it joins");
     three.join_cluster(vec![second]).await.expect("it joins");
     members(&one, 3).await;

@@ -27,6 +27,7 @@ on_both_runtimes!(
     drain_without_a_quorum_ends_at_its_timeout,
     restarted_node_does_not_count_earlier_rolling_restarts,
     node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it,
+    node_whose_turn_has_begun_does_not_restart_during_a_pause,
 );
 
 /// Starts a node whose restart hook sends the node's number to `turns`.
@@ -92,7 +93,7 @@ fn spawn<S: Runtime, T: Send + 'static>(
 
 async fn rolling_restart_restarts_each_node_once_and_the_leader_last<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
-    let test_cluster = TestCluster::new(directory.path());
+    let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
     let (turns, turn) = async_channel::unbounded();
     let mut all = three::<S>(&test_cluster, &turns).await;
     let first_leader = leader(&all[0]).await;
@@ -106,11 +107,16 @@ async fn rolling_restart_restarts_each_node_once_and_the_leader_last<S: Runtime>
     let second = all[0].rolling_restart(restart).await;
     assert!(second.is_err(), "one at a time");
 
-    let mut order = Vec::new();
+    let observer = usize::try_from(first_leader.0).expect("a small number") % 3;
+    let (mut order, mut events) = (Vec::new(), None);
     for _ in 0..3 {
         let node = with_timeout(&S::default(), "the next turn", turn.recv()).await;
         let node = node.expect("hooks are left");
         order.push(node);
+        if order.len() == 3 {
+            // The plan may end before the last `start` returns.
+            events = Some(all[observer].subscribe_to_events());
+        }
         let index = usize::try_from(node).expect("a small number") - 1;
         all[index].shutdown().await;
         let others = all.iter().filter(|it| it.me().node.0 != node);
@@ -123,9 +129,7 @@ async fn rolling_restart_restarts_each_node_once_and_the_leader_last<S: Runtime>
     order.sort_unstable();
     assert_eq!(order, [1, 2, 3]);
 
-    let index = usize::try_from(first_leader.0).expect("a small number") - 1;
-    let observer = &all[(index + 1) % 3];
-    let mut events = observer.subscribe_to_events();
+    let (observer, mut events) = (&all[observer], events.expect("three turns"));
     assert_eq!(end::<S>(&mut events, plan).await, RestartEnd::Finished);
     let finished = || observer.get_all_metrics().get("rolling_restarts");
     assert_eq!(finished(), Some(1));
@@ -306,6 +310,41 @@ async fn node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it<S: R
         let restarted = with_timeout(&S::default(), "no hook is left", turn.recv()).await;
         assert!(restarted.is_err(), "{restarted:?} restarts");
     }
+}
+
+async fn node_whose_turn_has_begun_does_not_restart_during_a_pause<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
+    let (turns, turn) = async_channel::unbounded();
+    let all = three::<S>(&test_cluster, &turns).await;
+    let leads = leader(&all[0]).await;
+    let due = all.iter().find(|it| it.me().node != leads).expect("two");
+    let (node, mut events) = (due.me().node, due.subscribe_to_events());
+    // An unanswered request holds the node in its turn until the pause has begun.
+    let request = due.request(node, b"x", MessagePriority::Normal, TIMEOUT);
+    assert!(poll_once(request).await.is_none());
+    let request = due.messages().try_next().expect("a request");
+    let restart = Restart {
+        nodes: Some(vec![node]),
+        ..Restart::default()
+    };
+    due.rolling_restart(restart).await.expect("a quorum");
+    event::<S, _>(&mut events, "its turn", |event| {
+        matches!(event, ClusterEvent::Drained { restart: Some(_) }).then_some(())
+    })
+    .await;
+    let pause = due.pause_placement(Duration::from_secs(600)).await;
+    let pause = pause.expect("a quorum");
+    drop(request);
+
+    // The node probes once a second. Without the pause, it calls its hook after 200 ms.
+    let probes = || due.get_all_metrics().node.membership.ping_count;
+    let before = probes();
+    wait_for_status(due, |_| (probes() >= before + 2).then_some(())).await;
+    assert!(turn.is_empty(), "it restarts during the pause");
+    due.resume_placement(pause).await.expect("a quorum");
+    let hooked = with_timeout(&S::default(), "the hook", turn.recv()).await;
+    assert_eq!(hooked, Ok(node.0));
 }
 
 /// A host's `main` may return as soon as a call says that the node has stopped.
@@ -502,8 +541,8 @@ async fn only_bridge_between_the_other_voters_does_not_restart() {
     let three = start::<Cut<1>>(&test_cluster, 3, Vec::new(), &turns).await;
     let (first, third) = (one.local_addr(), three.local_addr());
     let (first, third) = first.zip(third).expect("they listen");
-    Cut::<0>::cut(third);
-    Cut::<1>::cut(first);
+    let _cut = Cut::<0>::cut(third);
+    let _cut = Cut::<1>::cut(first);
     let two = start::<TokioRuntime>(&test_cluster, 2, vec![first, third], &turns).await;
     let mut events = two.subscribe_to_events();
     let is_bridged = |event| {

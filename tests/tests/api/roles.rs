@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, zip};
 use quorate_runtime::control::{Command, Refused, RoleState};
-use quorate_runtime::id::RoleName;
+use quorate_runtime::id::{RoleName, Zone};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     Candidate, Client, ClusterEvent, ClusterNetworkManager, Error, HeldRole, NodeId, Placement,
@@ -30,6 +30,7 @@ on_both_runtimes!(
     role_stays_with_its_dead_holder_until_a_pause_ends,
     node_takes_roles_again_after_the_end_of_its_drain,
     new_role_goes_to_the_most_advanced_node,
+    role_stays_exclusive_and_keeps_its_zone_when_it_is_created_again,
     malformed_role_name_is_an_error,
     holder_without_a_majority_is_warned_before_its_deadline,
 );
@@ -206,7 +207,7 @@ async fn role_is_released_when_its_hand_over_is_refused<S: Runtime>() {
 
 async fn exclusive_role_on_the_leader_is_handed_over_without_waiting_for_its_lease<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
-    let all = three::<S>(&TestCluster::new(directory.path())).await;
+    let all = three::<S>(&TestCluster::new(directory.path()).with_stable_leader()).await;
     let role = all[0].role(ROLE);
     let created = role.create_with(Placement::Leader, |spec| spec.exclusive = true);
     created.await.expect("a quorum decides");
@@ -218,7 +219,7 @@ async fn exclusive_role_on_the_leader_is_handed_over_without_waiting_for_its_lea
 
 async fn hand_over_of_a_revoked_role_ends_the_wait_for_its_lease<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
-    let all = three::<S>(&TestCluster::new(directory.path())).await;
+    let all = three::<S>(&TestCluster::new(directory.path()).with_stable_leader()).await;
     let role = all[0].role(ROLE);
     let created = role.create_with(Placement::Leader, |spec| spec.exclusive = true);
     created.await.expect("a quorum decides");
@@ -335,6 +336,24 @@ async fn new_role_goes_to_the_most_advanced_node<S: Runtime>() {
     assert_eq!(holder(&all).await, 2);
 }
 
+async fn role_stays_exclusive_and_keeps_its_zone_when_it_is_created_again<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let manager = TestCluster::new(directory.path()).started::<S>(1, 1).await;
+    leader(&manager).await;
+    let (role, zone) = (manager.role(ROLE), Zone::new("east").expect("a name"));
+    let created = role.create_with(Placement::Voter, |it| {
+        it.exclusive = true;
+        it.zone = Some(zone.clone());
+    });
+    created.await.expect("it votes");
+    role.create(Placement::Leader).await.expect("it votes");
+    let mut given = None;
+    let created = role.create_with(Placement::Voter, |it| given = Some(it.clone()));
+    created.await.expect("it votes");
+    let given = given.map(|it| (it.placement, it.exclusive, it.zone));
+    assert_eq!(given, Some((Placement::Voter, true, Some(zone))));
+}
+
 async fn malformed_role_name_is_an_error<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let manager = TestCluster::new(directory.path()).started::<S>(1, 1).await;
@@ -397,7 +416,7 @@ async fn holder_without_a_majority_is_warned_before_its_deadline<S: Runtime>() {
 #[tokio::test]
 async fn hand_over_under_an_old_epoch_does_not_move_a_role_on_the_leader() {
     let directory = tempfile::tempdir().expect("a directory");
-    let all = three::<TokioRuntime>(&TestCluster::new(directory.path())).await;
+    let all = three::<TokioRuntime>(&TestCluster::new(directory.path()).with_stable_leader()).await;
     let created = all[0].role(ROLE).create(Placement::Leader).await;
     created.expect("a quorum decides");
     let first = holder(&all).await;

@@ -199,8 +199,9 @@ async fn broken_connection_loses_no_message<S: Runtime, T: Runtime>() {
 }
 
 async fn send_fails_when_the_receiving_host_does_not_read<S: Runtime, T: Runtime>() {
+    // The session also gives up if `B` stalls for three of these intervals.
     let short_retry =
-        |config: &mut Config| config.transport.retry_interval = Duration::from_millis(100);
+        |config: &mut Config| config.transport.retry_interval = Duration::from_secs(1);
     let pair = Pair::<S, T>::adjusted(short_retry).await;
     let class = MessagePriority::Normal;
     let mut sent = 0;
@@ -543,8 +544,8 @@ async fn node_that_stays_away_is_forgotten_and_can_return() {
     let next = async || messages.next().await.expect("it runs").payload.to_vec();
     assert_eq!(next().await, b"first");
 
-    Dialer::cut(address);
-    Dialer::cut(proxy.address());
+    let _cut = Dialer::cut(address);
+    let _cut = Dialer::cut(proxy.address());
     assert!(proxy.cut() > 0);
     let forgotten = async {
         while metrics.num_alive_tasks() > tasks {
@@ -593,21 +594,34 @@ async fn pause(process: &tokio::runtime::Runtime) -> std::sync::mpsc::Sender<()>
     resume
 }
 
+/// Starts `A` and its [`pausable`] member `B`. `A` does not give up on `B` within a test.
+async fn with_pausable_member(
+    test_cluster: &TestCluster,
+) -> (
+    ClusterNetworkManager,
+    tokio::runtime::Runtime,
+    ClusterNetworkManager,
+) {
+    let first = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
+        config.voter_management.target = 0;
+        config.membership.suspicion_permille = 100_000;
+        config.transport.idle_timeout = TIMEOUT * 2;
+        config.transport.retry_interval = TIMEOUT;
+    });
+    let first = first.build().await.expect("a node");
+    first.start().await.expect("it starts");
+    let (process, second) = pausable(test_cluster).await;
+    let seeds = vec![first.local_addr().expect("it listens")];
+    second.join_cluster(seeds).await.expect("it joins");
+    members(&first, 2).await;
+    (first, process, second)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn suspected_member_is_part_of_a_broadcast_and_of_a_rolling_restart() {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
-    let first = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
-        config.voter_management.target = 0;
-        config.membership.suspicion_permille = 100_000;
-        config.transport.idle_timeout = TIMEOUT;
-    });
-    let first = first.build().await.expect("a node");
-    first.start().await.expect("it starts");
-    let (process, second) = pausable(&test_cluster).await;
-    let seeds = vec![first.local_addr().expect("it listens")];
-    second.join_cluster(seeds).await.expect("it joins");
-    members(&first, 2).await;
+    let (first, process, _second) = with_pausable_member(&test_cluster).await;
     let paused = pause(&process).await;
     members(&first, 1).await;
 
@@ -633,18 +647,7 @@ async fn suspected_member_is_part_of_a_broadcast_and_of_a_rolling_restart() {
 async fn broadcast_to_a_silent_member_leaves_no_task_and_keeps_no_dropped_node_running() {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
-    let first = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
-        config.voter_management.target = 0;
-        config.membership.suspicion_permille = 100_000;
-        config.transport.idle_timeout = TIMEOUT * 2;
-        config.transport.retry_interval = TIMEOUT;
-    });
-    let first = first.build().await.expect("a node");
-    first.start().await.expect("it starts");
-    let (process, second) = pausable(&test_cluster).await;
-    let seeds = vec![first.local_addr().expect("it listens")];
-    second.join_cluster(seeds).await.expect("it joins");
-    members(&first, 2).await;
+    let (first, process, _second) = with_pausable_member(&test_cluster).await;
     let paused = pause(&process).await;
 
     let metrics = tokio::runtime::Handle::current().metrics();
