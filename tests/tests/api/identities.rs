@@ -132,7 +132,7 @@ async fn client_cannot_join_vote_or_change_the_cluster<S: Runtime>() {
 
 async fn operator_changes_voters_and_the_leader<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
-    let test_cluster = TestCluster::new(directory.path());
+    let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
     // Nobody but the operator decides who votes.
     let start = async |node| {
         let builder = test_cluster.node::<S>(node, 1);

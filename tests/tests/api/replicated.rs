@@ -824,10 +824,24 @@ async fn new_node_gets_a_large_state_although_its_sender_dies() {
         nodes.insert(number, (manager, state));
     }
     leader(&nodes[&1].0).await;
-    for count in 1..=200 {
-        let applied = nodes[&1].1.apply(());
-        assert_eq!(with_timeout(&runtime, "apply", applied).await, Ok(count));
-    }
+    // Commands go on while a snapshot is saved, so their number does not show that the log is cut.
+    let snapshots = async || {
+        let leads = leader(&nodes[&1].0).await;
+        nodes[&leads.0]
+            .0
+            .get_all_metrics()
+            .node
+            .raft
+            .snapshots_taken
+    };
+    let mut count = 0;
+    let cut = async {
+        while count < 200 || snapshots().await < 3 {
+            count += 1;
+            assert_eq!(nodes[&1].1.apply(()).await, Ok(count));
+        }
+    };
+    with_timeout(&runtime, "snapshots", cut).await;
     let (new, state) = start(4, &seeds).await;
     drop(with_timeout(&runtime, "half of the state", STUCK.acquire()).await);
     let synced = SYNCED_NODES.lock().expect("no panic").len();
@@ -854,9 +868,9 @@ async fn new_node_gets_a_large_state_although_its_sender_dies() {
             runtime.sleep(Duration::from_millis(10)).await;
         }
     };
-    assert_eq!(with_timeout(&runtime, "read", read).await, 200);
+    assert_eq!(with_timeout(&runtime, "read", read).await, count);
     let applied = with_timeout(&runtime, "apply", state.apply(())).await;
-    assert_eq!(applied, Ok(201), "{new:?}");
+    assert_eq!(applied, Ok(count + 1), "{new:?}");
 }
 
 /// A counter that is too large for the log's snapshots. Its `restore` reports that it has begun,

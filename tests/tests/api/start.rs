@@ -266,20 +266,27 @@ fn disk_skips_the_work_of_a_dropped_call() {
     });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn node_does_not_run_when_it_is_stopped_while_it_starts() {
+#[test]
+fn node_does_not_run_when_it_is_stopped_while_it_starts() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let node: ClusterNetworkManager = test_cluster.node(1, 1).build().await.expect("a node");
-    let mut start = std::pin::pin!(node.start());
-    // After the first poll, `start` is waiting for the disk.
-    assert!(poll_once(start.as_mut()).await.is_none());
-    node.shutdown().await;
-    assert!(matches!(start.await, Err(StartError::Stopped)));
-    let event = poll_once(node.subscribe_to_events().next()).await;
-    let message = poll_once(node.messages().next()).await;
-    assert!(matches!((event, message), (Some(None), Some(None))));
-    assert_eq!(node.status().await, Err(Error::NotStarted));
+    let mut process = tokio::runtime::Builder::new_current_thread();
+    let process = process.enable_all().max_blocking_threads(1).build();
+    process.expect("a runtime").block_on(async {
+        let node: ClusterNetworkManager = test_cluster.node(1, 1).build().await.expect("a node");
+        let mut start = std::pin::pin!(node.start());
+        // The only thread for blocking work is busy, so `start` waits for the disk.
+        let (resume, resumed) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || resumed.recv());
+        assert!(poll_once(start.as_mut()).await.is_none());
+        drop(resume);
+        node.shutdown().await;
+        assert!(matches!(start.await, Err(StartError::Stopped)));
+        let event = poll_once(node.subscribe_to_events().next()).await;
+        let message = poll_once(node.messages().next()).await;
+        assert!(matches!((event, message), (Some(None), Some(None))));
+        assert_eq!(node.status().await, Err(Error::NotStarted));
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

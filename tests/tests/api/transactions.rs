@@ -77,8 +77,10 @@ async fn transfer_is_atomic<S: Runtime>() {
     let committed = TransactionOutcome::Committed;
     let pay = [(1, "alice -7"), (2, "bob 7")];
     assert_eq!(transact(&all[2], &pay).await, committed);
-    // The account stays locked until its node learns the outcome.
-    with_timeout(&S::default(), "the end", banks[0].prepared(0)).await;
+    // An account stays locked until its node learns the outcome.
+    for bank in &banks[..2] {
+        with_timeout(&S::default(), "the end", bank.prepared(0)).await;
+    }
     let why = Abort::Refused {
         by: NodeId(1),
         why: "alice has only 3".into(),
@@ -91,8 +93,9 @@ async fn transfer_is_atomic<S: Runtime>() {
         transact(&all[0], &[(1, "alice -1"), (1, "carol 1")]).await,
         committed
     );
+    // The aborted transaction may still lock `bob`.
     assert_eq!(
-        transact(&all[0], &[(1, "alice 0"), (2, "bob 0")]).await,
+        transact(&all[0], &[(1, "alice 0"), (2, "dave 0")]).await,
         committed
     );
     let why = Abort::Gone { node: NodeId(9) };
@@ -102,16 +105,16 @@ async fn transfer_is_atomic<S: Runtime>() {
         by: NodeId(1),
         why: "its host panicked".into(),
     };
-    let broken = transact(&all[0], &[(1, "mallory 1"), (2, "bob 1")]).await;
+    let broken = transact(&all[0], &[(1, "mallory 1"), (2, "dave 1")]).await;
     assert_eq!(broken, TransactionOutcome::Aborted { why });
     // The messages of the commit protocol do not reach the hosts' inboxes.
     for (manager, bank) in all.iter().zip(&banks) {
         with_timeout(&S::default(), "the end everywhere", bank.prepared(0)).await;
         assert!(manager.messages().try_next().is_none());
     }
-    let balances = [("alice", 0), ("bob", 1), ("carol", 0)];
+    let balances = [("alice", 0), ("bob", 1), ("carol", 0), ("dave", 1)];
     let balances = balances.map(|(account, bank): (_, usize)| banks[bank].balance(account));
-    assert_eq!(balances, [2, 7, 1]);
+    assert_eq!(balances, [2, 7, 1, 0]);
     for manager in all {
         manager.shutdown().await;
     }
@@ -145,7 +148,7 @@ async fn transaction_of_a_coordinator_that_stops_is_resolved_by_the_others<S: Ru
     let (ended, ()) = futures_lite::future::zip(begun, stopped).await;
     assert!(ended.is_err(), "{ended:?}");
     open.send(()).await.expect("it waits");
-    with_timeout(&S::default(), "the second yes", banks[2].prepared(1)).await;
+    with_timeout(&S::default(), "the second yes", banks[2].voted_yes(1)).await;
     for bank in &banks[1..] {
         with_timeout(&S::default(), "it is resolved", bank.prepared(0)).await;
     }
