@@ -273,13 +273,15 @@ impl<S: Runtime> Builder<S> {
     /// # }
     /// ```
     ///
-    /// If the function panics, the operation is forbidden.
+    /// If you call this several times, every function must allow the operation. If one panics, the
+    /// operation is forbidden.
     #[must_use]
     pub fn authorize(
         mut self,
         authorize: impl Fn(&Holder, Operation<'_>) -> bool + Send + Sync + 'static,
     ) -> Self {
-        self.authorizer = Arc::new(authorize);
+        let earlier = self.authorizer;
+        self.authorizer = Arc::new(move |who, what| earlier(who, what) && authorize(who, what));
         self
     }
 

@@ -9,7 +9,7 @@ use crate::raft::Unconfirmed;
 
 impl Node {
     /// Why the leader refuses to raise the level to `to`, if it does. A node that is dead counts
-    /// while it votes: it may come back as it was.
+    /// while it votes, or while its death is in doubt: it may come back as it was.
     pub(super) fn judge_raise(&self, to: Level) -> Option<RaiseRefused> {
         let level = self.control.state().level();
         if to <= level {
@@ -24,7 +24,10 @@ impl Node {
             return Some(RaiseRefused::Unconnected(unknown));
         }
         let mut members = self.membership.members();
-        let counts = |it: &membership::Member| it.state.is_live() || voters.contains(it.node);
+        let is_in_doubt = |it: &membership::Member| self.placement.doubts_death(self.now, it);
+        let counts = |it: &membership::Member| {
+            it.state.is_live() || voters.contains(it.node) || is_in_doubt(it)
+        };
         let old = members.find(|it| counts(it) && !it.levels.contains(to))?;
         let (node, knows) = (old.node, old.levels);
         Some(RaiseRefused::Unsupported { node, knows })

@@ -43,6 +43,7 @@ use crate::control::{Command, PlacementCommand, RestartEnd, RestartPlan, State};
 pub use crate::control::{Placement, RoleSpec};
 use crate::histogram::Histogram;
 use crate::id::{LogIndex, NodeId, Peer, Zone};
+use crate::membership::Member;
 use crate::metric::metrics;
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::voters::ChangeRefused;
@@ -297,6 +298,14 @@ impl Placer {
     #[must_use]
     pub fn crowded_zone(&self, cluster: &Cluster<'_>) -> Option<Zone> {
         self.voters.crowded_zone(cluster)
+    }
+
+    /// Whether this node declared `member` dead while it may have been cut off itself, and the time
+    /// to refute that is not over.
+    pub(crate) fn doubts_death(&self, now: Time, member: &Member) -> bool {
+        self.outage
+            .grace_end_of(member)
+            .is_some_and(|end| now < end)
     }
 
     /// Counters so far.

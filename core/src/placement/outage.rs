@@ -13,7 +13,7 @@ use core::time::Duration;
 use super::{Input, NEW_LEADER_GRACE};
 use crate::cluster::Cluster;
 use crate::id::NodeId;
-use crate::membership::State;
+use crate::membership::{Member, State};
 use crate::time::Time;
 
 /// A node without a leader for this long may be cut off. An election usually takes less, and
@@ -58,9 +58,18 @@ impl Outage {
         now < self.grace_end || self.started.is_none_or(|at| now < at + NEW_LEADER_GRACE)
     }
 
+    /// The dead nodes that may still refute their death, each with the time until which it may.
+    pub(super) fn in_doubt(&self, cluster: &Cluster<'_>) -> impl Iterator<Item = (NodeId, Time)> {
+        (self.doubted.iter()).filter_map(|&node| Some((node, self.grace_end(node, cluster)?)))
+    }
+
     /// Until when a dead node keeps what it has, if its death is in doubt.
     pub(super) fn grace_end(&self, node: NodeId, cluster: &Cluster<'_>) -> Option<Time> {
-        let member = cluster.membership.member(*self.doubted.get(&node)?)?;
-        (member.state == State::Dead).then_some(self.grace_end)
+        self.grace_end_of(&cluster.membership.member(node)?)
+    }
+
+    pub(super) fn grace_end_of(&self, member: &Member) -> Option<Time> {
+        let is_in_doubt = member.state == State::Dead && self.doubted.contains(&member.node);
+        is_in_doubt.then_some(self.grace_end)
     }
 }

@@ -180,7 +180,7 @@ impl Roles {
         {
             return review.again_at(stopped);
         }
-        if awaits_report(spec, review) {
+        if self.awaits_report(spec, review) {
             return review.again_at(now + REPORT_POLL);
         }
         let Some(holder) = self.candidate(spec, review) else {
@@ -220,6 +220,27 @@ impl Roles {
         };
         self.leases.insert(role.clone(), (holder, since));
         began(holder, since)
+    }
+
+    /// Whether the report of a voter, which may have the most data, may still be on its way. One is
+    /// expected only if this node reports for the role or is a witness, or another reports data.
+    fn awaits_report(&self, spec: &RoleSpec, review: &Review) -> bool {
+        let Review { now, cluster, .. } = *review;
+        let report = |node| report(cluster.membership.member(node)?.peer(), &spec.name, cluster);
+        let has_data = |node| report(node).is_some_and(|it| it.position > 0);
+        let is_awaited = |node| match cluster.membership.member(node) {
+            None => true,
+            // The lease is all the time that the holder of an exclusive role gets.
+            Some(member) if member.is_witness || self.cooldowns.contains_key(&node) => false,
+            Some(_) if serving(node, cluster).is_some() => report(node).is_none(),
+            Some(_) => review.outage.grace_end(node, cluster).is_some(),
+        };
+        let me = cluster.me.node;
+        let is_witness = cluster.live_member(me).is_some_and(|it| it.is_witness);
+        spec.placement == Placement::Voter
+            && review.outage.is_catching_up(now)
+            && (report(me).is_some() || is_witness || cluster.voters.iter().any(has_data))
+            && cluster.voters.iter().any(is_awaited)
     }
 
     /// The best live voter: most advanced, staying in the cluster, with a disk that does not stall,
@@ -262,26 +283,6 @@ impl Roles {
 /// How fit a node says that it is for a role.
 fn report(peer: Peer, role: &RoleName, cluster: &Cluster<'_>) -> Option<Candidate> {
     Candidate::of_text(cluster.published(peer, &format!("{CANDIDATE_PREFIX}{role}"))?)
-}
-
-/// Whether some voters report for a role, and the report of another may still be on its way. That
-/// one may have the most data, or priority 0.
-fn awaits_report(spec: &RoleSpec, review: &Review) -> bool {
-    let Review { now, cluster, .. } = *review;
-    let has_report = |node| {
-        let member = cluster.membership.member(node);
-        member.is_some_and(|it| report(it.peer(), &spec.name, cluster).is_some())
-    };
-    let is_awaited = |node| match cluster.membership.member(node) {
-        None => true,
-        Some(member) if member.is_witness => false,
-        Some(member) if member.state.is_live() => !has_report(node),
-        Some(_) => review.outage.grace_end(node, cluster).is_some(),
-    };
-    spec.placement == Placement::Voter
-        && review.outage.is_catching_up(now)
-        && cluster.voters.iter().any(has_report)
-        && cluster.voters.iter().any(is_awaited)
 }
 
 /// Whether a voter holds a role, or is its only possible successor among `others` and itself.

@@ -15,6 +15,7 @@
 //!   nobody yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
 //!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
+//!   It also waits for an owner whose death is in doubt (see `outage`): the backup may lack copies.
 //! * I4: a node that does not follow the log gets a bucket only if no other node can. As a backup
 //!   it keeps its buckets, and becomes their owner when that one drains or dies.
 //! * I5: buckets move only while all replicas are healthy, because saves may wait for a target. The
@@ -82,6 +83,7 @@ impl SessionPlacement {
         let peers = members.values().map(Member::peer);
         plan.draining = peers.filter(|it| placement.is_draining(*it)).collect();
         let lags = |it: &Peer| is_stalled(cluster, *it) || review.is_behind(it.node);
+        plan.in_doubt = review.outage.in_doubt(cluster).map(|it| it.0).collect();
         plan.lagging = members.values().map(Member::peer).filter(lags).collect();
         let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
         let may_move = placement.running_restart().is_none() && plan.are_holders_healthy();
@@ -132,6 +134,8 @@ struct Plan<'a> {
     /// Buckets per process, with those that this plan has given it so far.
     held: BTreeMap<Peer, BucketCounts>,
     draining: BTreeSet<Peer>,
+    /// Those that the leader declared dead during an outage (I3).
+    in_doubt: BTreeSet<NodeId>,
     /// Those that do not follow the log, and so would not learn of a new bucket (I4).
     lagging: BTreeSet<Peer>,
     /// Buckets that have a target lose it (I5).
@@ -145,6 +149,7 @@ impl<'a> Plan<'a> {
             is_grace_over,
             held: buckets.holders().clone(),
             draining: BTreeSet::new(),
+            in_doubt: BTreeSet::new(),
             lagging: BTreeSet::new(),
             cancels_moves: false,
         }
@@ -226,10 +231,14 @@ impl<'a> Plan<'a> {
         }
         let is_owned = owner.is_some();
         let kept = owner.or(backup);
-        let may_come_back = |bucket: &Bucket| {
-            self.is_dead(bucket.owner.peer) || bucket.backup.is_some_and(|it| self.is_dead(it.peer))
+        let is_awaited = |bucket: &Bucket| {
+            let (owner, backup) = (bucket.owner.peer, bucket.backup.map(|it| it.peer));
+            match kept {
+                Some(_) => self.is_dead(owner) && self.in_doubt.contains(&owner.node),
+                None => self.is_dead(owner) || backup.is_some_and(|it| self.is_dead(it)),
+            }
         };
-        if kept.is_none() && !self.is_grace_over && bucket.is_some_and(may_come_back) {
+        if !self.is_grace_over && bucket.is_some_and(is_awaited) {
             return None;
         }
         let owner = kept.or_else(|| self.candidate(number, AS_OWNER, None))?;

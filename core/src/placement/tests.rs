@@ -800,6 +800,20 @@ mod voters {
     }
 
     #[test]
+    fn witness_gets_no_vote_while_a_learner_may_come_back_from_an_outage() {
+        let mut fixture = voter_management(&[1, 2], 3);
+        step(&mut fixture, 0, alive(2, None));
+        step(&mut fixture, 0, witness(3));
+        step(&mut fixture, 10, gone(4, false));
+        assert_eq!(step(&mut fixture, 60, leading), None);
+        let due = fixture.deadline().map(|due| due.at);
+        assert_eq!(due, Some(Time::from_millis(65_000)));
+        let back = step(&mut fixture.clone(), 61, alive(4, None));
+        assert_eq!(back, change(&[], &[4]));
+        assert_eq!(step(&mut fixture, 65, tick), change(&[], &[3]));
+    }
+
+    #[test]
     fn new_leader_waits_before_it_replaces_unknown_voters() {
         let mut fixture = voter_management(&[1, 2, 3], 3);
         step(&mut fixture, 0, alive(2, None));
@@ -1022,13 +1036,21 @@ mod candidates {
             [Command::GrantRole { holder, .. }] => Some(holder.node.0),
             other => panic!("{other:?}"),
         };
-        step(&mut fixture, 0, reports(1, 5, 1));
         step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, reports(2, 0, 0));
+        let out = step(&mut fixture.clone(), 0, leading);
+        assert_eq!(chosen(out), Some(1), "n2 only declines");
+        let mut of_witness = fixture.clone();
+        step(&mut of_witness, 0, witness(peer(1, 1)));
+        step(&mut of_witness, 0, reports(2, 0, 1));
+        assert_eq!(chosen(step(&mut of_witness, 0, leading)), None);
+        step(&mut fixture, 0, reports(1, 0, 1));
+        assert_eq!(chosen(step(&mut fixture.clone(), 0, leading)), None);
         step(&mut fixture, 0, reports(2, 5, 1));
         let mut cut_off = fixture.clone();
         assert_eq!(chosen(step(&mut fixture, 200, leading)), None, "unknown");
         assert_eq!(chosen(step(&mut fixture, 300, alive(peer(3, 1)))), None);
-        assert_eq!(chosen(step(&mut fixture.clone(), 5000, tick)), Some(1));
+        assert_eq!(chosen(step(&mut fixture.clone(), 5000, tick)), Some(2));
         assert_eq!(chosen(step(&mut fixture, 400, reports(3, 9, 1))), Some(3));
 
         step(&mut cut_off, 0, alive(peer(3, 1)));
@@ -1430,9 +1452,10 @@ fn new_leader_gives_the_dead_replicas_of_a_bucket_time_to_come_back() {
             .owners
             .apply(index, Command::Sessions(SessionCommand::Place { buckets }));
     }
+    step(&mut fixture, 0, alive(peer(4, 1)));
+    let mut cut_off = fixture.clone();
     step(&mut fixture, 0, gone(peer(2, 1)));
     step(&mut fixture, 0, gone(peer(3, 1)));
-    step(&mut fixture, 0, alive(peer(4, 1)));
     let new_owner = |proposed: Vec<Command>| {
         let [Command::Sessions(SessionCommand::Place { buckets })] = &proposed[..] else {
             panic!("{proposed:?}");
@@ -1454,6 +1477,12 @@ fn new_leader_gives_the_dead_replicas_of_a_bucket_time_to_come_back() {
     assert_eq!(new_owner(proposed), peer(2, 2), "no copy is left");
     let proposed = step(&mut fixture, 5001, tick);
     assert_eq!(new_owner(proposed), peer(4, 1), "they never came");
+
+    step(&mut cut_off, 0, alive(peer(3, 1)));
+    step(&mut cut_off, 10_000, gone(peer(2, 1)));
+    let proposed = step(&mut cut_off, 60_000, leading);
+    assert_eq!(proposed, [], "the owner may live, and n3 may lack copies");
+    assert_eq!(new_owner(step(&mut cut_off, 65_000, tick)), peer(3, 1));
 }
 
 #[test]

@@ -148,7 +148,15 @@ impl VoterManagement {
         let change = self.change(&dead, cluster);
         let change = change.or_else(|| self.replace_lone_witness(cluster));
         let rebalance = self.rebalance(review);
-        if let Some(change) = change.or(rebalance) {
+        let mut change = change.or(rebalance);
+        let is_witness = |node: &NodeId| cluster.live_member(*node).is_some_and(|it| it.is_witness);
+        if let Some((_, end)) = review.outage.in_doubt(cluster).next()
+            && change.take_if(|it| it.add.iter().any(is_witness)).is_some()
+        {
+            // A node with data may be back in a moment, and a witness would keep the vote.
+            later.push(end);
+        }
+        if let Some(change) = change {
             self.proposed = Some((now, cluster.voters.clone()));
             review.wake(now + RETRY, Wake::VoterManagement);
             return review.propose(Command::ChangeVoters(change));

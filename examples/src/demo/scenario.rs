@@ -112,12 +112,15 @@ impl<'a> Scenario<'a> {
     /// # Errors
     /// When some part takes longer than a minute, or a process fails.
     pub(crate) async fn tell(&mut self, client: &Client) -> io::Result<Summary> {
-        let (leader, epoch) = self.gather(client).await?;
+        self.gather(client).await?;
         client.start();
         let sessions = Clients::start(client.manager());
         let transfers = Transfers::start(client.manager(), self.voters);
         self.listen_for(STEADY).await?;
 
+        // The load may have caused an election.
+        let placed = |scenario: &Scenario<'_>| scenario.placed();
+        let (leader, epoch) = self.until("a leader holds the role", placed).await?;
         let flowing = client.progress().acknowledged;
         self.narrator.say(&format!(
             "{flowing} commands acknowledged so far; kill -9 n{leader}, which has one of \
@@ -304,7 +307,7 @@ impl<'a> Scenario<'a> {
     }
 
     /// Until all know each other, agree who leads, and the leader holds the role.
-    pub(crate) async fn gather(&mut self, client: &Client) -> io::Result<(u64, u64)> {
+    pub(crate) async fn gather(&mut self, client: &Client) -> io::Result<()> {
         let start = Instant::now();
         let placed = |scenario: &Scenario<'_>| scenario.placed();
         let (leader, epoch) = self.until("the cluster has a leader", placed).await?;
@@ -319,7 +322,7 @@ impl<'a> Scenario<'a> {
             let how = "--interactive keeps it up";
             self.narrator.say(&format!("watch it at {page} ({how})"));
         }
-        Ok((leader, epoch))
+        Ok(())
     }
 
     /// Until a new leader is elected, commands of every client are acknowledged again, and the dead

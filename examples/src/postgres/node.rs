@@ -163,6 +163,10 @@ impl Node {
         tokio::spawn(self.clone().answer());
         tokio::spawn(self.clone().publish());
         tokio::spawn(self.clone().create_role());
+        // A node that has just started does not know of a pause, and must start nothing during one.
+        while !self.server.runs() && self.decisions.read(|_| ()).await.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
         loop {
             let held = tokio::select! {
                 held = self.role.stand_by() => held?,

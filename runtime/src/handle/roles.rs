@@ -117,17 +117,25 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
 impl<S: Runtime> RoleHandle<S> {
     /// Creates the role for the whole cluster, or changes its placement and keeps the rest of its
-    /// [`RoleSpec`]. It is safe to repeat. If the future is dropped, the role may still be created.
+    /// [`RoleSpec`]. It is safe to repeat. A role that only the configurations of other nodes
+    /// declare stays as it is, once it has been granted. If the future is dropped, the role may
+    /// still be created.
     ///
     /// # Errors
     /// [`Error::Name`] when the name is malformed. [`Error::NotDecided`] when the control log
     /// refuses the command. [`Error::NoDecision`] without a quorum.
     pub async fn create(&self, placement: Placement) -> Result<(), Error> {
-        self.create_with(placement, |_| {}).await
+        let known = self.current_spec().await?;
+        // A spec in the log would override the configuration files, which may say more than ours.
+        if self.state().is_some() && known.as_ref().is_none_or(|it| it.placement == placement) {
+            return Ok(());
+        }
+        self.propose_spec(known, placement, |_| {}).await
     }
 
-    /// Creates or changes the role like [`create`](Self::create), and lets `adjust` set the other
-    /// fields of its [`RoleSpec`]. If the future is dropped, the role may still be created.
+    /// Creates or changes the role, and lets `adjust` set the other fields of its [`RoleSpec`]. The
+    /// result overrides the configurations of all nodes for good. Of concurrent calls, the last to
+    /// commit sets the whole spec. If the future is dropped, the role may still be created.
     ///
     /// # Errors
     /// As [`create`](Self::create).
@@ -136,13 +144,27 @@ impl<S: Runtime> RoleHandle<S> {
         placement: Placement,
         adjust: impl FnOnce(&mut RoleSpec),
     ) -> Result<(), Error> {
+        let known = self.current_spec().await?;
+        self.propose_spec(known, placement, adjust).await
+    }
+
+    /// The spec in the log or in this node's configuration, after all that is committed.
+    async fn current_spec(&self) -> Result<Option<RoleSpec>, Error> {
         let name = self.name()?;
-        // A node that has just restarted may not know yet that the role is exclusive.
         if let Err(error) = self.manager.catch_up().await {
             return Err(self.manager.with_problems(error).await);
         }
-        let known = self.manager.view().await?.role_spec(name).cloned();
-        let mut spec = known.unwrap_or_else(|| RoleSpec::new(name.clone(), placement));
+        Ok(self.manager.view().await?.role_spec(name).cloned())
+    }
+
+    async fn propose_spec(
+        &self,
+        known: Option<RoleSpec>,
+        placement: Placement,
+        adjust: impl FnOnce(&mut RoleSpec),
+    ) -> Result<(), Error> {
+        let name = self.name()?.clone();
+        let mut spec = known.unwrap_or_else(|| RoleSpec::new(name, placement));
         spec.placement = placement;
         adjust(&mut spec);
         let create = PlacementCommand::CreateRole(spec);
@@ -348,7 +370,8 @@ impl<S: Runtime> RoleHandle<S> {
 
     /// Reports how suitable this node is for the role, so that the best candidate takes over when
     /// the holder fails. The report spreads by gossip, so call this when something has changed, not
-    /// on every write. If the future is dropped, the others may still learn it.
+    /// on every write. Report on every voter, or on none: after an outage the leader may wait 5 s
+    /// for a missing report. If the future is dropped, the others may still learn the report.
     ///
     /// # Errors
     /// [`Error::Name`] when the name is malformed. [`Error::Refused`] when this node's gossip state

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use quorate_runtime::runtime::Runtime;
 use quorate_smol::SmolRuntime;
-use quorate_tests::cluster::{TestCluster, event, leader, members, with_timeout};
-use quorate_tokio::control::{Command, Effect};
+use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status, with_timeout};
+use quorate_tokio::control::{Command, Effect, Refused};
 use quorate_tokio::id::{ClientId, RequestId, RoleName};
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
-    ClusterEvent, ClusterNetworkManager, Error, MessagePriority, NodeId, Placement, Request,
+    ClusterEvent, ClusterNetworkManager, Error, MessagePriority, NodeId, Placement, Refusal,
+    Request,
 };
 
 type Tokio = quorate_runtime::ClusterNetworkManager<TokioRuntime>;
@@ -58,31 +59,28 @@ async fn write<S: Runtime>(
     value: &str,
 ) {
     let mut events = manager.subscribe_to_events();
-    let holder = async {
+    let written = async {
         loop {
             if let Some(state) = manager.role(primary()).state()
                 && state.holder.is_some()
             {
-                return state;
+                let command = Command::Write {
+                    role: primary(),
+                    epoch: state.epoch,
+                    key: key.into(),
+                    value: value.as_bytes().to_vec().into(),
+                };
+                let outcome = manager.propose(command).await.expect("applied").outcome;
+                // An election may move the role before the write is applied.
+                if !matches!(outcome, Err(Refused::StaleEpoch { .. })) {
+                    return outcome;
+                }
             }
             let _anything = events.next().await;
         }
     };
-    let state = with_timeout(&S::default(), "the role is held", holder).await;
-    let command = Command::Write {
-        role: primary(),
-        epoch: state.epoch,
-        key: key.into(),
-        value: value.as_bytes().to_vec().into(),
-    };
-    let applied = with_timeout(&S::default(), "write", manager.propose(command))
-        .await
-        .expect("applied");
-    assert!(
-        matches!(applied.outcome, Ok(Effect::Written { .. })),
-        "{:?}",
-        applied.outcome
-    );
+    let outcome = with_timeout(&S::default(), "write", written).await;
+    assert!(matches!(outcome, Ok(Effect::Written { .. })), "{outcome:?}");
 }
 
 /// What a register holds once everything decided before is applied here.
@@ -93,6 +91,7 @@ async fn read<S: Runtime>(
     let barrier = with_timeout(&S::default(), "barrier", manager.propose(Command::Barrier)).await;
     let barrier = barrier.expect("applied");
     barrier.outcome.expect("it is done");
+    wait_for_status(manager, |it| (it.applied >= barrier.index).then_some(())).await;
     manager
         .read(key)
         .await
@@ -106,15 +105,23 @@ async fn read<S: Runtime>(
 async fn three_nodes_agree_and_survive_the_loss_of_one() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = three(&TestCluster::new(directory.path())).await;
-    assert!(all[0].has_quorum().await.expect("it runs"));
+    let quorum = async {
+        while !all[0].has_quorum().await.expect("it runs") {
+            wait_for_status(&all[0], |status| status.has_quorum.then_some(())).await;
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "quorum", quorum).await;
     write(&all[1], "city", "Utrecht").await;
     for manager in &all {
-        let latest = with_timeout(
-            &TokioRuntime::default(),
-            "read",
-            manager.read_latest("city"),
-        )
-        .await;
+        let latest = async {
+            loop {
+                match manager.read_latest("city").await {
+                    Err(Error::Refused(Refusal::NotConfirmed { .. })) => leader(manager).await,
+                    latest => return latest,
+                };
+            }
+        };
+        let latest = with_timeout(&TokioRuntime::default(), "read", latest).await;
         let register = latest.expect("confirmed").expect("written");
         assert_eq!(&*register.value, b"Utrecht");
         assert_eq!(read(manager, "city").await, b"Utrecht");
@@ -160,7 +167,7 @@ async fn three_nodes_agree_and_survive_the_loss_of_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_proposal_takes_effect_once() {
     let directory = tempfile::tempdir().expect("a directory");
-    let all = three(&TestCluster::new(directory.path())).await;
+    let all = three(&TestCluster::new(directory.path()).with_stable_leader()).await;
     write(&all[0], "count", "0").await;
     let epoch = all[0].role(primary()).state().expect("granted").epoch;
     let command = || Command::Write {
@@ -181,6 +188,7 @@ async fn repeated_proposal_takes_effect_once() {
     assert_eq!(first.outcome, again.outcome);
     let barrier = all[0].propose(Command::Barrier).await.expect("applied");
     barrier.outcome.expect("it is done");
+    wait_for_status(&all[0], |it| (it.applied >= barrier.index).then_some(())).await;
     assert_eq!(
         all[0]
             .read("count")
@@ -329,7 +337,7 @@ async fn queries_are_routed_round_robin_to_live_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_on_tokio_and_on_smol_form_one_cluster() {
     let directory = tempfile::tempdir().expect("a directory");
-    let test_cluster = TestCluster::new(directory.path());
+    let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
     let first = member::<TokioRuntime>(&test_cluster, 1, &[]).await;
     let seed = [first.local_addr().expect("it listens")];
     let second = member::<SmolRuntime>(&test_cluster, 2, &seed).await;

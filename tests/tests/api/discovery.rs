@@ -11,7 +11,7 @@ use quorate_runtime::{
     ClusterEvent, ClusterNetworkManager, Discovery, Multicast, NodeId, SeedName, State,
 };
 use quorate_smol::SmolRuntime;
-use quorate_tests::cluster::{CLUSTER, TIMEOUT, TestCluster, event, leader, members};
+use quorate_tests::cluster::{CLUSTER, TIMEOUT, TestCluster, event, leader, members, with_timeout};
 use quorate_tokio::TokioRuntime;
 
 /// Discovery that resolves the seed `name` every second.
@@ -226,16 +226,16 @@ async fn announcement_of_unknown_node_is_dialled_once<S: Runtime>() {
     }
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let port = listener.local_addr().expect("it is bound").port();
-    let dials = Arc::new(AtomicUsize::new(0));
-    let counter = dials.clone();
+    let (dialled, dials) = async_channel::unbounded();
     std::thread::spawn(move || {
-        for dial in listener.incoming() {
-            drop(dial);
-            counter.fetch_add(1, Ordering::SeqCst);
+        for _closed in listener.incoming() {
+            let _test_is_over = dialled.try_send(());
         }
     });
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     socket.send_to(&forged(port), group.group).expect("sent");
+    let dial = with_timeout(&S::default(), "a dial", dials.recv()).await;
+    dial.expect("the listener runs");
     // Waiting for 100 announcements leaves time for repeated dials.
     let received = S::default()
         .blocking(move || await_announcements(&group, 100))
@@ -243,7 +243,7 @@ async fn announcement_of_unknown_node_is_dialled_once<S: Runtime>() {
     received
         .expect("no panic")
         .expect("nodes announce themselves");
-    assert_eq!(dials.load(Ordering::SeqCst), 1);
+    assert_eq!(dials.len(), 0, "further dials");
     for manager in all {
         manager.shutdown().await;
     }

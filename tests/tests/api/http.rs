@@ -25,14 +25,17 @@ async fn cluster<S: Runtime>(test_cluster: &TestCluster) -> Vec<ClusterNetworkMa
     for node in &nodes {
         members(node, 3).await;
         leader(node).await;
-        wait_for_status(node, |status| status.has_quorum.then_some(())).await;
+        wait_for_status(node, |it| {
+            (it.has_quorum && it.waiting.is_none()).then_some(())
+        })
+        .await;
     }
     nodes
 }
 
 async fn endpoints_follow_the_leader<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
-    let test_cluster = TestCluster::new(directory.path());
+    let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
     let nodes = cluster::<S>(&test_cluster).await;
     let first = leader(&nodes[0]).await;
     for node in &nodes {

@@ -240,6 +240,7 @@ async fn configuration_and_host_restrict_client_rights<S: Runtime>() {
         let is_members = matches!(operation, Operation::Command(Command::Members));
         !is_members || holder.to_string() == "client-auditor"
     });
+    let builder = builder.authorize(|_, _| true);
     let node = builder.build().await.expect("a node");
     node.start().await.expect("it starts");
     let billing = connect(&test_cluster, "client-billing", &node).await;

@@ -145,7 +145,7 @@ async fn node_without_a_link_to_the_leader_is_served_through_another<S: Runtime>
     one.shutdown().await;
 }
 
-/// Between n1 and n3 bytes take 60 ms, and n2 reaches both at once.
+/// Between n1 and n3 bytes take 120 ms, and n2 reaches both at once.
 async fn host_traffic_uses_a_faster_relay_until_it_stops<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
@@ -154,7 +154,7 @@ async fn host_traffic_uses_a_faster_relay_until_it_stops<S: Runtime>() {
     let three = start(test_cluster.node::<BrokenLink<S, 1>>(3, 3)).await;
     let addresses = [one.local_addr(), two.local_addr(), three.local_addr()];
     let [first, second, third] = addresses.map(|address| address.expect("it listens"));
-    let late = Duration::from_millis(60);
+    let late = Duration::from_millis(120);
     let _slow = BrokenLink::<S, 0>::slow(third, late);
     let _slow = BrokenLink::<S, 1>::slow(first, late);
     one.join_cluster(vec![second]).await.expect("it joins");

@@ -190,7 +190,8 @@ async fn peer_that_opens_streams_and_acknowledges_nothing_loses_its_session() {
 async fn messages_to_a_member_that_never_confirms_them_time_out() {
     let protected_node = ProtectedNode::with(|config| {
         small_and_patient(config);
-        config.transport.retry_interval = Duration::from_millis(500);
+        // The node cuts the connection if the liar's thread stalls for two intervals.
+        config.transport.retry_interval = Duration::from_secs(1);
         config.transport.keepalive_interval = Duration::from_millis(50);
         config.transport.keepalive_interval_max = Duration::from_millis(50);
     })

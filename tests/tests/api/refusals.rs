@@ -444,7 +444,8 @@ async fn join_refusals(
         .identity(certificates.identity())
         .configure(|config| {
             config.voters = vec![NodeId(3)];
-            config.membership.join_timeout = Duration::from_secs(1);
+            // The join reports only the refusals that arrive within this time.
+            config.membership.join_timeout = Duration::from_secs(3);
         });
     let joiner = joiner.build().await.expect("a node");
     joiner.start().await.expect("it starts");

@@ -824,6 +824,10 @@ async fn new_node_gets_a_large_state_although_its_sender_dies() {
         nodes.insert(number, (manager, state));
     }
     leader(&nodes[&1].0).await;
+    for count in 1..=200 {
+        let applied = nodes[&1].1.apply(());
+        assert_eq!(with_timeout(&runtime, "apply", applied).await, Ok(count));
+    }
     // Commands go on while a snapshot is saved, so their number does not show that the log is cut.
     let snapshots = async || {
         let leads = leader(&nodes[&1].0).await;
@@ -834,9 +838,9 @@ async fn new_node_gets_a_large_state_although_its_sender_dies() {
             .raft
             .snapshots_taken
     };
-    let mut count = 0;
+    let mut count = 200;
     let cut = async {
-        while count < 200 || snapshots().await < 3 {
+        while snapshots().await < 3 {
             count += 1;
             assert_eq!(nodes[&1].1.apply(()).await, Ok(count));
         }

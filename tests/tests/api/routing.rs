@@ -266,6 +266,15 @@ async fn slow_node_is_relieved_and_a_dead_one_is_avoided<S: Runtime>() {
     for (manager, millis) in all.iter().zip([2, 2, 40]) {
         answer(manager, Duration::from_millis(millis));
     }
+    // A node's first latency sample becomes its mean, so one stall could hide a fast node.
+    let router = &all[0];
+    router
+        .set_routing_strategy(Strategy::RoundRobin)
+        .expect("it runs");
+    for _ in 0..60 {
+        ask(router, &Request::default()).await.expect("a reply");
+    }
+    router.set_routing_strategy(None).expect("it runs");
     let mut shares = BTreeMap::new();
     for number in 0..150 {
         let node = ask(&all[0], &Request::default())

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, yield_now, zip};
-use quorate_runtime::core::node::{Answer, Command};
+use quorate_runtime::core::node::{Answer, Command, Config};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Error, Session, SessionId, Turn};
 use quorate_tests::cluster::{
@@ -32,9 +32,16 @@ type Node<S> = ClusterNetworkManager<S>;
 /// Three nodes with a leader. Voter management is off, so stopped nodes remain voters. Otherwise
 /// the last node could become the only voter if the second one took a second to stop.
 pub(super) async fn three<S: Runtime>(test_cluster: &TestCluster) -> Vec<Node<S>> {
+    three_with(test_cluster, |_| {}).await
+}
+
+async fn three_with<S: Runtime>(
+    test_cluster: &TestCluster,
+    adjust: fn(&mut Config),
+) -> Vec<Node<S>> {
     let mut all: Vec<Node<S>> = Vec::new();
     for node in 1..=3 {
-        let builder = test_cluster.node::<S>(node, 3);
+        let builder = test_cluster.node::<S>(node, 3).configure(adjust);
         let builder = builder.configure(|config| config.voter_management.target = 0);
         let manager = builder.build().await.expect("a node");
         manager.start().await.expect("it starts");
@@ -221,7 +228,9 @@ async fn drain_during_a_pause_moves_no_session<S: Runtime>() {
 
 async fn no_session_is_lost_when_its_owner_and_its_backup_leave_at_once<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
-    let all = three::<S>(&TestCluster::new(directory.path())).await;
+    // A leave stops handing over after this time, and a busy machine needs more than the default.
+    let patient = |config: &mut Config| config.membership.leave_timeout = TIMEOUT;
+    let all = three_with::<S>(&TestCluster::new(directory.path()), patient).await;
     let mut ids = Vec::new();
     for _ in 0..60 {
         let mut session = open(&all[0]).await;

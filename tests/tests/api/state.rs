@@ -6,7 +6,7 @@ use quorate_runtime::{
     StateRefused,
 };
 use quorate_smol::SmolRuntime;
-use quorate_tests::cluster::{TestCluster, event, leader, members, with_timeout};
+use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status, with_timeout};
 use quorate_tokio::NodeId;
 use quorate_tokio::runtime::TokioRuntime;
 
@@ -47,7 +47,7 @@ async fn three<S: Runtime>(test_cluster: &TestCluster) -> [ClusterNetworkManager
 /// there, marked.
 async fn state_is_shared<S: Runtime>(runtime: S) {
     let directory = tempfile::tempdir().expect("a directory");
-    let test_cluster = TestCluster::new(directory.path());
+    let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
     let [one, two, three] = three::<S>(&test_cluster).await;
     let mut watch = two.watch_state("load/");
     let version = one
@@ -90,6 +90,7 @@ async fn state_is_shared<S: Runtime>(runtime: S) {
     let reserved = Refusal::State(StateRefused::Reserved);
     assert!(matches!(refused, Err(Error::Refused(refusal)) if refusal == reserved));
 
+    wait_for_status(&two, |status| status.has_quorum.then_some(())).await;
     let quorum = two.quorum().await.expect("it runs");
     assert!(
         quorum.has_quorum && quorum.shortfalls.is_empty(),

@@ -474,15 +474,17 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         .filter(|it| it["node"] == drained.0)
         .flat_map(roles_of);
     let had = Vec::from_iter(had);
+    // An earlier run may have moved its roles already, to any voter.
+    let is_repeated = members_of(&before).any(|it| it["node"] == drained.0 && it["drains"] == true);
     let is_silent_successor = |it: &&Value| {
-        roles_of(it).any(|role| had.contains(&role))
+        roles_of(it).any(|role| had.contains(&role) || is_repeated && it["votes"] == true)
             && voting.iter().all(|node| it["node"] != node.0)
     };
     if let Some(successor) = members_of(&after).find(is_silent_successor) {
         return Err(format!(
-            "{drained} is drained, but do not stop it: n{} took over one of its roles, but is \
-             silent, draining or without a working disk. See `quorate status`; `--end` ends the \
-             drain",
+            "{drained} is drained, but do not stop it: n{} may have taken over one of its roles, \
+             but is silent, draining or without a working disk. See `quorate status`; `--end` ends \
+             the drain",
             successor["node"]
         )
         .into());
