@@ -116,7 +116,7 @@ pub enum RaiseRefused {
     /// This leader has not been connected to a voter yet, and does not know what its build knows.
     #[error("{0} votes and was not connected yet: start it, or demote it")]
     Unconnected(NodeId),
-    /// A voter or a live member does not know it.
+    /// A voter, or a member that may be alive, does not know it.
     #[error("the build of {node} knows {knows}: upgrade it, or remove it from the cluster")]
     Unsupported {
         /// The voter or member.

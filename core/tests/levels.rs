@@ -6,7 +6,7 @@ use harness::{Cluster, address};
 use quorate_core::control::{self, Effect, Outcome, Refused};
 use quorate_core::id::NodeId;
 use quorate_core::level::{Incompatible, Level, LevelRange, RaiseRefused};
-use quorate_core::membership::Reason;
+use quorate_core::membership::{Reason, State};
 use quorate_core::node::{Action, Answer, Command, Event, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::raft::{self, InstallSnapshot, Unconfirmed};
@@ -120,6 +120,36 @@ fn level_can_be_raised_only_after_all_nodes_are_upgraded() {
         assert_eq!(all.filter(|it| it.1 == node && it.2 == notice).count(), 1);
     }
     assert!(read(&mut cluster, follower).is_ok());
+}
+
+#[test]
+fn level_is_not_raised_while_an_old_learner_may_come_back_from_an_outage() {
+    let mut cluster = three_nodes(OLD);
+    cluster.start(4);
+    assert_eq!(join(&mut cluster, 4), Ok(Answer::Joined));
+    cluster.build = NEW;
+    for node in 1..=3 {
+        cluster.kill(node);
+        cluster.start(node);
+        assert_eq!(join(&mut cluster, node), Ok(Answer::Joined));
+        settle(&mut cluster);
+    }
+    // Both n1 and n2 have long been without a leader when they declare n4 dead.
+    cluster.kill(3);
+    cluster.cut_off([1]);
+    cluster.run_for(3_000);
+    cluster.kill(4);
+    cluster.run_for(60_000);
+    cluster.cut_off([]);
+    cluster.run_until(60_000, "a leader", |c| c.leader().is_some());
+    let leader = cluster.leader().expect("elected");
+    let (node, knows) = (NodeId(4), OLD);
+    let learner = cluster.node(leader).view().membership().member(node);
+    assert_eq!(learner.map(|it| it.state), Some(State::Dead));
+    let refused = Refused::Level(RaiseRefused::Unsupported { node, knows });
+    assert_eq!(raise(&mut cluster, leader, 2), Err(refused));
+    cluster.run_for(6_000);
+    assert_eq!(raise(&mut cluster, leader, 2), Ok(Effect::LevelRaised));
 }
 
 #[test]

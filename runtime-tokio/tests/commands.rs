@@ -132,6 +132,43 @@ async fn drain_fails_if_the_quorum_needs_the_node() {
     assert!(text.contains("do not stop it"), "{text}");
 }
 
+/// Three of the five voters are left, so only the role speaks against stopping the node.
+#[tokio::test]
+async fn repeated_drain_fails_while_the_successor_of_its_role_is_silent() {
+    let cluster = Cluster::configured(5, |it| {
+        it.raft.election_timeout_min = Duration::from_secs(3);
+        it.raft.election_timeout_max = Duration::from_secs(6);
+    })
+    .await;
+    let node = |id: NodeId| {
+        cluster
+            .nodes
+            .iter()
+            .find(|it| it.me().node == id)
+            .expect("a voter")
+    };
+    let role = cluster.nodes[0].role("writer");
+    role.create(Placement::Voter).await.expect("a quorum");
+    let old = wait_for_status(&cluster.nodes[0], |_| role.holder())
+        .await
+        .node;
+    let line = format!("drain {} {old}", address(node(old)));
+    let _fails_if_a_disk_stalls = quorate(cluster.directory.path(), &line).await;
+    let holder = || node(old).role("writer").holder().map(|it| it.node);
+    let new = wait_for_status(node(old), |_| holder().filter(|it| *it != old)).await;
+    // The pause keeps the role on the successor after it has stopped.
+    let paused = node(old).pause_placement(Duration::from_secs(600)).await;
+    paused.expect("a quorum");
+    node(new).shutdown().await;
+    wait_for_status(node(old), |it| it.leader.filter(|it| *it != new)).await;
+    let repeated = quorate(cluster.directory.path(), &line).await;
+    let text = repeated.expect_err("the successor is silent");
+    assert!(
+        text.contains(&format!("do not stop it: {new} may have")),
+        "{text}"
+    );
+}
+
 /// At level 1, only the leader confirms reads. A node that knows no leader cannot either.
 #[tokio::test]
 async fn operator_can_act_through_a_node_that_cannot_confirm_a_read() {

@@ -209,6 +209,14 @@ pub enum Error {
         /// The name of the role.
         role: RoleName,
     },
+    /// The role has been granted, but neither the log nor this node's configuration has its spec.
+    /// Other nodes may configure it as exclusive, and [`create`](crate::RoleHandle::create) would
+    /// override that.
+    #[error("{role} exists, and this node does not know how it is configured: use `create_with`")]
+    RoleNotConfigured {
+        /// The name of the role.
+        role: RoleName,
+    },
     /// There is no connection to a node, and none could be made in time.
     #[error("{target} cannot be reached{}", at_address(*address))]
     Unreachable {
@@ -458,6 +466,7 @@ impl Error {
             | Error::Config(_)
             | Error::Name(_)
             | Error::Exclusive { .. }
+            | Error::RoleNotConfigured { .. }
             | Error::NotServed { .. }
             | Error::TooLargeForBackup { .. }
             | Error::StateMissing { .. }

@@ -230,9 +230,9 @@ impl Roles {
         let has_data = |node| report(node).is_some_and(|it| it.position > 0);
         let is_awaited = |node| match cluster.membership.member(node) {
             None => true,
+            Some(_) if serving(node, cluster).is_some() => report(node).is_none(),
             // The lease is all the time that the holder of an exclusive role gets.
             Some(member) if member.is_witness || self.cooldowns.contains_key(&node) => false,
-            Some(_) if serving(node, cluster).is_some() => report(node).is_none(),
             Some(_) => review.outage.grace_end(node, cluster).is_some(),
         };
         let me = cluster.me.node;

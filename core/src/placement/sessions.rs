@@ -16,6 +16,7 @@
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
 //!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
 //!   It also waits for an owner whose death is in doubt (see `outage`): the backup may lack copies.
+//!   It waits for such a backup if the owner is suspected.
 //! * I4: a node that does not follow the log gets a bucket only if no other node can. As a backup
 //!   it keeps its buckets, and becomes their owner when that one drains or dies.
 //! * I5: buckets move only while all replicas are healthy, because saves may wait for a target. The
@@ -233,8 +234,13 @@ impl<'a> Plan<'a> {
         let kept = owner.or(backup);
         let is_awaited = |bucket: &Bucket| {
             let (owner, backup) = (bucket.owner.peer, bucket.backup.map(|it| it.peer));
+            let is_in_doubt = |it: Peer| self.is_dead(it) && self.in_doubt.contains(&it.node);
+            let is_suspect = |it: &Member| it.state == State::Suspect;
+            let may_have_crashed = self.members.get(&owner.node).is_some_and(is_suspect);
             match kept {
-                Some(_) => self.is_dead(owner) && self.in_doubt.contains(&owner.node),
+                Some(_) => {
+                    is_in_doubt(owner) || may_have_crashed && backup.is_some_and(is_in_doubt)
+                }
                 None => self.is_dead(owner) || backup.is_some_and(|it| self.is_dead(it)),
             }
         };

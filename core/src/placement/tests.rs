@@ -1478,6 +1478,12 @@ fn new_leader_gives_the_dead_replicas_of_a_bucket_time_to_come_back() {
     let proposed = step(&mut fixture, 5001, tick);
     assert_eq!(new_owner(proposed), peer(4, 1), "they never came");
 
+    let mut crashed = cut_off.clone();
+    step(&mut crashed, 0, ended(peer(2, 1), MemberState::Suspect));
+    step(&mut crashed, 10_000, gone(peer(3, 1)));
+    let proposed = step(&mut crashed, 60_000, leading);
+    assert_eq!(proposed, [], "n3 may have the last copies");
+
     step(&mut cut_off, 0, alive(peer(3, 1)));
     step(&mut cut_off, 10_000, gone(peer(2, 1)));
     let proposed = step(&mut cut_off, 60_000, leading);

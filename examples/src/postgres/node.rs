@@ -164,8 +164,9 @@ impl Node {
         tokio::spawn(self.clone().publish());
         tokio::spawn(self.clone().create_role());
         // A node that has just started does not know of a pause, and must start nothing during one.
-        while !self.server.runs() && self.decisions.read(|_| ()).await.is_err() {
-            sleep(POLL_INTERVAL).await;
+        while let Err(error) = self.decisions.read(|_| ()).await {
+            eprintln!("PostgreSQL does not start before a majority has answered: {error}");
+            sleep(TICK).await;
         }
         loop {
             let held = tokio::select! {

@@ -117,18 +117,22 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
 impl<S: Runtime> RoleHandle<S> {
     /// Creates the role for the whole cluster, or changes its placement and keeps the rest of its
-    /// [`RoleSpec`]. It is safe to repeat. A role that only the configurations of other nodes
-    /// declare stays as it is, once it has been granted. If the future is dropped, the role may
-    /// still be created.
+    /// [`RoleSpec`]. It is safe to repeat: a role that has been granted with this placement stays
+    /// as it is. If the future is dropped, the role may still be created.
     ///
     /// # Errors
     /// [`Error::Name`] when the name is malformed. [`Error::NotDecided`] when the control log
     /// refuses the command. [`Error::NoDecision`] without a quorum.
+    /// [`Error::RoleNotConfigured`] when only the configurations of other nodes have the role.
     pub async fn create(&self, placement: Placement) -> Result<(), Error> {
         let known = self.current_spec().await?;
         // A spec in the log would override the configuration files, which may say more than ours.
-        if self.state().is_some() && known.as_ref().is_none_or(|it| it.placement == placement) {
-            return Ok(());
+        if self.state().is_some() {
+            let role = self.name()?.clone();
+            let spec = known.as_ref().ok_or(Error::RoleNotConfigured { role })?;
+            if spec.placement == placement {
+                return Ok(());
+            }
         }
         self.propose_spec(known, placement, |_| {}).await
     }
@@ -138,7 +142,7 @@ impl<S: Runtime> RoleHandle<S> {
     /// commit sets the whole spec. If the future is dropped, the role may still be created.
     ///
     /// # Errors
-    /// As [`create`](Self::create).
+    /// As [`create`](Self::create), except for [`Error::RoleNotConfigured`].
     pub async fn create_with(
         &self,
         placement: Placement,

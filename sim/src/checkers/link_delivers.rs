@@ -1,6 +1,7 @@
 //! A session delivers each host message once, in order within its class and before it acknowledges
 //! it, across any number of connections. Of messages queued together, the most urgent goes first,
-//! unless `Low` is due its share. A connection never reports a protocol error against an honest peer.
+//! unless `Low` is due its share. A connection never reports a protocol error against an honest
+//! peer.
 
 use std::collections::VecDeque;
 use std::mem;

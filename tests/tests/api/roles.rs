@@ -9,6 +9,7 @@ use quorate_runtime::id::{RoleName, Zone};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     Candidate, Client, ClusterEvent, ClusterNetworkManager, Error, HeldRole, NodeId, Placement,
+    RoleSpec,
 };
 use quorate_tests::cluster::{
     CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
@@ -352,6 +353,38 @@ async fn role_stays_exclusive_and_keeps_its_zone_when_it_is_created_again<S: Run
     created.await.expect("it votes");
     let given = given.map(|it| (it.placement, it.exclusive, it.zone));
     assert_eq!(given, Some((Placement::Voter, true, Some(zone))));
+}
+
+#[tokio::test]
+async fn create_does_not_override_a_role_that_only_the_leader_has_configured() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path()).with_stable_leader();
+    let mut spec = RoleSpec::new(RoleName::new(ROLE).expect("a name"), Placement::Voter);
+    spec.exclusive = true;
+    let builder = cluster.node::<TokioRuntime>(1, 2);
+    let roles = vec![spec.clone()];
+    let builder = builder.configure(move |it| it.roles = roles.clone());
+    let one = builder.build().await.expect("a node");
+    one.start().await.expect("it starts");
+    let two = cluster.started::<TokioRuntime>(2, 2).await;
+    let seeds = Vec::from_iter(one.local_addr());
+    two.join_cluster(seeds).await.expect("it joins");
+    let elected = async {
+        while leader(&two).await != NodeId(1) {
+            let _tried_again = two.transfer_leadership(Some(NodeId(1))).await;
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "n1 as leader", elected).await;
+    wait_for_status(&two, |_| two.role(ROLE).holder()).await;
+
+    let created = two.role(ROLE).create(Placement::Voter).await;
+    let role = spec.name.clone();
+    assert_eq!(created, Err(Error::RoleNotConfigured { role }));
+    // A spec in the log would take the place of the configured one here.
+    let (role, mut given) = (one.role(ROLE), None);
+    let created = role.create_with(Placement::Voter, |it| given = Some(it.clone()));
+    created.await.expect("a quorum decides");
+    assert_eq!(given, Some(spec));
 }
 
 async fn malformed_role_name_is_an_error<S: Runtime>() {
