@@ -16,7 +16,7 @@
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
 //!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
 //!   It also waits for an owner whose death is in doubt (see `outage`): the backup may lack copies.
-//!   It waits for such a backup if the owner is suspected.
+//!   If the owner is suspected, it waits for a backup whose death is in doubt.
 //! * I4: a node that does not follow the log gets a bucket only if no other node can. As a backup
 //!   it keeps its buckets, and becomes their owner when that one drains or dies.
 //! * I5: buckets move only while all replicas are healthy, because saves may wait for a target. The

@@ -1009,7 +1009,7 @@ mod candidates {
             step(&mut fixture, 0, alive(peer(node, 1)));
         }
         let chosen = |fixture: &Fixture| match &step(&mut fixture.clone(), 1, leading)[..] {
-            [Command::GrantRole { holder, .. }, ..] => holder.node.0,
+            [Command::GrantRole { holder, .. }] => holder.node.0,
             other => panic!("{other:?}"),
         };
         assert_eq!(chosen(&fixture), 1);
@@ -1020,7 +1020,12 @@ mod candidates {
         assert_eq!(chosen(&fixture), 3);
         step(&mut fixture, 0, reports(3, 90, 0));
         assert_eq!(chosen(&fixture), 2, "n3 never gets it");
+
         fixture.owners.leaving.insert(NodeId(2));
+        let chosen = |fixture: &Fixture| match &step(&mut fixture.clone(), 1, leading)[..] {
+            [Command::GrantRole { holder, .. }, Command::ChangeVoters(_)] => holder.node.0,
+            other => panic!("{other:?}"),
+        };
         assert_eq!(chosen(&fixture), 2, "it leaves, but has the most data");
         step(&mut fixture, 0, reports(1, 90, 1));
         step(&mut fixture, 0, reports(2, 90, 9));
