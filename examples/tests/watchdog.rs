@@ -1,7 +1,7 @@
 //! The watchdog of `quorate-postgres`.
 #![cfg(target_os = "linux")]
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -38,4 +38,30 @@ fn lease_ends_although_the_log_blocks() {
     watchdog.kill().expect("it waits for its log");
     watchdog.wait().expect("it ends");
     assert!(!has_survived);
+}
+
+#[test]
+fn watchdog_does_not_panic_when_its_log_is_full() {
+    let log = std::fs::File::create("/dev/full").expect("a device");
+    let status = Command::new(env!("CARGO_BIN_EXE_quorate-postgres"))
+        .args(["watchdog", "1", "tail", "-f", "/dev/null"])
+        .stderr(log)
+        .status();
+    assert!(status.expect("it runs").success());
+}
+
+#[test]
+fn watchdog_kills_its_child_when_it_cannot_start_a_thread() {
+    let (mut output, childs_end) = UnixStream::pair().expect("two sockets");
+    let status = Command::new(env!("CARGO_BIN_EXE_quorate-postgres"))
+        .args(["watchdog", "0", "tail", "-f", "/dev/null"])
+        // No address space has room for such a stack.
+        .env("RUST_MIN_STACK", (1_u64 << 60).to_string())
+        .stdout(OwnedFd::from(childs_end))
+        .stderr(Stdio::null())
+        .status();
+    let limit = Some(Duration::from_secs(20));
+    output.set_read_timeout(limit).expect("a socket");
+    assert_eq!(output.read(&mut [0]).expect("the child has ended"), 0);
+    assert_eq!(status.expect("it runs").code(), Some(1));
 }

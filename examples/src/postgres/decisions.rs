@@ -75,8 +75,8 @@ pub(crate) enum Decision {
     /// By the node that had the order.
     Done(NodeId),
     Pause(Option<(LogIndex, SystemTime)>),
-    /// By an operator: this node counts as the last primary instead of the one that was promoted
-    /// under this epoch, and rows that only others have are lost.
+    /// By an operator: this node counts as the last primary instead of any that was promoted
+    /// up to this epoch, and rows that only others have are lost.
     AcceptLoss(NodeId, Epoch),
     /// By the primary.
     Replayed(BTreeMap<NodeId, u64>),
@@ -106,7 +106,7 @@ impl StateMachine for Decisions {
             Decision::Pause(pause) => self.pause = pause,
             Decision::AcceptLoss(node, epoch) => {
                 // Another node may have been promoted in the meantime.
-                if self.primary.is_some_and(|(_, last)| last == epoch) {
+                if self.primary.is_some_and(|(_, last)| last <= epoch) {
                     self.primary = Some((node, epoch));
                     (self.synchronous, self.checkpoint) = (BTreeSet::new(), None);
                     (self.replayed, self.system) = (BTreeMap::new(), None);
@@ -158,5 +158,7 @@ mod tests {
         let seen = |epoch| Decision::AcceptLoss(NodeId(2), Epoch(epoch));
         assert_eq!(apply(seen(4)), Some((NodeId(1), Epoch(5))));
         assert_eq!(apply(seen(5)), Some((NodeId(2), Epoch(5))));
+        let after_recovery = apply(seen(1 << 50));
+        assert_eq!(after_recovery, Some((NodeId(2), Epoch(1 << 50))));
     }
 }

@@ -4,6 +4,16 @@
 //! the others follow it. When the holder is lost, another node has the role within a second.
 //! `docs/postgres.md` leads from three empty machines to a cluster.
 
+#![warn(clippy::print_stderr)]
+
+/// Like `eprintln!`, but does not panic: a full disk or a closed pipe must not stop a primary.
+macro_rules! log {
+    ($($text:tt)*) => {{
+        use std::io::Write as _;
+        let _lost = writeln!(std::io::stderr(), $($text)*);
+    }};
+}
+
 mod config;
 mod decisions;
 mod http;
@@ -20,7 +30,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use config::Config;
 use node::Node;
-use quorate_tokio::{ClusterNetworkManager, HOME_DEFAULT, HOME_VARIABLE};
+use quorate_tokio::{ClusterNetworkManager, Error, HOME_DEFAULT, HOME_VARIABLE};
 use server::Server;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -84,7 +94,7 @@ fn main() -> ExitCode {
     let Err(error) = execute(Arguments::parse()) else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("quorate-postgres: {error}");
+    log!("quorate-postgres: {error}");
     ExitCode::FAILURE
 }
 
@@ -120,6 +130,14 @@ fn execute(Arguments { home, command }: Arguments) -> Result<(), Failure> {
         .map(drop)
 }
 
+/// Whether only a restart of this process can end the error.
+fn is_final(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Halted { .. } | Error::StateHalted { .. } | Error::Stopped
+    )
+}
+
 async fn run(home: PathBuf) -> Result<(), Failure> {
     let config = Config::load(&home)?;
     let lease = config.lease();
@@ -141,7 +159,10 @@ async fn run(home: PathBuf) -> Result<(), Failure> {
     }
     let server = Server::new(config.clone(), &home, name.node, name.cluster.to_string());
     while let Err(error) = manager.join_cluster(config.seeds.clone()).await {
-        eprintln!("{error}");
+        if is_final(&error) {
+            return Err(error.into());
+        }
+        log!("{error}");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let node = Arc::new(Node::new(config, manager.clone(), server).await?);

@@ -18,10 +18,10 @@ use tokio::process::Command;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Failure;
 use crate::config::{Config, Synchronous, Tags};
 use crate::decisions::{Decision, Decisions, Order};
 use crate::server::{POLL_INTERVAL, Server, ServerStatus};
+use crate::{Failure, is_final};
 
 pub(crate) const ROLE: &str = "postgres/primary";
 /// The key under which a node publishes the status of its PostgreSQL.
@@ -163,9 +163,15 @@ impl Node {
         tokio::spawn(self.clone().answer());
         tokio::spawn(self.clone().publish());
         tokio::spawn(self.clone().create_role());
+        let mut has_logged = false;
         // A node that has just started does not know of a pause, and must start nothing during one.
         while let Err(error) = self.decisions.read(|_| ()).await {
-            eprintln!("PostgreSQL does not start before a majority has answered: {error}");
+            if is_final(&error) {
+                return Err(error.into());
+            }
+            if !std::mem::replace(&mut has_logged, true) {
+                log!("PostgreSQL does not start before a majority has answered: {error}");
+            }
             sleep(TICK).await;
         }
         loop {
@@ -260,7 +266,7 @@ impl Node {
                 let text = serde_json::to_vec(&status).unwrap_or_default();
                 match self.manager.set_state(STATUS, text).await {
                     Ok(_) => (published, at) = (Some(status), Instant::now()),
-                    Err(error) => eprintln!("{error}"),
+                    Err(error) => log!("{error}"),
                 }
             }
             let _nothing_new = timeout(PUBLISH_INTERVAL, statuses.changed()).await;
@@ -290,7 +296,7 @@ impl Node {
                         let text = serde_json::to_vec(&data_state).unwrap_or_default();
                         let _asker_gone = reply.send(&text);
                     }
-                    Err(error) => eprintln!("{} gets no answer: {error}", asked.from),
+                    Err(error) => log!("{} gets no answer: {error}", asked.from),
                 }
             });
         }
@@ -387,7 +393,7 @@ impl Node {
         let mut followed = (Instant::now(), None);
         loop {
             if let Err(error) = self.follow_once(&mut followed).await {
-                eprintln!("{error}");
+                log!("{error}");
                 sleep(TICK).await;
             }
             tokio::select! {
@@ -447,7 +453,7 @@ impl Node {
             it.update(&server);
         });
         if decided.pause.is_none() && self.server.needs_higher_limits(&server).await? {
-            eprintln!("restarts PostgreSQL with the higher limits of the primary");
+            log!("restarts PostgreSQL with the higher limits of the primary");
             self.server.stop().await;
             return Ok(());
         }
@@ -477,7 +483,7 @@ impl Node {
             && refuses(last.address).await
             && refuses(primary.server).await
         {
-            eprintln!("{} has stopped: nothing answers there", last.node);
+            log!("{} has stopped: nothing answers there", last.node);
             self.role.confirm_stopped(state.epoch).await?;
             // Each release is an entry of the log, also if no node can take the role.
             self.has_confirmed.store(true, Ordering::SeqCst);
@@ -516,7 +522,7 @@ impl Node {
                 false => Err("this node has no data".into()),
             };
             if let Err(error) = rewound {
-                eprintln!("copies {}: {error}", primary.node);
+                log!("copies {}: {error}", primary.node);
                 self.copy_from(primary).await?;
             }
             self.follow_primary().await?;
@@ -546,7 +552,7 @@ impl Node {
         if copied.is_err() {
             if self.server.is_partial() {
                 let data = self.config.data.display();
-                eprintln!("if there is no room for the copy, move {data} to another disk");
+                log!("if there is no room for the copy, move {data} to another disk");
             }
             sleep(COPY_PAUSE).await;
         }
@@ -595,16 +601,31 @@ impl Node {
                 .args(["on_role_change", role, &cluster])
                 .spawn();
             if let Err(error) = called {
-                eprintln!("{}: {error}", program.display());
+                log!("{}: {error}", program.display());
             }
         }
     }
 
+    /// Whether `quorate recover` or `restore` has begun a new generation between two epochs. An
+    /// epoch is a log index plus the time of the last recovery in microseconds, so two epochs of
+    /// one generation differ by less than the length of the log.
+    pub(crate) async fn was_recovered_between(
+        &self,
+        earlier: Epoch,
+        later: Epoch,
+    ) -> Result<bool, Failure> {
+        Ok(later.0.saturating_sub(earlier.0) > self.manager.status().await?.applied.0)
+    }
+
     /// Has this node be the primary although others, which will not return, may have more.
     pub(crate) async fn accept_loss(&self, node: NodeId) -> Result<(), Failure> {
-        let (last, epoch) = self.decided().primary.ok_or("there was no primary yet")?;
-        if self.role.state().is_none_or(|it| it.epoch == epoch) {
+        let (last, mut epoch) = self.decided().primary.ok_or("there was no primary yet")?;
+        let Some(role) = self.role.state().filter(|it| it.epoch != epoch) else {
             return Err(format!("{last} is the primary: `switchover` loses nothing").into());
+        };
+        if self.was_recovered_between(epoch, role.epoch).await? {
+            // An epoch of this generation ends the wait, and is below that of the next promotion.
+            epoch = Epoch(role.epoch.0 - 1);
         }
         let decision = Decision::AcceptLoss(node, epoch);
         Ok(self.decisions.apply(decision).await?)
@@ -613,7 +634,8 @@ impl Node {
     /// Pauses the cluster, or ends that.
     pub(crate) async fn pause(&self, pauses: bool) -> Result<(), Failure> {
         let pause = match (pauses, self.decided().pause) {
-            (true, None) => {
+            // Also during a pause: a recovery ends only that of the placement.
+            (true, _) => {
                 let pause = self.manager.pause_placement(PAUSE_MAX).await?;
                 Some((pause, SystemTime::now() + PAUSE_MAX))
             }
@@ -621,7 +643,7 @@ impl Node {
                 self.manager.resume_placement(pause).await?;
                 None
             }
-            (_, as_it_is) => as_it_is,
+            (false, None) => None,
         };
         Ok(self.decisions.apply(Decision::Pause(pause)).await?)
     }

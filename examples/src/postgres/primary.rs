@@ -47,6 +47,10 @@ const RETURN_AFTER: Duration = Duration::from_secs(5);
 const REPLACED: &str =
     "its data is another database or an older copy, not what it had as the primary";
 
+/// Why no node is promoted after `quorate recover` or `restore`.
+const RECOVERED: &str = "the cluster was recovered, and may have lost track of its last primary: \
+                         name the node with the newest data by `failover --accept-loss`";
+
 /// Why a standby counts as having lost its data.
 const NOT_INTACT: &str = "has another database, or less of it than it had";
 
@@ -79,7 +83,7 @@ impl Node {
             never = self.renew(&held) => match never {},
         };
         let next = end.unwrap_or_else(|error| {
-            eprintln!("is no longer the primary: {error}");
+            log!("is no longer the primary: {error}");
             None
         });
         if self.is_primary.load(Ordering::SeqCst) {
@@ -100,7 +104,7 @@ impl Node {
                 if let Some(next) = next {
                     match held.hand_over(next).await {
                         Ok(_) => return Ok(()),
-                        Err(error) => eprintln!("{next} does not get the role: {error}"),
+                        Err(error) => log!("{next} does not get the role: {error}"),
                     }
                 }
                 self.role.confirm_stopped(state.epoch).await
@@ -138,27 +142,27 @@ impl Node {
                 self.follow_primary().await?;
                 // It may never accept connections, and another node may have everything.
                 if let Ok(Err(error)) = timeout(ABSENCE, self.server.start(None)).await {
-                    eprintln!("{error}");
+                    log!("{error}");
                 }
             }
             match self.check_promotion(held.epoch()).await? {
                 Verdict::Promote(synchronous, logged) => break (synchronous, logged),
                 Verdict::HandOver(node) => {
-                    eprintln!("{node} has more of the data, and gets the role");
+                    log!("{node} has more of the data, and gets the role");
                     return Ok(Some(node));
                 }
                 Verdict::Wait(why) if why == last_reason => {}
                 Verdict::Wait(why) => {
-                    eprintln!("holds the role, and waits: {why}");
+                    log!("holds the role, and waits: {why}");
                     if self.has_replaced_data(&self.decided()).await {
-                        eprintln!("{REPLACED}");
+                        log!("{REPLACED}");
                     }
                     last_reason = why;
                 }
             }
             if waits_since.elapsed() >= RETURN_AFTER {
                 if let Some(last) = self.returned_primary(held.epoch()).await {
-                    eprintln!("{last}, the last primary, is back and gets the role");
+                    log!("{last}, the last primary, is back and gets the role");
                     return Ok(Some(last));
                 }
                 waits_since = Instant::now();
@@ -178,10 +182,10 @@ impl Node {
             self.server.order(&format!("until {until}")).await;
             self.server.promote().await?;
         } else if let Err(error) = self.server.start(Some(until)).await {
-            eprintln!("{error}");
+            log!("{error}");
             return Ok(self.successor(None, &logged).await);
         }
-        eprintln!("is the primary, under epoch {epoch}");
+        log!("is the primary, under epoch {epoch}");
         self.change(|it| {
             (it.is_primary, it.is_source, it.state) = (true, false, State::Running);
         });
@@ -191,7 +195,7 @@ impl Node {
         tokio::spawn(async move {
             // No node rewinds or copies before it.
             while let Err(error) = node.server.checkpoint().await {
-                eprintln!("no checkpoint: {error}");
+                log!("no checkpoint: {error}");
                 sleep(TICK).await;
                 if !node.is_primary.load(Ordering::SeqCst) {
                     return;
@@ -249,7 +253,7 @@ impl Node {
         // A node that was away may not know of the pause yet.
         self.decisions.read(|_| ()).await?;
         if self.decided().pause.is_some() {
-            eprintln!("holds the role, and waits: PostgreSQL does not start before `resume`");
+            log!("holds the role, and waits: PostgreSQL does not start before `resume`");
         }
         while self.decided().pause.is_some() {
             sleep(TICK).await;
@@ -260,6 +264,13 @@ impl Node {
     /// Whether this node has every row that was acknowledged.
     async fn check_promotion(self: &Arc<Self>, epoch: Epoch) -> Result<Verdict, Failure> {
         let decided = self.decisions.read(Decisions::clone).await?;
+        // A recovery may have lost later promotions. A comparison cannot replace them, because the
+        // node with the newest data may not have joined the new generation yet.
+        if let Some((_, promoted)) = decided.primary
+            && self.was_recovered_between(promoted, epoch).await?
+        {
+            return Ok(Verdict::Wait(RECOVERED.into()));
+        }
         let others = self.others().await?;
         let last = decided.primary.map(|(node, _)| node);
         let is_asynchronous = self.config.synchronous == Synchronous::Off;
@@ -397,14 +408,14 @@ impl Node {
                 if !waiting.logged.is_empty()
                     && let Some(to) = self.successor(None, &waiting.logged).await
                 {
-                    eprintln!("PostgreSQL has ended, and {to} replaces it");
+                    log!("PostgreSQL has ended, and {to} replaces it");
                     self.stop_for_successor(to, &waiting.logged).await?;
                     return Ok(Some(to));
                 }
                 if self.has_replaced_data(&decided).await {
                     return Err(REPLACED.into());
                 }
-                eprintln!("PostgreSQL has ended, and starts again");
+                log!("PostgreSQL has ended, and starts again");
                 let until = self.until(held).ok_or("the role is lost")?;
                 self.server.start(Some(until)).await?;
             }
@@ -431,7 +442,7 @@ impl Node {
             }
             let updated = self.update_standbys(held.epoch(), &mut waiting);
             if let Err(error) = updated.await.and(self.follow_up(&decided).await) {
-                eprintln!("{error}");
+                log!("{error}");
             }
             tokio::select! {
                 Some(_) = changes.next() => {}
@@ -457,7 +468,7 @@ impl Node {
         });
         let best = fit.max_by_key(|it| (it.tags.priority(), it.position));
         if best.is_none() {
-            eprintln!("no switchover: there is no standby that may be promoted and is up to date");
+            log!("no switchover: there is no standby that may be promoted and is up to date");
         }
         best.map(|it| it.node)
     }
@@ -482,7 +493,7 @@ impl Node {
     /// Tries a checkpoint: what is written now need not be written while nobody serves.
     async fn shorten_stop(&self) {
         if let Err(error) = self.server.checkpoint().await {
-            eprintln!("no checkpoint: {error}");
+            log!("no checkpoint: {error}");
         }
     }
 
@@ -502,7 +513,7 @@ impl Node {
         self.server.stop().await;
         // One that was started by hand has no watchdog, and would stay a primary.
         if let Err(error) = self.server.stop_unmanaged().await {
-            eprintln!("{error}");
+            log!("{error}");
         }
     }
 
@@ -528,7 +539,7 @@ impl Node {
         let is_certain = in_force.as_ref().is_none_or(JoinHandle::is_finished);
         let has_names = synchronous.is_empty() || self.server.has_names().await?;
         if is_certain && !has_names {
-            eprintln!(
+            log!(
                 "no standby can replace this primary, because commits may not wait for any: \
                  synchronous_standby_names is set elsewhere; pg_settings shows where"
             );
@@ -579,7 +590,7 @@ impl Node {
             return self.wait_for(synchronous).await;
         }
         let names: Vec<String> = left.iter().map(NodeId::to_string).collect();
-        eprintln!("commits wait for these standbys: {}", names.join(", "));
+        log!("commits wait for these standbys: {}", names.join(", "));
         if left.is_empty() {
             // From now on only this node has everything.
             self.log(epoch, logged, &left).await;
@@ -626,7 +637,7 @@ impl Node {
             while server.runs()
                 && let Err(error) = server.await_names().await
             {
-                eprintln!("{error}");
+                log!("{error}");
                 sleep(TICK).await;
             }
         })
@@ -639,7 +650,7 @@ impl Node {
             .decide(epoch, Decision::Synchronous(nodes.clone()))
             .await
         {
-            eprintln!("{error}");
+            log!("{error}");
             sleep(TICK).await;
         }
         logged.clone_from(nodes);

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
+use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -336,7 +337,7 @@ impl Server {
         let ident = read_settings(&self.file("pg_ident.conf"))?;
         let nodes = format!("quorate {name} {USER}");
         if !ident.lines().any(|line| line == nodes) {
-            fs::write(self.file("pg_ident.conf"), format!("{nodes}\n{ident}"))?;
+            write_settings(&self.file("pg_ident.conf"), &format!("{nodes}\n{ident}"))?;
         }
         // The first rule that fits counts.
         let nodes = format!("hostssl postgres,replication {USER} all cert map=quorate");
@@ -349,13 +350,13 @@ impl Server {
         let text = read_settings(&file)?;
         if !text.lines().any(|line| line == include) {
             // The last line about a setting counts.
-            fs::write(file, format!("{text}\n{include}\n"))?;
+            write_settings(&file, &format!("{text}\n{include}\n"))?;
         }
         let file = self.file("postgresql.auto.conf");
         let text = read_settings(&file)?;
         let others = without_own(&text);
         if others != text {
-            fs::write(file, others)?;
+            write_settings(&file, &others)?;
         }
         Ok(())
     }
@@ -452,7 +453,7 @@ impl Server {
                 return Ok(());
             }
             if let Err(error) = succeeded(stop.args(["stop", "-m", "fast"])).await {
-                eprintln!("{error}");
+                log!("{error}");
                 sleep(20 * POLL_INTERVAL).await;
             }
         }
@@ -865,6 +866,28 @@ fn read_settings(file: &Path) -> io::Result<String> {
     }
 }
 
+/// Replaces a file of the operator atomically, so that a full disk or a crash leaves the old text.
+/// It keeps the file's permissions, and a symbolic link to it.
+fn write_settings(file: &Path, text: &str) -> io::Result<()> {
+    let file = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
+    let replace = || -> io::Result<()> {
+        let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))?;
+        if let Ok(old) = fs::metadata(&file) {
+            new.as_file().set_permissions(old.permissions())?;
+        }
+        new.write_all(text.as_bytes())?;
+        new.as_file().sync_all()?;
+        new.persist(&file)?;
+        Ok(())
+    };
+    // A mounted file, or one in the directory of another user, can only be overwritten.
+    let is_fixed = |it| matches!(it, PermissionDenied | ReadOnlyFilesystem | ResourceBusy);
+    match replace() {
+        Err(error) if is_fixed(error.kind()) => fs::write(&file, text),
+        replaced => replaced,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -914,6 +937,22 @@ mod tests {
         let server = Server::new(config, home, NodeId(1), "shop".into());
         server.copy_from(source).await.unwrap();
         assert!(server.has_data() && server.is_standby());
+    }
+
+    #[test]
+    fn settings_are_replaced_atomically_with_their_link_and_permissions() {
+        use std::os::unix::fs::{PermissionsExt, symlink};
+
+        let home = tempfile::tempdir().unwrap();
+        let [file, link] = ["file", "link"].map(|name| home.path().join(name));
+        write_settings(&file, "old").unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
+        symlink(&file, &link).unwrap();
+        let old = fs::File::open(&file).unwrap();
+        write_settings(&link, "new").unwrap();
+        assert_eq!(io::read_to_string(old).unwrap(), "old");
+        assert_eq!(fs::read_to_string(&file).unwrap(), "new");
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o640);
     }
 
     #[test]

@@ -44,8 +44,11 @@ pub(crate) fn run(mut until: u64, program: &[String]) -> io::Result<()> {
     let postmaster = Pid::from_child(&command.stdin(Stdio::null()).spawn()?);
     let (sender, events) = channel();
     let orders = sender.clone();
-    thread::spawn(move || read_orders(&orders));
-    thread::spawn(move || await_children(postmaster, &sender));
+    thread::Builder::new()
+        .spawn(move || read_orders(&orders))
+        .and_then(|_| thread::Builder::new().spawn(move || await_children(postmaster, &sender)))
+        // This process may exit before `setpriv` has asked the kernel for a signal.
+        .inspect_err(|_| signal(postmaster, Signal::KILL))?;
 
     let (mut is_over, mut has_expired) = (false, false);
     loop {
@@ -86,7 +89,7 @@ pub(crate) fn run(mut until: u64, program: &[String]) -> io::Result<()> {
     }
     // Only now, because a log that blocks must not keep PostgreSQL alive.
     if has_expired {
-        eprintln!("the lease of this primary has ended: PostgreSQL is killed");
+        log!("the lease of this primary has ended: PostgreSQL is killed");
     }
     Ok(())
 }
