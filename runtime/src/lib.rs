@@ -40,6 +40,7 @@ mod driver;
 mod duration;
 mod error;
 mod event;
+mod free_space;
 mod handle;
 mod health;
 mod holder;

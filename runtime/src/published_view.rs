@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use event_listener::Event;
 use quorate_core::control::{RestartPlan, RoleSpec, RoleState};
@@ -150,6 +151,8 @@ pub(crate) struct PublishedView {
     /// The node leaves the cluster.
     pub(crate) is_leaving: bool,
     pub(crate) has_left: bool,
+    /// See [`View::wait_for_members`].
+    pub(crate) wait_for_members: Option<Duration>,
     /// A voter has rejected this node, and no voter has admitted it since.
     pub(crate) is_rejected: bool,
     pub(crate) metrics: Metrics,
@@ -225,6 +228,7 @@ impl PublishedView {
             links_changes,
             is_leaving: node.is_leaving(),
             has_left: own.is_some_and(|it| it.state == State::Left),
+            wait_for_members: node.wait_for_members(),
             is_rejected: node.raft().is_rejected(),
             metrics: node.metrics(),
             status,
@@ -350,6 +354,7 @@ pub(crate) mod tests {
             links_changes: 0,
             is_leaving: false,
             has_left: false,
+            wait_for_members: Some(Duration::ZERO),
             is_rejected: false,
             metrics: Metrics::default(),
         }

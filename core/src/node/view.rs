@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::{Node, Quorum, Status, ValidConfig};
 use crate::control::Control;
@@ -143,6 +144,18 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.node.leaving.is_some()
+    }
+
+    /// How long a leave waits for the members that this node may have forgotten in a restart.
+    /// `None` while it has to wait for an answer from a seed.
+    #[must_use]
+    pub fn wait_for_members(&self) -> Option<Duration> {
+        let node = self.node;
+        match node.has_restarted {
+            true if node.membership.awaits_seeds() => None,
+            true => Some(node.config.raft.election_timeout_max),
+            false => Some(Duration::ZERO),
+        }
     }
 
     /// Whether the other voters reach a majority only through this node.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use futures_channel::oneshot;
+use async_channel::{Receiver, Sender};
 use quorate_core::seed::Random;
 
 use super::report::report_addresses;
@@ -20,6 +20,12 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Addresses taken from one answer.
 const ADDRESSES_MAX: usize = 256;
+/// A lookup counts as failed after this time. If it answers later, the next attempt uses that.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Lookups of one name that run at a time. Each one that hangs keeps its thread.
+const LOOKUPS_MAX: usize = 4;
+
+type Found = io::Result<Vec<SocketAddr>>;
 
 /// One name, and what is needed to resolve it.
 pub(super) struct Lookup<S: Runtime> {
@@ -35,8 +41,10 @@ impl<S: Runtime> Lookup<S> {
     pub(super) async fn run(self, mut random: Random) {
         let mut failures = 0;
         let mut known = None;
+        let (answer, answers) = async_channel::unbounded();
         loop {
-            match self.context.tasks.until_stopped(self.resolve()).await {
+            let resolved = self.resolve(&answer, &answers);
+            match self.context.tasks.until_stopped(resolved).await {
                 None => return,
                 Some(Ok(found)) => {
                     failures = 0;
@@ -65,15 +73,23 @@ impl<S: Runtime> Lookup<S> {
         }
     }
 
-    async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
-        let (resolver, name) = (self.resolver.clone(), self.name.clone());
-        // A lookup cannot be cancelled, and tokio waits for its blocking work when it shuts down.
-        let (answer, answered) = oneshot::channel();
-        let work = move || answer.send(resolver(name.host(), name.port()));
-        thread::Builder::new()
-            .name("quorate-dns".into())
-            .spawn(work)?;
-        let mut found = answered.await.map_err(io::Error::other)??;
+    async fn resolve(&self, answer: &Sender<Found>, answers: &Receiver<Found>) -> Found {
+        let running = answer.sender_count() - 1;
+        if answers.is_empty() && running < LOOKUPS_MAX {
+            let (resolver, name) = (self.resolver.clone(), self.name.clone());
+            let answer = answer.clone();
+            // A lookup cannot be cancelled, and tokio waits for its blocking work at shutdown.
+            let work = move || answer.try_send(resolver(name.host(), name.port()));
+            thread::Builder::new()
+                .name("quorate-dns".into())
+                .spawn(work)?;
+        }
+        let runtime = &self.context.runtime;
+        let Some(Ok(found)) = runtime.within(LOOKUP_TIMEOUT, answers.recv()).await else {
+            let reason = format!("the resolver has not answered within {LOOKUP_TIMEOUT:?}");
+            return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
+        };
+        let mut found = found?;
         // DNS servers rotate their answers, so ignore the order.
         found.sort_unstable();
         found.dedup();

@@ -8,6 +8,7 @@ use quorate_core::id::NodeId;
 use quorate_core::node::Problem;
 use quorate_core::recording::{End, Start, encode_end, encode_start};
 
+use crate::free_space::leaves_free_space;
 use crate::private;
 
 /// Where to store recordings, and how much to keep. A recording contains the contents of the
@@ -69,8 +70,6 @@ pub(super) struct Gathered {
 const SUFFIX: &str = ".recording";
 /// Kept free for the frame that says why a recording ends.
 const END_BYTES: u64 = 64;
-/// Left free for the write-ahead log, which may share the disk. On a small disk, half is left.
-const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// A recording being written.
 #[derive(Debug)]
@@ -89,26 +88,6 @@ pub(super) fn write_start(file: &mut impl Write, path: &Path, start: &[u8]) -> i
     file.write_all(start).inspect_err(|_| {
         let _the_first_error_counts = std::fs::remove_file(path);
     })
-}
-
-/// Whether `len` more bytes leave space for the write-ahead log: without it, the node halts.
-/// Blocks.
-pub(super) fn leaves_free_space(path: &Path, len: u64) -> bool {
-    size_and_free_space(path).is_none_or(|(size, free)| free >= len + FREE_BYTES_MIN.min(size / 2))
-}
-
-#[cfg(unix)]
-fn size_and_free_space(path: &Path) -> Option<(u64, u64)> {
-    // Some virtual file systems report no size.
-    let disk = rustix::fs::statvfs(path).ok();
-    let disk = disk.filter(|it| it.f_blocks > 0)?;
-    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-    Some((bytes(disk.f_blocks), bytes(disk.f_bavail)))
-}
-
-#[cfg(not(unix))]
-fn size_and_free_space(_: &Path) -> Option<(u64, u64)> {
-    None
 }
 
 impl RecordingFile {

@@ -335,5 +335,5 @@ fn recorder_leaves_free_space_to_the_log() {
     let disk = rustix::fs::statvfs(directory.path()).expect("its disk");
     // This would still fit.
     let len = (disk.f_bavail * disk.f_frsize).saturating_sub(1 << 20);
-    assert!(!super::file::leaves_free_space(directory.path(), len));
+    assert!(!crate::free_space::leaves_free_space(directory.path(), len));
 }

@@ -21,7 +21,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::future::poll_fn;
 use std::io::{self, Cursor, Read, Seek, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
@@ -32,6 +32,7 @@ use futures_channel::oneshot;
 use futures_lite::FutureExt;
 use quorate_core::id::{LogIndex, MachineName, NodeId, Peer as Process};
 use quorate_core::membership::{Member, State};
+use quorate_core::node::Refusal;
 use quorate_core::quorum::Verdict;
 use quorate_core::raft::SNAPSHOT_BYTES_MAX;
 use quorate_core::replicated::checksum_with;
@@ -42,6 +43,7 @@ use quorate_core::wire::codec;
 use self::messages::{Answer, Message, PARTS_IN_FLIGHT, Request, Size, body_of};
 use super::slot::{Fetched, Opened, Slot};
 use crate::error::Error;
+use crate::free_space::leaves_free_space;
 use crate::link::connecting;
 use crate::link::peer::Peer;
 use crate::link::reassembly::SessionGeneration;
@@ -69,6 +71,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// How often the log says that a state is missing.
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause after an error of this node's disk doubles from the first of these to the second.
+const DISK_PAUSE_MIN: Duration = Duration::from_secs(30);
+const DISK_PAUSE_MAX: Duration = Duration::from_secs(480);
 
 /// Takes a message of another node; false if it is none.
 pub(crate) fn receive<S: Runtime>(
@@ -410,6 +415,7 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 ///
 /// # Errors
 /// [`Error::StateMissing`] when one neither holds a state nor fetches it, or none is alive.
+/// Those of [`until_members_are_known`].
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
 ) -> Result<(), Error> {
@@ -420,6 +426,9 @@ pub(crate) async fn until_others_hold<S: Runtime>(
     let is_only_voter = || view().is_some_and(|it| it.status.voters.is_only(me));
     let held = async {
         let end = context.runtime.now() + context.leave_timeout;
+        if !slots.is_empty() {
+            until_members_are_known(context).await?;
+        }
         for slot in slots {
             // A node that has just started knows no live member yet.
             while dependent_voter(context).is_some()
@@ -454,6 +463,33 @@ pub(crate) async fn until_others_hold<S: Runtime>(
         Ok(())
     };
     context.tasks.until_stopped(held).await.unwrap_or(Ok(()))
+}
+
+/// Waits while the only voter may have forgotten its learners in a restart. The leave would meet
+/// them later, and give its vote to one that may lack a state.
+///
+/// # Errors
+/// [`Refusal::StillVotes`], like the leave itself, when no seed answers in time.
+async fn until_members_are_known<S: Runtime>(context: &NodeContext<S>) -> Result<(), Error> {
+    let (began, timeout) = (context.runtime.now(), context.leave_timeout);
+    while let Some(view) = context.published.view()
+        && view.status.voters.is_only(context.name.node)
+        && view.members.iter().all(|it| it.node == context.name.node)
+    {
+        let waited = context.runtime.now().since(began);
+        match view.wait_for_members {
+            Some(wait) if waited >= wait.min(timeout) => break,
+            None if waited >= timeout => {
+                return Err(Error::Refused(Refusal::StillVotes {
+                    leader: view.status.leader,
+                    live: 0,
+                    needed: 1,
+                }));
+            }
+            Some(_) | None => context.runtime.sleep(ASK_AGAIN).await,
+        }
+    }
+    Ok(())
 }
 
 /// The next node that has to hold a state before this one leaves.
@@ -509,6 +545,11 @@ fn is_fetching(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock
 }
 
+/// Whether a fetch has failed at this node's disk. No other failure has a code of the system.
+fn is_disk_error(error: &io::Error) -> bool {
+    error.raw_os_error().is_some() || error.kind() == io::ErrorKind::StorageFull
+}
+
 fn refused() -> io::Error {
     io::Error::other("it does not have the state, or gives it to others")
 }
@@ -523,6 +564,7 @@ pub(super) async fn fetch<S: Runtime>(
     let (node, state) = (context.name.node, &slot.name);
     let fetched = async {
         let mut warn_at = context.runtime.now() + REACH_TIMEOUT;
+        let mut pause = DISK_PAUSE_MIN;
         loop {
             let mut failures = Vec::new();
             for voter in sources(context, slot).await {
@@ -531,6 +573,15 @@ pub(super) async fn fetch<S: Runtime>(
                     Ok(fetched) => {
                         tracing::info!(%node, %state, %from, "has fetched a large state");
                         return fetched;
+                    }
+                    // Another voter would copy its state in vain, too.
+                    Err(error) if is_disk_error(&error) => {
+                        tracing::warn!(%node, %state, %error, ?pause, "this node cannot store a \
+                            large state in its data directory; it tries again after a pause");
+                        context.runtime.sleep(pause).await;
+                        pause = (2 * pause).min(DISK_PAUSE_MAX);
+                        warn_at = context.runtime.now() + WARN_INTERVAL;
+                        break;
                     }
                     Err(error) => failures.push(format!("{from}: {error}")),
                 }
@@ -597,6 +648,7 @@ async fn fetch_from<S: Runtime>(
 /// A state that is on its way, in a file that no crash leaves behind.
 struct Download {
     file: File,
+    directory: PathBuf,
     size: Size,
     len: u64,
 }
@@ -606,12 +658,19 @@ impl Download {
         if size.part == 0 || size.part as usize > PART_BYTES || size.head > SNAPSHOT_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        path.parent().map_or(Ok(()), private::create_directory)?;
+        let directory = path.parent().unwrap_or(Path::new("")).to_owned();
+        private::create_directory(&directory)?;
         let _left_by_a_crash = std::fs::remove_file(path);
         let mut options = private::options();
         let file = options.read(true).write(true).create_new(true).open(path)?;
         std::fs::remove_file(path)?;
-        Ok(Download { file, size, len: 0 })
+        check_free_space(&directory, size.head.saturating_add(size.state))?;
+        Ok(Download {
+            file,
+            directory,
+            size,
+            len: 0,
+        })
     }
 
     /// Adds a part; whether it was the last one.
@@ -622,6 +681,8 @@ impl Download {
             let longer = "the state is longer than `StateOnDisk::size` has said there";
             return Err(io::Error::other(longer));
         }
+        // Other files may have grown since the download began.
+        check_free_space(&self.directory, part.len() as u64)?;
         self.file.write_all(part)?;
         Ok(part.len() < part_len)
     }
@@ -648,6 +709,14 @@ impl Download {
             state: self.file,
         })
     }
+}
+
+fn check_free_space(directory: &Path, len: u64) -> io::Result<()> {
+    if leaves_free_space(directory, len) {
+        return Ok(());
+    }
+    let reason = format!("{len} more bytes would leave too little space for the log");
+    Err(io::Error::new(io::ErrorKind::StorageFull, reason))
 }
 
 #[cfg(test)]
@@ -707,6 +776,17 @@ mod tests {
         assert!(arrive(SIZE, shorter, whole).is_err(), "another checksum");
         let headless: &[&[u8]] = &[b"h"];
         assert!(arrive(SIZE, headless, headless).is_err());
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn download_that_does_not_fit_on_the_disk_does_not_begin() {
+        for state in [1 << 60, u64::MAX] {
+            let parts: &[&[u8]] = &[b"hea"];
+            let error = arrive(Size { state, ..SIZE }, parts, parts).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+            assert!(is_disk_error(&error) && !is_disk_error(&refused()));
+        }
     }
 
     #[test]

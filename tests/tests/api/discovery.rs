@@ -347,6 +347,32 @@ on_both_runtimes!(
     forged_announcement_costs_one_refused_dial,
 );
 
+#[tokio::test]
+async fn lookup_that_hangs_is_reported_and_repeated() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let first = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let seeds = Vec::from_iter(first.local_addr());
+    let (_until_test_ends, gate) = async_channel::bounded::<()>(1);
+    let asked = AtomicUsize::new(0);
+    let hangs_once = move |_: &str, _| {
+        if asked.fetch_add(1, Ordering::SeqCst) == 0 {
+            let _closed = futures_lite::future::block_on(gate.recv());
+        }
+        Ok(seeds.clone())
+    };
+    let builder = test_cluster.node::<TokioRuntime>(2, 1);
+    let builder = builder.discover(by_name("db:7000")).resolver(hangs_once);
+    let second = builder.build().await.expect("a node");
+    let mut events = second.subscribe_to_events();
+    second.start().await.expect("it starts");
+    event::<TokioRuntime, _>(&mut events, "the lookup times out", |it| {
+        matches!(it, ClusterEvent::SeedUnresolved { .. }).then_some(())
+    })
+    .await;
+    members(&second, 2).await;
+}
+
 #[test]
 fn lookup_that_hangs_does_not_keep_tokio_from_shutting_down() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -1517,6 +1517,57 @@ async fn restarted_node_does_not_leave_with_the_only_copy_of_a_state() {
     }
 }
 
+/// n1 is the only voter, and has restarted with a large state that its host has not opened yet.
+async fn restarted_only_voter(cluster: &TestCluster, has_learner: bool) -> TokioNode {
+    let all = three_unjoined(cluster).await;
+    let state = open_large(&all[0]).await;
+    while all[0].get_all_metrics().node.raft.snapshots_taken < 3 {
+        state.apply(()).await.expect("decided");
+    }
+    if has_learner {
+        let seeds = Vec::from_iter(all[0].local_addr());
+        all[1].join_cluster(seeds).await.expect("it joins");
+        members(&all[0], 2).await;
+    }
+    for node in all {
+        node.shutdown().await;
+    }
+    let builder = cluster.node::<TokioRuntime>(1, 1).configure(move |config| {
+        config.membership.leave_timeout = TIMEOUT;
+        if has_learner {
+            // It waits so long for members even before it has read their addresses.
+            config.raft.election_timeout_max = TIMEOUT / 2;
+        }
+        config.voter_management.target = 0;
+    });
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    node
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_only_voter_does_not_leave_with_a_state_that_a_forgotten_learner_lacks() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let one = restarted_only_voter(&cluster, true).await;
+    let mut leave = pin!(one.leave());
+    assert_eq!(poll_once(&mut leave).await, None);
+    let two = cluster.started::<TokioRuntime>(2, 1).await;
+    let seeds = Vec::from_iter(one.local_addr());
+    two.join_cluster(seeds).await.expect("it joins");
+    two.shutdown().await;
+    let left = with_timeout(&TokioRuntime::default(), "leave", leave).await;
+    let (name, node) = (MachineName::new("large").expect("a name"), NodeId(2));
+    assert_eq!(left, Err(Error::StateMissing { name, node }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_only_voter_without_members_leaves_with_its_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let one = restarted_only_voter(&TestCluster::new(directory.path()), false).await;
+    assert_eq!(one.leave().await, Ok(()));
+}
+
 /// The dead member may return during the leave, and get the vote without the state.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_voter_does_not_leave_with_a_state_that_a_dead_member_may_lack() {
