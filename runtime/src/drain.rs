@@ -148,10 +148,19 @@ pub(crate) async fn finish<S: Runtime>(context: Arc<NodeContext<S>>) {
     // The task of an earlier drain may have missed its end.
     serving.set_drained(false);
     let work = async {
-        hand_over(&context, |_| {}).await;
-        serving.answered_so_far().await;
-        serving.set_drained(true);
-        std::future::pending().await
+        // The leader may have chosen this node for sessions before it applied the drain.
+        while !context.mailbox.is_closed() {
+            hand_over(&context, |_| {}).await;
+            serving.answered_so_far().await;
+            serving.set_drained(true);
+            loop {
+                context.runtime.sleep(HAND_OVER_AGAIN).await;
+                if !context.services.stats().sessions.is_handed_over(true) {
+                    break;
+                }
+            }
+            serving.set_drained(false);
+        }
     };
     let work = as_long_as(&context, |view| view.is_draining, work);
     context.tasks.until_stopped(work).await;

@@ -9,10 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
+use futures_lite::FutureExt;
 use futures_lite::future::{or, yield_now};
 use quorate_core::control::{self, Refused};
 use quorate_core::durable::segments::Writer;
@@ -147,8 +149,15 @@ impl<S: Runtime> Driver<S> {
 
     /// Runs the node until it is shut down, abandoned, or has to halt.
     pub(crate) async fn run(mut self) {
-        let stop_reason = self.drive().await;
-        self.stop(stop_reason).await;
+        let driven = AssertUnwindSafe(self.drive()).catch_unwind().await;
+        match driven {
+            Ok(stop_reason) => self.stop(stop_reason).await,
+            Err(panic) => {
+                let reason = "its event loop panicked".to_owned();
+                self.stop(StopReason::Halted { reason }).await;
+                resume_unwind(panic);
+            }
+        }
     }
 
     async fn drive(&mut self) -> StopReason {
@@ -313,7 +322,7 @@ impl<S: Runtime> Driver<S> {
             }
             DriverEvent::Persisted(lsn) => Event::Persisted(lsn),
             DriverEvent::DiskStalled => Event::DiskStalled,
-            DriverEvent::DiskFailed { reason } => return Some(StopReason::Halted { reason }),
+            DriverEvent::Halt { reason } => return Some(StopReason::Halted { reason }),
             DriverEvent::Shutdown => return Some(StopReason::Shutdown),
         };
         self.step(event);
@@ -547,17 +556,20 @@ impl<S: Runtime> Driver<S> {
                     node: context.name.node,
                     boot: incarnation.boot(),
                 };
-                context.tasks.spawn(service_task::run(context.clone(), me));
-                context
-                    .tasks
-                    .spawn(certificate_monitor::run(context.clone()));
-                context
-                    .tasks
-                    .spawn(certificate_monitor::follow_files(context.clone()));
+                context.spawn_vital(
+                    "sessions and transactions",
+                    service_task::run(context.clone(), me),
+                );
+                context.spawn_vital("certificates", certificate_monitor::run(context.clone()));
+                context.spawn_vital(
+                    "certificates",
+                    certificate_monitor::follow_files(context.clone()),
+                );
                 context.tasks.spawn(measuring::run(context.clone()));
-                context
-                    .tasks
-                    .spawn(connecting::accept(context.clone(), listener));
+                context.spawn_vital(
+                    "incoming connections",
+                    connecting::accept(context.clone(), listener),
+                );
             }
             if let Some(listeners) = self.parts.http.take() {
                 http::launch(context, listeners);
@@ -582,10 +594,13 @@ impl<S: Runtime> Driver<S> {
                 // First, because the callers that `halt` wakes ask for the reason.
                 let _only_once = context.halted.set(reason.clone());
                 context.halt();
-                tracing::error!(node = %context.name.node, %reason, "halted");
-                context
-                    .event_bus
-                    .publish(context.runtime.now(), ClusterEvent::Halted { reason });
+                let halted = ClusterEvent::Halted {
+                    reason: reason.clone(),
+                };
+                context.event_bus.publish(context.runtime.now(), halted);
+                // A subscriber may panic when the disk is full, and the node must still stop.
+                let log = || tracing::error!(node = %context.name.node, %reason, "halted");
+                let _panicked = catch_unwind(AssertUnwindSafe(log));
             }
         }
         drop(waiting);

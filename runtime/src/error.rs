@@ -142,8 +142,8 @@ pub enum Error {
     /// The node was shut down.
     #[error("the node is stopped")]
     Stopped,
-    /// The node halted because its disk failed, or because its build does not support the feature
-    /// level in force. It will never acknowledge anything again.
+    /// The node halted because its disk failed, one of its main tasks panicked, or its build does
+    /// not support the feature level in force. It will never acknowledge anything again.
     #[error("the node halted: {reason}")]
     Halted {
         /// What failed.

@@ -234,8 +234,8 @@ pub enum ClusterEvent {
     },
     /// The disk has not confirmed a write for too long.
     DiskStalled,
-    /// This node has halted permanently: its disk failed, or its build does not support the feature
-    /// level in force.
+    /// This node has halted permanently: its disk failed, one of its main tasks panicked, or its
+    /// build does not support the feature level in force.
     Halted {
         /// What failed.
         reason: String,

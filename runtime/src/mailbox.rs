@@ -55,7 +55,8 @@ pub(crate) enum DriverEvent {
     },
     Persisted(Lsn),
     DiskStalled,
-    DiskFailed {
+    /// The disk has failed, or a task that the node cannot do without.
+    Halt {
         reason: String,
     },
     Shutdown,

@@ -3,11 +3,13 @@
 use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
+use futures_lite::FutureExt;
 use quorate_core::balance::Viewpoint;
 use quorate_core::id::{LogIndex, NodeId, Peer as Process};
 use quorate_core::node::{Answer, Command, Refusal};
@@ -267,6 +269,23 @@ impl<S: Runtime> NodeContext<S> {
     pub(crate) fn stop(&self) {
         self.tasks.stop();
         self.registry.close();
+    }
+
+    /// Runs a task without which the node would look healthy and not serve. If it panics, for
+    /// example in the host's log subscriber, the node halts, so that others take over.
+    pub(crate) fn spawn_vital(
+        &self,
+        purpose: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (mailbox, task) = (self.mailbox.clone(), Box::pin(task));
+        self.tasks.spawn(async move {
+            if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
+                let reason = format!("its task for {purpose} panicked");
+                let _driver_gone = mailbox.send(DriverEvent::Halt { reason }).await;
+                resume_unwind(panic);
+            }
+        });
     }
 
     /// Ends all tasks; nothing that is queued leaves.

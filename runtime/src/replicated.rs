@@ -128,7 +128,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             let is_on_disk = storage.on_disk.is_some();
             slot.is_on_disk.store(is_on_disk, Ordering::Relaxed);
             let task = Task::new(slot.clone(), replica.clone(), storage);
-            context.tasks.spawn(task.run(work, context.clone()));
+            context.spawn_vital("a replicated state", task.run(work, context.clone()));
         }
         Ok(Replicated {
             manager: self.clone(),

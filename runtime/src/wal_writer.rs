@@ -64,7 +64,7 @@ pub(crate) async fn write<S: Runtime>(
             Err(error) => {
                 queue.close();
                 let reason = format!("{}: {error}", disk.name().display());
-                let _driver_gone = mailbox.send(DriverEvent::DiskFailed { reason }).await;
+                let _driver_gone = mailbox.send(DriverEvent::Halt { reason }).await;
                 return;
             }
         }

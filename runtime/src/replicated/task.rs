@@ -511,8 +511,8 @@ impl<M: StateMachine> Task<M> {
     }
 
     fn halt(&mut self, reason: &str, results: &mut Results) {
-        tracing::error!(state = %self.slot.name, %reason, "a replicated state has halted");
         self.slot.halt(reason);
+        tracing::error!(state = %self.slot.name, %reason, "a replicated state has halted");
         results.halted = Some(reason.to_owned());
         for waiters in std::mem::take(&mut self.awaited).into_values().flatten() {
             let error = self.slot.error().unwrap_or(Error::WrongAnswer);

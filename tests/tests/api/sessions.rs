@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, yield_now, zip};
+use quorate_runtime::control::sessions::{Placement, SessionEffect};
+use quorate_runtime::control::{self, Effect, SessionCommand};
 use quorate_runtime::core::node::{Answer, Command, Config};
+use quorate_runtime::id::Epoch;
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Error, Session, SessionId, Turn};
 use quorate_tests::cluster::{
@@ -21,6 +24,7 @@ on_both_runtimes!(
     no_session_is_lost_when_its_owner_and_its_backup_leave_at_once,
     leave_during_a_pause_does_not_drain,
     drain_during_a_pause_moves_no_session,
+    drained_node_hands_over_a_bucket_that_it_gets_late,
     leave_of_an_operator_hands_over_the_sessions,
     refused_leave_ends_its_drain_after_its_future_is_dropped,
     drain_fails_when_the_node_stops_with_sessions,
@@ -221,6 +225,29 @@ async fn drain_during_a_pause_moves_no_session<S: Runtime>() {
     let resumed = follower.resume_placement(paused.expect("a pause")).await;
     resumed.expect("a quorum decides");
     follower.drain(TIMEOUT).await.expect("it drains");
+    for manager in &all {
+        manager.shutdown().await;
+    }
+}
+
+async fn drained_node_hands_over_a_bucket_that_it_gets_late<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<S>(&TestCluster::new(directory.path())).await;
+    all[0].drain(TIMEOUT).await.expect("it drains");
+    // What a leader proposes if it has not applied the drain yet.
+    let buckets = vec![Placement {
+        bucket: 0,
+        expected: Epoch(0),
+        owner: all[0].me(),
+        backup: Some(all[1].me()),
+        target: None,
+    }];
+    let place = control::Command::Sessions(SessionCommand::Place { buckets });
+    let placed = all[1].propose(place).await.expect("a quorum decides");
+    let one = Effect::Sessions(SessionEffect::Placed { buckets: 1 });
+    assert_eq!(placed.outcome, Ok(one));
+    let status = || all[1].sessions().status().expect("it runs");
+    wait_for_status(&all[1], |_| (status().buckets == 1).then_some(())).await;
     for manager in &all {
         manager.shutdown().await;
     }

@@ -237,6 +237,9 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
             sleep(AGAIN).await;
         }
     });
+    // A request that nobody takes would hold up the drain.
+    let messages = manager.messages();
+    tokio::spawn(async move { while messages.next().await.is_some() {} });
     let known = settings.roles.keys();
     let halted = give_back_others(manager.clone(), events, known.cloned().collect());
     let halted = tokio::spawn(halted);
