@@ -118,6 +118,7 @@ fn may_delay_writes(fault: &Fault) -> bool {
                 | NodeCommand::RemoveNode(_)
                 | NodeCommand::Transfer(_)
                 | NodeCommand::RollingRestart
+                | NodeCommand::Drain
         )
     );
     may_change_leader || !fault.is_benign()

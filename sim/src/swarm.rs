@@ -11,6 +11,7 @@ mod kind;
 mod senders;
 
 use clap::ValueEnum;
+use quorate_core::placement::{CANDIDATE_PREFIX, Candidate};
 use quorate_core::seed::{Random, Seed, Stream};
 
 pub use self::area::Area;
@@ -21,6 +22,7 @@ use crate::plan::{
     RestartOptions, ScheduledFault, SessionClients, Setting, Who,
 };
 use crate::scenarios;
+use crate::simulation::EXCLUSIVE;
 use crate::span::Span;
 
 /// This many of a thousand swarms have 50 to 100 nodes.
@@ -37,6 +39,8 @@ const SLOW_LINKS: u64 = 2;
 const ZONES: u64 = 3;
 /// The same for discovery and removals.
 const ENTRY_AND_EXIT: u64 = 4;
+/// The same for maintenance.
+const MAINTENANCE: u64 = 5;
 /// How long a repaired core runs while the faults of the other nodes persist.
 const CORE_MS: u64 = 16_000;
 
@@ -115,6 +119,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
         mix_builds(&mut plan, 250, &mut random);
         add_zones(&mut plan, 500);
         narrow_appends(&mut plan, &mut random);
+        add_maintenance(&mut plan, 600);
     }
     vary_entry_and_exit(plan)
 }
@@ -212,7 +217,56 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     mix_role_leases(&mut plan, random);
     add_zones(&mut plan, 300);
     narrow_appends(&mut plan, random);
+    add_maintenance(&mut plan, 300);
     plan
+}
+
+/// Sometimes has nodes drain, pause placement, and report their fitness for roles, during the
+/// faults. Now and then the faults or the calm last for minutes, so that slow timers fire as well.
+fn add_maintenance(plan: &mut Plan, permille: u16) {
+    let seed = Seed::from_number(plan.seed).part(MAINTENANCE);
+    let (random, nodes) = (&mut seed.stream(Stream::Plan), initial_nodes(plan));
+    if !(1..=7).contains(&nodes.len()) || !random.chance(permille) {
+        return;
+    }
+    let last = plan.faults.last().map_or(0, |it| it.at.ms()).max(3_000);
+    for _ in 0..random.within(1..=8) {
+        let (who, at) = (Who::Node(pick(&nodes, random)), random.within(1_000..=last));
+        let (command, undo) = match random.below(4) {
+            0 | 1 => (NodeCommand::Drain, NodeCommand::EndDrain),
+            2 => {
+                let lasts = ms(random.within(100..=8_000));
+                (
+                    NodeCommand::PausePlacement(lasts),
+                    NodeCommand::ResumePlacement,
+                )
+            }
+            _ => {
+                let key = format!(
+                    "{CANDIDATE_PREFIX}{}",
+                    pick(&["archive", EXCLUSIVE], random)
+                );
+                let (position, priority) = (random.below(3), pick(&[0, 1, 5], random));
+                let report = Candidate { position, priority }.to_text();
+                (
+                    NodeCommand::SetState(key.clone(), report),
+                    NodeCommand::DeleteState(key),
+                )
+            }
+        };
+        plan.schedule(at, Fault::Ask(who, command));
+        if random.chance(500) {
+            plan.schedule(last.min(at + random.below(4_000)), Fault::Ask(who, undo));
+        }
+    }
+    plan.faults.sort_by_key(|scheduled| scheduled.at);
+    if random.chance(100) {
+        let longer = ms(random.within(30_000..=120_000));
+        plan.end = plan.end.plus(longer);
+        if random.chance(500) {
+            plan.heal = plan.heal.map(|heal| heal.plus(longer));
+        }
+    }
 }
 
 /// Sometimes puts the nodes of a cluster with learners into zones, between which votes then move.
@@ -621,6 +675,11 @@ mod tests {
             " add-voter n",
             " remove-voter n",
             " set-state ",
+            " set-state \"role/archive\" ",
+            " drain\n",
+            " end-drain\n",
+            " pause-placement ",
+            " resume-placement\n",
             " grant \"archive\" to n",
             " release \"primary\" under e",
             "\nsenders 1 every ",

@@ -389,7 +389,8 @@ impl Gossip {
     }
 
     /// The value that a boot has written under a key.
-    pub(crate) fn value(&self, owner: Peer, key: &str) -> Option<&Payload> {
+    #[must_use]
+    pub fn value(&self, owner: Peer, key: &str) -> Option<&Payload> {
         let state = self.states.get(&owner.node)?;
         state.value(key).filter(|_| state.owner == owner)
     }

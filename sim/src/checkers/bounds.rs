@@ -82,6 +82,7 @@ impl Checkers {
         let elections = 4 * (most(timeout) + most(|it| ns(it.raft.election_priority_delay)));
         checkers.progress.extra_ns = elections;
         checkers.core_goes_on.extra_ns = elections;
+        checkers.placement_settles.extra_ns = elections;
         let bound = witnesses_transfer_leadership::BOUND_NS;
         checkers.witnesses_transfer_leadership.extra_ns =
             extra(bound, &|it| bound + 4 * timeout(it));

@@ -57,6 +57,7 @@ pub mod no_suspicion_without_faults;
 pub mod one_leader_per_term;
 pub mod one_vote_per_term;
 pub mod outbox_bounded;
+pub mod placement_settles;
 pub mod progress;
 pub mod promises_wait;
 pub mod reads_are_linearizable;
@@ -80,7 +81,7 @@ pub mod transfers_agree;
 pub mod views_add_up;
 pub mod witnesses_transfer_leadership;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::control::demotion_request;
 use quorate_core::durable::Durable;
@@ -123,6 +124,7 @@ pub struct Checkers {
     pub acknowledged_survive: acknowledged_survive::Checker,
     pub leader_steps_down: leader_steps_down::Checker,
     pub membership_converges: membership_converges::Checker,
+    pub placement_settles: placement_settles::Checker,
     pub progress: progress::Checker,
     pub core_goes_on: core_goes_on::Checker,
     pub event_rate: event_rate::Checker,
@@ -162,6 +164,8 @@ pub struct Checkers {
     pub slow_reader_alone: slow_reader_alone::Checker,
     pub transfers_agree: transfers_agree::Checker,
     pub sessions_go_on: sessions_go_on::Checker,
+    /// The nodes that were asked to drain.
+    pub drained: BTreeSet<NodeId>,
 }
 
 impl Checkers {
@@ -176,6 +180,19 @@ impl Checkers {
         self.beliefs_rise.started(node);
         self.state_is_owned.started(node);
         self.crash_is_noticed.started(node);
+    }
+
+    /// A node is asked to drain. It may hold no role from now on, so no progress may depend on it.
+    pub fn drains(&mut self, node: NodeId) {
+        self.drained.insert(node);
+        self.core_goes_on.core.ended(node);
+        self.progress.core.ended(node);
+    }
+
+    /// Placement is to be paused, so a failover may take that much longer.
+    pub fn pauses(&mut self, lasts_ns: u64) {
+        self.core_goes_on.extra_ns += lasts_ns;
+        self.progress.extra_ns += lasts_ns;
     }
 
     /// A process has ended.

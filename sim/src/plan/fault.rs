@@ -137,6 +137,14 @@ pub enum NodeCommand {
     Write(String, String),
     /// To restart all members that it knows alive, one after the other.
     RollingRestart,
+    /// To pause placement for this long.
+    PausePlacement(Span),
+    /// To end the pause that it knows of.
+    ResumePlacement,
+    /// To hand over leadership, its roles and its sessions.
+    Drain,
+    /// To end its drain.
+    EndDrain,
     /// To put a command that changes nothing through the log.
     Barrier,
     /// To write a key of its own state.

@@ -12,7 +12,8 @@ use crate::plan::NodeCommand;
 /// The commands that `ask` can give a node.
 const COMMANDS: &str = "\
     leave add-voter remove-voter remove-node transfer raise-level members status role grant \
-    release read write rolling-restart barrier set-state delete-state read-state";
+    release read write rolling-restart pause-placement resume-placement drain end-drain barrier \
+    set-state delete-state read-state";
 
 impl Draft {
     /// Parses the command that follows `ask NODE`.
@@ -41,6 +42,10 @@ impl Draft {
             "read" => NodeCommand::Read(key(clause)?),
             "write" => NodeCommand::Write(key(clause)?, values::name(clause, "a value", 200)?),
             "rolling-restart" => NodeCommand::RollingRestart,
+            "pause-placement" => NodeCommand::PausePlacement(values::span(clause)?),
+            "resume-placement" => NodeCommand::ResumePlacement,
+            "drain" => NodeCommand::Drain,
+            "end-drain" => NodeCommand::EndDrain,
             "barrier" => NodeCommand::Barrier,
             "set-state" => {
                 NodeCommand::SetState(key(clause)?, values::name(clause, "a value", 200)?)
@@ -97,6 +102,10 @@ impl fmt::Display for NodeCommand {
             NodeCommand::Read(key) => write!(f, "read \"{key}\""),
             NodeCommand::Write(key, value) => write!(f, "write \"{key}\" \"{value}\""),
             NodeCommand::RollingRestart => f.write_str("rolling-restart"),
+            NodeCommand::PausePlacement(lasts) => write!(f, "pause-placement {lasts}"),
+            NodeCommand::ResumePlacement => f.write_str("resume-placement"),
+            NodeCommand::Drain => f.write_str("drain"),
+            NodeCommand::EndDrain => f.write_str("end-drain"),
             NodeCommand::Barrier => f.write_str("barrier"),
             NodeCommand::SetState(key, value) => write!(f, "set-state \"{key}\" \"{value}\""),
             NodeCommand::DeleteState(key) => write!(f, "delete-state \"{key}\""),

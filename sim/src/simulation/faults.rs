@@ -165,7 +165,8 @@ impl Simulation {
             votes && host.id.0 > self.plan.voters && !host.disk.was_replaced()
         });
         let nodes = ready.iter().chain(promoted).map(|(host, _)| host.id);
-        let mut core = LivenessCore::of(nodes.collect()).with_witnesses(self.witnesses());
+        let without_roles = &self.witnesses() | &self.checkers.drained;
+        let mut core = LivenessCore::of(nodes.collect()).with_witnesses(without_roles);
         for (host, raft) in &ready {
             core.observe_voters(host.id, raft.voters());
         }

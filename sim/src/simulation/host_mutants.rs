@@ -20,6 +20,7 @@ use quorate_core::node::{
 };
 use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
+use quorate_core::placement::Notice::Drained;
 use quorate_core::raft::{
     self, AppendOutcome, AppendReply, PreVoteReply, Role, TimeoutNow, VoteReply,
 };
@@ -317,6 +318,13 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
             if actions.iter().any(dies) {
                 actions.retain(|it| !matches!(it, Action::PublishRoutes(_)));
             }
+        }),
+    ),
+    (
+        "drain-is-not-reported",
+        "A host does not learn that its node is drained, and keeps its sessions.",
+        HostFault::AltersActions(|actions| {
+            actions.retain(|it| !matches!(it, Action::Notify(Notice::Placement(Drained { .. }))));
         }),
     ),
     (

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::id::{LogIndex, NodeId, Peer};
 use quorate_core::membership::{Membership, State};
+use quorate_core::node::View;
 use quorate_core::raft::Role;
 
 use super::Simulation;
@@ -17,8 +18,9 @@ use super::gossip_state::GOSSIP_INTERVAL_NS;
 use super::host::{Host, Process};
 use super::hostile;
 use crate::checkers::elected_by_majority::voter_sets;
-use crate::checkers::{Verdict, applied_agree, outbox_bounded};
+use crate::checkers::{Verdict, applied_agree, outbox_bounded, placement_settles};
 use crate::engine::des::Due;
+use crate::plan::{RaftRole, Who};
 use crate::span::Span;
 
 /// One check reads at most this many member list entries, but at least one whole list.
@@ -50,6 +52,7 @@ impl Simulation {
         if is_gossip_due {
             self.write_states();
             self.check_states();
+            (0..nodes).for_each(|index| self.release_if_draining(index));
         }
         let heal = self.plan.heal.filter(|_| is_gossip_due || count == nodes);
         if let Some(since) = heal.and_then(|heal| self.now.checked_sub(heal.ns())) {
@@ -202,6 +205,23 @@ impl Simulation {
             false => since,
         };
         verify!(self: membership_converges.check(since, outlier, &truth));
+        if self.now.is_multiple_of(GOSSIP_INTERVAL_NS) {
+            let work = outlier.is_none().then(|| self.placement_work()).flatten();
+            verify!(self: placement_settles.check(self.now, work));
+        }
+    }
+
+    /// What placement has left to do, if a quorum of honest nodes runs and all follow the log.
+    fn placement_work(&mut self) -> Option<placement_settles::Work> {
+        let leader = self.hosts[self.resolve(Who::Role(RaftRole::Leader))?].view()?;
+        let running: Vec<_> = self.hosts.iter().filter_map(Host::view).collect();
+        let last = &mut self.checkers.placement_settles.commit;
+        let commit = std::mem::replace(last, leader.raft().commit());
+        let follows = |it: &View<'_>| !it.raft().is_rebuilding() && it.raft().commit() >= commit;
+        let can_settle = self.checkers.progress.core.has_quorum()
+            && !self.had_hostile_peer
+            && running.iter().all(follows);
+        can_settle.then(|| placement_settles::work_left(&leader, &running))?
     }
 
     /// The first process whose alive members differ from `truth`, and those members.

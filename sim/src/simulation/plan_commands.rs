@@ -51,6 +51,11 @@ impl Simulation {
         if let (NodeCommand::Leave, Some(process)) = (question, &mut self.hosts[index].process) {
             process.is_leaving = true;
         }
+        if let NodeCommand::Drain = question {
+            self.checkers.drains(self.hosts[index].id);
+        } else if let NodeCommand::PausePlacement(lasts) = question {
+            self.checkers.pauses(lasts.ns());
+        }
         let ticket = Ticket(TICKETS | fault as u64);
         let command = self.command_of(index, question);
         self.command(index, ticket, command);
@@ -100,6 +105,8 @@ impl Simulation {
             command,
         };
         let change = |change| propose(control::Command::ChangeVoters(change));
+        let place = |command| propose(control::Command::Placement(command));
+        let peer = self.peer_known_to(index, self.hosts[index].id);
         let bytes = |text: &str| Payload::copy_from(text.as_bytes());
         match question {
             NodeCommand::Leave => Command::Leave,
@@ -138,9 +145,19 @@ impl Simulation {
             }),
             NodeCommand::RaiseLevel(to) => propose(control::Command::RaiseLevel { to: Level(*to) }),
             NodeCommand::RollingRestart => {
-                let begin = PlacementCommand::BeginRestart(self.restart_order(index));
-                propose(control::Command::Placement(begin))
+                place(PlacementCommand::BeginRestart(self.restart_order(index)))
             }
+            NodeCommand::PausePlacement(lasts) => place(PlacementCommand::Pause {
+                lasts: Duration::from_nanos(lasts.ns()),
+            }),
+            NodeCommand::ResumePlacement => {
+                let view = self.hosts[index].view();
+                let known = view.and_then(|it| it.control().state().placement().pause);
+                let pause = known.unwrap_or_default().0;
+                place(PlacementCommand::Resume { pause })
+            }
+            NodeCommand::Drain => place(PlacementCommand::Drain { peer }),
+            NodeCommand::EndDrain => place(PlacementCommand::EndDrain { peer }),
             NodeCommand::Barrier => propose(control::Command::Barrier),
             NodeCommand::SetState(key, value) => Command::SetState {
                 key: key.clone(),

@@ -224,6 +224,9 @@ impl Simulation {
             let verdict = self.checkers.restarts_take_turns.turn(*plan, *peer);
             return self.verify("restarts_take_turns", verdict);
         }
+        if let Command::Placement(PlacementCommand::Drain { peer }) = command {
+            return self.checkers.roles_stay.gone(*peer);
+        }
         let (Command::GrantRole { role, .. }
         | Command::ReleaseRole { role, .. }
         | Command::Placement(PlacementCommand::ExpireRole { role, .. })) = command

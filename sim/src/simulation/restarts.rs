@@ -1,6 +1,6 @@
-//! The hosts' side of a rolling restart. When its turn comes, a host stops using the exclusive
-//! device, hands its sessions over, and restarts. When a process ends, the other hosts notice that
-//! its machine refuses connections, and release its exclusive role.
+//! The hosts' side of a drain and a rolling restart. A host that drains stops using the exclusive
+//! device and hands its sessions over. If it is its turn, it then restarts. When a process ends,
+//! the other hosts notice that its machine refuses connections, and release its exclusive role.
 
 use quorate_core::control;
 use quorate_core::id::{LogIndex, Peer, RoleName, Ticket};
@@ -36,15 +36,16 @@ impl Simulation {
         matches!(*notice, placement::Notice::Drained { restart } if self.drain(index, restart))
     }
 
-    /// Hands over the sessions of a drained node, and then stops it if the restart plan still asks
-    /// for that. Returns whether the process ends.
+    /// Hands over the sessions of a drained node, also those that it gets later, until the restart
+    /// plan asks it to stop. Returns whether the process ends.
     pub(super) fn drain(&mut self, index: usize, restart: Option<LogIndex>) -> bool {
         let Some(view) = self.hosts[index].view() else {
             return false;
         };
         let (me, placement) = (view.me(), view.control().state().placement());
         let is_due = restart.is_some() && placement.restart_of(me).map(|it| it.id) == restart;
-        if placement.is_draining(me) && self.hand_over_sessions(index) {
+        let must_wait = !is_due || placement.pause.is_some();
+        if placement.is_draining(me) && (self.hand_over_sessions(index) || must_wait) {
             let at = self.now + HAND_OVER_AGAIN.ns();
             self.push_for(index, at, ProcessDue::Drain { restart });
             return false;
@@ -53,6 +54,16 @@ impl Simulation {
             self.stop(index, "its turn in a rolling restart", Some(DOWN));
         }
         is_due
+    }
+
+    /// Releases the exclusive role of a host that drains, also if an earlier release has failed.
+    pub(super) fn release_if_draining(&mut self, index: usize) {
+        if let Some(view) = self.hosts[index].view()
+            && view.control().state().placement().is_draining(view.me())
+            && !self.hosts[index].paused
+        {
+            self.push_for(index, self.now, ProcessDue::Release { holder: view.me() });
+        }
     }
 
     /// Tells all hosts, after a delay, that a process has ended while its machine is still up.
