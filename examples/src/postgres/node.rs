@@ -54,6 +54,8 @@ pub(crate) struct Node {
     fence: AtomicU64,
     /// This node has confirmed the stop of the primary since the role last had a holder.
     has_confirmed: AtomicBool,
+    /// PostgreSQL was started as a standby, and the callback has not been told yet.
+    pub(crate) is_new_standby: AtomicBool,
     /// The last WAL position that the last primary published, in bytes.
     pub(crate) last_position: AtomicU64,
     /// Until then the role does not go back to the last primary again: it may be unable to start.
@@ -148,6 +150,7 @@ impl Node {
             is_primary: AtomicBool::new(false),
             fence: AtomicU64::new(0),
             has_confirmed: AtomicBool::new(false),
+            is_new_standby: AtomicBool::new(false),
             last_position: AtomicU64::new(0),
             next_return: Mutex::new(Instant::now()),
             following: Mutex::new(()),
@@ -422,6 +425,11 @@ impl Node {
             return Ok(());
         }
         let server = self.server.inspect().await?;
+        if self.is_new_standby.load(Ordering::SeqCst) {
+            // Those of a primary that has become a standby would hold back its log.
+            self.server.keep_slots(&BTreeSet::new()).await?;
+            self.call_back("replica");
+        }
         // A standby begins to stream only when it has replayed what it has.
         // A standby that is ahead of the fork stays connected, but never leaves the old timeline.
         let before = self.status.borrow().clone();
@@ -528,6 +536,7 @@ impl Node {
             self.follow_primary().await?;
         }
         self.change(|it| it.state = State::Starting);
+        self.is_new_standby.store(true, Ordering::SeqCst);
         // Rewound data needs log from a primary to start, and the primary may change meanwhile.
         let mut starting = std::pin::pin!(self.server.start(None));
         loop {
@@ -541,9 +550,6 @@ impl Node {
             }
         }
         *followed = Instant::now();
-        // Those of a primary that has become a standby would hold back its log.
-        self.server.keep_slots(&BTreeSet::new()).await?;
-        self.call_back("replica");
         Ok(())
     }
 
@@ -595,6 +601,7 @@ impl Node {
 
     /// Runs the callback, as Patroni does.
     pub(crate) fn call_back(&self, role: &str) {
+        self.is_new_standby.store(false, Ordering::SeqCst);
         if let Some(program) = &self.config.callback {
             let cluster = self.manager.name().cluster.to_string();
             let called = Command::new(program)

@@ -140,6 +140,7 @@ impl Node {
             self.await_resume().await?;
             if self.server.has_data() && self.server.is_standby() && !self.server.runs() {
                 self.follow_primary().await?;
+                self.is_new_standby.store(true, Ordering::SeqCst);
                 // It may never accept connections, and another node may have everything.
                 if let Ok(Err(error)) = timeout(ABSENCE, self.server.start(None)).await {
                     log!("{error}");

@@ -5,11 +5,12 @@ use std::fs;
 use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quorate_tokio::NodeId;
 use rustix::process::{Pid, test_kill_process};
@@ -86,7 +87,7 @@ pub(crate) struct Server {
     /// Its replay was paused at the last call of [`Server::needs_higher_limits`].
     was_paused: AtomicBool,
     /// When the files of the certificate were changed, as of the last reload for their sake.
-    certificates: Mutex<[Option<SystemTime>; 3]>,
+    certificates: Mutex<[Option<(i64, i64)>; 3]>,
     /// The node stops, so PostgreSQL must not start again.
     pub(crate) is_retired: AtomicBool,
     runs: watch::Sender<bool>,
@@ -304,7 +305,11 @@ impl Server {
 
     /// Has PostgreSQL load the node's certificate again if that has changed.
     pub(crate) async fn reload_certificates(&self) {
-        let changed = |name| fs::metadata(self.home.join(name)).ok()?.modified().ok();
+        // This time also changes with the owner or the mode, for which PostgreSQL may refuse a file.
+        let changed = |name| {
+            let file = fs::metadata(self.home.join(name)).ok()?;
+            Some((file.ctime(), file.ctime_nsec()))
+        };
         let changed = ["node.pem", "node.key", "ca.pem"].map(changed);
         if std::mem::replace(&mut *self.certificates.lock().await, changed) != changed {
             self.order("reload").await;
