@@ -16,7 +16,7 @@ use crate::runtime::Runtime;
 use crate::services::ServiceEvent;
 
 /// How often sessions that are left are handed over again.
-const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
+pub(crate) const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 
 /// Hands over the sessions and leaves, for the host or an operator; `None` when the node is over.
 ///
@@ -128,6 +128,12 @@ pub(crate) async fn hand_over<S: Runtime>(
     }
 }
 
+/// Whether this node has no sessions and no copies. It can get some after a handover has ended,
+/// if the leader chose it before it applied the drain.
+pub(crate) fn is_handed_over<S: Runtime>(context: &NodeContext<S>) -> bool {
+    context.services.stats().sessions.is_handed_over(true)
+}
+
 /// Completes when this node owns buckets and none of them has had a backup for
 /// `control.proposal_timeout`. The leader has had time to name backups then, so it has found none.
 pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
@@ -148,14 +154,13 @@ pub(crate) async fn finish<S: Runtime>(context: Arc<NodeContext<S>>) {
     // The task of an earlier drain may have missed its end.
     serving.set_drained(false);
     let work = async {
-        // The leader may have chosen this node for sessions before it applied the drain.
         while !context.mailbox.is_closed() {
             hand_over(&context, |_| {}).await;
             serving.answered_so_far().await;
             serving.set_drained(true);
             loop {
                 context.runtime.sleep(HAND_OVER_AGAIN).await;
-                if !context.services.stats().sessions.is_handed_over(true) {
+                if !is_handed_over(&context) {
                     break;
                 }
             }

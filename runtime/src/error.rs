@@ -210,8 +210,8 @@ pub enum Error {
         role: RoleName,
     },
     /// The role has been granted, but neither the log nor this node's configuration has its spec.
-    /// Other nodes may configure it as exclusive, and [`create`](crate::RoleHandle::create) would
-    /// override that.
+    /// Other nodes may configure it as exclusive, and [`create`](crate::RoleHandle::create) or
+    /// [`switch_over`](crate::RoleHandle::switch_over) would override that.
     #[error("{role} exists, and this node does not know how it is configured: use `create_with`")]
     RoleNotConfigured {
         /// The name of the role.

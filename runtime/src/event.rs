@@ -168,7 +168,8 @@ pub enum ClusterEvent {
         /// The mismatch between the node's build and the feature level.
         incompatible: Incompatible,
     },
-    /// A member rejects this node, which keeps trying.
+    /// A member rejects this node, which keeps trying. That member may not know yet that a removed
+    /// node was added again; once this node knows it, it reports no such rejection.
     JoinRejected {
         /// The member that rejected this node.
         by: NodeId,

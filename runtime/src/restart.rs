@@ -64,24 +64,27 @@ pub(crate) async fn run<S: Runtime>(
     plan: LogIndex,
 ) {
     let serving = context.inbox.serving();
+    let answered = || context.runtime.within(DRAIN, serving.answered_so_far());
+    let is =
+        |holds: fn(&PublishedView) -> bool| context.published.view().is_some_and(|it| holds(&it));
     let prepare = async {
-        drain::hand_over(&context, |_| {}).await;
-        let _late = context
-            .runtime
-            .within(DRAIN, serving.answered_so_far())
-            .await;
-        // The stop of a bridge would end the quorum, and the plan times out unless the other links
-        // heal. During a pause the leader does not check the quorum.
-        let must_wait = |view: &PublishedView| view.is_only_bridge || view.pause.is_some();
-        while context.published.view().is_some_and(|it| must_wait(&it)) {
+        while !context.mailbox.is_closed() {
+            drain::hand_over(&context, |_| {}).await;
+            let _late = answered().await;
+            // The stop of a bridge would end the quorum, and the plan times out unless the other
+            // links heal. During a pause the leader does not check the quorum.
+            while is(|view| view.is_only_bridge || view.pause.is_some()) {
+                context.runtime.sleep(REFUSE).await;
+            }
+            serving.refuse(plan);
             context.runtime.sleep(REFUSE).await;
+            let _late = answered().await;
+            // Meanwhile a link may have failed, or the node may have got sessions.
+            if !is(|view| view.is_only_bridge) && drain::is_handed_over(&context) {
+                return;
+            }
+            serving.serve_again(plan);
         }
-        serving.refuse(plan);
-        context.runtime.sleep(REFUSE).await;
-        let _late = context
-            .runtime
-            .within(DRAIN, serving.answered_so_far())
-            .await;
     };
     // The plan may end without this node, and the host may stop the node itself.
     let is_due = |view: &PublishedView| !context.mailbox.is_closed() && view.restart == Some(plan);

@@ -84,9 +84,16 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                     break;
                 }
             }
-            drain::hand_over(context, |_| {}).await;
-            has_handed_over = true;
-            serving.answered_so_far().await;
+            loop {
+                drain::hand_over(context, |_| {}).await;
+                has_handed_over = true;
+                serving.answered_so_far().await;
+                has_handed_over = drain::is_handed_over(context);
+                if has_handed_over {
+                    break;
+                }
+                runtime.sleep(drain::HAND_OVER_AGAIN).await;
+            }
         };
         let work = drain::as_long_as(context, |view| view.is_draining, work);
         let work = context.tasks.until_stopped(work);

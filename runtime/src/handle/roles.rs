@@ -255,8 +255,9 @@ impl<S: Runtime> RoleHandle<S> {
     /// does not follow the leader within `control.proposal_timeout`. [`Error::Exclusive`] when the
     /// role is exclusive and any node holds it, this one included: the holder may still be working.
     /// See [`HeldRole::hand_over`] and [`confirm_stopped`](Self::confirm_stopped). An exclusive
-    /// role on the leader moves after its lease instead. Without a quorum, [`Error::Refused`] or
-    /// [`Error::NoDecision`].
+    /// role on the leader moves after its lease instead. [`Error::RoleNotConfigured`] when the role
+    /// is held and this node cannot tell whether it is exclusive. Without a quorum,
+    /// [`Error::Refused`] or [`Error::NoDecision`].
     pub async fn switch_over(&self, to: NodeId) -> Result<Epoch, Error> {
         self.move_to(to, None).await
     }
@@ -304,6 +305,9 @@ impl<S: Runtime> RoleHandle<S> {
             let granted = self.when(granted);
             let granted = context.runtime.within(context.proposal_timeout, granted);
             return granted.await.unwrap_or(Err(Refusal::Unknown.into()))?;
+        }
+        if spec.is_none() && state.holder.is_some() && ended.is_none() {
+            return Err(Error::RoleNotConfigured { role });
         }
         let may_work = view.expired_roles.contains(&role)
             || state.holder.is_some() && spec.is_some_and(|it| it.exclusive);

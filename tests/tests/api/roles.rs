@@ -379,7 +379,10 @@ async fn create_does_not_override_a_role_that_only_the_leader_has_configured() {
 
     let created = two.role(ROLE).create(Placement::Voter).await;
     let role = spec.name.clone();
-    assert_eq!(created, Err(Error::RoleNotConfigured { role }));
+    let refused = Error::RoleNotConfigured { role };
+    assert_eq!(created, Err(refused.clone()));
+    let moved = two.role(ROLE).switch_over(two.me().node).await;
+    assert_eq!(moved, Err(refused));
     // A spec in the log would take the place of the configured one here.
     let (role, mut given) = (one.role(ROLE), None);
     let created = role.create_with(Placement::Voter, |it| given = Some(it.clone()));
