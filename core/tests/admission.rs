@@ -9,7 +9,7 @@ use quorate_core::id::{
     ClientId, Epoch, LinkId, LogIndex, NodeId, Peer, RequestId, RoleName, Ticket,
 };
 use quorate_core::membership::{self, Reason, State};
-use quorate_core::node::{Answer, Arrival, Command, Event, Refusal};
+use quorate_core::node::{Action, Answer, Arrival, Command, Event, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::time::Time;
 use quorate_core::voters::VoterChange;
@@ -121,6 +121,37 @@ fn removed_learner_is_rejected_until_it_is_admitted() {
         "{added:?}"
     );
     cluster.run_until(10_000, "it is a member of all again", all_alive);
+}
+
+#[test]
+fn admitted_node_does_not_report_its_rejection_by_a_member_that_lags() {
+    let mut cluster = formed_cluster(3, 1);
+    let node = NodeId(4);
+    apply(&mut cluster, control::Command::RemoveNode { node });
+    cluster.run_until(10_000, "n4 is removed", |c| is_removed(c, 4));
+    let at = cluster.node(1).view().control().state().removed()[&node];
+    apply(&mut cluster, control::Command::AdmitNode { node });
+    cluster.run_until(60_000, "n4 knows of its admission", |c| {
+        let state = c.node(4).view().control().state();
+        state.applied() > at && state.removed().is_empty() && all_alive(c)
+    });
+    let reports = |at| {
+        let (mut n4, mut actions) = (cluster.node(4).clone(), Vec::new());
+        let reason = Reason::Removed { at };
+        let rejected = membership::Message::JoinRejected(membership::JoinRejected { reason });
+        let received = Event::Received {
+            link: n4.view().link(NodeId(1)).expect("connected"),
+            message: Message::Membership(rejected),
+        };
+        n4.step(Time::from_millis(cluster.now), received, &mut actions);
+        let notice = membership::Notice::JoinRejected {
+            by: NodeId(1),
+            reason,
+        };
+        actions.contains(&Action::Notify(Notice::Membership(notice)))
+    };
+    assert!(!reports(at));
+    assert!(reports(LogIndex(at.0 + 1_000)), "a later removal");
 }
 
 #[test]

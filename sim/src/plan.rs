@@ -416,7 +416,7 @@ impl Plan {
         faults.sort_by_key(|scheduled| scheduled.at);
         let first = faults
             .into_iter()
-            .find(|it| !it.fault.is_of_network() && it.fault.names().contains(&Who::Node(node)));
+            .find(|it| it.fault.needs_process_of(node));
         !first.is_some_and(|first| matches!(first.fault, Fault::Join(_)))
     }
 

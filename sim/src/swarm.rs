@@ -68,20 +68,32 @@ pub fn expand(seed: u64) -> Plan {
 }
 
 /// Sometimes lets the nodes find each other without `join_cluster`, as most real ones do, and has
-/// the leader remove a node that would leave for good.
+/// the leader remove a node that would leave. It admits one that would join again.
 fn vary_entry_and_exit(mut plan: Plan) -> Plan {
     let seed = Seed::from_number(plan.seed).part(ENTRY_AND_EXIT);
     let random = &mut seed.stream(Stream::Plan);
     plan.discovery |= random.chance(400);
+    let leader = Who::Role(RaftRole::Leader);
+    // A node that misses an admission learns of it only from a voter that it knows.
+    let may_go = |it: &&ScheduledFault| {
+        let is_leave = matches!(it.fault, Fault::Ask(_, NodeCommand::Leave));
+        is_leave || matches!(it.fault, Fault::FailDisk(_) | Fault::FlipBit(_))
+    };
+    let may_admit = 2 * (plan.faults.iter().filter(may_go).count() as u64) < plan.voters;
     for index in 0..plan.faults.len() {
         if let Fault::Ask(who @ Who::Node(node), NodeCommand::Leave) = plan.faults[index].fault
-            && plan.faults.iter().all(|it| it.fault != Fault::Join(who))
-            && random.chance(400)
+            && (may_admit || plan.faults.iter().all(|it| it.fault != Fault::Join(who)))
+            && random.chance(if may_admit { 700 } else { 400 })
         {
-            let leader = Who::Role(RaftRole::Leader);
             plan.faults[index].fault = Fault::Ask(leader, NodeCommand::RemoveNode(node));
+            let mut later = plan.faults[index..].iter();
+            if let Some(join) = later.find(|it| it.fault == Fault::Join(who)) {
+                let at = join.at.ms().saturating_sub(random.below(1_000));
+                plan.schedule(at, Fault::Ask(leader, NodeCommand::AdmitNode(node)));
+            }
         }
     }
+    plan.faults.sort_by_key(|scheduled| scheduled.at);
     plan
 }
 
@@ -671,6 +683,7 @@ mod tests {
             " wiped",
             " join n",
             " leave n",
+            " admit-node n",
             " ask leader transfer to n",
             " add-voter n",
             " remove-voter n",

@@ -98,6 +98,13 @@ impl Node {
         self.admission.removed.get(&node).copied()
     }
 
+    /// Whether this node's removal by the entry `at` is undone. A member that lags still rejects it
+    /// for that, and the host must not take this for a reason to stop.
+    pub(super) fn was_admitted_after(&self, at: LogIndex) -> bool {
+        let (me, state) = (self.config.node, self.control.state());
+        state.applied() > at && state.removed().get(&me) != Some(&at)
+    }
+
     /// Dial a node until it is a member. The answer comes then, except a refusal that is sure.
     pub(super) fn on_add_node(&mut self, ticket: Ticket, node: NodeId, address: SocketAddr) {
         let member = self.membership.member(node);

@@ -319,6 +319,10 @@ impl Node {
             membership::Output::Note(notice @ membership::Notice::PeerFault { .. }) => {
                 self.report(Notice::Membership(notice), Duration::ZERO);
             }
+            membership::Output::Note(membership::Notice::JoinRejected {
+                reason: membership::Reason::Removed { at },
+                ..
+            }) if self.was_admitted_after(at) => {}
             membership::Output::Note(notice) => {
                 self.notify(Notice::Membership(notice));
             }

@@ -1,7 +1,10 @@
 //! A node that has left the cluster is no longer a voter and never leads again, so its host may
 //! shut it down without costing the others their quorum. Only the last voter keeps its vote.
 
-use quorate_core::id::NodeId;
+use std::collections::BTreeMap;
+
+use quorate_core::control::State;
+use quorate_core::id::{LogIndex, NodeId};
 use quorate_core::voters::Voters;
 
 use super::Verdict;
@@ -11,12 +14,28 @@ use super::Verdict;
 pub struct Checker {
     /// As of the last committed change; `None` before the first.
     voters: Option<Voters>,
+    /// The last entry that a node has applied, and the nodes that were removed then.
+    removed: (LogIndex, BTreeMap<NodeId, LogIndex>),
 }
 
 impl Checker {
     /// The cluster has committed a change of the voters.
     pub fn changed(&mut self, voters: &Voters) {
         self.voters = Some(voters.clone());
+    }
+
+    /// A node has applied further entries.
+    pub fn applied(&mut self, state: &State) {
+        if state.applied() > self.removed.0 {
+            self.removed = (state.applied(), state.removed().clone());
+        }
+    }
+
+    /// Whether a node was admitted after the entry `at` had removed it.
+    #[must_use]
+    pub fn is_undone(&self, node: NodeId, at: LogIndex) -> bool {
+        let (applied, removed) = &self.removed;
+        at < *applied && removed.get(&node) != Some(&at)
     }
 
     /// A node announces that it has left. `known` are the voters in its own log, which may not yet

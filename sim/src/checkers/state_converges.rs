@@ -1,6 +1,7 @@
 //! Anti-entropy converges (Demers et al. 1987 §1.3): once the member lists agree, all nodes reach
-//! the same state within a few rounds. Nodes keep publishing their link quality, so a difference
-//! counts only once it has lasted that long.
+//! the same state within a few rounds. Nodes keep publishing their link quality, in a large and
+//! lossy cluster without a break. So a difference counts only if a copy lacks a write that is that
+//! old, or belongs to a process that has ended.
 
 use quorate_core::id::NodeId;
 
@@ -24,6 +25,8 @@ pub struct Checker {
 
 impl Checker {
     /// Compares the state digests of all nodes, `since` ns after the member lists agreed.
+    /// `oldest_gap` returns for how long the most outdated copy has been so. If none is, the
+    /// digests themselves are wrong.
     ///
     /// # Errors
     /// They have differed for too long.
@@ -32,13 +35,15 @@ impl Checker {
         since: u64,
         nodes: usize,
         mut digests: impl Iterator<Item = (NodeId, u64)>,
+        oldest_gap: impl FnOnce() -> Option<u64>,
     ) -> Verdict {
         let first = digests.next();
         let other = digests.find(|(_, digest)| first.is_some_and(|(_, first)| first != *digest));
         self.equal_at = self.equal_at.min(since);
-        let differs_for = since - self.equal_at;
+        let (differs_for, bound) = (since - self.equal_at, bound_ns(nodes));
+        let is_late = differs_for > bound && oldest_gap().is_none_or(|gap| gap > bound);
         match (first, other) {
-            (Some((one, _)), Some((other, _))) if differs_for > bound_ns(nodes) => Err(format!(
+            (Some((one, _)), Some((other, _))) if is_late => Err(format!(
                 "{one} and {other} hold different states for {} ms, though the members agree",
                 differs_for / 1_000_000
             )),
@@ -60,12 +65,17 @@ mod tests {
         let mut checker = Checker::default();
         let mut check = |since, digests: &[u64]| {
             let digests = (1..).map(NodeId).zip(digests.iter().copied());
-            checker.check(since, 5, digests)
+            checker.check(since, 5, digests, || (4 * bound_ns(5)).checked_sub(since))
         };
         assert_eq!(check(5, &[7, 8]), Ok(()));
         assert_eq!(check(6, &[7, 7]), Ok(()));
         assert_eq!(check(bound_ns(5) + 1, &[7]), Ok(()));
         assert_eq!(check(bound_ns(5) + 2, &[7, 7, 8]), Ok(()), "a fresh write");
         assert!(check(2 * bound_ns(5) + 2, &[7, 7, 8]).is_err());
+        assert_eq!(check(3 * bound_ns(5), &[7, 8]), Ok(()), "only fresh writes");
+        assert!(
+            check(5 * bound_ns(5), &[7, 8]).is_err(),
+            "no write explains it"
+        );
     }
 }

@@ -15,8 +15,8 @@ use crate::trace::digest;
 /// Every version of each owner's state, and the copies that each process held at the last check.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    /// Digests, because an owner would have to copy a shared state before each write.
-    written: BTreeMap<(Peer, u64), u64>,
+    /// Digests, because an owner would have to copy a shared state before each write, and times.
+    written: BTreeMap<(Peer, u64), (u64, u64)>,
     held: IdMap<NodeId, Vec<(NodeId, Arc<NodeState>)>>,
 }
 
@@ -30,12 +30,23 @@ impl Checker {
     ///
     /// # Errors
     /// The owner had another state at that version before.
-    pub fn wrote(&mut self, own: &NodeState) -> Verdict {
+    pub fn wrote(&mut self, now: u64, own: &NodeState) -> Verdict {
         let (owner, version, state) = (own.owner, own.version, digest(own));
         must!(
-            *self.written.entry((owner, version)).or_insert(state) == state,
+            self.written
+                .entry((owner, version))
+                .or_insert((state, now))
+                .0
+                == state,
             "{owner} wrote twice under version {version}"
         )
+    }
+
+    /// When an owner made the first write that a copy at `version` lacks.
+    #[must_use]
+    pub fn outdated_at(&self, owner: Peer, version: u64) -> Option<u64> {
+        let mut later = self.written.range((owner, version + 1)..=(owner, u64::MAX));
+        later.next().map(|(_, (_, at))| *at)
     }
 
     /// Checks a node's copies of all states, which come in the order of their owners.
@@ -60,7 +71,7 @@ impl Checker {
             }
             let (owner, version) = (state.owner, state.version);
             must!(
-                self.written.get(&(owner, version)) == Some(&digest(state)),
+                self.written.get(&(owner, version)).map(|it| it.0) == Some(digest(state)),
                 "{holder} holds a state of {owner} at version {version} that it never had"
             )?;
             let before = before.filter(|(_, it)| it.owner == owner);
@@ -97,16 +108,16 @@ mod tests {
     #[test]
     fn two_states_with_one_version_are_rejected() {
         let mut checker = Checker::default();
-        assert_eq!(checker.wrote(&state(5, "a")), Ok(()));
-        assert_eq!(checker.wrote(&state(5, "a")), Ok(()));
-        assert!(checker.wrote(&state(5, "b")).is_err());
+        assert_eq!(checker.wrote(0, &state(5, "a")), Ok(()));
+        assert_eq!(checker.wrote(0, &state(5, "a")), Ok(()));
+        assert!(checker.wrote(0, &state(5, "b")).is_err());
     }
 
     #[test]
     fn copy_that_differs_from_its_owner_is_rejected() {
         let (mut checker, holder) = (Checker::default(), NodeId(2));
         for version in 1..=2 {
-            assert_eq!(checker.wrote(&state(version, "a")), Ok(()));
+            assert_eq!(checker.wrote(0, &state(version, "a")), Ok(()));
         }
         let mut holds = |state: &_| checker.holds(holder, [(NodeId(1), state)].into_iter());
         assert_eq!(holds(&state(1, "a")), Ok(()));

@@ -118,6 +118,8 @@ pub enum NodeCommand {
     RemoveVoter(u64),
     /// To remove this node from the cluster. Its process ends when it learns of that.
     RemoveNode(u64),
+    /// To admit this removed node again.
+    AdmitNode(u64),
     /// To raise the feature level to this one.
     RaiseLevel(u8),
     /// To list its members.
@@ -227,6 +229,18 @@ impl Fault {
             true
         });
         names
+    }
+
+    /// Whether it asks to admit this node, which must have been a member before.
+    #[must_use]
+    pub fn admits(&self, node: u64) -> bool {
+        matches!(self, Fault::Ask(_, NodeCommand::AdmitNode(it)) if *it == node)
+    }
+
+    /// Whether it is about the process or the machine of this node, and not only its links.
+    #[must_use]
+    pub fn needs_process_of(&self, node: u64) -> bool {
+        self.admits(node) || !self.is_of_network() && self.names().contains(&Who::Node(node))
     }
 
     /// Whether it concerns links, and no process or machine.

@@ -171,6 +171,7 @@ impl Draft {
                     who,
                     at,
                 )
+                && !scheduled_faults().any(|((_, t), it)| t.low <= at.high && it.fault.admits(*n))
             {
                 if self.is_there_under_all_seeds(*n) {
                     let what = format!("n{n} is in the cluster already and never left");
@@ -196,8 +197,7 @@ impl Draft {
         all().any(|((place, at), it)| {
             Some((at.high, place)) < first_join
                 && !self.with_drawn_nodes.contains(place)
-                && !it.fault.is_of_network()
-                && it.fault.names().contains(&who)
+                && it.fault.needs_process_of(node)
         })
     }
 

@@ -11,9 +11,9 @@ use crate::plan::NodeCommand;
 
 /// The commands that `ask` can give a node.
 const COMMANDS: &str = "\
-    leave add-voter remove-voter remove-node transfer raise-level members status role grant \
-    release read write rolling-restart pause-placement resume-placement drain end-drain barrier \
-    set-state delete-state read-state";
+    leave add-voter remove-voter remove-node admit-node transfer raise-level members status role \
+    grant release read write rolling-restart pause-placement resume-placement drain end-drain \
+    barrier set-state delete-state read-state";
 
 impl Draft {
     /// Parses the command that follows `ask NODE`.
@@ -25,6 +25,7 @@ impl Draft {
             "add-voter" => NodeCommand::AddVoter(self.numbered(clause)?),
             "remove-voter" => NodeCommand::RemoveVoter(self.numbered(clause)?),
             "remove-node" => NodeCommand::RemoveNode(self.numbered(clause)?),
+            "admit-node" => NodeCommand::AdmitNode(self.numbered(clause)?),
             "raise-level" => {
                 let to = values::number(clause, "a level", 1, u64::from(u8::MAX))?;
                 NodeCommand::RaiseLevel(u8::try_from(to).unwrap_or(u8::MAX))
@@ -91,6 +92,7 @@ impl fmt::Display for NodeCommand {
             NodeCommand::AddVoter(node) => write!(f, "add-voter n{node}"),
             NodeCommand::RemoveVoter(node) => write!(f, "remove-voter n{node}"),
             NodeCommand::RemoveNode(node) => write!(f, "remove-node n{node}"),
+            NodeCommand::AdmitNode(node) => write!(f, "admit-node n{node}"),
             NodeCommand::RaiseLevel(to) => write!(f, "raise-level {to}"),
             NodeCommand::Members => f.write_str("members"),
             NodeCommand::Status => f.write_str("status"),

@@ -90,6 +90,7 @@ fn keeps(fault: &mut Fault, gone: u64) -> bool {
         | NodeCommand::AddVoter(of)
         | NodeCommand::RemoveVoter(of)
         | NodeCommand::RemoveNode(of)
+        | NodeCommand::AdmitNode(of)
         | NodeCommand::Grant(_, of, _),
     )
     | Fault::Hostile(_, Hostile::CopyOf(of)) = fault

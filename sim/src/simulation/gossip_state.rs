@@ -1,5 +1,7 @@
 //! The gossip workload: nodes write state about themselves, and checkers verify how it spreads.
 
+use std::collections::BTreeMap;
+
 use quorate_core::health::PartitionStatus;
 use quorate_core::id::Ticket;
 use quorate_core::membership::State;
@@ -9,6 +11,7 @@ use quorate_core::payload::Payload;
 use super::Simulation;
 use super::host::Host;
 use super::hostile::INVENTED_DETECTED_NS;
+use crate::checkers::state_is_owned;
 use crate::marks::Mark;
 
 /// The interval between gossip writes, and between checks of the gossip state.
@@ -66,7 +69,9 @@ impl Simulation {
         if own.is_some_and(|own| own.watermark > 0) {
             self.marks.hit(Mark::TombstoneDropped);
         }
-        let verdict = own.map_or(Ok(()), |own| self.checkers.state_is_owned.wrote(own));
+        let verdict = own.map_or(Ok(()), |own| {
+            self.checkers.state_is_owned.wrote(self.now, own)
+        });
         self.verify("state_is_owned", verdict);
         Some(())
     }
@@ -90,7 +95,13 @@ impl Simulation {
         }
         let settled = |after| self.unsettled_at.max(heal + after);
         let since = agreed.map_or(0, |after| self.now.saturating_sub(settled(after)));
-        verify!(self: state_converges.check(since, nodes, digests));
+        let (hosts, writes) = (&self.hosts, &self.checkers.state_is_owned);
+        let gap = || oldest_gap(self.now, hosts, writes);
+        let converged = self
+            .checkers
+            .state_converges
+            .check(since, nodes, digests, gap);
+        self.verify("state_converges", converged);
         if nodes <= CUT_CHECK_NODES_MAX {
             self.check_cuts();
         }
@@ -159,4 +170,18 @@ impl Simulation {
         verify!(self: state_is_owned.holds(id, gossip.states()));
         Some(())
     }
+}
+
+/// For how long the most outdated copy has lacked a write. A copy of an ended process always has.
+fn oldest_gap(now: u64, hosts: &[Host], writes: &state_is_owned::Checker) -> Option<u64> {
+    let up = || hosts.iter().filter_map(Host::view);
+    let gaps = up().map(|holder| {
+        let states = holder.gossip().states();
+        let mut held: BTreeMap<_, _> = states.map(|(_, it)| (it.owner, it.version)).collect();
+        let owners = up().map(|it| (it.me(), held.remove(&it.me()).unwrap_or(0)));
+        let since = owners.filter_map(|(owner, version)| writes.outdated_at(owner, version));
+        let gap = since.min().map(|since| now - since);
+        if held.is_empty() { gap } else { Some(u64::MAX) }
+    });
+    gaps.max().flatten()
 }

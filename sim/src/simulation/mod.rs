@@ -590,9 +590,9 @@ impl Simulation {
                     self.on_peer_dead(index, peer);
                 }
                 if let Notice::Membership(JoinRejected { reason, .. }) = notice
-                    && matches!(reason, Reason::Removed { .. })
+                    && let Reason::Removed { at } = reason
                 {
-                    self.on_removed(index);
+                    self.on_removed(index, *at);
                 }
                 if let Notice::Started { .. } = notice {
                     if let Some(process) = self.hosts[index].process.as_mut() {

@@ -123,7 +123,8 @@ impl Simulation {
                 (it.soft_state.term, it.soft_state.leader) == (own.term, Some(witness))
             });
             let holds = self.checkers.durable_state.holds(*node, commit);
-            follows && self.links.connects(from, to) && holds && !witnesses.contains(node)
+            let may_lead = !witnesses.contains(node) && !self.checkers.drained.contains(node);
+            follows && self.links.connects(from, to) && holds && may_lead
         };
         let voters = leader.voters.iter();
         voters.filter(could).collect()

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use core::time::Duration;
 
 use quorate_core::control::{self, PlacementCommand, RestartSchedule};
-use quorate_core::id::{Epoch, NodeId, Peer, RoleName, Ticket};
+use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName, Ticket};
 use quorate_core::level::Level;
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::payload::Payload;
@@ -114,6 +114,9 @@ impl Simulation {
             NodeCommand::AddVoter(node) => change(VoterChange::add(NodeId(*node))),
             NodeCommand::RemoveVoter(node) => change(VoterChange::remove(NodeId(*node))),
             NodeCommand::RemoveNode(node) => propose(control::Command::RemoveNode {
+                node: NodeId(*node),
+            }),
+            NodeCommand::AdmitNode(node) => propose(control::Command::AdmitNode {
                 node: NodeId(*node),
             }),
             NodeCommand::Members => Command::Members,
@@ -236,10 +239,12 @@ impl Simulation {
         true
     }
 
-    /// Ends the process of a node that learns of its removal, as its health check advises.
-    pub(super) fn on_removed(&mut self, index: usize) {
+    /// Ends the process of a node that learns of its removal by the entry `at`, unless it has been
+    /// admitted since.
+    pub(super) fn on_removed(&mut self, index: usize, at: LogIndex) {
+        let is_undone = (self.checkers.leavers_hand_over).is_undone(self.hosts[index].id, at);
         // A hostile peer may only claim it.
-        if !self.had_hostile_peer {
+        if !self.had_hostile_peer && !is_undone {
             verify!(self: leavers_hand_over.rejected(self.hosts[index].id));
             self.hosts[index].condition = Condition::Gone;
         }

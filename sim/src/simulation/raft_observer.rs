@@ -151,6 +151,7 @@ impl Simulation {
             }
             if process.seen == commit {
                 let own = view.control().state();
+                self.checkers.leavers_hand_over.applied(own);
                 state = self.checkers.no_stale_epoch_write.compare(id, own);
             }
         }
