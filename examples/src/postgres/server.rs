@@ -305,7 +305,7 @@ impl Server {
 
     /// Has PostgreSQL load the node's certificate again if that has changed.
     pub(crate) async fn reload_certificates(&self) {
-        // This time also changes with the owner or the mode, for which PostgreSQL may refuse a file.
+        // PostgreSQL may refuse a file for its owner or mode, and a fix of those changes this time.
         let changed = |name| {
             let file = fs::metadata(self.home.join(name)).ok()?;
             Some((file.ctime(), file.ctime_nsec()))
