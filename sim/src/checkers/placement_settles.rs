@@ -14,7 +14,7 @@ use super::Verdict;
 /// Allows for the grace period of a new leader, and for a repeated proposal.
 const BOUND: Duration = Duration::from_secs(10);
 
-/// Work that placement has left to do, and how long that may take beyond [`BOUND`].
+/// Work that placement has left to do, and how much longer than usual that may take.
 pub type Work = (String, Duration);
 
 /// The work that was left at the last check, and since when.
