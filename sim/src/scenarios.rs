@@ -64,6 +64,7 @@ built_in! {
     "flaky-leader",
     "all-disks-slow",
     "witness-with-slow-successor",
+    "drain-to-a-distant-voter",
 }
 
 /// The scenario of that name.

@@ -41,6 +41,8 @@ const ZONES: u64 = 3;
 const ENTRY_AND_EXIT: u64 = 4;
 /// The same for maintenance.
 const MAINTENANCE: u64 = 5;
+/// The same for steady load.
+const LOAD: u64 = 6;
 /// How long a repaired core runs while the faults of the other nodes persist.
 const CORE_MS: u64 = 16_000;
 
@@ -132,6 +134,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
         add_zones(&mut plan, 500);
         narrow_appends(&mut plan, &mut random);
         add_maintenance(&mut plan, 600);
+        keep_busy(&mut plan, 100);
     }
     vary_entry_and_exit(plan)
 }
@@ -230,7 +233,43 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     add_zones(&mut plan, 300);
     narrow_appends(&mut plan, random);
     add_maintenance(&mut plan, 300);
+    keep_busy(&mut plan, 50);
     plan
+}
+
+/// Sometimes has clients write without a pause, and moves one node away from the others. The log
+/// is then never quiet, and that node never holds all that is committed.
+fn keep_busy(plan: &mut Plan, permille: u16) {
+    let seed = Seed::from_number(plan.seed).part(LOAD);
+    let random = &mut seed.stream(Stream::Plan);
+    // A distant follower cannot keep up with so many writes in narrow appends.
+    let is_narrow = |it: &Setting| it.key == "raft.entries_per_append_max";
+    if !(2..=7).contains(&plan.nodes)
+        || plan.settings.iter().any(is_narrow)
+        || !random.chance(permille)
+    {
+        return;
+    }
+    plan.workload.clients = plan.workload.clients.max(4);
+    plan.workload.interval = ms(random.within(3..=15));
+    let far = random.within(1..=plan.nodes);
+    let others = (1..=plan.nodes).filter(|node| *node != far);
+    add_latency(plan, far, others.map(Who::Node).collect(), random);
+}
+
+/// Makes the links between a node and `others` slow for the whole run.
+fn add_latency(plan: &mut Plan, node: u64, others: Vec<Who>, random: &mut Random) {
+    let links = NetworkLinks {
+        from: vec![Who::Node(node)],
+        to: others,
+        both: true,
+    };
+    let latency = ms(random.within(5..=20));
+    let change = Change {
+        latency: Some((latency, latency)),
+        ..Change::default()
+    };
+    plan.link_profiles.push((links, change));
 }
 
 /// Sometimes has nodes drain, pause placement, and report their fitness for roles, during the
@@ -321,17 +360,8 @@ fn slow_a_link(plan: &mut Plan, permille: u16) {
         plan.set(key, value, None);
     }
     let one = random.within(1..=plan.nodes - 1);
-    let links = NetworkLinks {
-        from: vec![Who::Node(one)],
-        to: vec![Who::Node(random.within(one + 1..=plan.nodes))],
-        both: true,
-    };
-    let latency = ms(random.within(5..=20));
-    let change = Change {
-        latency: Some((latency, latency)),
-        ..Change::default()
-    };
-    plan.link_profiles.push((links, change));
+    let other = Who::Node(random.within(one + 1..=plan.nodes));
+    add_latency(plan, one, vec![other], random);
 }
 
 /// Sometimes adds transactions and sessions. They use their own random stream, so the rest of a

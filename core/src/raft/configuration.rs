@@ -42,8 +42,8 @@ use crate::settings::FORWARD_INTERVAL_MAX;
 use crate::time::Time;
 use crate::voters::{ChangeRefused, VoterChange, Voters};
 
-/// A node that lacks more committed entries than this cannot become a voter yet. Uncommitted ones
-/// do not count: under load the voters lack thousands of them, too.
+/// A node that lacks more committed entries than this becomes a voter only if they are all recent.
+/// Uncommitted ones do not count: under load the voters lack thousands of them, too.
 const LAG_MAX: u64 = 256;
 
 /// An entry is recent for this many maximal election timeouts (I7).
@@ -149,7 +149,8 @@ impl Raft {
             let progress = state.followers.get(node);
             let progress = progress.filter(|it| it.is_reachable(now, timeout));
             let progress = progress.ok_or(ChangeRefused::Unreached(*node))?;
-            if !progress.can_vote || progress.matched.0 + LAG_MAX < self.commit.0 {
+            let is_close = progress.matched.0 + LAG_MAX >= self.commit.0;
+            if !(progress.can_vote && (is_close || state.keeps_pace(progress, self.commit))) {
                 return Err(ChangeRefused::Behind(*node));
             }
         }

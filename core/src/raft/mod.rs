@@ -109,10 +109,10 @@ settings! {
         election_priority_delay: Duration = ms(0); ms(0) => secs(600);
         /// How many millionths of its pace any node's clock may run fast or slow.
         /// 0: no clock is trusted, and a confirmed read costs a round trip to a majority.
-        /// More: the leader answers by a lease. Then a clock beyond the bound, or one that jumps,
-        /// can make a read stale, and a failed leader has no successor before
-        /// `election_timeout_min` is over. When you turn leases off or lower that timeout, keep
-        /// each node stopped for the old timeout.
+        /// More: the leader answers by a lease. Then a clock beyond the bound, or one that jumps
+        /// or stops with a suspended machine, can make a read stale. A failed leader has no
+        /// successor before `election_timeout_min` is over. When you turn leases off or lower that
+        /// timeout, keep each node stopped for the old timeout.
         lease_drift_ppm: u32 = 0; 0 => 200_000;
         /// Entries in one message.
         entries_per_append_max: usize = 512; 1 => 65_536;
@@ -125,6 +125,7 @@ settings! {
         uncommitted_max: usize = 4096; 1 => 4096;
         /// The same for their bytes; while nothing waits one entry may exceed it alone. More lets a
         /// burst through, and costs a leader memory and disk while its majority is slow or gone.
+        /// Below 16 KiB sessions move slowly, because an entry places only a few buckets.
         uncommitted_bytes_max: usize = 8 << 20; 256 => 1 << 30;
         /// After this many bytes of committed entries, and no fewer than the last snapshot has, the
         /// state is written down and the log before it dropped; most nodes wait for up to 7 eighths

@@ -72,6 +72,8 @@ pub(super) struct LeaderState {
     pub(super) stalled_at: Option<LogIndex>,
     /// A recent entry, which shows whose disks work, and until when it counts as recent.
     pub(super) disk_test: (LogIndex, Time),
+    /// The commit index at two times, `election_timeout_min` apart, and when to note it next.
+    past_commits: ([Option<LogIndex>; 2], Time),
     pub(super) lease: Lease,
     pub(super) heartbeat: Timer,
     /// Heartbeats so far.
@@ -80,6 +82,13 @@ pub(super) struct LeaderState {
 }
 
 impl LeaderState {
+    /// Whether a follower holds what was committed one or two minimal election timeouts ago. Under
+    /// steady writes, one that is farther away than the majority never reaches `commit` itself.
+    pub(super) fn keeps_pace(&self, follower: &Progress, commit: LogIndex) -> bool {
+        let ([older, _], _) = self.past_commits;
+        follower.matched >= older.unwrap_or(commit)
+    }
+
     /// The highest value that a majority has reached, where the leader `me` has the value `own`.
     pub(super) fn reached<T: Ord + Copy + Default>(
         &self,
@@ -236,9 +245,14 @@ impl Raft {
     pub(super) fn on_leader_tick(&mut self, now: Time) {
         self.check_quorum(now);
         self.check_transfer(now);
+        let commit = self.has_committed_in_term().then_some(self.commit);
         let RaftState::Leader(state) = &mut self.state else {
             return;
         };
+        let ([_, newer], due) = state.past_commits;
+        if now >= due {
+            state.past_commits = ([newer, commit], now + self.config.election_timeout_min);
+        }
         if state.heartbeat.fire(now) {
             state.read_check.stop();
             let interval = self.config.heartbeat_interval;
@@ -458,7 +472,7 @@ impl Raft {
                 context.send_commit(from, progress);
             }
         }
-        self.send_timeout_now_if_ready();
+        self.send_timeout_now_if_ready(now);
     }
 
     /// Commits what a majority holds durably, once the last of it is of this term (I5).

@@ -191,10 +191,10 @@ const REFUSED_BYTES: usize = 16 << 20;
 ///
 /// A snapshot is due after `snapshot_bytes` of entries, counted from the last one, and never within
 /// a change of the voters. All nodes commit the same bytes, and while a disk writes a snapshot no
-/// vote and no acknowledgement passes. So each node waits for another share more: n1 for none, n2
-/// for an eighth, n3 for two eighths. A snapshot that is no larger than the entries it replaces at
-/// most doubles the bytes written. Its records end with a copy of the entries after it, so they
-/// need no earlier record, and a log on disk may begin with them.
+/// vote and no acknowledgement passes. So each voter waits for another share more: the first for
+/// none, the second for an eighth, the third for two eighths. A snapshot that is no larger than the
+/// entries it replaces at most doubles the bytes written. Its records end with a copy of the
+/// entries after it, so they need no earlier record, and a log on disk may begin with them.
 ///
 /// A state that is too large is tried again after [`REFUSED_BYTES`] more.
 ///
@@ -210,13 +210,14 @@ impl Raft {
         } else {
             0
         });
-        let eighths = usize::try_from(self.me.0.wrapping_sub(1) % 8).unwrap_or(0);
+        // By position: the ids may have a pattern.
+        let eighths = self.voters.iter().filter(|it| *it < self.me).count() % 8;
         let is_long = self.bytes_since_snapshot >= least.saturating_add(least / 8 * eighths);
         is_long && self.begin_snapshot()
     }
 
     /// The last entry that the last snapshot covers; 0 without a snapshot.
-    fn snapshot_index(&self) -> LogIndex {
+    pub(crate) fn snapshot_index(&self) -> LogIndex {
         let snapshot = self.snapshot.as_ref();
         snapshot.map_or(LogIndex(0), |it| it.meta.index)
     }

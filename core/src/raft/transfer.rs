@@ -16,9 +16,9 @@
 //! Invariants:
 //!
 //! * I1. The leader sends `TimeoutNow` only to a voter that holds every entry durably.
-//! * I2. Within one election timeout the transfer has happened or is over: then the leader accepts
-//!   proposals again, or, with a stalled disk, steps down. While the target answers, measured
-//!   delays extend that timeout as they do an election's: it may need two syncs to catch up.
+//! * I2. The target has one election timeout to catch up, and one after `TimeoutNow` to campaign.
+//!   Then the leader accepts proposals again, or, with a stalled disk, steps down. While the target
+//!   answers, measured delays extend the first as they do an election's: it may need two syncs.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -136,7 +136,7 @@ impl Raft {
     }
 
     /// Sends `TimeoutNow` once the target holds the whole log (I1).
-    pub(super) fn send_timeout_now_if_ready(&mut self) {
+    pub(super) fn send_timeout_now_if_ready(&mut self, now: Time) {
         // After a broken connection the target must acknowledge its log again.
         let is_ready = |it: &Progress| it.is_idle() && it.matched == self.log.last_index();
         if let RaftState::Leader(state) = &mut self.state
@@ -145,6 +145,8 @@ impl Raft {
             && state.followers.get(&transfer.to).is_some_and(is_ready)
         {
             transfer.is_timeout_now_sent = true;
+            // Its campaign deposes this leader in any case, and fails if the log grows before it.
+            transfer.give_up_at = now + self.config.election_timeout_max;
             state.lease.end();
             let to = transfer.to;
             self.send(to, Message::TimeoutNow(TimeoutNow { term: self.term }));
@@ -206,9 +208,9 @@ impl Raft {
                     self.may_take_over(*node) && it.is_reachable(now, timeout)
                 });
                 let best = candidates.max_by_key(|(node, it)| {
-                    let holds_committed = it.matched >= self.commit;
+                    let is_current = (it.matched >= self.commit, state.keeps_pace(it, self.commit));
                     let failures = Reverse(it.transfers_timed_out);
-                    (holds_committed, failures, it.matched, Reverse(*node))
+                    (is_current, failures, it.matched, Reverse(*node))
                 });
                 best.map(|(node, _)| node)
                     .ok_or(TransferRefused::NoReachableVoter)
@@ -230,7 +232,7 @@ impl Raft {
             });
         }
         self.note(Notice::TransferBegun { to, why });
-        self.send_timeout_now_if_ready();
+        self.send_timeout_now_if_ready(now);
     }
 }
 
@@ -246,8 +248,8 @@ pub(super) const LAST_RESORT: u32 = 4;
 /// and an entry that was acknowledged is in that log. So a witness leads as a last resort.
 ///
 /// * W1. It campaigns only after [`LAST_RESORT`] election timeouts more than others.
-/// * W2. While it leads, it hands over to the most up-to-date voter that is no witness and holds
-///   what is committed, and tries again as long as that comes to nothing.
+/// * W2. While it leads, it hands over to the most up-to-date voter that is no witness and keeps
+///   pace with the log, and tries again as long as that comes to nothing.
 /// * W3. It is never a transfer target.
 ///
 /// Who else is a witness is known from gossip, so a hint: W1 and W3 hang on what a node knows of
@@ -329,9 +331,9 @@ impl Raft {
             return;
         };
         let progress = state.followers.get(&target);
-        let holds_committed = progress.is_some_and(|it| it.matched >= self.commit);
+        let keeps_pace = progress.is_some_and(|it| state.keeps_pace(it, self.commit));
         // Before it commits an entry of its own term it cannot tell which voter is up to date.
-        if now < state.transfer_after || !self.has_committed_in_term() || !holds_committed {
+        if now < state.transfer_after || !self.has_committed_in_term() || !keeps_pace {
             return;
         }
         let why = match self.witnesses.contains(&self.me) {

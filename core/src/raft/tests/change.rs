@@ -85,6 +85,23 @@ fn learner_becomes_voter_while_many_entries_are_uncommitted() {
 }
 
 #[test]
+fn learner_becomes_voter_if_it_keeps_pace_with_steady_writes() {
+    for (sync, is_promoted) in [(30 * MS, true), (250 * MS, false)] {
+        let (mut cluster, leader) = elected(3, 1, 50);
+        let raft = cluster.nodes.get_mut(&leader).unwrap().raft.as_mut();
+        raft.unwrap().config = Config::LAN;
+        cluster.nodes.get_mut(&n(4)).unwrap().disk = Disk::After(sync);
+        for round in 1..=80 {
+            let data = (round * 200..(round + 1) * 200).map(data).collect();
+            cluster.step(leader, Input::Propose { data });
+            cluster.run(10 * MS);
+        }
+        change(&mut cluster, leader, VoterChange::add(n(4)), 7);
+        assert_eq!(votes_in(&cluster, leader).is_joint(), is_promoted);
+    }
+}
+
+#[test]
 fn one_voter_change_at_a_time_and_repetitions_are_ignored() {
     let (mut cluster, leader) = elected(3, 2, 51);
     change(&mut cluster, leader, VoterChange::add(n(4)), 7);
