@@ -51,6 +51,16 @@ fn applied_by(cluster: &Cluster, node: u64) -> Vec<u8> {
     work.filter_map(first_byte).collect()
 }
 
+/// The entries at which n1 has asked its host to save the states.
+fn saves(cluster: &Cluster) -> Vec<LogIndex> {
+    let work = cluster.machine_work.iter().filter(|(at, _)| *at == 1);
+    let index = |(_, work): &(u64, MachineWork)| match work {
+        MachineWork::Save { index } => Some(*index),
+        MachineWork::Apply { .. } | MachineWork::Restore { .. } => None,
+    };
+    work.filter_map(index).collect()
+}
+
 fn formed_cluster() -> Cluster {
     let mut cluster = Cluster::new(3, 5);
     (2..=3).for_each(|node| join(&mut cluster, node));
@@ -163,14 +173,6 @@ fn log_is_kept_until_the_machines_are_saved_and_a_restart_restores_them() {
 #[test]
 fn oversized_state_fails_its_snapshot_and_backup_but_not_the_next_snapshot() {
     let mut cluster = formed_cluster();
-    let saves = |cluster: &Cluster| -> Vec<LogIndex> {
-        let work = cluster.machine_work.iter().filter(|(at, _)| *at == 1);
-        let index = |(_, work): &(u64, MachineWork)| match work {
-            MachineWork::Save { index } => Some(*index),
-            MachineWork::Apply { .. } | MachineWork::Restore { .. } => None,
-        };
-        work.filter_map(index).collect()
-    };
     let _done = propose(&mut cluster, 1, 1, command(vec![1], None));
     let backup = cluster.command(1, Command::Backup { offset: 0 });
     let index = saves(&cluster)[0];
@@ -194,4 +196,22 @@ fn oversized_state_fails_its_snapshot_and_backup_but_not_the_next_snapshot() {
     let _done = propose(&mut cluster, 1, 2, command(vec![2], None));
     cluster.command(1, Command::Backup { offset: 0 });
     assert!(saves(&cluster)[1] > index);
+}
+
+#[test]
+fn writes_during_a_backup_begin_no_snapshot_that_would_replace_it() {
+    let mut cluster = formed_cluster();
+    let _done = propose(&mut cluster, 1, 1, command(vec![1], None));
+    let backup = cluster.command(1, Command::Backup { offset: 0 });
+    let index = saves(&cluster)[0];
+    let _done = propose(&mut cluster, 1, 2, command(vec![2], None));
+    let saved = Command::MachineSaved {
+        machine: catalog(),
+        index,
+        part: Payload::from(vec![1]),
+        is_last: true,
+    };
+    cluster.command(1, saved);
+    assert!(matches!(cluster.answers[&backup], Ok(Answer::Backup(_))));
+    assert_eq!(saves(&cluster), [index]);
 }

@@ -211,6 +211,31 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether the command manages the cluster. It then has extra room at its proposer and at the
+    /// leader, because the host's commands may fill the normal room, or wait for it.
+    pub(crate) fn is_internal(&self) -> bool {
+        match self {
+            Command::GrantRole { .. }
+            | Command::ReleaseRole { .. }
+            | Command::ChangeVoters(_)
+            | Command::ForceVoters(_)
+            | Command::RemoveNode { .. }
+            | Command::AdmitNode { .. }
+            | Command::DemoteVoter { .. }
+            | Command::SetStrategy(_)
+            | Command::Placement(_)
+            | Command::Bootstrap { .. }
+            | Command::Recover { .. }
+            | Command::Sessions(_)
+            | Command::Transactions(TransactionCommand::Resolve { .. })
+            | Command::RaiseLevel { .. } => true,
+            Command::Write { .. }
+            | Command::Machine(_)
+            | Command::Transactions(_)
+            | Command::Barrier => false,
+        }
+    }
+
     /// The epoch that the role must be at for the command to take effect; 0 where none matters.
     #[must_use]
     pub fn epoch(&self) -> Epoch {

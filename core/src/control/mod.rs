@@ -72,9 +72,9 @@ use placement::{LEASE_DEFAULT, LEASE_MAX};
 /// Forwarded proposals a leader works on at a time; beyond that it stays silent and is asked again.
 const FORWARDED_MAX: usize = 16 * 1024;
 
-/// Extra room for proposals that resolve transactions in doubt, or announce a lease. The proposals
-/// that fill the normal room may wait for a lock of such a transaction, or for a role.
-const RECOVERY_RESERVE: usize = 64;
+/// Extra room for internal commands. The proposals that fill the normal room may wait for a role,
+/// or for the lock of a transaction in doubt.
+const INTERNAL_RESERVE: usize = 64;
 
 /// A follower repeats proposals of this total size in each `forward_interval`, and the others with
 /// exponential backoff. On a slow path, the copies would otherwise queue up faster than they leave.
@@ -420,10 +420,8 @@ impl Control {
                 return None;
             }
         }
-        if let Command::Transactions(TransactionCommand::Resolve { .. })
-        | Command::Placement(PlacementCommand::SetLease { .. }) = command
-        {
-            limit += RECOVERY_RESERVE;
+        if command.is_internal() {
+            limit += INTERNAL_RESERVE;
         }
         if self.pending.len() < limit
             && let Some(request) = request.or_else(|| self.client_ids.take())
@@ -1134,26 +1132,25 @@ mod tests {
             [],
             "a repetition joins the first"
         );
-        let in_doubt = Input::Propose {
-            ticket: Ticket(5),
-            request: None,
-            command: Command::Transactions(TransactionCommand::Resolve {
+        let (peer, lease) = (Peer { node: ME, boot: 1 }, Duration::from_secs(3));
+        let (from, buckets) = (peer, Vec::new());
+        for command in [
+            Command::Transactions(TransactionCommand::Resolve {
                 epoch: Epoch(1),
                 numbers: Vec::new(),
                 closes: false,
             }),
-        };
-        let mut recovering = control.clone();
-        assert_eq!(step(&mut recovering, 2, in_doubt), [], "there is room");
-        let announce = Input::Propose {
-            ticket: Ticket(6),
-            request: None,
-            command: Command::Placement(PlacementCommand::SetLease {
-                peer: Peer { node: ME, boot: 1 },
-                lease: Duration::from_secs(3),
-            }),
-        };
-        assert_eq!(step(&mut recovering, 2, announce), [], "there is room");
+            Command::Placement(PlacementCommand::SetLease { peer, lease }),
+            Command::Placement(PlacementCommand::Drain { peer }),
+            Command::Sessions(SessionCommand::Switchover { from, buckets }),
+        ] {
+            let internal = Input::Propose {
+                ticket: Ticket(5),
+                request: None,
+                command,
+            };
+            assert_eq!(step(&mut control.clone(), 2, internal), [], "there is room");
+        }
         let out = step(&mut control, 1000, Input::Tick);
         let unknown = |ticket| reply(ticket, ProposalResult::Unknown);
         assert_eq!(out, [unknown(1), unknown(2), unknown(4)]);

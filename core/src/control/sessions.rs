@@ -23,11 +23,14 @@ use serde::{Deserialize, Serialize};
 
 use super::command::Refused;
 use crate::id::{Epoch, Peer};
+use crate::wire::codec;
 
 /// Buckets of sessions.
 pub const BUCKETS: u16 = 1024;
 /// Buckets that one command changes.
 pub const PLACED_MAX: usize = 256;
+/// Bytes of an entry apart from its buckets, at most.
+const ENTRY_MARGIN: usize = 80;
 
 /// A process that holds the sessions of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -130,6 +133,21 @@ pub enum SessionCommand {
 }
 
 impl SessionCommand {
+    /// Leaves out buckets until the entry has at most `bytes_max` bytes; they are proposed again.
+    /// A larger entry would wait for an empty backlog, which steady writes never leave.
+    pub(crate) fn shorten(&mut self, bytes_max: usize) {
+        fn shorten<T: Serialize>(buckets: &mut Vec<T>, bytes_max: usize) {
+            while buckets.len() > 1 && codec::to_vec(buckets).len() + ENTRY_MARGIN > bytes_max {
+                buckets.truncate(buckets.len() / 2);
+            }
+        }
+        match self {
+            SessionCommand::Start => {}
+            SessionCommand::Place { buckets } => shorten(buckets, bytes_max),
+            SessionCommand::Switchover { buckets, .. } => shorten(buckets, bytes_max),
+        }
+    }
+
     pub(super) fn check(&self) -> Result<(), Refused> {
         let fits = match self {
             SessionCommand::Start => true,

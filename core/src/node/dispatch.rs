@@ -331,7 +331,10 @@ impl Node {
 
     fn on_placement(&mut self, output: placement::Output, next: &mut Vec<Work>) {
         match output {
-            placement::Output::Propose(command) => {
+            placement::Output::Propose(mut command) => {
+                if let control::Command::Sessions(command) = &mut command {
+                    command.shorten(self.config.raft.uncommitted_bytes_max);
+                }
                 next.push(control::Input::InternalProposal(command).into());
             }
             placement::Output::ConfirmRoles => next.push(match self.read_too_early() {

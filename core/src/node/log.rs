@@ -9,7 +9,7 @@ use super::dispatch::{Work, send};
 use super::machines::MachineWork;
 use super::{Action, Answer, Node, Refusal};
 use crate::control::{
-    self, Command, Envelope, Output, ProposalResult, Refused, SessionCommand, TransactionCommand,
+    self, Command, Envelope, Output, ProposalResult, Refused, TransactionCommand,
 };
 use crate::durable;
 use crate::durable::contents::Contents;
@@ -315,40 +315,24 @@ impl Node {
         }
         let data = Payload::copy_from(&self.buffers.bytes);
         let kept = data.clone();
-        let alone = match &envelope.command {
-            Command::ChangeVoters(change) => {
-                let change = change.clone();
-                raft::Input::Change { change, data }
-            }
-            Command::ForceVoters(change) => {
-                let change = change.clone();
-                raft::Input::ForceChange { change, data }
-            }
-            Command::DemoteVoter { node } if self.raft.voters().contains(*node) => {
-                let change = VoterChange::remove(*node);
-                raft::Input::Change { change, data }
-            }
-            Command::GrantRole { .. }
-            | Command::ReleaseRole { .. }
-            | Command::RemoveNode { .. }
-            | Command::AdmitNode { .. }
-            | Command::DemoteVoter { .. }
-            | Command::SetStrategy(_)
-            | Command::Placement(_)
-            | Command::Bootstrap { .. }
-            | Command::Recover { .. }
-            | Command::Sessions(SessionCommand::Place { .. })
-            | Command::Transactions(TransactionCommand::Resolve { .. })
-            | Command::RaiseLevel { .. } => raft::Input::ProposeInternal { data },
-            Command::Write { .. }
-            | Command::Machine(_)
-            | Command::Transactions(_)
-            | Command::Sessions(_)
-            | Command::Barrier => {
-                self.proposed.push(kept, envelope);
-                let full = self.batch.push(data, &self.config.raft);
-                return next.extend(full.map(Work::Raft));
-            }
+        let command = &envelope.command;
+        let alone = if let Command::ChangeVoters(change) = command {
+            let change = change.clone();
+            raft::Input::Change { change, data }
+        } else if let Command::ForceVoters(change) = command {
+            let change = change.clone();
+            raft::Input::ForceChange { change, data }
+        } else if let Command::DemoteVoter { node } = *command
+            && self.raft.voters().contains(node)
+        {
+            let change = VoterChange::remove(node);
+            raft::Input::Change { change, data }
+        } else if command.is_internal() {
+            raft::Input::ProposeInternal { data }
+        } else {
+            self.proposed.push(kept, envelope);
+            let full = self.batch.push(data, &self.config.raft);
+            return next.extend(full.map(Work::Raft));
         };
         self.proposed.push(kept, envelope);
         let earlier = self.batch.take();

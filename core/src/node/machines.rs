@@ -155,11 +155,12 @@ impl Node {
             }
         }
         let is_free = self.saving.as_ref().is_none_or(|it| it.is_refused);
-        if is_free && !self.backups.is_empty() {
+        // A needless snapshot would replace the one that a backup reads.
+        let index = self.raft.snapshot_index();
+        if is_free && self.backups.iter().any(|(_, at)| *at > index) {
             self.dispatch(Work::Raft(raft::Input::TakeSnapshot));
         }
-        let snapshot = self.raft.snapshot();
-        let index = snapshot.map_or(LogIndex(0), |it| it.meta().index);
+        let index = self.raft.snapshot_index();
         let ready = self.backups.extract_if(.., |(_, at)| *at <= index);
         for (ticket, _) in ready.collect::<Vec<_>>() {
             self.reply(ticket, self.backup_part(0).ok_or(Refusal::Unknown));

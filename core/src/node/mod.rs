@@ -551,6 +551,8 @@ impl Node {
                     if let control::Command::Transactions(Resolve { closes, .. }) = &mut command {
                         // The leader would refuse it from any other node, and report that node.
                         *closes &= self.raft.voters().contains(self.config.node);
+                    } else if let control::Command::Sessions(command) = &mut command {
+                        command.shorten(self.config.raft.uncommitted_bytes_max);
                     }
                     let propose = control::Input::Propose {
                         ticket,

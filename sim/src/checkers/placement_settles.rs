@@ -14,10 +14,6 @@ use super::Verdict;
 /// Allows for the grace period of a new leader, and for a repeated proposal.
 const BOUND: Duration = Duration::from_secs(10);
 
-/// With a lower limit on uncommitted bytes, an entry that places buckets may have to wait until
-/// nothing else is uncommitted. That is a known limit.
-const BUCKET_ENTRY_BYTES: usize = 16 * 1024;
-
 /// Work that placement has left to do, and how much longer than usual that may take.
 pub type Work = (String, Duration);
 
@@ -86,9 +82,7 @@ pub fn work_left(leader: &View<'_>, running: &[View<'_>]) -> Option<Work> {
         }
     }
     let runs = |peer: Peer| running.iter().any(|it| it.me() == peer);
-    if leader.config().raft.uncommitted_bytes_max >= BUCKET_ENTRY_BYTES
-        && let Some(what) = misplaced_bucket(state, able.len(), runs, is_able)
-    {
+    if let Some(what) = misplaced_bucket(state, able.len(), runs, is_able) {
         return work(what, Duration::ZERO);
     }
     let (config, all) = (&leader.config().voter_management, leader.raft().voters());
