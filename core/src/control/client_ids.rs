@@ -40,8 +40,9 @@ pub(super) fn pool_of(client: ClientId) -> Option<ClientId> {
     is_of_node.then_some(ClientId(client.0 & !SLOT))
 }
 
+/// A holder from 1 to 32 767. Larger numbers share these, but none gets the holder 0 of the hosts.
 fn holder(number: u64) -> u64 {
-    (number << 48) & HOLDER & !OUTSIDE
+    (number.wrapping_sub(1) % 0x7fff + 1) << 48
 }
 
 /// Whether a node may make requests under an id: not if the id belongs to another node.
@@ -131,6 +132,15 @@ mod tests {
         assert_eq!((own.0 >> 63, outside.0 >> 63), (0, 1));
         assert_ne!(outside, outside_client("client-billing", 8));
         assert_ne!(outside, outside_client("client-other", 7));
+    }
+
+    #[test]
+    fn every_node_has_a_pool_of_its_own_whatever_its_id() {
+        for node in [0, 1 << 15, 1 << 16, 7 << 32, u64::MAX].map(NodeId) {
+            let (own, _) = ClientIdPool::new(node, 77 << 20).take().unwrap();
+            assert!(pool_of(own).is_some(), "{node}");
+            assert!(may_use(node, own) && !may_use(NodeId(9), own), "{node}");
+        }
     }
 
     #[test]
