@@ -35,7 +35,7 @@ const KINDS: usize = 64;
 /// The kind of requests whose affinity key has a node. If they used up the turns of their table,
 /// sessions of two requests each would all begin at the same one of two replicas.
 const STICKY: usize = 2;
-/// The retry budget: two retries for every ten requests.
+/// The retry budget: two retries for every ten requests, and one more each [`REFRESH`].
 const RETRY_SHARE: i64 = 2;
 /// The most retries that may be sent in one burst.
 const RETRIES_MAX: i64 = 10;
@@ -46,8 +46,8 @@ const IMBALANCE_WINDOW: Duration = Duration::from_secs(10);
 
 /// The node chosen for a request. The request counts as in flight on that node until you report its
 /// outcome with [`finish`](Self::finish). If the target is dropped instead, for example on
-/// cancellation, the request stops counting, and the elapsed time is recorded as a lower bound on
-/// the node's latency.
+/// cancellation, the request stops counting, and an elapsed time of 20 ms or more is recorded as a
+/// lower bound on the node's latency.
 #[must_use = "the request counts as in flight until `finish`"]
 pub struct RoutedTarget {
     /// The chosen node and its boot number.
@@ -58,7 +58,14 @@ pub struct RoutedTarget {
     /// role.
     pub epoch: Option<Epoch>,
     choice: Choice,
-    in_flight: InFlight<Clock>,
+    /// `None` once the request has ended.
+    in_flight: Option<InFlight<Clock>>,
+}
+
+impl Drop for RoutedTarget {
+    fn drop(&mut self) {
+        self.end(InFlight::cancelled);
+    }
 }
 
 impl fmt::Debug for RoutedTarget {
@@ -89,36 +96,40 @@ impl RoutedTarget {
             address: pick.target().address,
             epoch: pick.epoch,
             choice: pick.explain(),
-            in_flight: pick.begin(now),
+            in_flight: Some(pick.begin(now)),
         }
     }
 
     /// Reports the outcome of the request, which stops counting as in flight.
-    pub fn finish(self, outcome: RequestOutcome) {
+    pub fn finish(mut self, outcome: RequestOutcome) {
         match outcome {
             RequestOutcome::Done => self.done(None),
-            RequestOutcome::Failed => {
-                let now = (self.in_flight.host())();
-                self.in_flight.failed(now);
-            }
+            RequestOutcome::Failed => self.end(InFlight::failed),
         }
     }
 
-    pub(crate) fn done(self, report: Option<Report>) {
-        let now = (self.in_flight.host())();
-        self.in_flight.done(now, report);
+    pub(crate) fn done(mut self, report: Option<Report>) {
+        self.end(|in_flight, now| in_flight.done(now, report));
     }
 
     /// Returns the node id, and stops counting the request without recording a latency.
-    pub(crate) fn forget(self) -> NodeId {
-        self.in_flight.forget();
+    pub(crate) fn forget(mut self) -> NodeId {
+        if let Some(in_flight) = self.in_flight.take() {
+            in_flight.forget();
+        }
         self.peer.node
     }
 
     /// The node had no room for it.
-    pub(crate) fn refused(self) {
-        let now = (self.in_flight.host())();
-        self.in_flight.refused(now);
+    pub(crate) fn refused(mut self) {
+        self.end(InFlight::refused);
+    }
+
+    fn end(&mut self, record: impl FnOnce(InFlight<Clock>, Time)) {
+        if let Some(in_flight) = self.in_flight.take() {
+            let now = (in_flight.host())();
+            record(in_flight, now);
+        }
     }
 
     /// Explains the choice: the candidates, their costs, and what counted against them. `Display`
@@ -289,6 +300,8 @@ impl Router {
         let before = Time(self.refreshed.load(Ordering::Relaxed));
         if now.since(before) >= REFRESH {
             self.refreshed.store(now.as_nanos(), Ordering::Relaxed);
+            // Otherwise a node with few requests would keep an empty budget for days.
+            self.add_retries(10);
             // Its window must move on even if nobody reads the metrics.
             self.imbalance();
             let mut table = lock(&self.table);
@@ -423,8 +436,12 @@ impl Router {
 
     /// Counts a request that is sent for the first time.
     pub(crate) fn allow_retries(&self) {
+        self.add_retries(RETRY_SHARE);
+    }
+
+    fn add_retries(&self, tenths: i64) {
         let may = self.retries.load(Ordering::Relaxed);
-        let more = (may + RETRY_SHARE).min(RETRIES_MAX * 10);
+        let more = (may + tenths).min(RETRIES_MAX * 10);
         self.retries.store(more, Ordering::Relaxed);
     }
 
@@ -595,6 +612,30 @@ mod tests {
             (choice.chosen.latency, choice.chosen.connections),
             (None, 0)
         );
+    }
+
+    #[test]
+    fn dropped_target_records_its_wait_as_latency_unless_it_was_short() {
+        let router = router(1);
+        let latency_after = |millis| {
+            let target = pick(&router, &Request::default());
+            (0..millis).for_each(|_| _ = (router.clock)());
+            drop(target);
+            let (choice, _) = router.preview(&Request::default()).expect("one is there");
+            choice.chosen.latency
+        };
+        assert_eq!(latency_after(1), None);
+        assert!(latency_after(1000) > Some(Duration::from_millis(900)));
+    }
+
+    #[test]
+    fn retry_budget_gains_one_retry_a_second_up_to_its_cap() {
+        let router = router(1);
+        let retries_after = |millis| {
+            (0..millis).for_each(|_| router.refresh((router.clock)()));
+            (0..100).filter(|_| router.may_retry()).count()
+        };
+        assert_eq!([0, 2_500, 30_000].map(retries_after), [10, 3, 10]);
     }
 
     #[test]

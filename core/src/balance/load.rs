@@ -203,14 +203,24 @@ impl<H> InFlight<H> {
         self.forget();
     }
 
+    /// The caller has given up, so the latency is at least the time until `now`. A short wait does
+    /// not count: it would make a node whose latency is unknown look like the fastest.
+    pub fn cancelled(self, now: Time) {
+        let waited = now.since(self.since);
+        if waited >= SILENCE_MIN {
+            self.shared.load.raise(now, log2(waited.as_nanos()));
+        }
+        self.forget();
+    }
+
     /// Nothing was sent: how long it took says nothing of the node.
     pub fn forget(mut self) {
         self.since = Time(u64::MAX);
     }
 }
 
-/// The caller has cancelled. `drop` has no clock, so the start of the node's latest request gives a
-/// lower bound of the latency. Without that, a node that hangs would look idle.
+/// Like [`InFlight::cancelled`], but `drop` has no clock: the start of the node's latest request
+/// gives the lower bound of the latency. Without that, a node that hangs would look idle.
 impl<H> Drop for InFlight<H> {
     fn drop(&mut self) {
         let latest = Time(self.shared.load.latest.load(Relaxed));

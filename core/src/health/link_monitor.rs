@@ -364,15 +364,21 @@ impl LinkMonitor {
                 bandwidth.is_at_least |= link.bandwidth_age > BANDWIDTH_CHECKS;
             }
             link.own_us = self.lateness_us * LATENESS;
-            if link.is_connected && now.since(link.measured_at) >= interval / 2 {
-                silent.push((link.measured_at, node));
-            }
             if link.check() {
                 findings.changed.push(link.health(node));
             }
+            if link.is_connected && now.since(link.measured_at) >= interval / 2 {
+                let is_poor =
+                    link.window.has_answer() && link.state.max(link.next) != LinkState::Good;
+                silent.push((link.measured_at, node, is_poor));
+            }
         }
         silent.sort_unstable();
-        for (_, node) in silent.into_iter().take(probes) {
+        // Only new samples make a slow one fade, so up to half of the probes go to poor links
+        // first. The other half still finds new faults.
+        let poor = silent.extract_if(.., |(_, _, is_poor)| *is_poor);
+        let poor: Vec<_> = poor.take(probes / 2).collect();
+        for (_, node, _) in poor.into_iter().chain(silent).take(probes) {
             if let Some(link) = self.links.get_mut(&node) {
                 (link.probed_at, link.measured_at) = (Some(now), now);
                 findings.probe.push(node);
@@ -698,6 +704,45 @@ mod tests {
         probed.sort_unstable();
         probed.dedup();
         assert_eq!(probed.len(), 100, "each in its turn");
+    }
+
+    /// Checks 200 idle links 300 times. `took` answers each probe, given the number of the check.
+    fn probe_idle_links(
+        mut took: impl FnMut(u32, NodeId) -> Duration,
+    ) -> impl Iterator<Item = (u32, Findings)> {
+        let mut monitor = LinkMonitor::default();
+        (1..=200).for_each(|node| monitor.on_up(Time::ZERO, NodeId(node)));
+        (1..=300).map(move |check| {
+            let now = Time::ZERO + INTERVAL * check;
+            let findings = monitor.check(now, INTERVAL, PROBES_BEYOND_MESH);
+            for node in &findings.probe {
+                let took = took(check, *node);
+                monitor.on_round_trip(now + took, *node, took);
+            }
+            (check, findings)
+        })
+    }
+
+    #[test]
+    fn idle_link_is_good_within_three_minutes_of_one_slow_probe() {
+        // The peer's second probe is slow.
+        let took = |check, node| millis(if (check, node) == (101, PEER) { 100 } else { 1 });
+        let changes = probe_idle_links(took)
+            .filter_map(|(check, findings)| Some((check, findings.changed.first()?.state)));
+        let (check, state) = changes.last().expect("the slow probe counts");
+        assert_eq!(state, LinkState::Good);
+        assert!(INTERVAL * (check - 101) <= Duration::from_secs(180));
+    }
+
+    #[test]
+    fn slow_links_leave_half_of_the_probes_to_the_others() {
+        let took = |check, node: NodeId| millis(if check > 100 && node.0 <= 9 { 100 } else { 1 });
+        let mut probed = alloc::collections::BTreeSet::new();
+        for (_, findings) in probe_idle_links(took).skip(100) {
+            assert_eq!(findings.probe.len(), PROBES_BEYOND_MESH);
+            probed.extend(findings.probe);
+        }
+        assert_eq!(probed.len(), 200);
     }
 
     /// The quality never rises when one of its parts gets worse; and it agrees with the formula of

@@ -17,6 +17,7 @@ use crate::link::requests::Answered;
 use crate::router::{RequestOutcome, RoutedTarget};
 use crate::runtime::Runtime;
 use crate::sql::Analysis;
+use crate::yielding::yield_on_error;
 
 /// The maximum number of attempts for one request.
 const TRIES: u32 = 3;
@@ -135,6 +136,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 Ok(target) => target,
             };
             let (node, timeout) = (target.peer.node, until.since(self.now()));
+            if timeout.is_zero() {
+                // No node can answer in no time, so this is no failure of the node.
+                let (target, timeout) = (target.forget(), request.timeout);
+                return yield_on_error::<S, _, _>(Err(Error::Timeout { target, timeout })).await;
+            }
             let asked = self.exchange(node, payload.as_ref(), request.priority, timeout);
             let error = match asked.await {
                 Ok(Answered::Reply(reply, report)) => {

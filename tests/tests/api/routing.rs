@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use quorate_core::balance::Verdict;
 use quorate_runtime::runtime::Runtime;
 use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status, with_timeout};
@@ -257,6 +258,26 @@ async fn write_has_no_target_before_the_first_grant_of_a_created_role() {
     role.report(never).await.expect("reported");
     role.create(Placement::Voter).await.expect("created");
     assert_eq!(node.route(&Request::write("orders")), no_holder);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn request_with_a_zero_timeout_does_not_count_against_the_node() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    leader(&node).await;
+    let (target, timeout) = (NodeId(1), Duration::ZERO);
+    let request = Request {
+        timeout,
+        ..Request::default()
+    };
+    for _ in 0..5 {
+        let timed_out = Err(Error::Timeout { target, timeout });
+        assert_eq!(ask(&node, &request).await, timed_out);
+    }
+    let picked = node.pick(&request).expect("one is there");
+    assert_ne!(picked.explain().chosen.verdict, Verdict::Ejected);
     node.shutdown().await;
 }
 
