@@ -34,6 +34,9 @@ pub(crate) struct Config {
     pub(crate) lag_max: Option<u64>,
     /// How long a primary keeps serving without a majority, in milliseconds.
     pub(crate) lease_ms: Option<u64>,
+    /// The lease in force: `lease_ms`, or else the node's `control.role_lease`.
+    #[serde(skip)]
+    pub(crate) lease: Duration,
     #[serde(default)]
     pub(crate) tags: Tags,
     /// A program that is told of each change: `on_role_change primary CLUSTER`.
@@ -121,10 +124,6 @@ impl Config {
             return Err(named(&"`listen` must be the address that other nodes connect to").into());
         }
         Ok(config)
-    }
-
-    pub(crate) fn lease(&self) -> Duration {
-        Duration::from_millis(self.lease_ms.unwrap_or(3_000))
     }
 }
 

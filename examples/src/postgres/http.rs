@@ -271,9 +271,10 @@ pub(crate) fn table(cluster: &Value) -> String {
         let word = |key: &str| it[key].as_str().unwrap_or("").to_owned();
         let (name, role, state) = (word("name"), word("role"), word("state"));
         let number = |key: &str| it[key].as_u64().map_or(String::new(), |it| it.to_string());
-        let address = it["port"]
-            .as_u64()
-            .map(|port| format!("{}:{port}", word("host")));
+        let address = it["port"].as_u64().map(|port| match word("host") {
+            host if host.contains(':') => format!("[{host}]:{port}"),
+            host => format!("{host}:{port}"),
+        });
         let (address, timeline, lag) = (
             address.unwrap_or_default(),
             number("timeline"),
@@ -291,4 +292,17 @@ pub(crate) fn table(cluster: &Value) -> String {
         text.push_str("\npaused");
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_shows_an_ipv6_address_in_brackets() {
+        let members = ["2001:db8::1", "10.0.0.1"].map(|host| json!({ "host": host, "port": 5432 }));
+        let text = table(&json!({ "members": members }));
+        assert!(text.contains(" [2001:db8::1]:5432 "), "{text}");
+        assert!(text.contains(" 10.0.0.1:5432 "), "{text}");
+    }
 }

@@ -139,13 +139,20 @@ fn is_final(error: &Error) -> bool {
 }
 
 async fn run(home: PathBuf) -> Result<(), Failure> {
-    let config = Config::load(&home)?;
-    let lease = config.lease();
+    let mut config = Config::load(&home)?;
+    let lease = config.lease_ms.map(Duration::from_millis);
+    let (report, in_force) = tokio::sync::oneshot::channel();
     let builder = ClusterNetworkManager::builder(config.cluster).home(&home);
-    let builder = builder.configure(move |config| config.control.role_lease = lease);
+    let builder = builder.configure(move |it| {
+        it.control.role_lease = lease.unwrap_or(it.control.role_lease);
+        let _awaited_below = report.send(it.control.role_lease);
+    });
     let manager = builder.build().await?;
-    manager.start().await?;
+    config.lease = in_force.await?;
     let name = manager.name().clone();
+    let server = Server::new(config.clone(), &home, name.node, name.cluster.to_string());
+    server.check_parent_directory()?;
+    manager.start().await?;
     let members = manager.get_cluster_members().await?;
     if members
         .iter()
@@ -157,7 +164,6 @@ async fn run(home: PathBuf) -> Result<(), Failure> {
                 .into(),
         );
     }
-    let server = Server::new(config.clone(), &home, name.node, name.cluster.to_string());
     while let Err(error) = manager.join_cluster(config.seeds.clone()).await {
         if is_final(&error) {
             return Err(error.into());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use quorate_tokio::control::RoleState;
 use quorate_tokio::id::{Epoch, RoleName};
 use quorate_tokio::{
     Candidate, ClusterNetworkManager, MessagePriority, NodeId, Placement, Replicated, RoleHandle,
@@ -34,6 +35,8 @@ const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For how long queries may keep a standby from following a new primary.
 const RECOVERY_CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a distant machine may take to refuse a connection.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a copy has failed: each attempt forces a checkpoint on the primary.
 const COPY_PAUSE: Duration = Duration::from_secs(5);
 /// The placement of roles goes on after a day.
@@ -166,6 +169,7 @@ impl Node {
         tokio::spawn(self.clone().answer());
         tokio::spawn(self.clone().publish());
         tokio::spawn(self.clone().create_role());
+        tokio::spawn(self.clone().end_expired_pauses());
         let mut has_logged = false;
         // A node that has just started does not know of a pause, and must start nothing during one.
         while let Err(error) = self.decisions.read(|_| ()).await {
@@ -194,6 +198,23 @@ impl Node {
                 .role
                 .create_with(Placement::Voter, |it| it.exclusive = true);
             let _next_time = create.await;
+            sleep(PUBLISH_INTERVAL).await;
+        }
+    }
+
+    /// The placement counts its pause anew after all nodes have restarted, so the leader ends it
+    /// at the decided time. Resuming an earlier pause does not end a later one.
+    async fn end_expired_pauses(self: Arc<Self>) {
+        let mut ended = None;
+        while let Ok(status) = self.manager.status().await {
+            if let Ok(Some((pause, end))) = self.decisions.read_local(|it| it.pause)
+                && end <= SystemTime::now()
+                && ended != Some(pause)
+                && status.leader == Some(self.me)
+                && self.manager.resume_placement(pause).await.is_ok()
+            {
+                ended = Some(pause);
+            }
             sleep(PUBLISH_INTERVAL).await;
         }
     }
@@ -446,11 +467,6 @@ impl Node {
         if self.role.holder().is_some() {
             self.has_confirmed.store(false, Ordering::SeqCst);
         }
-        // In a pause no other node would get the role.
-        let may_confirm = !server.is_streaming && decided.pause.is_none();
-        if let Some(last) = last.as_ref().filter(|_| may_confirm) {
-            self.confirm_if_stopped(last).await?;
-        }
         self.change(|it| {
             it.is_primary = false;
             it.is_source = false;
@@ -460,6 +476,11 @@ impl Node {
             }
             it.update(&server);
         });
+        // In a pause no other node would get the role.
+        let may_confirm = !server.is_streaming && decided.pause.is_none();
+        if let Some(last) = last.as_ref().filter(|_| may_confirm) {
+            self.confirm_if_stopped(last).await?;
+        }
         if decided.pause.is_none() && self.server.needs_higher_limits(&server).await? {
             log!("restarts PostgreSQL with the higher limits of the primary");
             self.server.stop().await;
@@ -488,8 +509,7 @@ impl Node {
             && !self.has_confirmed.load(Ordering::SeqCst)
             && let Some(last) = last
             && self.config.synchronous != Synchronous::Off
-            && refuses(last.address).await
-            && refuses(primary.server).await
+            && self.both_refuse(last.address, primary.server, state).await
         {
             log!("{} has stopped: nothing answers there", last.node);
             self.role.confirm_stopped(state.epoch).await?;
@@ -497,6 +517,21 @@ impl Node {
             self.has_confirmed.store(true, Ordering::SeqCst);
         }
         Ok(())
+    }
+
+    /// Gives up when the role moves: a silent machine must not keep this node from
+    /// following the next primary.
+    async fn both_refuse(&self, node: SocketAddr, server: SocketAddr, role: RoleState) -> bool {
+        let moved = async {
+            while self.role.state() == Some(role) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            // In this order: a node that runs could start PostgreSQL again.
+            both = async { refuses(node).await && refuses(server).await } => both,
+            () = moved => false,
+        }
     }
 
     /// Starts a standby that does not run, after making its data fit.
@@ -640,7 +675,7 @@ impl Node {
 
     /// Pauses the cluster, or ends that.
     pub(crate) async fn pause(&self, pauses: bool) -> Result<(), Failure> {
-        let pause = match (pauses, self.decided().pause) {
+        let pause = match (pauses, self.decisions.read(|it| it.pause).await?) {
             // Also during a pause: a recovery ends only that of the placement.
             (true, _) => {
                 let pause = self.manager.pause_placement(PAUSE_MAX).await?;
@@ -658,6 +693,6 @@ impl Node {
 
 /// Whether a machine is there, and nothing listens at this address.
 async fn refuses(address: SocketAddr) -> bool {
-    let tried = timeout(TICK, TcpStream::connect(address)).await;
+    let tried = timeout(REFUSAL_TIMEOUT, TcpStream::connect(address)).await;
     matches!(tried, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)
 }

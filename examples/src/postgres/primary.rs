@@ -62,7 +62,11 @@ struct Waiting {
     logged: BTreeSet<NodeId>,
     /// Ends once PostgreSQL waits at all, for certain.
     in_force: Option<JoinHandle<()>>,
+    /// The log names the standbys once one has this position. Later commits have waited for them.
+    catch_up_to: Option<u64>,
     last_seen: BTreeMap<NodeId, Instant>,
+    /// When PostgreSQL was promoted, or last started.
+    started: Instant,
 }
 
 /// Whether a holder of the role may be the primary.
@@ -109,7 +113,7 @@ impl Node {
                 }
                 self.role.confirm_stopped(state.epoch).await
             };
-            let _moved_already = timeout(self.config.lease(), given_back).await;
+            let _moved_already = timeout(self.config.lease, given_back).await;
         }
     }
 
@@ -121,7 +125,7 @@ impl Node {
             {
                 self.server.order(&format!("until {until}")).await;
             }
-            sleep(self.config.lease() / 14).await;
+            sleep(self.config.lease / 14).await;
         }
     }
 
@@ -209,7 +213,9 @@ impl Node {
             logged,
             // It has had names since it started as a standby.
             in_force: None,
+            catch_up_to: None,
             last_seen: BTreeMap::new(),
+            started: Instant::now(),
         };
         tokio::select! {
             end = self.supervise(held, waiting) => end,
@@ -419,6 +425,7 @@ impl Node {
                 log!("PostgreSQL has ended, and starts again");
                 let until = self.until(held).ok_or("the role is lost")?;
                 self.server.start(Some(until)).await?;
+                waiting.started = Instant::now();
             }
             let order = decided.orders.get(&self.me);
             if order.is_some() {
@@ -439,6 +446,7 @@ impl Node {
                     self.server.stop().await;
                     let until = self.until(held).ok_or("the role is lost")?;
                     self.server.start(Some(until)).await?;
+                    waiting.started = Instant::now();
                 }
             }
             let updated = self.update_standbys(held.epoch(), &mut waiting);
@@ -524,8 +532,12 @@ impl Node {
             synchronous,
             logged,
             in_force,
+            catch_up_to,
             last_seen,
+            started,
         } = waiting;
+        // It holds only while each tick finds that commits wait for standbys.
+        let earlier = catch_up_to.take();
         let server = self.server.inspect().await?;
         self.change(|it| it.update(&server));
         // Only checkpoints of our own PostgreSQL count: in a pause an operator may run another.
@@ -577,14 +589,22 @@ impl Node {
             return Ok(());
         }
         if logged.is_empty() && !fit.is_empty() && is_certain && has_names {
-            let position = self.server.inspect().await?.position;
+            // Under steady writes, a distant standby never has the latest position.
+            let position = earlier.unwrap_or(self.server.inspect().await?.position);
             sleep(POLL_INTERVAL).await;
             let there = self.server.standbys_at(position).await?;
             if synchronous.iter().any(|it| there.contains(&it.to_string())) {
                 self.log(epoch, logged, synchronous).await;
+            } else {
+                *catch_up_to = Some(position);
             }
         }
-        let is_here = |it: &NodeId| now - *last_seen.entry(*it).or_insert(now) < ABSENCE;
+        // A standby needs a dozen round trips to stream from a primary that has just started.
+        let is_early = now - *started < self.config.lease / 2;
+        let is_here = |it: &NodeId| {
+            now - *last_seen.entry(*it).or_insert(now) < ABSENCE
+                || is_early && alive.iter().any(|member| member.node == *it)
+        };
         let left: BTreeSet<NodeId> = synchronous.iter().copied().filter(is_here).collect();
         if left == *synchronous || left.is_empty() && is_strict {
             // An attempt to shrink the set may have ended halfway.

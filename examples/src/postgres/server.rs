@@ -5,7 +5,7 @@ use std::fs;
 use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use quorate_tokio::NodeId;
+use rustix::fs::{Access, access};
 use rustix::process::{Pid, test_kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
@@ -88,6 +89,8 @@ pub(crate) struct Server {
     was_paused: AtomicBool,
     /// When the files of the certificate were changed, as of the last reload for their sake.
     certificates: Mutex<[Option<(i64, i64)>; 3]>,
+    /// Why the last call of [`Server::can_reach`] has failed.
+    connection_error: Mutex<Option<String>>,
     /// The node stops, so PostgreSQL must not start again.
     pub(crate) is_retired: AtomicBool,
     runs: watch::Sender<bool>,
@@ -114,13 +117,14 @@ pub(crate) struct ServerStatus {
     pub(crate) checkpoint: Checkpoint,
     /// The process that receives from a primary, or tries to.
     pub(crate) receiver: Option<u32>,
-    /// It was there at the last inspection already. One that finds nothing ends within
-    /// milliseconds.
+    /// It was there at the last inspection already, and has received a message or lasted 3 s. One
+    /// that finds nothing ends within a few round trips.
     pub(crate) is_streaming: bool,
     /// Some changed settings wait for a restart.
     pub(crate) pending_restart: bool,
 }
 
+/// A receiver starts with equal times of sending and receipt, and each message sets both.
 const SERVER_STATUS: &str = "SELECT NOT r OR pg_last_wal_receive_lsn() IS NOT NULL,
   CASE WHEN r THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())
        ELSE pg_current_wal_flush_lsn() END - '0/0',
@@ -128,6 +132,8 @@ const SERVER_STATUS: &str = "SELECT NOT r OR pg_last_wal_receive_lsn() IS NOT NU
                             (SELECT timeline_id FROM pg_control_checkpoint()))
        ELSE ('x' || left(pg_walfile_name(pg_current_wal_flush_lsn()), 8))::bit(32)::int END,
   (SELECT pid FROM pg_stat_wal_receiver),
+  (SELECT last_msg_receipt_time <> last_msg_send_time OR last_msg_receipt_time + '3s' < now()
+   FROM pg_stat_wal_receiver),
   EXISTS (SELECT FROM pg_settings WHERE pending_restart),
   CASE WHEN r THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END - '0/0',
   CASE WHEN r THEN pg_is_wal_replay_paused() END,
@@ -158,6 +164,7 @@ impl Server {
             has_raised_limits: AtomicBool::new(false),
             was_paused: AtomicBool::new(false),
             certificates: Mutex::default(),
+            connection_error: Mutex::default(),
             is_retired: AtomicBool::new(false),
             runs: watch::Sender::new(false),
         }
@@ -173,6 +180,22 @@ impl Server {
         let mut name = self.config.data.file_name().unwrap_or_default().to_owned();
         name.push(format!(".{ending}"));
         self.config.data.with_file_name(name)
+    }
+
+    /// Rewinds and copies write beside the data, and the first one may come only after a failover.
+    pub(crate) fn check_parent_directory(&self) -> Result<(), Failure> {
+        let data = std::path::absolute(&self.config.data)?;
+        // The programs of PostgreSQL create missing directories.
+        let parent = data.ancestors().skip(1).find(|it| it.exists());
+        let parent = parent.ok_or("`data` has no parent directory")?;
+        let device = |path: &Path| fs::metadata(path).map(|it| it.dev());
+        // No error: a subvolume of Btrfs looks the same, and can be renamed.
+        if data.exists() && device(&data)? != device(parent)? {
+            log!("`data` seems to be a mount point, which no copy can replace: use a subdirectory");
+        }
+        let name = parent.display();
+        access(parent, Access::WRITE_OK | Access::EXEC_OK)
+            .map_err(|it| format!("{name} must be writable, to rewind or copy `data`: {it}").into())
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -487,6 +510,18 @@ impl Server {
     fn replace(&self, new: &Path) -> Result<(), Failure> {
         let (data, old) = (&self.config.data, self.beside_data("old"));
         if data.exists() {
+            // `pg_basebackup` skips symbolic links, so this node keeps those to its settings.
+            for file in fs::read_dir(data)? {
+                let file = file?;
+                let link = new.join(file.file_name());
+                if link.extension() == Some("conf".as_ref())
+                    && let Ok(target) = fs::read_link(file.path())
+                    && new.join(&target).exists()
+                {
+                    remove(&link)?;
+                    symlink(target, link)?;
+                }
+            }
             remove(&old)?;
             fs::rename(data, old)?;
         }
@@ -536,13 +571,20 @@ impl Server {
         self.has_data() && !self.is_rewound.load(Ordering::SeqCst)
     }
 
-    /// Whether another server accepts connections of this one.
+    /// Whether another server accepts connections of this one. Logs each new reason why not.
     pub(crate) async fn can_reach(&self, source: SocketAddr) -> bool {
         let mut program = Command::new(self.config.programs.join("psql"));
         program.args(["-XAtq", "-c", "SELECT 1"]);
         program.arg("-d").arg(self.address_of(Some(source), "copy"));
         let asked = succeeded(program.kill_on_drop(true));
-        matches!(timeout(QUERY_TIMEOUT, asked).await, Ok(Ok(_)))
+        let answer = timeout(QUERY_TIMEOUT, asked).await;
+        let answer = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let mut last = self.connection_error.lock().await;
+        let before = std::mem::replace(&mut *last, answer.err().map(|it| it.to_string()));
+        if let Some(error) = last.as_ref().filter(|_| *last != before) {
+            log!("cannot connect to the primary at {source}: {error}");
+        }
+        last.is_none()
     }
 
     /// Copies another server.
@@ -555,7 +597,9 @@ impl Server {
         let source = self.address_of(Some(source), "copy");
         program.arg("-D").arg(&new);
         program.args(["-X", "stream", "-c", "fast", "-d", &source]);
-        succeeded(program.kill_on_drop(true)).await?;
+        for warning in succeeded(program.kill_on_drop(true)).await?.lines() {
+            log!("pg_basebackup: {warning}");
+        }
         // Without it the copy would count as an old primary, and be replaced by another copy.
         fs::write(new.join("standby.signal"), "")?;
         self.replace(&new)
@@ -605,6 +649,7 @@ impl Server {
                 position,
                 timeline,
                 receiver,
+                receives,
                 pending,
                 replayed,
                 paused,
@@ -613,11 +658,11 @@ impl Server {
             ],
         ) = row
         else {
-            return Err("one row of nine columns was expected".into());
+            return Err("one row of ten columns was expected".into());
         };
         let receiver = receiver.parse().ok();
         let last = self.receiver.swap(receiver.unwrap_or(0), Ordering::SeqCst);
-        let is_streaming = receiver == Some(last);
+        let is_streaming = receiver == Some(last) && receives == "t";
         self.is_rewound.fetch_and(!is_streaming, Ordering::SeqCst);
         Ok(ServerStatus {
             is_complete: complete == "t",
@@ -942,11 +987,36 @@ mod tests {
         let server = Server::new(config, home, NodeId(1), "shop".into());
         server.copy_from(source).await.unwrap();
         assert!(server.has_data() && server.is_standby());
+
+        let settings = home.join("settings");
+        fs::write(&settings, "").unwrap();
+        symlink(&settings, server.file(HBA)).unwrap();
+        symlink(home, server.file("pg_wal")).unwrap();
+        server.copy_from(source).await.unwrap();
+        assert_eq!(fs::read_link(server.file(HBA)).unwrap(), settings);
+        assert!(!server.file("pg_wal").exists());
+    }
+
+    #[test]
+    fn data_needs_a_writable_parent_directory() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let home = tempfile::tempdir().unwrap();
+        let config = format!(
+            "cluster = '127.0.0.1:1'\nseeds = []\nlisten = '127.0.0.1:2'\ndata = '{}/15/main'",
+            home.path().display()
+        );
+        let config = toml::from_str(&config).unwrap();
+        let server = Server::new(config, home.path(), NodeId(1), "shop".into());
+        server.check_parent_directory().unwrap();
+        fs::set_permissions(&home, fs::Permissions::from_mode(0o500)).unwrap();
+        let is_root = rustix::process::getuid().is_root();
+        assert_eq!(server.check_parent_directory().is_ok(), is_root);
     }
 
     #[test]
     fn settings_are_replaced_atomically_with_their_link_and_permissions() {
-        use std::os::unix::fs::{PermissionsExt, symlink};
+        use std::os::unix::fs::PermissionsExt;
 
         let home = tempfile::tempdir().unwrap();
         let [file, link] = ["file", "link"].map(|name| home.path().join(name));
