@@ -30,6 +30,8 @@ use crate::table;
 
 /// How many nodes have each table.
 const COPIES: usize = 2;
+/// The first attempt to copy a table must be this fast. Writes wait for it.
+const COPY_BYTES_PER_MS: u64 = 10_000;
 /// How long one node may take to answer before another one is tried.
 const ASK: Duration = Duration::from_secs(3);
 /// The longest pause before something is tried again.
@@ -239,6 +241,7 @@ impl Database {
         };
         copy.fence(held.epoch())?;
         let mut events = self.manager.subscribe_to_events();
+        let mut bytes_per_ms = COPY_BYTES_PER_MS;
         loop {
             copy.own(Some((held.epoch(), copies.clone())));
             let mut members = self.manager.get_cluster_members().await?;
@@ -262,10 +265,20 @@ impl Database {
             copy.own(None);
             if let Some(new) = new {
                 let file = copy.bytes()?;
-                // 10 MB/s, and a moment.
-                let within = ASK + Duration::from_millis(file.len() as u64 / 10_000);
+                let within = ASK + Duration::from_millis(file.len() as u64 / bytes_per_ms);
                 let sent = self.send_copy(table.id, &file, new, within);
-                timeout(within, sent).await??;
+                let Ok(sent) = timeout(within, sent).await else {
+                    // The link may be slower than assumed.
+                    bytes_per_ms = (bytes_per_ms / 4).max(100);
+                    eprintln!(
+                        "{}: table {name}: the copy to {} is late",
+                        self.me(),
+                        new.node
+                    );
+                    continue;
+                };
+                bytes_per_ms = COPY_BYTES_PER_MS;
+                sent?;
                 next.push(new.node);
             }
             copies = self.place(table, held.epoch(), next).await?;
