@@ -226,7 +226,7 @@ pub(crate) fn identity_table(home: &Path) -> Result<IdentityTable, ConfigFileErr
     let file = home.join(CONFIG_FILE);
     let text = match std::fs::read_to_string(&file) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        Err(error) if is_absent(&file, &error) => String::new(),
         Err(error) => return Err(ConfigFileError::Unreadable { file, error }),
     };
     let stated = text.parse::<Table>().map_err(|error| error.to_string());
@@ -239,6 +239,11 @@ pub(crate) fn identity_table(home: &Path) -> Result<IdentityTable, ConfigFileErr
         }
     });
     table.map_err(|what| ConfigFileError::Malformed { file, what })
+}
+
+/// Whether there is no such file. A link without its target is an error: it may hide restrictions.
+fn is_absent(file: &Path, error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound && !file.is_symlink()
 }
 
 /// The path of a key in `value` that is one of the [`RESTRICTIONS`].
@@ -265,7 +270,7 @@ pub(crate) fn check(home: &Path, name: &Name) -> Result<(), ConfigFileError> {
 pub(crate) fn load(file: &Path, preset: Config, name: &Name) -> Result<FromFile, ConfigFileError> {
     match std::fs::read_to_string(file) {
         Ok(text) => overlay(file, &text, preset, name),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(FromFile {
+        Err(error) if is_absent(file, &error) => Ok(FromFile {
             config: preset,
             sets_address: false,
             recording: None,
@@ -579,6 +584,15 @@ mod tests {
         }
         let table = read("of_a_newer_version = 1\n[identity]\nrevoke = ['0a']");
         assert_eq!(table.expect("it is taken").revoke, ["0a"]);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn link_to_a_missing_file_is_an_error() {
+        let home = tempfile::tempdir().expect("a directory");
+        assert!(identity_table(home.path()).is_ok() && check(home.path(), &name()).is_ok());
+        std::os::unix::fs::symlink("unmounted", home.path().join(CONFIG_FILE)).expect("linked");
+        assert!(identity_table(home.path()).is_err() && check(home.path(), &name()).is_err());
     }
 
     #[test]

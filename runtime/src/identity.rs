@@ -273,6 +273,7 @@ pub(crate) fn certificates(
     bytes: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let wrong = |error| pem_error(file, "certificate", &error);
+    let bytes = &without_bom(bytes);
     // A certificate was appended to a file without a final line break. The parser would skip it.
     const JOINED: &[u8] = b"----------BEGIN";
     if bytes.windows(JOINED.len()).any(|it| it == JOINED) {
@@ -285,6 +286,12 @@ pub(crate) fn certificates(
         return Err(wrong(pem::Error::NoItemsFound));
     }
     Ok(found)
+}
+
+/// Removes the byte order marks that editors on Windows write, also those of appended files. The
+/// parser would skip the section after one.
+fn without_bom(pem: &[u8]) -> Vec<u8> {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "").into()
 }
 
 /// Drops the parser's error, because that quotes the file. A key that has lost its line breaks

@@ -80,7 +80,7 @@ impl Identity {
             return Err(pem_error(&file, "certificate", &pem::Error::NoItemsFound));
         };
         let subject = subject_of(own).map_err(|problem| IdentityError::Name { file, problem })?;
-        let key = PrivateKeyDer::from_pem_slice(key)
+        let key = PrivateKeyDer::from_pem_slice(&super::without_bom(key))
             .map_err(|error| pem_error(&directory.join(KEY_FILE), "private key", &error))?;
         let identity = Identity {
             subject,
@@ -133,6 +133,16 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} not in {text}");
         }
+    }
+
+    #[test]
+    fn byte_order_mark_hides_no_certificate_or_key() {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let params = rcgen::CertificateParams::new(["n1.test.quorate".into()]).expect("a name");
+        let certificate = params.self_signed(&key).expect("a certificate").pem();
+        let [own, key] = [certificate, key.serialize_pem()].map(|pem| format!("\u{feff}{pem}"));
+        let identity = Identity::from_pem(own.repeat(2).as_bytes(), own.as_bytes(), key.as_bytes());
+        assert_eq!(identity.expect("it is read").roots.len(), 2);
     }
 
     #[test]
