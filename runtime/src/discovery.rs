@@ -15,6 +15,7 @@ mod announcement;
 pub(crate) mod known_members;
 mod multicast;
 mod names;
+pub(crate) mod own_address;
 mod report;
 pub(crate) mod sources;
 
@@ -45,14 +46,14 @@ impl Discovery {
     }
 }
 
-/// Starts the discovery tasks. `port` is where this node listens, `known_members` the file in which
-/// it keeps the addresses of the others.
+/// Starts the discovery tasks. `port` is the one that this node advertises, `known_members` the
+/// file in which it keeps the addresses of the others.
 pub(crate) fn launch<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     discovery: Discovery,
     resolver: &Resolver,
     seed: &Seed,
-    port: u16,
+    (listens_on, port): (SocketAddr, u16),
     known_members: Option<PathBuf>,
 ) {
     let refresh = discovery.refresh;
@@ -64,6 +65,7 @@ pub(crate) fn launch<S: Runtime>(
             source: number,
             name,
             refresh,
+            listens_on,
         };
         context.tasks.spawn(lookup.run(random));
     }

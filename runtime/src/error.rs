@@ -76,8 +76,8 @@ pub enum StartError {
     },
     /// The node listens on a wildcard address and cannot determine which address to advertise.
     #[error(
-        "listening on {address} does not say where the other nodes reach this one, and no route \
-         leads out of this host: set `address` in quorate.toml, or `advertise` in the builder"
+        "listening on {address} does not say where the other nodes reach this one, and it has \
+         no usable default route: set `address` in quorate.toml, or `advertise` in the builder"
     )]
     NoAddress {
         /// The listening address.

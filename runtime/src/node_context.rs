@@ -13,6 +13,7 @@ use futures_lite::FutureExt;
 use quorate_core::balance::Viewpoint;
 use quorate_core::id::{LogIndex, NodeId, Peer as Process};
 use quorate_core::node::{Answer, Command, Refusal};
+use quorate_core::time::Time;
 use quorate_core::transport::{Config, Hello, VersionRange};
 
 use crate::access::Access;
@@ -84,6 +85,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) limiter: Arc<ConnectionLimiter>,
     /// The caller's host and the target of each connection that this node forwards.
     pub(crate) relayed: Mutex<Vec<(IpAddr, NodeId)>>,
+    /// The relays to which this node has recently shown its source address, and when.
+    pub(crate) authenticated_at: Mutex<Vec<(NodeId, Time)>>,
     pub(crate) refusals: Refusals,
 }
 
@@ -146,6 +149,7 @@ impl<S: Runtime> NodeContext<S> {
             registry: Registry::default(),
             limiter,
             relayed: Mutex::default(),
+            authenticated_at: Mutex::default(),
             refusals: Refusals::default(),
         };
         (Arc::new(context), finished)

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_channel::{Receiver, Sender};
 use quorate_core::seed::Random;
 
+use super::own_address::is_own;
 use super::report::report_addresses;
 use super::sources::{Resolver, SeedName};
 use crate::event::ClusterEvent;
@@ -34,6 +35,7 @@ pub(super) struct Lookup<S: Runtime> {
     pub(super) source: u32,
     pub(super) name: SeedName,
     pub(super) refresh: Duration,
+    pub(super) listens_on: SocketAddr,
 }
 
 impl<S: Runtime> Lookup<S> {
@@ -100,6 +102,10 @@ impl<S: Runtime> Lookup<S> {
             let (name, count) = (&self.name, found.len());
             tracing::warn!(%name, count, "a seed has more addresses than are tried");
             found.truncate(ADDRESSES_MAX);
+        }
+        // A name's only address may be a load balancer's, which every machine has.
+        if !matches!(found[..], [only] if !only.ip().is_loopback()) {
+            found.retain(|it| !is_own(self.listens_on, *it));
         }
         Ok(found)
     }

@@ -1,7 +1,7 @@
 //! Starts a node: binds its sockets, recovers the log, creates the node and spawns the driver.
 
 use std::convert::Infallible;
-use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
@@ -218,7 +218,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         spawn(runtime, writing, wal_writer_token);
         let (found, resolver) = (setup.discovery, setup.resolver);
         let found = found.on_interface_of(listens_on, address);
-        discovery::launch(&context, found, &resolver, &seed, address.port(), known);
+        let own = (listens_on, address.port());
+        discovery::launch(&context, found, &resolver, &seed, own, known);
         let http_addresses = http.addresses;
         let parts = DriverParts {
             context: context.clone(),
@@ -271,14 +272,20 @@ fn reachable(listener: SocketAddr) -> Option<SocketAddr> {
     if !listener.ip().is_unspecified() {
         return Some(listener);
     }
-    let (any, far): (SocketAddr, SocketAddr) = if listener.is_ipv4() {
-        (([0, 0, 0, 0], 0).into(), ([192, 0, 2, 1], 9).into())
-    } else {
-        let documentation = [0x2001, 0xdb8, 0, 0, 0, 0, 0, 1];
-        ((Ipv6Addr::UNSPECIFIED, 0).into(), (documentation, 9).into())
+    let source = |far: IpAddr| {
+        let socket = UdpSocket::bind((listener.ip(), 0)).ok()?;
+        socket.connect((far, 9)).ok()?;
+        let ip = socket.local_addr().ok()?.ip().to_canonical();
+        // Other hosts cannot dial `fe80::1` without the name of an interface.
+        let needs_scope = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        (!ip.is_unspecified() && !ip.is_loopback() && !needs_scope).then_some(ip)
     };
-    let socket = UdpSocket::bind(any).ok()?;
-    socket.connect(far).ok()?;
-    let ip = socket.local_addr().ok()?.ip();
-    (!ip.is_unspecified() && !ip.is_loopback()).then(|| (ip, listener.port()).into())
+    let far = Ipv4Addr::new(192, 0, 2, 1);
+    let ip = match listener {
+        SocketAddr::V4(_) => source(far.into()),
+        // The mapped address has a route only where IPv6 sockets take IPv4, too.
+        SocketAddr::V6(_) => source([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1].into())
+            .or_else(|| source(far.to_ipv6_mapped().into())),
+    };
+    Some((ip?, listener.port()).into())
 }

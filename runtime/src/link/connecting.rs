@@ -7,7 +7,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -28,9 +28,12 @@ use crate::holder::Holder;
 use crate::mailbox::{DriverEvent, Window};
 use crate::node_context::NodeContext;
 use crate::peer_refusal::PeerRefusal;
-use crate::runtime::{Runtime, Writer};
+use crate::runtime::{Reader, Runtime, Writer};
 use crate::tls::Session;
 use crate::yielding::yield_now;
+
+/// A node shows a relay its source address at most this often.
+const AUTHENTICATE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Pause after the system refused to accept (such as: no more file descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -151,8 +154,45 @@ pub(crate) async fn dial_through<S: Runtime>(
             is_solicited: false,
             relay: Some(relay),
         };
-        run_connection(context, socket, address, origin, None).await;
+        if !run_connection(context.clone(), socket, address, origin, None).await {
+            let shown = authenticate_at(&context, relay.node, relay_address);
+            let shown = context.runtime.within(limit, shown);
+            let _next_time = context.tasks.until_stopped(shown).await;
+        }
     }
+}
+
+/// Shows a relay the address from which this node connects: it forwards only from addresses that it
+/// knows, and may have dialled all connections so far. No hello follows the TLS handshake, so this
+/// replaces no connection.
+async fn authenticate_at<S: Runtime>(
+    context: &NodeContext<S>,
+    relay: NodeId,
+    address: SocketAddr,
+) -> Option<()> {
+    {
+        // Most failures mean that the target is down, and in an outage there are many.
+        let (now, recent) = (context.runtime.now(), context.authenticated_at.lock());
+        let mut recent = recent.unwrap_or_else(PoisonError::into_inner);
+        recent.retain(|(_, at)| now.since(*at) < AUTHENTICATE_INTERVAL);
+        if recent.iter().any(|(node, _)| *node == relay) {
+            return None;
+        }
+        recent.push((relay, now));
+    }
+    let mut socket = Socket::new(context, context.runtime.connect(address).await.ok()?);
+    let origin = Origin::Dialed {
+        expected: Some(relay),
+        is_solicited: false,
+        relay: None,
+    };
+    let settings = context.access.settings();
+    let handshake = introduce(context, &settings, &mut socket, origin);
+    handshake.await.ok()?;
+    socket.writer.shutdown().await.ok()?;
+    // Closing with unread bytes would reset the connection, maybe before the relay has read all.
+    while socket.reader.read(socket.read_buffer.room()).await.ok()? > 0 {}
+    Some(())
 }
 
 /// Connects, and serves the connection until it ends. Says whether the other end was a node of the

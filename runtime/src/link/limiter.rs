@@ -6,15 +6,16 @@
 //! * I1: an address from which a node was authenticated has places of its own, up to the limit per
 //!   address. Unknown addresses share `handshakes_max` places.
 //! * I2: when those are taken, a connection from another address takes a place from the address
-//!   that has most of them, until both have as many.
+//!   that has most of them, until both have as many. IPv6 networks (/64) are compared first,
+//!   because one host can use any number of their addresses.
 //! * I3: a connection that has waited for [`SILENCE_MAX`] gives way to any newer connection.
 //!
 //! With 64 places, and three addresses that hold 21 each: a connection from a fourth address ends
 //! the oldest of them and is served.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::net::IpAddr;
+use std::convert::{Infallible, identity};
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -119,24 +120,24 @@ impl ConnectionLimiter {
         if own.connections >= self.connections_per_address_max {
             return Err(PeerRefusal::TooManyOfAddress(own.connections));
         }
-        let (crowded, reason) = if own.handshakes >= self.handshakes_per_address_max {
-            let reason = PeerRefusal::TooManyHandshakesOfAddress(own.handshakes);
-            (from, reason)
-        } else if own.is_member {
-            return Ok(());
-        } else {
-            let (all, most) = counts.unknown();
-            match most {
-                Some(most) if all >= self.handshakes_max => (most, PeerRefusal::TooMany(all)),
-                Some(_) | None => return Ok(()),
-            }
+        let if_silent = |(nth, it): (&u64, &Waiting)| {
+            let is_silent = now.since(it.since) >= SILENCE_MAX;
+            is_silent.then_some(*nth)
         };
-        let mut waiting = counts.waiting.iter();
-        let oldest = waiting.find(|(_, waiting)| waiting.from == crowded);
-        let has_more = counts.addresses[&crowded].handshakes > own.handshakes + 1;
-        let gives_way = |it: &Waiting| has_more || now.since(it.since) >= SILENCE_MAX;
-        let Some(nth) = oldest.and_then(|(nth, it)| gives_way(it).then_some(*nth)) else {
-            return Err(reason);
+        let nth = if own.handshakes >= self.handshakes_per_address_max {
+            let oldest = counts.waiting.iter().find(|(_, it)| it.from == from);
+            let silent = oldest.and_then(if_silent);
+            silent.ok_or(PeerRefusal::TooManyHandshakesOfAddress(own.handshakes))?
+        } else {
+            let all = counts.unknown().count();
+            if own.is_member || all < self.handshakes_max {
+                return Ok(());
+            }
+            let silent = counts.unknown().next().and_then(if_silent);
+            silent
+                .or_else(|| counts.crowded(from, network))
+                .or_else(|| counts.crowded(from, identity))
+                .ok_or(PeerRefusal::TooMany(all))?
         };
         counts.end_waiting(nth);
         counts.rejected += 1;
@@ -185,14 +186,21 @@ impl Counts {
         })
     }
 
-    /// How many places unknown addresses take, and which address takes most.
-    fn unknown(&self) -> (usize, Option<IpAddr>) {
-        let (mut all, mut most) = (0, (0, None));
-        for (address, it) in self.addresses.iter().filter(|(_, it)| !it.is_member) {
-            all += it.handshakes;
-            most = most.max((it.handshakes, Some(*address)));
+    /// The waiting connections of unknown addresses, oldest first.
+    fn unknown(&self) -> impl Iterator<Item = (&u64, &Waiting)> {
+        let waiting = self.waiting.iter();
+        waiting.filter(|(_, it)| !self.addresses[&it.from].is_member)
+    }
+
+    /// The oldest connection of the group with most places, if it must give one to `from` (I2).
+    fn crowded(&self, from: IpAddr, group: fn(IpAddr) -> IpAddr) -> Option<u64> {
+        let mut groups = BTreeMap::new();
+        for (nth, it) in self.unknown() {
+            groups.entry(group(it.from)).or_insert((0, *nth)).0 += 1;
         }
-        (all, most.1)
+        let own = groups.get(&group(from)).map_or(0, |(places, _)| *places);
+        let (most, oldest) = groups.into_values().max()?;
+        (most > own + 1).then_some(oldest)
     }
 
     fn end_waiting(&mut self, nth: u64) {
@@ -201,6 +209,14 @@ impl Counts {
         {
             own.handshakes -= 1;
         }
+    }
+}
+
+/// The /64 of an IPv6 address. An IPv4 address stands for itself.
+fn network(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(it) => Ipv6Addr::from_bits(it.to_bits() >> 64 << 64).into(),
     }
 }
 
@@ -323,6 +339,29 @@ mod tests {
         let newer = limiter.admit(later, address(1)).expect("room");
         assert_eq!(silent.each_ref().map(is_revoked), [true, false, false]);
         assert!(!is_revoked(&newer));
+    }
+
+    #[test]
+    fn silent_connection_of_any_unknown_address_gives_way() {
+        let limiter = limiter();
+        limiter.on_authenticated(NodeId(9), address(9), false);
+        let member = admit(&limiter, 9);
+        let silent = [1, 2, 3, 4, 5].map(|last| admit(&limiter, last));
+        let later = NOW + SILENCE_MAX;
+        let newer = [6, 7].map(|last| limiter.admit(later, address(last)).expect("room"));
+        let revoked = silent.each_ref().map(is_revoked);
+        assert_eq!(revoked, [true, false, false, false, false]);
+        assert!(!is_revoked(&member) && !newer.iter().any(is_revoked));
+    }
+
+    #[test]
+    fn ipv6_network_may_take_all_places_but_makes_room_for_others() {
+        let limiter = limiter();
+        let admit = |net, host| limiter.admit(NOW, [0x2001, 0xdb8, 0, net, 0, 0, 0, host].into());
+        let crowd = [1, 2, 3, 4, 5, 6].map(|host| admit(1, host).expect("room"));
+        let other = admit(2, 1).expect("another network");
+        assert_eq!(admit(1, 7).expect_err("full"), PeerRefusal::TooMany(6));
+        assert!(is_revoked(&crowd[0]) && !is_revoked(&other));
     }
 
     #[test]

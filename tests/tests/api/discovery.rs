@@ -414,3 +414,25 @@ async fn join_waits_for_an_earlier_one_that_was_dropped() {
     let seeds = Vec::from_iter(first.local_addr());
     assert_eq!(second.join_cluster(seeds).await, Ok(()));
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn seed_name_with_another_address_of_this_node_is_not_dialled() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (own, asked) = (unused_address(), AtomicUsize::new(0));
+    let answers = move |_: &str, _| match asked.fetch_add(1, Ordering::SeqCst) {
+        0 => Ok(vec![([127, 0, 1, 1], own.port()).into()]),
+        _ => Err(io::Error::other("the test is over")),
+    };
+    let builder = test_cluster.node_at::<TokioRuntime>(([0; 4], own.port()).into(), 1, 1);
+    let builder = builder.advertise(own).discover(by_name("db:7000"));
+    let node = builder.resolver(answers).build().await.expect("a node");
+    let mut events = node.subscribe_to_events();
+    node.start().await.expect("it starts");
+    event::<TokioRuntime, _>(&mut events, "the second lookup", |it| {
+        assert!(!matches!(it, ClusterEvent::PeerRefused { .. }), "{it:?}");
+        matches!(it, ClusterEvent::SeedUnresolved { .. }).then_some(())
+    })
+    .await;
+}

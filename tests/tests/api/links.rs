@@ -265,6 +265,24 @@ async fn relay_ends_a_busy_connection_when_its_target_has_left() {
     with_timeout(&TokioRuntime::default(), "the end", ended).await;
 }
 
+/// All nodes connect from 127.0.0.1, and the relay n1 has dialled both others.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_forwards_for_members_that_connect_from_another_address() {
+    type Broken<const N: usize> = BrokenLink<TokioRuntime, N>;
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let at = |last| ([127, 0, 0, last], 0).into();
+    let one = start(cluster.node_at::<TokioRuntime>(at(2), 1, 1)).await;
+    let two = start(cluster.node_at::<Broken<0>>(at(3), 2, 1)).await;
+    let three = start(cluster.node_at::<Broken<1>>(at(4), 3, 1)).await;
+    let [second, third] = [two.local_addr(), three.local_addr()].map(|it| it.expect("it listens"));
+    let _cut = (Broken::<0>::cut(third), Broken::<1>::cut(second));
+    one.add_node(NodeId(2), second).await.expect("it is added");
+    one.add_node(NodeId(3), third).await.expect("it is added");
+    link(&two, 3, |link| link.relay == Some(NodeId(1))).await;
+}
+
 on_both_runtimes!(
     relay_forwards_the_answer_to_the_last_bytes_of_a_connection,
     latency_bandwidth_loss_and_quality_are_measured,
