@@ -105,6 +105,10 @@ impl Runtime for SmolRuntime {
         Time::ZERO + self.started.elapsed()
     }
 
+    fn entropy(&self) -> [u8; 32] {
+        quorate_runtime::tls::os_entropy()
+    }
+
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -21,6 +21,8 @@
 //! `./quorate`. The command `quorate certs new` makes them; this crate builds that command with its
 //! feature `cli`. The README has a complete program. These docs call the program that embeds a node
 //! its *host*. All calls must be made inside a tokio runtime with its I/O and time drivers enabled.
+//! A node runs its tasks on the runtime that started it, and a [`Client`] on the one that connected
+//! it, so keep that runtime running even if you call from others.
 //!
 //! # Map
 //!

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::Context;
 use std::time::Duration;
 
@@ -12,18 +13,35 @@ pub use quorate_runtime::runtime::{Reader, Runtime, Writer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 /// Quorate's [`Runtime`] on tokio.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct TokioRuntime {
     started: Instant,
+    /// The tokio runtime of the tasks. Only they hold it, so it is forgotten when they have ended.
+    home: Arc<Mutex<Weak<Handle>>>,
+}
+
+impl TokioRuntime {
+    /// The runtime of the earlier tasks, or the caller's if none is left. A caller's runtime may
+    /// end before the node does, and would take the node's tasks and their sockets with it.
+    fn home(&self) -> Arc<Handle> {
+        let mut known = self.home.lock().unwrap_or_else(PoisonError::into_inner);
+        known.upgrade().unwrap_or_else(|| {
+            let current = Arc::new(Handle::current());
+            *known = Arc::downgrade(&current);
+            current
+        })
+    }
 }
 
 impl Default for TokioRuntime {
     fn default() -> TokioRuntime {
         TokioRuntime {
             started: Instant::now(),
+            home: Arc::default(),
         }
     }
 }
@@ -84,7 +102,11 @@ impl Runtime for TokioRuntime {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        drop(tokio::spawn(task));
+        let home = self.home();
+        drop(home.clone().spawn(async move {
+            task.await;
+            drop(home);
+        }));
     }
 
     async fn sleep(&self, span: Duration) {
@@ -100,11 +122,16 @@ impl Runtime for TokioRuntime {
         Time::ZERO + self.started.elapsed()
     }
 
+    fn entropy(&self) -> [u8; 32] {
+        quorate_runtime::tls::os_entropy()
+    }
+
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        let done = tokio::task::spawn_blocking(work).await;
+        let running = self.home().spawn_blocking(work);
+        let done = running.await;
         done.map_err(|error| io::Error::other(error.to_string()))
     }
 }

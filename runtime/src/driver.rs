@@ -616,10 +616,13 @@ impl<S: Runtime> Driver<S> {
             .within(FLUSH_TIMEOUT, context.machines.until_idle())
             .await;
         parts.wal_writer.close();
-        let _late = context
-            .runtime
-            .within(FLUSH_TIMEOUT, parts.wal_writer_finished.recv())
-            .await;
+        let flushed = parts.wal_writer_finished.recv();
+        let flushed = context.runtime.within(FLUSH_TIMEOUT, flushed).await;
+        if flushed.is_none() {
+            let node = context.name.node;
+            tracing::warn!(%node, "stopped before its write-ahead log was written: the log stays \
+                locked until the disk answers");
+        }
         let _late = context
             .runtime
             .within(STOP_TIMEOUT, parts.recorder_finished.recv())

@@ -284,9 +284,15 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// it does nothing. If the future is dropped, the node may still run, or stop later: call it
     /// again to be certain.
     ///
+    /// A [`start`](Self::start) in progress may hold the addresses and the log until it returns, so
+    /// await it, too. If the disk stalls, this waits 10 s for the log, logs a warning and returns.
+    /// The log then stays locked until the write ends.
+    ///
     /// A [state on disk](crate::StateOnDisk) finishes and commits the log entry in progress; the
     /// next start applies the rest. This waits 10 s for that. If a method of the state takes
-    /// longer, do not open its files again before the state is dropped.
+    /// longer, do not open its files again before the state is dropped. After this, only
+    /// [`Replicated`](crate::Replicated) handles keep a state open, including those that you have
+    /// moved into a participant or an `answer` function.
     pub async fn shutdown(&self) {
         let Some(running) = self.running_or_stopped() else {
             return;

@@ -122,13 +122,24 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
         let found = slot.replica(|| RwLock::new(begin()));
         let Some((replica, work)) = found else {
-            return Err(Error::OtherType { name });
+            return Err(match slot.is_closed() {
+                true => self.stop_reason(),
+                false => Error::OtherType { name },
+            });
         };
         if let Some(work) = work {
             let is_on_disk = storage.on_disk.is_some();
             slot.is_on_disk.store(is_on_disk, Ordering::Relaxed);
             let task = Task::new(slot.clone(), replica.clone(), storage);
-            context.spawn_vital("a replicated state", task.run(work, context.clone()));
+            let (token, ended) = async_channel::bounded(1);
+            if is_on_disk {
+                let _only_once = slot.task_ended.set(ended);
+            }
+            let running = task.run(work, context.clone());
+            context.spawn_vital("a replicated state", async move {
+                running.await;
+                drop(token);
+            });
         }
         Ok(Replicated {
             manager: self.clone(),

@@ -111,17 +111,10 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = io::Result<T>> + Send;
 
-    /// Returns seed bytes that differ at each start. They randomise timers and choices and are not
-    /// used for security, so the standard library's hash keys are enough. Those come from the
-    /// operating system, or from the simulation.
+    /// Returns random bytes for seeds and ids. The default uses the standard library's hash keys,
+    /// which a simulation controls. A real runtime should return `tls::os_entropy()`.
     fn entropy(&self) -> [u8; 32] {
-        let mut bytes = [0; 32];
-        for (number, chunk) in bytes.chunks_exact_mut(8).enumerate() {
-            let mut hasher = RandomState::new().build_hasher();
-            hasher.write_usize(number);
-            chunk.copy_from_slice(&hasher.finish().to_le_bytes());
-        }
-        bytes
+        hash_key_entropy()
     }
 
     /// Completes at `at`, at once if that is past. Dropping the future cancels the timer.
@@ -149,6 +142,17 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
             future::or(work, timer).await
         }
     }
+}
+
+/// Random bytes from the standard library's hash keys.
+pub(crate) fn hash_key_entropy() -> [u8; 32] {
+    let mut bytes = [0; 32];
+    for (number, chunk) in bytes.chunks_exact_mut(8).enumerate() {
+        let mut hasher = RandomState::new().build_hasher();
+        hasher.write_usize(number);
+        chunk.copy_from_slice(&hasher.finish().to_le_bytes());
+    }
+    bytes
 }
 
 /// The clock, for callers outside the tasks.

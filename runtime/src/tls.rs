@@ -32,6 +32,7 @@ pub use self::write_buffer::WriteBuffer;
 use crate::config::{self, FileRules};
 use crate::holder::Holder;
 use crate::identity::{Identity, Source};
+use crate::runtime::hash_key_entropy;
 
 /// Room one record needs beyond its plain text: header, content type, tag, and some to spare.
 const RECORD_OVERHEAD: usize = 64;
@@ -94,6 +95,15 @@ enum WriteOp<'a> {
 #[allow(deprecated)] // It has no post-quantum key exchange: docs/decisions/001.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Returns fresh random bytes from the operating system. Hash keys are drawn once for each thread,
+/// so processes that are forked or restored from one memory snapshot would choose the same ids.
+#[must_use]
+pub fn os_entropy() -> [u8; 32] {
+    let mut bytes = [0; 32];
+    let filled = provider().secure_random.fill(&mut bytes);
+    filled.map_or_else(|_| hash_key_entropy(), |()| bytes)
 }
 
 /// Checks that key and certificate belong together and that the own authorities vouch for them, in

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_core::control::{self, MachineCommand, MachineOperation};
+use quorate_core::control::{self, MachineCommand, MachineOperation, Refused};
 use quorate_core::id::{ClientId, MachineName, RequestId};
 use quorate_core::node::{Answer, Command, MachineWork, Refusal};
+use quorate_core::payload::Payload;
 use quorate_core::replicated::Checksum;
 use quorate_core::replicated::kept_apart;
 
@@ -17,6 +18,8 @@ use super::slot::{ReadWaiter, Slot, Slots, Work};
 /// Entries of one machine that a node proposes at a time. More of them spread concurrent callers
 /// over more entries, each of which costs as much as one with all of them.
 const ENTRIES_IN_FLIGHT: usize = 2;
+/// Bytes of commands that fit an entry under the lowest `transport.message_bytes_max`.
+const ALWAYS_FITS_BYTES: usize = 16 << 10;
 
 /// What a state machine and its callers ask of the driver.
 pub(crate) enum Call {
@@ -35,8 +38,8 @@ pub(crate) enum Call {
 
 /// Who waits for an answer of the node.
 pub(crate) enum MachineWaiter {
-    /// The callers of an entry that gathered.
-    Gathered(Arc<Slot>, Vec<CommandWaiter>),
+    /// The callers of an entry that gathered, and their commands.
+    Gathered(Arc<Slot>, Payload, Vec<CommandWaiter>),
     Alone(Arc<Slot>, CommandWaiter),
     Reads(Arc<Slot>, Vec<ReadWaiter>),
     Nobody,
@@ -48,6 +51,10 @@ struct MachineState {
     /// For its task, from this round.
     work: Vec<Work>,
     entries_in_flight: usize,
+    /// The commands of the entry that was proposed last.
+    last_bytes: usize,
+    /// The most that the leader is known to take. Its limit may be lower than this node's.
+    fits_bytes: usize,
     /// A confirmation of reads is on its way: later reads wait for the next one.
     is_confirming: bool,
 }
@@ -140,12 +147,16 @@ impl Machines {
     pub(crate) fn next(&mut self) -> Option<(Command, MachineWaiter)> {
         while let Some(slot) = self.served.last().cloned() {
             let driven = self.of(&slot);
-            if driven.entries_in_flight < ENTRIES_IN_FLIGHT
+            // The next entry would overtake one that is refused and retried.
+            let may_be_refused = driven.last_bytes > driven.fits_bytes;
+            if driven.entries_in_flight < if may_be_refused { 1 } else { ENTRIES_IN_FLIGHT }
                 && let Some(commands) = slot.next_commands()
             {
                 driven.entries_in_flight += 1;
-                let command = command(&slot, MachineOperation::Apply(commands.data.into()));
-                let asked = MachineWaiter::Gathered(slot, commands.waiters);
+                driven.last_bytes = commands.data.len();
+                let data = Payload::from(commands.data);
+                let command = command(&slot, MachineOperation::Apply(data.clone()));
+                let asked = MachineWaiter::Gathered(slot, data, commands.waiters);
                 return Some((propose(None, command), asked));
             }
             if !driven.is_confirming {
@@ -170,9 +181,19 @@ impl Machines {
     /// The node has answered. Its task passes the answer on, behind the work of the log so far.
     pub(crate) fn answered(&mut self, asked: MachineWaiter, answer: Result<Answer, Refusal>) {
         let (slot, work) = match asked {
-            MachineWaiter::Gathered(slot, waiters) => {
-                self.of(&slot).entries_in_flight -= 1;
+            MachineWaiter::Gathered(slot, data, waiters) => {
                 self.served.push(slot.clone());
+                let driven = self.of(&slot);
+                driven.entries_in_flight -= 1;
+                if let Ok(Answer::Applied { outcome, .. }) = &answer {
+                    if outcome.is_ok() {
+                        driven.fits_bytes = driven.fits_bytes.max(data.len());
+                    } else if *outcome == Err(Refused::OutOfBounds) && waiters.len() > 1 {
+                        // No leader has appended it: otherwise the answer is `Unknown`.
+                        driven.fits_bytes = ALWAYS_FITS_BYTES;
+                        return slot.retry_in_halves(&data, waiters);
+                    }
+                }
                 (slot, Work::Decided { answer, waiters })
             }
             MachineWaiter::Alone(slot, waiter) => {
@@ -215,6 +236,8 @@ impl MachineState {
             slot,
             work: Vec::new(),
             entries_in_flight: 0,
+            last_bytes: 0,
+            fits_bytes: ALWAYS_FITS_BYTES,
             is_confirming: false,
         }
     }
@@ -239,7 +262,6 @@ mod tests {
 
     use futures_channel::oneshot;
     use quorate_core::id::LogIndex;
-    use quorate_core::payload::Payload;
     use quorate_core::replicated::{Entry, Replica, StateMachine, push_part};
     use quorate_core::wire::codec;
 

@@ -105,8 +105,8 @@ impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
 
     /// Sends a query that a host answers with the function passed to
     /// [`Replicated::answer`](super::Replicated::answer). The state that it reads includes
-    /// everything acknowledged before this call. The host may take up to 4 s to answer. Dropping
-    /// the future changes nothing.
+    /// everything acknowledged before this call. The answer must arrive within 4 s, its transfer
+    /// included, so keep it small on a slow link. Dropping the future changes nothing.
     ///
     /// # Errors
     /// [`Error`]; it is safe to retry. The client needs the right `read`. An answer that exceeds

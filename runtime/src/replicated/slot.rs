@@ -6,11 +6,12 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::fs::File;
 use std::io::Read;
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -103,8 +104,11 @@ pub(crate) struct Slot {
     queue: Sender<Vec<Work>>,
     /// Until the host asks for the machine.
     work: Mutex<Option<Queue>>,
-    /// The replica, once the host has asked for it.
-    replica: OnceLock<Arc<dyn Any + Send + Sync>>,
+    /// The replica, once the host has asked for it. Only its task and the host's handles own it, so
+    /// that a stopped node does not keep the host's files open.
+    replica: OnceLock<Weak<dyn Any + Send + Sync>>,
+    /// Closes when the task of a state on disk has ended.
+    pub(super) task_ended: OnceLock<Receiver<Infallible>>,
     waiting: Mutex<Waiting>,
     applied: AtomicU64,
     /// Bytes of commands in the queue.
@@ -209,6 +213,7 @@ impl Slot {
             queue,
             work: Mutex::new(Some(work)),
             replica: OnceLock::new(),
+            task_ended: OnceLock::new(),
             waiting: Mutex::default(),
             applied: AtomicU64::new(0),
             unapplied: AtomicUsize::new(0),
@@ -226,16 +231,17 @@ impl Slot {
     }
 
     /// The replica that the host uses, made by the first call; with the work for it, if this was
-    /// that call. `None` if the machine has another type.
+    /// that call. `None` if the machine has another type, or was dropped after the node stopped.
     pub(super) fn replica<M: StateMachine>(
         &self,
         make: impl FnOnce() -> RwLock<Replica<M>>,
     ) -> Option<(SharedReplica<M>, Option<Queue>)> {
+        let mut made = None;
         let replica = self.replica.get_or_init(|| {
             let _first_type_counts = self.are_commands.set(are_commands::<Shallow<M::Command>>);
-            Arc::new(make())
+            Arc::<RwLock<Replica<M>>>::downgrade(made.insert(Arc::new(make())))
         });
-        let replica = replica.clone().downcast().ok()?;
+        let replica = replica.upgrade()?.downcast().ok()?;
         Some((replica, lock(&self.work).take()))
     }
 
@@ -295,6 +301,11 @@ impl Slot {
     /// The commands of the next entry.
     pub(super) fn next_commands(&self) -> Option<Commands> {
         lock(&self.waiting).commands.next()
+    }
+
+    /// Puts the commands of a refused entry back, as two entries.
+    pub(super) fn retry_in_halves(&self, data: &[u8], waiters: Vec<CommandWaiter>) {
+        lock(&self.waiting).commands.retry_in_halves(data, waiters);
     }
 
     /// All reads that have come so far.
@@ -417,11 +428,15 @@ impl Slots {
         self.all().iter().for_each(|slot| slot.close());
     }
 
-    /// Waits until no task works on a state on disk. After [`close`](Self::close), none begins
-    /// again.
+    /// Waits until no task or reader uses a state on disk. Call [`close`](Self::close) first.
     pub(crate) async fn until_idle(&self) {
         for slot in self.all() {
-            drop(slot.turn_to_read().await);
+            if let Some(task_ended) = slot.task_ended.get() {
+                let _closed = task_ended.recv().await;
+                // An answer to a client may still run on a blocking thread.
+                slot.turns.take().await;
+                slot.turns.give_back();
+            }
         }
     }
 }

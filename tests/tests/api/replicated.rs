@@ -1319,6 +1319,37 @@ async fn batches_and_backups_fit_small_transport_limits() {
     assert!(backup.expect("its parts fit").snapshot.meta().len > 90_000);
 }
 
+#[tokio::test]
+async fn follower_splits_batches_that_exceed_the_limit_of_the_leader_and_keeps_their_order() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let one = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
+        config.transport.message_bytes_max = 64 << 10;
+        config.transport.credit_bytes = 64 << 10;
+    });
+    let one = one.build().await.expect("a node");
+    one.start().await.expect("it starts");
+    // Once a proposal has been forwarded again, its refusal is not certain.
+    let two = test_cluster.node::<TokioRuntime>(2, 1);
+    let two = two.configure(|config| config.control.forward_interval = Duration::from_secs(5));
+    let two = two.build().await.expect("a node");
+    two.start().await.expect("it starts");
+    let seeds = vec![one.local_addr().expect("it listens")];
+    two.join_cluster(seeds).await.expect("a member answered");
+    let _state = one.replicated::<Tally<String>>("c").await;
+    let state = two.replicated::<Tally<String>>("c").await;
+    let state = state.expect("it runs");
+    assert_eq!(state.apply(String::new()).await, Ok(1));
+
+    // A full batch, and a short one that could overtake it.
+    let replies = all_of((0..1060).map(|_| state.apply("x".repeat(1000)))).await;
+    for (reply, nth) in replies.into_iter().zip(2..) {
+        assert_eq!(reply, Ok(nth));
+    }
+    let too_large = state.apply("x".repeat(100_000)).await;
+    assert_eq!(too_large, Err(Error::NotDecided(Refused::OutOfBounds)));
+}
+
 async fn operator(cluster: &TestCluster, node: &TokioNode) -> Client<TokioRuntime> {
     let names = [format!("operator-anna.{CLUSTER}.quorate")];
     let identity = cluster.authority.certificates_for(&names).identity();
@@ -1921,4 +1952,63 @@ async fn calls_without_a_timeout_end_on_a_node_that_has_left() {
     two.leave().await.expect("it leaves");
     let calls = async { tokio::join!(state.apply(1), state.read(|_| ())) };
     let _either_outcome = with_timeout(&runtime, "the answers", calls).await;
+}
+
+#[test]
+fn state_keeps_applying_after_the_runtime_that_opened_it_ends() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let runtime = || tokio::runtime::Runtime::new().expect("a runtime");
+    let node = runtime().block_on(cluster.node::<TokioRuntime>(1, 1).build());
+    let (node, lasting) = (node.expect("a node"), runtime());
+    lasting.block_on(node.start()).expect("it starts");
+    lasting.block_on(leader(&node));
+    let state = runtime().block_on(node.replicated::<Tally<u8>>("c"));
+    let applied = lasting.block_on(state.expect("it runs").apply(7));
+    assert_eq!(applied.err(), None);
+}
+
+#[test]
+fn remote_state_works_from_successive_runtimes() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let runtime = || tokio::runtime::Runtime::new().expect("a runtime");
+    let lasting = runtime();
+    let node = lasting.block_on(cluster.started::<TokioRuntime>(1, 1));
+    let _state = lasting.block_on(node.replicated::<Tally<u8>>("c"));
+    let remote = runtime().block_on(remote::<_, Tally<u8>>(&cluster, &node));
+    assert_eq!(runtime().block_on(remote.apply(7)).err(), None);
+}
+
+#[tokio::test]
+async fn shutdown_drops_a_state_on_disk_that_the_host_does_not_hold() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let (begun, has_begun) = async_channel::unbounded();
+    let (open, gate) = async_channel::bounded(1);
+    let (commits, committed) = async_channel::unbounded();
+    let gated = Gated {
+        begun,
+        gate,
+        count: 0,
+        commits,
+    };
+    let state = node.replicated_on_disk("gated", gated).await;
+    let state = state.expect("it runs");
+    leader(&node).await;
+    let mut applied = Box::pin(async move { state.apply(()).await });
+    assert_eq!(poll_once(&mut applied).await, None);
+    let begun = with_timeout(&TokioRuntime::default(), "the command", has_begun.recv()).await;
+    begun.expect("the state lives");
+    drop(applied);
+    let slow_command = async {
+        while node.status().await.is_ok() {}
+        // The command takes longer than the node waits for its other tasks.
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(3)).await;
+        drop(open);
+    };
+    tokio::join!(node.shutdown(), slow_command);
+    assert!(committed.is_closed(), "the state is still open");
 }

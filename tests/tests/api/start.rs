@@ -838,3 +838,24 @@ async fn transaction_during_the_start_finds_its_own_node() {
     };
     assert!(matches!(why, Abort::Refused { .. }), "{why}");
 }
+
+#[tokio::test]
+async fn shutdown_warns_when_it_gives_up_on_a_stalled_disk() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let disk = FaultyDisk::default();
+    let node = TestCluster::new(directory.path()).node(1, 1);
+    let node = node.disk(Box::new(disk.clone())).build().await;
+    let node: ClusterNetworkManager = node.expect("a node");
+    node.start().await.expect("it starts");
+    leader(&node).await;
+    disk.is_stuck.store(true, Ordering::SeqCst);
+    assert!(poll_once(node.propose(Command::Barrier)).await.is_none());
+    node.status().await.expect("it runs");
+    let path = directory.path().join("messages");
+    let log = tracing_subscriber::fmt().with_writer(fs::File::create(&path).expect("a file"));
+    let _on_this_thread = tracing_subscriber::util::SubscriberInitExt::set_default(log.finish());
+    tokio::time::pause();
+    node.shutdown().await;
+    let log = fs::read_to_string(path).expect("it exists");
+    assert!(log.contains("stopped before its write-ahead log"), "{log}");
+}

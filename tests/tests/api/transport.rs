@@ -883,3 +883,13 @@ async fn small_writes_and_reads_of_a_stream_yield_now_and_then() {
     }
     assert_eq!(yields, [1, 1]);
 }
+
+#[test]
+fn connection_outlives_the_runtime_of_the_send_that_dialled_it() {
+    let runtime = || tokio::runtime::Runtime::new().expect("a runtime");
+    let lasting = runtime();
+    let pair = lasting.block_on(Pair::<TokioRuntime, TokioRuntime>::new());
+    let send = || pair.send(MessagePriority::Normal, vec![7]);
+    assert_eq!(runtime().block_on(send()), Ok(()));
+    assert_eq!(lasting.block_on(send()), Ok(()));
+}

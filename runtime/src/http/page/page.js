@@ -233,10 +233,14 @@ function draw() {
   drawEvents();
 }
 
+// A number would round a node id above 2^53, so its digits are kept, if the browser provides them.
+const exact = (_key, value, context) =>
+  typeof value === "number" && value > Number.MAX_SAFE_INTEGER ? context?.source ?? value : value;
+
 async function follow() {
   try {
     const answer = await fetch("cluster", { signal: AbortSignal.timeout(3000) });
-    const told = await answer.json();
+    const told = JSON.parse(await answer.text(), exact);
     if (!answer.ok) throw new Error(told.reason);
     cluster = told;
     draw();
