@@ -310,6 +310,18 @@ fn transfer_times_out_on_a_tick() {
 }
 
 #[test]
+fn distant_transfer_target_has_an_election_timeout_after_timeout_now() {
+    let mut raft = leading();
+    do_step(&mut raft, 1000, Input::PeerUp { node: n(2) });
+    do_step(&mut raft, 1000, Input::Transfer { to: Some(n(2)) });
+    receive(&mut raft, 1160, 2, append_reply(1, 2, matched(1)));
+    receive(&mut raft, 1200, 3, append_reply(1, 2, matched(1)));
+    let over = Output::Transferred(Err(TransferRefused::TimedOut));
+    assert!(!do_step(&mut raft, 1459, Input::Tick).contains(&over));
+    assert!(do_step(&mut raft, 1460, Input::Tick).contains(&over));
+}
+
+#[test]
 fn reconnected_transfer_target_gets_timeout_now_after_it_acknowledges_again() {
     let mut raft = leading();
     do_step(&mut raft, 1000, Input::PeerUp { node: n(2) });
