@@ -137,7 +137,7 @@ impl SessionCommand {
     /// A larger entry would wait for an empty backlog, which steady writes never leave.
     pub(crate) fn shorten(&mut self, bytes_max: usize) {
         fn shorten<T: Serialize>(buckets: &mut Vec<T>, bytes_max: usize) {
-            while buckets.len() > 1 && codec::to_vec(buckets).len() + ENTRY_MARGIN > bytes_max {
+            while buckets.len() > 1 && codec::encoded_len(buckets) + ENTRY_MARGIN > bytes_max {
                 buckets.truncate(buckets.len() / 2);
             }
         }

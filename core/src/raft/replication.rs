@@ -72,8 +72,9 @@ pub(super) struct LeaderState {
     pub(super) stalled_at: Option<LogIndex>,
     /// A recent entry, which shows whose disks work, and until when it counts as recent.
     pub(super) disk_test: (LogIndex, Time),
-    /// The commit index at two times, `election_timeout_min` apart, and when to note it next.
-    past_commits: ([Option<LogIndex>; 2], Time),
+    /// The last two samples of the commit index, `election_timeout_min` apart, oldest first.
+    commit_samples: [Option<LogIndex>; 2],
+    next_commit_sample: Time,
     pub(super) lease: Lease,
     pub(super) heartbeat: Timer,
     /// Heartbeats so far.
@@ -85,8 +86,7 @@ impl LeaderState {
     /// Whether a follower holds what was committed one or two minimal election timeouts ago. Under
     /// steady writes, one that is farther away than the majority never reaches `commit` itself.
     pub(super) fn keeps_pace(&self, follower: &Progress, commit: LogIndex) -> bool {
-        let ([older, _], _) = self.past_commits;
-        follower.matched >= older.unwrap_or(commit)
+        follower.matched >= self.commit_samples[0].unwrap_or(commit)
     }
 
     /// The highest value that a majority has reached, where the leader `me` has the value `own`.
@@ -249,9 +249,9 @@ impl Raft {
         let RaftState::Leader(state) = &mut self.state else {
             return;
         };
-        let ([_, newer], due) = state.past_commits;
-        if now >= due {
-            state.past_commits = ([newer, commit], now + self.config.election_timeout_min);
+        if now >= state.next_commit_sample {
+            state.commit_samples = [state.commit_samples[1], commit];
+            state.next_commit_sample = now + self.config.election_timeout_min;
         }
         if state.heartbeat.fire(now) {
             state.read_check.stop();

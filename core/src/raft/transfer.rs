@@ -145,7 +145,7 @@ impl Raft {
             && state.followers.get(&transfer.to).is_some_and(is_ready)
         {
             transfer.is_timeout_now_sent = true;
-            // Its campaign deposes this leader in any case, and fails if the log grows before it.
+            // The target's campaign deposes this leader, and fails if the log grows meanwhile.
             transfer.give_up_at = now + self.config.election_timeout_max;
             state.lease.end();
             let to = transfer.to;
@@ -208,9 +208,9 @@ impl Raft {
                     self.may_take_over(*node) && it.is_reachable(now, timeout)
                 });
                 let best = candidates.max_by_key(|(node, it)| {
-                    let is_current = (it.matched >= self.commit, state.keeps_pace(it, self.commit));
+                    let recency = (it.matched >= self.commit, state.keeps_pace(it, self.commit));
                     let failures = Reverse(it.transfers_timed_out);
-                    (is_current, failures, it.matched, Reverse(*node))
+                    (recency, failures, it.matched, Reverse(*node))
                 });
                 best.map(|(node, _)| node)
                     .ok_or(TransferRefused::NoReachableVoter)
