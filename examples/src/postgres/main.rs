@@ -5,6 +5,8 @@
 //! `docs/postgres.md` leads from three empty machines to a cluster.
 
 #![warn(clippy::print_stderr)]
+// On other systems the program refuses to run, so it has no tests there.
+#![cfg(any(target_os = "linux", not(test)))]
 
 /// Like `eprintln!`, but does not panic: a full disk or a closed pipe must not stop a primary.
 macro_rules! log {
@@ -99,6 +101,9 @@ fn main() -> ExitCode {
 }
 
 fn execute(Arguments { home, command }: Arguments) -> Result<(), Failure> {
+    if !cfg!(target_os = "linux") {
+        return Err("this program needs Linux".into());
+    }
     if let Command::Watchdog { until, program } = command {
         return Ok(watchdog::run(until, &program)?);
     }

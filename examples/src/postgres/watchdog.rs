@@ -17,7 +17,7 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions};
-use rustix::process::{getpid, kill_process, set_child_subreaper, wait};
+use rustix::process::{getpid, kill_process, wait};
 use rustix::time::{ClockId, clock_gettime};
 
 enum Event {
@@ -30,7 +30,11 @@ enum Event {
 
 /// Nanoseconds since the machine started, the same for all processes.
 pub(crate) fn clock() -> u64 {
+    #[cfg(target_os = "linux")]
     let now = clock_gettime(ClockId::Boottime);
+    // Only so that the workspace compiles: the program refuses to run there.
+    #[cfg(not(target_os = "linux"))]
+    let now = clock_gettime(ClockId::Monotonic);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
     seconds * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
 }
@@ -38,7 +42,8 @@ pub(crate) fn clock() -> u64 {
 /// Runs PostgreSQL until it has ended, the last of its processes included.
 pub(crate) fn run(mut until: u64, program: &[String]) -> io::Result<()> {
     // Processes whose postmaster has ended become children of this one.
-    set_child_subreaper(Some(getpid()))?;
+    #[cfg(target_os = "linux")]
+    rustix::process::set_child_subreaper(Some(getpid()))?;
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "QUIT"]).args(program);
     let postmaster = Pid::from_child(&command.stdin(Stdio::null()).spawn()?);
