@@ -117,6 +117,9 @@ async fn serve<S: Runtime>(
                 due = context.runtime.now() + random.span(interval / 2, interval * 3 / 2);
                 dials = Dials::default();
             }
+            // Windows reports a datagram that exceeds the buffer as the error `WSAEMSGSIZE`.
+            Some(Woken::Datagram(Err(error)))
+                if cfg!(windows) && error.raw_os_error() == Some(10040) => {}
             Some(Woken::Datagram(received)) => {
                 let (length, from) = received?;
                 let theirs = Announcement::decode(&buffer[..length]);
@@ -164,8 +167,8 @@ fn open(settings: &Multicast) -> io::Result<UdpSocket> {
     #[cfg(unix)]
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
-    // Bound to the group where the system can do that: then nothing else arrives.
-    let bound = if cfg!(unix) {
+    // Bound to the group, it receives nothing else. But macOS cannot send from such a socket.
+    let bound = if cfg!(target_os = "linux") {
         *group.ip()
     } else {
         Ipv4Addr::UNSPECIFIED
