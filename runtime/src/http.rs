@@ -179,9 +179,8 @@ async fn accept<S: Runtime, F: Future<Output = ()> + Send + 'static>(
 ) {
     // Dropping a token ends its connection.
     let mut tokens: VecDeque<Sender<Infallible>> = VecDeque::new();
-    while !context.tasks.is_stopping() {
-        let accepted = context.runtime.accept(listener);
-        let stream = match context.tasks.until_stopped(accepted).await {
+    loop {
+        let stream = match context.tasks.accept(listener).await {
             None => return,
             Some(Ok((stream, _))) => stream,
             Some(Err(error)) => {

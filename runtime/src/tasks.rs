@@ -2,6 +2,8 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use event_listener::Event;
 use futures_lite::future::or;
 
 use crate::runtime::Runtime;
+use crate::yielding::yield_now;
 
 /// Starts the tasks of one node, and ends them.
 pub(crate) struct Tasks<S> {
@@ -79,6 +82,25 @@ impl<S: Runtime> Tasks<S> {
     /// Sleeps. Returns false if the node stops first.
     pub(crate) async fn pause(&self, span: Duration) -> bool {
         self.until_stopped(self.runtime.sleep(span)).await.is_some()
+    }
+
+    /// Accepts the next connection. Returns `None` if the node stops first.
+    ///
+    /// BSD and macOS report an error for each connection that was reset while it was queued. This
+    /// skips them: if the caller paused for each, a few resets would block all other connections.
+    pub(crate) async fn accept(
+        &self,
+        listener: &S::Listener,
+    ) -> Option<io::Result<(S::Stream, SocketAddr)>> {
+        let resets = [ErrorKind::ConnectionAborted, ErrorKind::ConnectionReset];
+        while !self.is_stopping() {
+            match self.until_stopped(self.runtime.accept(listener)).await? {
+                Err(error) if resets.contains(&error.kind()) => {}
+                accepted => return Some(accepted),
+            }
+            yield_now::<S>().await;
+        }
+        None
     }
 
     fn token(&self) -> MutexGuard<'_, Option<Sender<Infallible>>> {

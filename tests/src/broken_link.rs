@@ -1,12 +1,13 @@
 //! A runtime whose connections to chosen addresses fail or are slow. Two nodes that each run on
 //! their own instance have a broken or slow link between them, while their other links work.
-//! A test can also advance its clock.
+//! A test can also advance its clock, and make `accept` fail.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +21,13 @@ static LINKS: [Mutex<BTreeMap<SocketAddr, Option<Duration>>>; 2] =
 
 thread_local! {
     static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static ABORTS: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Each listener that [`BrokenLink`] opens on this thread first reports `count` connections that
+/// were reset while they were queued, as BSD does.
+pub fn abort_accepts(count: u32) {
+    ABORTS.set(count);
 }
 
 /// Advances the clock of [`BrokenLink`] on this thread, as if it had worked for so long.
@@ -96,7 +104,8 @@ impl<S: Runtime> Reader for DelayedReader<S> {
 }
 
 impl<S: Runtime, const N: usize> Runtime for BrokenLink<S, N> {
-    type Listener = S::Listener;
+    /// With the number of accepts that still fail.
+    type Listener = (S::Listener, AtomicU32);
     type Stream = (S::Stream, Duration);
     type Reader = DelayedReader<S>;
     type Writer = S::Writer;
@@ -111,15 +120,20 @@ impl<S: Runtime, const N: usize> Runtime for BrokenLink<S, N> {
         Ok((self.0.connect(address).await?, delay))
     }
 
-    fn listen(&self, address: SocketAddr) -> impl Future<Output = io::Result<S::Listener>> + Send {
-        self.0.listen(address)
+    async fn listen(&self, address: SocketAddr) -> io::Result<Self::Listener> {
+        Ok((self.0.listen(address).await?, ABORTS.get().into()))
     }
 
-    fn local_addr(&self, listener: &S::Listener) -> io::Result<SocketAddr> {
+    fn local_addr(&self, (listener, _): &Self::Listener) -> io::Result<SocketAddr> {
         self.0.local_addr(listener)
     }
 
-    async fn accept(&self, listener: &S::Listener) -> io::Result<(Self::Stream, SocketAddr)> {
+    async fn accept(&self, listener: &Self::Listener) -> io::Result<(Self::Stream, SocketAddr)> {
+        let (listener, aborts) = listener;
+        if aborts.load(Relaxed) > 0 {
+            aborts.fetch_sub(1, Relaxed);
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
         let (stream, address) = self.0.accept(listener).await?;
         Ok(((stream, Duration::ZERO), address))
     }

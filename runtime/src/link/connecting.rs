@@ -44,9 +44,8 @@ const FORGET_FACTOR: u32 = 100;
 /// Accepts connections until the node stops.
 pub(crate) async fn accept<S: Runtime>(context: Arc<NodeContext<S>>, listener: S::Listener) {
     let mut is_failing = false;
-    while !context.tasks.is_stopping() {
-        let accepted = context.runtime.accept(&listener);
-        match context.tasks.until_stopped(accepted).await {
+    loop {
+        match context.tasks.accept(&listener).await {
             None => return,
             Some(Ok((stream, address))) => {
                 is_failing = false;

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    Builder, ClusterEvent, ClusterNetworkManager, LinkHealth, LinkState, MessagePriority, NodeId,
-    control,
+    Builder, ClusterEvent, ClusterNetworkManager, HttpConfig, LinkHealth, LinkState,
+    MessagePriority, NodeId, control,
 };
-use quorate_tests::broken_link::BrokenLink;
+use quorate_tests::broken_link::{BrokenLink, abort_accepts};
 use quorate_tests::cluster::{TIMEOUT, TestCluster, event, members, wait_for_status, with_timeout};
+use quorate_tests::http::get;
 use quorate_tokio::TokioRuntime;
 
 async fn start<S: Runtime>(builder: Builder<S>) -> ClusterNetworkManager<S> {
@@ -289,3 +290,22 @@ on_both_runtimes!(
     node_without_a_link_to_the_leader_is_served_through_another,
     host_traffic_uses_a_faster_relay_until_it_stops,
 );
+
+/// A pause of 100 ms after each reset would take 1000 s.
+#[tokio::test]
+async fn connections_reset_before_accept_do_not_delay_others() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let builder = test_cluster.node::<BrokenLink<TokioRuntime, 0>>(1, 1);
+    abort_accepts(10_000);
+    let node = start(builder.http(HttpConfig::at(([127, 0, 0, 1], 0).into()))).await;
+    abort_accepts(0);
+    let at = node.http_addr().expect("it has one");
+    assert_eq!(get::<TokioRuntime>(at, "/nowhere").await.0, 404);
+    let other = test_cluster.started::<TokioRuntime>(2, 1).await;
+    let joined = other.join_cluster(vec![node.local_addr().expect("it listens")]);
+    let joined = with_timeout(&TokioRuntime::default(), "an answer", joined).await;
+    joined.expect("let in");
+    other.shutdown().await;
+    node.shutdown().await;
+}
