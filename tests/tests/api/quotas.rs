@@ -1,6 +1,6 @@
 //! Peers with a valid certificate that try to make a node keep memory, wait or work for them.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -11,9 +11,9 @@ use quorate_tests::untrusted_client::UntrustedClient;
 use quorate_tokio::core::time::Time;
 use quorate_tokio::core::transport::{Link, Outgoing, Output, Session};
 use quorate_tokio::runtime::TokioRuntime;
-use quorate_tokio::{ClusterNetworkManager, Config, Error, MessagePriority, NodeId};
+use quorate_tokio::{Config, Error, MessagePriority, NodeId};
 
-use crate::refusals::{ProtectedNode, connect_silently, join_of, link_of, link_with, transmit};
+use crate::refusals::{ProtectedNode, join_of, link_with, transmit};
 
 /// The type of an acknowledgement, in the second byte of a frame.
 const ACK: u8 = 6;
@@ -260,8 +260,12 @@ async fn connection_ends_when_its_socket_makes_no_progress() {
     wait_for_status(node, |_| (connections() == 0).then_some(())).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_has_not_joined_gets_no_relay() {
+    use crate::refusals::{connect_silently, link_of};
+    use quorate_tokio::ClusterNetworkManager;
+    use std::io::{Read, Write};
     const FROM: [u8; 4] = [127, 0, 0, 7];
     let protected_node = ProtectedNode::new().await;
     let target: ClusterNetworkManager = protected_node.test_cluster.started(2, 1).await;

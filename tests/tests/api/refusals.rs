@@ -1,7 +1,7 @@
 //! Refused peers and malformed input: the node refuses with a reason, and keeps running.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_tests::cluster::{CLUSTER, TestCluster, event, leader, with_timeout};
@@ -479,7 +479,8 @@ async fn join_cluster_reports_why_a_seed_was_refused() {
     assert_eq!(refusals, [(protected_node.address, reason)]);
 }
 
-/// Connects from a loopback address and sends nothing.
+/// Connects from a loopback address and sends nothing. Only Linux has all of 127.0.0.0/8.
+#[cfg(target_os = "linux")]
 pub(crate) fn connect_silently(from: [u8; 4], at: SocketAddr) -> io::Result<socket2::Socket> {
     use socket2::{Domain, Socket, Type};
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
@@ -488,8 +489,10 @@ pub(crate) fn connect_silently(from: [u8; 4], at: SocketAddr) -> io::Result<sock
     Ok(socket)
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn many_connections_from_one_address_do_not_block_others() {
+    use std::net::IpAddr;
     // The long timeout keeps the first connections open until all have arrived.
     let protected_node = ProtectedNode::with_hello_timeout(Duration::from_secs(60)).await;
     let at = protected_node.address;
@@ -526,6 +529,7 @@ async fn many_connections_from_one_address_do_not_block_others() {
     drop(idle_sockets);
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_connections_from_three_addresses_do_not_block_a_join() {
     let protected_node = ProtectedNode::with_hello_timeout(Duration::from_secs(60)).await;
