@@ -51,7 +51,7 @@ impl Sqlite {
         database.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, true)?;
         // Not every commit waits for the disk: what a power failure takes away the log has.
         database.execute_batch(
-            "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
+            "PRAGMA fullfsync = ON; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
              CREATE TABLE IF NOT EXISTS quorate (applied INTEGER NOT NULL);
              INSERT INTO quorate SELECT 0 WHERE NOT EXISTS (SELECT * FROM quorate);
              BEGIN",

@@ -65,8 +65,9 @@ impl Table {
     /// Opens a copy, or begins an empty one. What was prepared has it locked.
     pub(crate) fn open(file: &Path) -> Result<Table, SqlError> {
         let database = restricted(Connection::open(file)?)?;
+        // On macOS, a plain `fsync` leaves the data in the cache of the disk.
         database.execute_batch(
-            "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
+            "PRAGMA fullfsync = ON; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
              CREATE TABLE IF NOT EXISTS minisql_epoch (seen INTEGER NOT NULL);
              INSERT INTO minisql_epoch SELECT 0 WHERE NOT EXISTS (SELECT * FROM minisql_epoch);
              CREATE TABLE IF NOT EXISTS minisql_prepared (id TEXT PRIMARY KEY, part BLOB NOT NULL);
@@ -452,6 +453,14 @@ mod tests {
         for from in ["file FROM PRAGMA_database_list()", "unused FROM dbstat()"] {
             assert!(!look(from).unwrap_err().is_transient(), "{from}");
         }
+    }
+
+    #[test]
+    fn commits_ask_for_a_full_fsync() {
+        let directory = tempfile::tempdir().unwrap();
+        let table = Table::open(&directory.path().join("1.db")).unwrap();
+        let is_on = lock(&table.database).pragma_query_value(None, "fullfsync", |row| row.get(0));
+        assert_eq!(is_on, Ok(true));
     }
 
     #[tokio::test(flavor = "multi_thread")]
