@@ -27,3 +27,11 @@ jobs:
       - uses: actions/checkout@v4
       - run: cargo package -p quorate-core -p quorate-runtime -p quorate-tokio -p quorate-smol -p quorate-sim
       - run: cargo check --locked --manifest-path fuzz/Cargo.toml
+
+  # The tests run only on Linux. This keeps the workspace compiling elsewhere.
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo check --locked --workspace --all-targets
