@@ -14,6 +14,7 @@ use crate::node_context::NodeContext;
 use crate::peer_refusal::PeerRefusal;
 use crate::runtime::Runtime;
 use crate::tls::Settings;
+use crate::yielding::yield_now;
 
 /// How often certificates are checked again.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -24,17 +25,19 @@ const FILES_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>) {
     announce_own(&context);
     while context.tasks.pause(INTERVAL).await {
-        disconnect_untrusted(&context);
+        disconnect_untrusted(&context).await;
         announce_own(&context);
     }
 }
 
 /// Ends the connections to peers that are no longer trusted: their certificates have expired, or
-/// the authorities and lists have changed.
-pub(crate) fn disconnect_untrusted<S: Runtime>(context: &NodeContext<S>) {
-    let settings = context.access.settings();
+/// the authorities and lists have changed. It yields after each connection: a thousand take 200 ms,
+/// and the node may share this thread.
+async fn disconnect_untrusted<S: Runtime>(context: &NodeContext<S>) {
     for connection in context.registry.all() {
-        disconnect_if_untrusted(context, &settings, &connection);
+        // A reload may replace the settings during the pass.
+        disconnect_if_untrusted(context, &context.access.settings(), &connection);
+        yield_now::<S>().await;
     }
 }
 
@@ -69,10 +72,15 @@ pub(crate) fn reload<S: Runtime>(
     context: &NodeContext<S>,
     identity: &Identity,
 ) -> Result<(), ReloadError> {
-    replace(context, identity, None).map(drop)
+    replace(context, identity, None)?;
+    let settings = context.access.settings();
+    for connection in context.registry.all() {
+        disconnect_if_untrusted(context, &settings, &connection);
+    }
+    Ok(())
 }
 
-/// Like [`reload`], but returns false and does nothing if `known` is given and is no longer in
+/// Installs a new identity. Returns false and does nothing if `known` is given and is no longer in
 /// force.
 fn replace<S: Runtime>(
     context: &NodeContext<S>,
@@ -90,8 +98,6 @@ fn replace<S: Runtime>(
         return Ok(false);
     }
     *settings = settings.renewed(identity)?;
-    drop(settings);
-    disconnect_untrusted(context);
     Ok(true)
 }
 
@@ -138,6 +144,7 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
         };
         match reloaded {
             Ok(true) => {
+                disconnect_untrusted(&context).await;
                 tracing::info!(%node, "the files of the identity have changed: reloaded");
                 // It may be a misspelt restriction, or a key of the next version.
                 if let Err(error) = checked {

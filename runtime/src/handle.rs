@@ -259,6 +259,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// This also rereads the `[identity]` table of `quorate.toml`.
     ///
+    /// The check blocks the caller for about 0.2 ms per connection. With hundreds of connections,
+    /// call this on a thread that does not run the node.
+    ///
     /// # Errors
     /// [`ReloadError`]. The node then keeps its current identity.
     pub fn reload_identity(&self, identity: &Identity) -> Result<(), ReloadError> {
