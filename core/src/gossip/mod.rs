@@ -221,6 +221,8 @@ pub struct Gossip {
     is_started: bool,
     /// The own state, and copies of others'. A node that has written nothing has none.
     states: IdMap<NodeId, Arc<NodeState>>,
+    /// Bytes of `states`: a running total, because the metrics are read after each round of steps.
+    bytes: usize,
     /// When the states of dead and departed nodes are dropped.
     departed: Timers<NodeId>,
     /// Over the versions of all other states.
@@ -244,6 +246,7 @@ impl Gossip {
             random,
             is_started: false,
             states: IdMap::default(),
+            bytes: 0,
             departed: Timers::default(),
             merkle_tree: MerkleTree::default(),
             fresh: RetransmitQueue::default(),
@@ -418,7 +421,7 @@ impl Gossip {
     /// Bytes of all states.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.states.values().map(|state| state.bytes()).sum()
+        self.bytes
     }
 
     /// Counters so far.
@@ -447,7 +450,9 @@ impl Gossip {
 
     /// Drops a state that the digest no longer covers.
     fn forget(&mut self, node: NodeId, out: &mut Vec<Output>) {
-        if let Some(owner) = self.states.remove(&node).map(|state| state.owner) {
+        if let Some(state) = self.states.remove(&node) {
+            self.bytes -= state.bytes();
+            let owner = state.owner;
             out.push(Output::Event(StateEvent::Forgotten { owner }));
         }
     }
@@ -682,7 +687,9 @@ impl Gossip {
         }
         let new = || Arc::new(NodeState::new(me));
         let own = Arc::make_mut(self.states.get_or_insert_with(me.node, new));
+        self.bytes -= own.bytes();
         change(own);
+        self.bytes += own.bytes();
         let version = own.version;
         self.merkle_tree.toggle(me.node, version);
         self.stats.state_writes += 1;
@@ -696,8 +703,10 @@ impl Gossip {
         let old = self.states.remove(&owner.node);
         if let Some(old) = &old {
             self.merkle_tree.toggle(owner.node, old.version);
+            self.bytes -= old.bytes();
         }
         self.merkle_tree.toggle(owner.node, new.version);
+        self.bytes += new.bytes();
         let old = old.unwrap_or_else(|| Arc::new(NodeState::new(owner)));
         for key in new.keys_changed_from(&old) {
             let entry = new.entries.get(key);

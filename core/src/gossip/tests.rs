@@ -73,7 +73,9 @@ impl Gossip {
     pub(crate) fn set_entry(&mut self, owner: Peer, key: String, value: Payload) {
         let new = || Arc::new(NodeState::new(owner));
         let state = self.states.get_or_insert_with(owner.node, new);
+        self.bytes -= state.bytes();
         Arc::make_mut(state).write(key, Some(value));
+        self.bytes += state.bytes();
     }
 }
 
@@ -365,6 +367,30 @@ fn a_new_boot_begins_with_nothing() {
     cluster.run(ROUND);
     assert_eq!(cluster.read(5, 2, "k"), Some("second boot".into()));
     assert!(cluster.agrees());
+}
+
+#[test]
+fn running_total_of_bytes_equals_the_sum_of_all_states() {
+    let mut cluster = Cluster::of(3);
+    let changes: [fn(&mut Cluster); 6] = [
+        |it| (1..=3).for_each(|node| assert!(it.set(node, "k", "a long value").is_ok())),
+        |it| assert!(it.set(1, "k", "short").is_ok()),
+        |it| assert_eq!(it.delete(1, "k"), Ok(true)),
+        |it| it.join(peer(2, 2)),
+        |it| {
+            it.nodes.remove(&NodeId(3));
+            it.everyone(&gone(peer(3, 1)));
+        },
+        |it| it.run(config().departed_retention),
+    ];
+    for change in changes {
+        change(&mut cluster);
+        cluster.run(ROUND);
+        for (gossip, _) in cluster.nodes.values() {
+            let sum: usize = gossip.states.values().map(|state| state.bytes()).sum();
+            assert_eq!(gossip.bytes(), sum);
+        }
+    }
 }
 
 #[test]
