@@ -90,9 +90,8 @@ pub(crate) async fn page<S: Runtime>(
         path: path.to_owned(),
         query: query.to_owned(),
     };
-    Endpoints::new(context.clone())
-        .respond(&request)
-        .into_body()
+    let endpoints = Endpoints::new(context.clone(), context.page_turn.clone());
+    endpoints.respond_in_turn(&request).await.into_body()
 }
 
 /// Starts the HTTP and agent-check tasks.
@@ -138,7 +137,9 @@ async fn follow_events<S: Runtime>(context: &NodeContext<S>) {
 
 /// Answers requests until the node stops.
 async fn serve<S: Runtime>(context: Arc<NodeContext<S>>, listener: S::Listener) {
-    let endpoints = Arc::new(Endpoints::new(context.clone()));
+    // Not the turn of requests over TLS: a flood here must not delay an operator.
+    let turn = async_channel::bounded(1);
+    let endpoints = Arc::new(Endpoints::new(context.clone(), turn));
     accept(&context, &listener, |mut reader, mut writer| {
         let endpoints = endpoints.clone();
         async move {

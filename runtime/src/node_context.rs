@@ -72,6 +72,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) recordings: Option<PathBuf>,
     /// Each read of a recording holds a clone.
     pub(crate) recording_reads: Arc<()>,
+    /// Has room for one request over TLS, whose long page is rendered next.
+    pub(crate) page_turn: (Sender<()>, Receiver<()>),
     /// The data directory, unless the log lives elsewhere.
     pub(crate) data: Option<PathBuf>,
     /// The hello of this boot, without the log origin and the number of the process; known once the
@@ -142,6 +144,7 @@ impl<S: Runtime> NodeContext<S> {
             history: Mutex::default(),
             recordings: parts.recordings,
             recording_reads: Arc::default(),
+            page_turn: async_channel::bounded(1),
             data: parts.data,
             hello: OnceLock::new(),
             process: RandomState::new(),

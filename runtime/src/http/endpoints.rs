@@ -75,8 +75,7 @@ impl Drop for Turn<'_> {
 }
 
 impl<S: Runtime> Endpoints<S> {
-    pub(super) fn new(context: Arc<NodeContext<S>>) -> Endpoints<S> {
-        let turn = async_channel::bounded(1);
+    pub(super) fn new(context: Arc<NodeContext<S>>, turn: (Sender<()>, Receiver<()>)) -> Self {
         Endpoints { context, turn }
     }
 
@@ -103,7 +102,7 @@ impl<S: Runtime> Endpoints<S> {
         }
     }
 
-    pub(super) fn respond(&self, request: &Request) -> Response {
+    fn respond(&self, request: &Request) -> Response {
         let (now, view) = (self.context.runtime.now(), self.context.published.view());
         let view = view.as_deref();
         if let Some(check) = check(now, view, &self.host(view), &request.path, &request.query) {
@@ -130,7 +129,14 @@ impl<S: Runtime> Endpoints<S> {
                 Err(reason) => Response::problem(503, &reason),
             },
             "/cluster" => match fresh(now, view) {
-                Ok(view) => Response::json(200, &self.cluster(now, view)),
+                Ok(view) => {
+                    let mut cluster = self.cluster(now, view);
+                    // A thousand members have megabytes of links.
+                    if !request.query.split('&').any(|part| part == "links=false") {
+                        cluster["links"] = json!(links(view));
+                    }
+                    Response::json(200, &cluster)
+                }
                 Err(reason) => Response::problem(503, &reason),
             },
             _ => Response::problem(
@@ -204,7 +210,7 @@ impl<S: Runtime> Endpoints<S> {
         previews.collect()
     }
 
-    /// All that the page shows.
+    /// All that the page shows, except the links between members.
     fn cluster(&self, now: Time, view: &PublishedView) -> Value {
         let left = self.context.access.settings().validity_left();
         let health = HealthCheckResult::of(view, left, &self.context.host_problems());
@@ -252,7 +258,6 @@ impl<S: Runtime> Endpoints<S> {
             "members": members,
             "roles": roles.collect::<Vec<Value>>(),
             "pause": view.pause.map(|pause| pause.0),
-            "links": links(view),
             "requests": self.requests(),
             "unanswered": self.context.inbox.serving().pending(),
             "drained": self.context.inbox.serving().is_drained(),

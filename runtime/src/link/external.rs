@@ -43,7 +43,8 @@ pub enum Operation<'a> {
     Send,
     /// Give the node a command.
     Command(&'a Command),
-    /// Read a page, as the node answers it over HTTP, or its recordings.
+    /// Read a page, as the node answers it over HTTP, or its recordings. The path includes its
+    /// query, as in `/cluster?links=false`.
     Page(&'a str),
 }
 

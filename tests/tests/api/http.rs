@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 
+use futures_lite::future::zip;
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, HttpConfig, NodeId, Role};
 use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status};
@@ -55,6 +56,9 @@ async fn endpoints_follow_the_leader<S: Runtime>() {
         assert_eq!(exchange::<S>(agent, Vec::new()).await, "up ready 100%\n");
         let (status, cluster) = get::<S>(at, "/cluster").await;
         assert!(status == 200 && cluster.contains(&format!("\"leader\":{}", first.0)));
+        let (status, short) = get::<S>(at, "/cluster?links=false").await;
+        assert!(status == 200 && short.contains("\"members\":"), "{short}");
+        assert!(cluster.contains("\"links\":") && !short.contains("\"links\":"));
         assert_eq!(get::<S>(at, "/nowhere").await.0, 404);
         assert_eq!(request::<S>(at, "DELETE", "/members").await.0, 405);
     }
@@ -113,6 +117,21 @@ async fn removed_node_is_not_ready_until_it_is_added_again<S: Runtime>() {
     for node in &nodes {
         node.shutdown().await;
     }
+}
+
+async fn concurrent_requests_for_pages_over_tls_are_all_answered<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<S>(1, 1).await;
+    leader(&node).await;
+    let client = super::identities::connect(&test_cluster, "client-billing", &node).await;
+    let page = async |path| {
+        let page = client.page(path).await.expect("a page");
+        String::from_utf8_lossy(&page).contains("\"links\":")
+    };
+    let two = || zip(page("/cluster"), page("/cluster?links=false"));
+    assert_eq!(zip(two(), two()).await, ((true, false), (true, false)));
+    node.shutdown().await;
 }
 
 /// The names of the metrics that dashboards may rely on.
@@ -180,6 +199,7 @@ async fn slow_clients_do_not_block_the_endpoints<S: Runtime>() {
 on_both_runtimes!(
     endpoints_follow_the_leader,
     removed_node_is_not_ready_until_it_is_added_again,
+    concurrent_requests_for_pages_over_tls_are_all_answered,
     more_than_thirty_metrics_are_exported_by_name,
     slow_clients_do_not_block_the_endpoints,
 );

@@ -184,9 +184,10 @@ impl Target {
     }
 }
 
-/// All that the page of a node shows.
+/// All that the page of a node shows, except the links between members.
 pub(crate) async fn cluster(client: &Client) -> Result<Value> {
-    Ok(serde_json::from_slice(&client.page("/cluster").await?)?)
+    let page = client.page("/cluster?links=false").await?;
+    Ok(serde_json::from_slice(&page)?)
 }
 
 fn members_of(cluster: &Value) -> impl Iterator<Item = &Value> {
@@ -345,7 +346,8 @@ pub(crate) async fn voters(options: &Voters) -> Result<Report> {
 }
 
 pub(crate) async fn links(target: &Target) -> Result<Report> {
-    let mut cluster = cluster(&target.connect().await?).await?;
+    let page = target.connect().await?.page("/cluster").await?;
+    let mut cluster: Value = serde_json::from_slice(&page)?;
     let row = |link: &Value| {
         let number = |index: usize| link[index].as_f64().unwrap_or(0.0);
         json!({
