@@ -33,11 +33,11 @@ groups:
           summary: "{{ $labels.instance }} cannot reach {{ $value }} live members"
           runbook: docs/operations.md#quoratepartitioned
       - alert: QuorateLinkBad
-        expr: quorate_health_link_quality_ratio < 0.4
+        expr: count by (job, peer) (quorate_health_link_quality_ratio < 0.4)
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "the link from {{ $labels.instance }} to n{{ $labels.peer }} is bad"
+          summary: "{{ $value }} nodes have a bad link to n{{ $labels.peer }}"
           runbook: docs/operations.md#quoratelinkbad
       - alert: QuorateLeaderUnstable
         expr: sum by (job) (increase(quorate_failover_leader_elections_total[10m])) > 4

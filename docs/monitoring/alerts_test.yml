@@ -33,6 +33,7 @@ tests:
       - { series: 'quorate_topology_members{job="quorate", instance="n2", state="dead"}', values: "1x40" }
       - { series: 'quorate_topology_members_unreachable{job="quorate", instance="n2"}', values: "2x40" }
       - { series: 'quorate_health_link_quality_ratio{job="quorate", instance="n2", peer="3"}', values: "0.2x40" }
+      - { series: 'quorate_health_link_quality_ratio{job="quorate", instance="n4", peer="3"}', values: "0x40" }
       - { series: 'quorate_failover_leader_elections_total{job="quorate", instance="n2"}', values: "0+1x40" }
       - { series: 'quorate_raft_commit_index{job="quorate", instance="n2"}', values: "50000x40" }
       - { series: 'quorate_raft_applied_index{job="quorate", instance="n2"}', values: "10x40" }

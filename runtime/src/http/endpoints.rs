@@ -115,7 +115,8 @@ impl<S: Runtime> Endpoints<S> {
             "/metrics" => match fresh(now, view) {
                 Ok(view) => {
                     let metrics = Metrics::of(&self.context);
-                    let text = exposition::render(&metrics, &view.members, &view.links);
+                    let links = exposition::exported_links(&view.links, &view.status.voters);
+                    let text = exposition::render(&metrics, &view.members, &links);
                     Response::text("text/plain; version=0.0.4; charset=utf-8", text)
                 }
                 Err(reason) => Response::problem(503, &reason),

@@ -13,6 +13,7 @@ use quorate_core::histogram::Histogram;
 use quorate_core::membership::{Member, State};
 use quorate_core::metric::Kind;
 use quorate_core::transport::Priority;
+use quorate_core::voters::Voters;
 
 use crate::metrics::Metrics;
 
@@ -47,6 +48,23 @@ const LINKS: [(&str, &str, OfLink); 5] = [
         |link| link.bandwidth.map_or(0, |it| it.bytes_per_second) * 1_000_000,
     ),
 ];
+
+/// A node exports all its links up to this number. A full mesh of 1000 would have 5 million series.
+const LINKS_MAX: usize = 64;
+/// The quality from which a link counts as good, as on the status page.
+const QUALITY_GOOD: u32 = 700;
+
+/// The links that get series. Of more than [`LINKS_MAX`], those are the links to voters and the
+/// worst of the others. Good ones do not fill the rest: each scrape would pick different series.
+pub(super) fn exported_links(links: &[LinkHealth], voters: &Voters) -> Vec<LinkHealth> {
+    let mut links = links.to_vec();
+    if links.len() > LINKS_MAX {
+        links.retain(|it| voters.contains(it.node) || it.quality < QUALITY_GOOD);
+        links.sort_by_key(|it| (!voters.contains(it.node), it.quality));
+        links.truncate(LINKS_MAX);
+    }
+    links
+}
 
 fn micros(span: Duration) -> u64 {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
@@ -150,11 +168,13 @@ mod tests {
     use std::collections::BTreeSet;
     use std::path::Path;
 
+    use quorate_core::id::NodeId;
+
     use super::*;
 
     fn link() -> LinkHealth {
         let mut link = LinkHealth::default();
-        (link.node, link.quality) = (quorate_core::id::NodeId(2), 1000);
+        (link.node, link.quality) = (NodeId(2), 1000);
         link
     }
 
@@ -183,6 +203,23 @@ mod tests {
             let lone = text.lines().filter(|line| line.starts_with(name));
             assert!(lone.count() > 0, "{name} has a sample");
         }
+    }
+
+    #[test]
+    fn large_cluster_exports_only_links_to_voters_and_the_worst() {
+        let voters = Voters::of([NodeId(500)].into());
+        let exported = |peers: u64, quality: fn(u64) -> u32| {
+            let links = Vec::from_iter((1..=peers).map(|node| {
+                let mut link = link();
+                (link.node, link.quality) = (NodeId(node), quality(node));
+                link
+            }));
+            Vec::from_iter(exported_links(&links, &voters).iter().map(|it| it.node.0))
+        };
+        assert_eq!(exported(64, |_| 1000), Vec::from_iter(1..=64));
+        assert_eq!(exported(999, |_| 1000), [500]);
+        let all_bad = exported(999, |node| if node == 900 { 0 } else { 300 });
+        assert_eq!((all_bad.len(), &all_bad[..3]), (64, &[500, 900, 1][..]));
     }
 
     #[test]
