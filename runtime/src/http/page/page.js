@@ -124,14 +124,24 @@ function drawMatrix() {
     draw.fillStyle = style;
     draw.fillRect(margin + to * cell, margin + from * cell, cell - gap, cell - gap);
   };
-  for (let from = 0; from < count; from++) {
-    for (let to = 0; to < count; to++) if (from !== to) paint(from, to, colour("--grid"));
+  const [grid, good, warn, bad] = ["--grid", "--good", "--warn", "--bad"].map(colour);
+  if (gap === 0) {
+    // A thousand members have a million cells.
+    draw.fillStyle = grid;
+    draw.fillRect(margin, margin, cell * count, cell * count);
+    for (let nth = 0; nth < count; nth++) {
+      draw.clearRect(margin + nth * cell, margin + nth * cell, cell, cell);
+    }
+  } else {
+    for (let from = 0; from < count; from++) {
+      for (let to = 0; to < count; to++) if (from !== to) paint(from, to, grid);
+    }
   }
   for (const [from, to, quality] of cluster.links) {
     if (!place.has(from) || !place.has(to)) continue;
-    const tone = quality >= 70 ? "--good" : quality >= 40 ? "--warn" : "--bad";
+    const tone = quality >= 70 ? good : quality >= 40 ? warn : bad;
     draw.globalAlpha = quality >= 70 ? 0.35 + (quality - 70) / 30 * 0.65 : 1;
-    paint(place.get(from), place.get(to), colour(tone));
+    paint(place.get(from), place.get(to), tone);
     draw.globalAlpha = 1;
   }
   if (margin) {
@@ -166,6 +176,7 @@ function tellLink() {
 
 function choose(from, to) {
   const within = (nth) => Math.max(0, Math.min(size() - 1, nth));
+  if (within(from) === chosen[0] && within(to) === chosen[1]) return;
   chosen = [within(from), within(to)];
   drawMatrix();
 }
