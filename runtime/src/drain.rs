@@ -51,7 +51,7 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
         };
         let _left_to_backups = runtime.within(timeout, handed_over).await;
     }
-    let _still_in_doubt = runtime.within(timeout, finish_prepared(context)).await;
+    finish_prepared(context, timeout).await;
     let answer = context.command(Command::Leave).await?;
     if answer.is_ok() {
         known_members::forget(context);
@@ -70,13 +70,20 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
 }
 
 /// Waits until the host has finished the transactions that it has received so far. A node that has
-/// left would not learn how they end.
-async fn finish_prepared<S: Runtime>(context: &NodeContext<S>) {
+/// left would not learn how they end, and one that stops fails those that lack its vote.
+///
+/// A transaction can stay in doubt for good, so this gives up after `membership.leave_timeout`, or
+/// after `limit` if that is shorter.
+pub(crate) async fn finish_prepared<S: Runtime>(context: &NodeContext<S>, limit: Duration) {
     let began = context.runtime.now();
     let oldest = || context.services.stats().unfinished_since;
-    while !context.mailbox.is_closed() && oldest().is_some_and(|since| since <= began) {
-        context.runtime.sleep(HAND_OVER_AGAIN).await;
-    }
+    let finished = async {
+        while !context.mailbox.is_closed() && oldest().is_some_and(|since| since <= began) {
+            context.runtime.sleep(HAND_OVER_AGAIN).await;
+        }
+    };
+    let limit = limit.min(context.leave_timeout);
+    let _still_in_doubt = context.runtime.within(limit, finished).await;
 }
 
 /// Whether the cluster has sessions, and the leader could move them to another member. It does not
@@ -148,7 +155,7 @@ pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
 }
 
 /// Ends a drain that no restart follows: hands the sessions over and waits for the pending
-/// requests. An operator's command then sees that the node is drained.
+/// requests and transactions. An operator's command then sees that the node is drained.
 pub(crate) async fn finish<S: Runtime>(context: Arc<NodeContext<S>>) {
     let serving = context.inbox.serving();
     // The task of an earlier drain may have missed its end.
@@ -157,6 +164,7 @@ pub(crate) async fn finish<S: Runtime>(context: Arc<NodeContext<S>>) {
         while !context.mailbox.is_closed() {
             hand_over(&context, |_| {}).await;
             serving.answered_so_far().await;
+            finish_prepared(&context, context.leave_timeout).await;
             serving.set_drained(true);
             loop {
                 context.runtime.sleep(HAND_OVER_AGAIN).await;

@@ -44,6 +44,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`end_drain`](Self::end_drain) ends the drain. If the future is dropped, the node keeps
     /// draining but may keep its sessions: call it again.
     ///
+    /// Last, it waits for the transactions that the host has prepared or is preparing, for at most
+    /// `membership.leave_timeout` and the rest of `timeout`. It succeeds even if they have not
+    /// ended by then. Later transactions that name this node still arrive.
+    ///
     /// During a [pause](Self::pause_placement) no other node gets its roles. An exclusive role that
     /// it releases has no holder until the pause ends.
     ///
@@ -98,6 +102,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let work = drain::as_long_as(context, |view| view.is_draining, work);
         let work = context.tasks.until_stopped(work);
         let ended = runtime.within(end.since(self.now()), work).await;
+        if ended == Some(Some(true)) {
+            let finished = drain::finish_prepared(context, end.since(self.now()));
+            context.tasks.until_stopped(finished).await;
+        }
         if ended == Some(None) || context.mailbox.is_closed() {
             return Err(self.stop_reason());
         }
@@ -141,7 +149,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`ClusterEvent::Restart`] reports progress and the result.
     ///
     /// Before a node restarts, it hands over leadership, roles and sessions, and answers its
-    /// pending requests. The leader restarts last. The next node follows when the previous one has
+    /// pending requests. It waits for its transactions as [`drain`](Self::drain) does, for at most
+    /// a quarter of `timeout`.
+    ///
+    /// The leader restarts last. The next node follows when the previous one has
     /// been healthy for `verify` and the cluster can do without the next one: a majority of the
     /// voters must be healthy without it, plus one more in a cluster of five or more. Nodes that
     /// are already unhealthy count as missing. A node does not stop while the other voters reach

@@ -3,16 +3,19 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use futures_lite::future::poll_once;
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    Abort, ClusterNetworkManager, NodeId, Participant, Payload, Refusal, TransactionId,
-    TransactionOutcome, Vote,
+    Abort, ClusterNetworkManager, NodeId, Participant, Payload, Refusal, Restart, RestartMethod,
+    TransactionId, TransactionOutcome, Vote,
 };
 use quorate_tests::bank::Bank;
-use quorate_tests::cluster::{TestCluster, leader, members, wait_for_status, with_timeout};
+use quorate_tests::cluster::{
+    TIMEOUT, TestCluster, leader, members, wait_for_status, with_timeout,
+};
 use quorate_tokio::TokioRuntime;
 
 on_both_runtimes!(
@@ -25,6 +28,8 @@ on_both_runtimes!(
     lone_participant_that_panics_and_cannot_abort_still_refuses,
     prepare_that_outlasts_the_node_is_aborted,
     participant_finishes_what_it_has_prepared_before_it_leaves,
+    drain_waits_for_a_prepared_transaction,
+    rolling_restart_waits_for_a_transaction_but_not_until_its_timeout,
 );
 
 type Node<S> = ClusterNetworkManager<S>;
@@ -331,7 +336,7 @@ async fn participant_finishes_what_it_has_prepared_before_it_leaves<S: Runtime>(
             }
         };
         with_timeout(&runtime, "the first yes", voted).await;
-        let early = runtime.within(std::time::Duration::from_secs(2), all[1].leave());
+        let early = runtime.within(Duration::from_secs(2), all[1].leave());
         assert_eq!(early.await, None);
         open.send(()).await.expect("it waits");
         all[1].leave().await.expect("it has left");
@@ -343,6 +348,67 @@ async fn participant_finishes_what_it_has_prepared_before_it_leaves<S: Runtime>(
     for manager in &all {
         manager.shutdown().await;
     }
+}
+
+async fn drain_waits_for_a_prepared_transaction<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (banks, open) = gated_banks(&test_cluster);
+    let (runtime, all) = (S::default(), three::<S>(&test_cluster, &banks).await);
+    let drained = async {
+        wait_for_status(&all[1], |_| all[1].get_all_metrics().oldest_in_doubt).await;
+        let early = runtime.within(Duration::from_secs(2), all[1].drain(TIMEOUT));
+        assert_eq!(early.await, None);
+        // A transaction that does not end in time does not fail the drain.
+        assert_eq!(all[1].drain(Duration::from_secs(2)).await, Ok(()));
+        open.send(()).await.expect("it waits");
+        assert_eq!(all[1].drain(TIMEOUT).await, Ok(()));
+        assert_eq!(banks[1].balance("bob"), 3);
+    };
+    let paid = transact(&all[0], &[(2, "bob -7"), (3, "carol 7")]);
+    let (ended, ()) = futures_lite::future::zip(paid, drained).await;
+    assert_eq!(ended, TransactionOutcome::Committed);
+}
+
+async fn rolling_restart_waits_for_a_transaction_but_not_until_its_timeout<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let banks = [1, 2, 3].map(|node| Bank::open(&test_cluster.home(node)));
+    let (runtime, all) = (S::default(), three::<S>(&test_cluster, &banks).await);
+    let ((_never_opened, gate), (turns, turn)) =
+        (async_channel::bounded(1), async_channel::bounded(1));
+    let hook = move || turns.try_send(()).expect("one turn");
+    let builder = test_cluster.node::<S>(4, 3);
+    let builder = builder.participant(Bank::gated(&test_cluster.home(4), Some(gate)));
+    let builder = builder.configure(|config| config.membership.leave_timeout = 2 * TIMEOUT);
+    let builder = builder.restart_by(RestartMethod::Hook(Arc::new(hook)));
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let seeds = Vec::from_iter(all[0].local_addr());
+    node.join_cluster(seeds).await.expect("it joins");
+    for manager in all.iter().chain([&node]) {
+        members(manager, 4).await;
+    }
+    let restarted = async {
+        let restart = Restart {
+            nodes: Some(vec![NodeId(4)]),
+            timeout: Duration::from_secs(16),
+            ..Restart::default()
+        };
+        with_timeout(&runtime, "the first yes", banks[1].voted_yes(1)).await;
+        all[0].rolling_restart(restart).await.expect("a quorum");
+        let early = runtime.within(Duration::from_secs(2), turn.recv());
+        assert_eq!(early.await, None);
+        assert_eq!(
+            with_timeout(&runtime, "the turn", turn.recv()).await,
+            Ok(())
+        );
+    };
+    let paid = async {
+        let _outcome = transact(&all[0], &[(2, "bob 7"), (4, "carol 7")]).await;
+        std::future::pending().await
+    };
+    futures_lite::future::or(paid, restarted).await;
 }
 
 async fn start_without_the_participant_confirms_no_commit<S: Runtime>() {
@@ -387,7 +453,7 @@ async fn coordinator_commits_after_it_was_removed_and_added_again<S: Runtime>() 
         committed
     );
     // During a pause it keeps its vote, and so its connections.
-    let paused = all[0].pause_placement(std::time::Duration::from_secs(600));
+    let paused = all[0].pause_placement(Duration::from_secs(600));
     paused.await.expect("a quorum");
     all[0].remove_node(NodeId(3)).await.expect("a quorum");
     let address = node.local_addr().expect("it listens");
