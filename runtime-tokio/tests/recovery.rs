@@ -67,3 +67,29 @@ async fn recover_refuses_directories_of_different_clusters_bootstraps_or_generat
     refused([&one, &two], &advice);
     refused([&two, &one], &advice);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recover_prefers_a_data_node_to_a_witness_with_an_equal_log() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [data, ..] = stopped_cluster(directory.path(), "prod").await;
+    // A copy has an equal log, and the two are no majority.
+    let witness = directory.path().join("witness");
+    let copied = Command::new("cp")
+        .arg("-Rp")
+        .args([&data, &witness])
+        .status();
+    assert!(copied.expect("it runs").success());
+    std::fs::write(witness.join("quorate.toml"), "witness = true\n").expect("written");
+    let warning = "start the node with the newest data first, alone";
+    for homes in [[&data, &witness], [&witness, &data]] {
+        let plan = quorate("recover", &homes).expect("no majority");
+        assert!(!plan.contains(warning), "{plan}");
+    }
+    let done = quorate("recover --yes", &[&data, &witness]).expect("no majority");
+    assert!(
+        done.contains(&format!("home {}.", data.display())),
+        "{done}"
+    );
+    let done = quorate("recover --yes", &[&witness]).expect("no majority");
+    assert!(done.contains(warning), "{done}");
+}

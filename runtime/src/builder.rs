@@ -313,7 +313,7 @@ impl<S: Runtime> Builder<S> {
     pub async fn rebuild(self) -> Result<(), StartError> {
         let mut token = [0; 8];
         token.copy_from_slice(&self.runtime.entropy()[..8]);
-        let (name, mut log) = self.stopped().await?;
+        let (name, mut log, _) = self.stopped().await?;
         Ok(crate::disk::rebuild(log.as_mut(), &name, u64::from_le_bytes(token)).await?)
     }
 
@@ -324,8 +324,10 @@ impl<S: Runtime> Builder<S> {
     /// # Errors
     /// [`StartError`].
     pub async fn examine(self) -> Result<Survivor, StartError> {
-        let (name, mut log) = self.stopped().await?;
-        Ok(recovery::examine(log.as_mut(), &name).await?)
+        let (name, mut log, is_witness) = self.stopped().await?;
+        let mut survivor = recovery::examine(log.as_mut(), &name).await?;
+        survivor.is_witness = is_witness;
+        Ok(survivor)
     }
 
     /// Makes this node the only voter of a new generation of its cluster, which starts with
@@ -341,8 +343,10 @@ impl<S: Runtime> Builder<S> {
     /// [`StartError`]. The recovery has not happened then, unless a write failed partway: check
     /// with [`examine`](Self::examine).
     pub async fn recover(self) -> Result<Survivor, StartError> {
-        let (name, mut log) = self.stopped().await?;
-        Ok(recovery::recover(log.as_mut(), &name).await?)
+        let (name, mut log, is_witness) = self.stopped().await?;
+        let mut survivor = recovery::recover(log.as_mut(), &name).await?;
+        survivor.is_witness = is_witness;
+        Ok(survivor)
     }
 
     /// Restores a backup: this node becomes the only voter of a new generation of the cluster,
@@ -353,12 +357,12 @@ impl<S: Runtime> Builder<S> {
     /// [`StartError`]; [`DiskError::InTheWay`](crate::DiskError::InTheWay) when the node already
     /// has a log.
     pub async fn restore(self, backup: &Backup) -> Result<(), StartError> {
-        let (name, mut log) = self.stopped().await?;
+        let (name, mut log, _) = self.stopped().await?;
         Ok(recovery::restore(log.as_mut(), &name, backup).await?)
     }
 
-    /// Returns the name and the log of the stopped node.
-    async fn stopped(self) -> Result<(Name, Box<dyn Disk>), StartError> {
+    /// Returns the name and the log of the stopped node, and whether it is a witness.
+    async fn stopped(self) -> Result<(Name, Box<dyn Disk>, bool), StartError> {
         let home = self.home.unwrap_or_else(default_home);
         let data = self.data.unwrap_or_else(|| home.join(DATA_DIRECTORY));
         let read = read_home(&self.runtime, home, self.identity, self.listen).await?;
@@ -367,7 +371,11 @@ impl<S: Runtime> Builder<S> {
         };
         let log = self.disk;
         let log = log.unwrap_or_else(|| Box::new(FileDisk::new(self.runtime, data)));
-        Ok((name, log))
+        let mut config = read.1.config;
+        for adjust in self.adjustments {
+            adjust(&mut config);
+        }
+        Ok((name, log, config.witness))
     }
 
     /// Reads the identity and the configuration, and returns a node that has not started. The

@@ -31,6 +31,9 @@ pub struct Survivor {
     pub index: LogIndex,
     /// The voters as of that entry.
     pub voters: Voters,
+    /// Whether the node is configured as a witness. The log does not record that. Of two survivors
+    /// with equal [`progress`](Self::progress), recover the one that is no witness.
+    pub is_witness: bool,
 }
 
 impl Survivor {
@@ -59,6 +62,8 @@ impl Survivor {
             term,
             index,
             voters: raft.voters(),
+            // The builder knows the configuration.
+            is_witness: false,
         })
     }
 }

@@ -94,7 +94,7 @@ pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
         let survivor = survivor.map_err(|error| format!("{}: {error}", home.display()))?;
         found.push((survivor, home));
     }
-    let best = found.iter().max_by_key(|(survivor, _)| survivor.progress());
+    let best = (found.iter()).max_by_key(|(it, _)| (it.progress(), !it.is_witness));
     let Some((best, home)) = best else {
         return Err("no directory was named".into());
     };
@@ -175,7 +175,7 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
     }
     let missing: BTreeSet<NodeId> = best.voters.iter().filter(|it| !here.contains(it)).collect();
     let missing_decide = could_decide(&best.voters, &missing);
-    let (missing, best) = (list(missing.iter()), best.node);
+    let (missing, is_witness, best) = (list(missing.iter()), best.is_witness, best.node);
     if missing_decide {
         writeln!(
             text,
@@ -193,6 +193,14 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
         "{best} becomes the only voter of a new generation of the cluster. It refuses every other \
          node until that comes with an empty data directory."
     )?;
+    if is_witness {
+        writeln!(
+            text,
+            "{best} is a witness: the first other node that joins gets its vote and every role. So \
+             after {best}, start the node with the newest data first, alone, and wait until it \
+             holds the roles."
+        )?;
+    }
     Ok(text)
 }
 
