@@ -207,9 +207,9 @@ impl fmt::Display for RestartEnd {
             ),
             RestartEnd::NotBack { node } => write!(
                 f,
-                "stopped: {node} did not come back in time, or was suspected, behind, draining or \
-                 the only link between the other voters; see its log and whether a supervisor \
-                 starts it, then begin again"
+                "stopped: {node} did not come back in time, or was removed, suspected, behind, \
+                 draining or the only link between the other voters; see its log and whether a \
+                 supervisor starts it, then begin again"
             ),
             RestartEnd::Cancelled => f.write_str("cancelled"),
         }

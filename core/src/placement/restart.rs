@@ -78,7 +78,10 @@ impl Restarts {
                 }
                 since = self.relapsed.unwrap_or(since);
                 let needed = needed_for_quorum(old, cluster);
-                timeout = needed.map_or(timeout, |_| Duration::ZERO);
+                // A node that has only left may start again. A removed one is rejected.
+                if needed.is_some() || cluster.state.removed().contains_key(&old.node) {
+                    timeout = Duration::ZERO;
+                }
                 Err(needed.unwrap_or(RestartEnd::NotBack { node: old.node }))
             }
         };

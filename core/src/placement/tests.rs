@@ -1914,6 +1914,19 @@ mod restarts {
     }
 
     #[test]
+    fn restart_waits_for_a_node_that_leaves_in_its_turn_and_stops_when_it_is_removed() {
+        let mut cluster = Cluster::new(&[1, 2, 3, 4]);
+        cluster.fixture.owners.voters = Voters::of(set(&[1, 2, 3]));
+        assert_eq!(cluster.at(1), Ok(Some(4)));
+        (cluster.fixture).set_member(peer(4, 1), MemberState::Left, |_| {});
+        assert_eq!(cluster.at(2), Ok(Some(4)), "it may start again");
+        let node = NodeId(4);
+        cluster.index += 1;
+        (cluster.fixture.owners).apply(cluster.index, Command::RemoveNode { node });
+        assert_eq!(cluster.at(3), Err(RestartEnd::NotBack { node }));
+    }
+
+    #[test]
     fn next_node_gets_the_whole_timeout_and_the_verified_one_is_done() {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         assert_eq!(cluster.at(1), Ok(Some(2)));
