@@ -204,9 +204,16 @@ async fn draining_agent_gives_back_a_role_that_it_has_not_acquired() {
     cluster
         .until("it starts", async || cluster.file("started").exists())
         .await;
+    cluster.until_held(&role, true).await;
+    let holder = role.holder().expect("the agent");
     cluster.drain(&role).await;
     // As if the drain had come right after the grant.
-    role.switch_over(AGENT).await.expect("it is granted");
+    let grant = control::Command::GrantRole {
+        role: quorate_tokio::id::RoleName::new("writer").expect("a name"),
+        holder,
+        expected: role.state().expect("it was granted").epoch,
+    };
+    cluster.decide(grant).await;
     cluster.until_held(&role, false).await;
 }
 

@@ -217,6 +217,12 @@ pub enum Error {
         /// The name of the role.
         role: RoleName,
     },
+    /// The node is a witness or drains, so it would not serve the role.
+    #[error("{target} is a witness or drains, so it takes no role: choose another node")]
+    TakesNoRole {
+        /// The node that was to get the role.
+        target: NodeId,
+    },
     /// There is no connection to a node, and none could be made in time.
     #[error("{target} cannot be reached{}", at_address(*address))]
     Unreachable {
@@ -467,6 +473,7 @@ impl Error {
             | Error::Name(_)
             | Error::Exclusive { .. }
             | Error::RoleNotConfigured { .. }
+            | Error::TakesNoRole { .. }
             | Error::NotServed { .. }
             | Error::TooLargeForBackup { .. }
             | Error::StateMissing { .. }

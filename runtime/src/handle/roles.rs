@@ -245,10 +245,10 @@ impl<S: Runtime> RoleHandle<S> {
     /// transfers leadership, so call it on the leader. If the future is dropped, the role may still
     /// move.
     ///
-    /// The leader chooses only voters, but leaves a role with a member that does not vote. It takes
-    /// the role away again from a witness or a node that drains.
+    /// The leader chooses only voters, but leaves a role with a member that does not vote.
     ///
     /// # Errors
+    /// [`Error::TakesNoRole`] when `to` is a witness or drains, as far as this node knows.
     /// [`Error::Unreachable`] when `to` is not a live member. [`Error::NotDecided`] when the role
     /// moved in the meantime, or this node does not vote.
     /// [`Error::Refused`] when the leadership transfer fails, or the role
@@ -320,9 +320,14 @@ impl<S: Runtime> RoleHandle<S> {
             let (target, address) = (to, None);
             return Err(Error::Unreachable { target, address });
         };
+        let peer = member.peer();
+        let has_turn = (view.restart_plan.as_ref()).is_some_and(|it| it.current == Some(peer));
+        if member.is_witness || has_turn || view.draining.get(&to) == Some(&peer.boot) {
+            return Err(Error::TakesNoRole { target: to });
+        }
         let grant = control::Command::GrantRole {
             role,
-            holder: member.peer(),
+            holder: peer,
             expected: ended.unwrap_or(state.epoch),
         };
         let effect = match ended {
@@ -491,8 +496,8 @@ impl<S: Runtime> HeldRole<S> {
     ///
     /// This node loses the role as soon as it proposes the move. If that fails, or the future is
     /// dropped, the node [releases](Self::release) the role in the background, so it may go to
-    /// another node than `to`. The node keeps the role after [`Error::Unreachable`]: see
-    /// [`acquired`](RoleHandle::acquired).
+    /// another node than `to`. The node keeps the role after [`Error::Unreachable`] and
+    /// [`Error::TakesNoRole`]: see [`acquired`](RoleHandle::acquired).
     ///
     /// A role that is placed on the leader stays here until leadership has moved. If the future is
     /// dropped before that, the next leader takes an exclusive role only after its lease.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, zip};
-use quorate_runtime::control::{Command, Refused, RoleState};
+use quorate_runtime::control::{Command, Effect, Refused, RoleState};
 use quorate_runtime::id::{RoleName, Zone};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
@@ -249,8 +249,17 @@ async fn draining_node_releases_an_exclusive_role_while_it_stands_by<S: Runtime>
         let mut holder = &all[old];
         for _ in 0..2 {
             let held = with_timeout(&S::default(), "the role", holder.role(ROLE).stand_by()).await;
-            let epoch = held.expect("it runs").hand_over(idle.me().node).await;
-            let epoch = epoch.expect("it lives");
+            // As if the drain had come right after the grant.
+            let grant = Command::GrantRole {
+                role: RoleName::new(ROLE).expect("a name"),
+                holder: idle.me(),
+                expected: held.expect("it runs").epoch(),
+            };
+            let granted = holder.propose(grant).await.expect("a quorum decides");
+            let Ok(Effect::Granted { epoch }) = granted.outcome else {
+                panic!("{granted:?}");
+            };
+            wait_for_status(holder, |it| (it.applied >= granted.index).then_some(())).await;
             let later = || role.state().filter(|it| it.epoch > epoch)?.holder;
             let next = wait_for_status(idle, |_| later()).await;
             holder = all.iter().find(|it| it.me() == next).expect("one of them");
@@ -472,4 +481,33 @@ async fn hand_over_under_an_old_epoch_does_not_move_a_role_on_the_leader() {
     let handed = old.hand_over(next).await;
     let is_stale = matches!(handed, Err(Error::NotDecided(Refused::StaleEpoch { .. })));
     assert!(is_stale, "{handed:?}");
+}
+
+#[tokio::test]
+async fn role_is_not_moved_to_a_draining_node_or_a_witness() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (all, old, held) = three_with_exclusive_role::<TokioRuntime>(&test_cluster).await;
+    let witness = test_cluster.node::<TokioRuntime>(4, 3).witness();
+    let witness = witness.build().await.expect("a node");
+    witness.start().await.expect("it starts");
+    let (holder, draining) = (&all[old], &all[(old + 1) % 3]);
+    let seeds = Vec::from_iter(holder.local_addr());
+    witness.join_cluster(seeds).await.expect("it joins");
+    let is_known = async {
+        let is_witness = |it: &quorate_runtime::core::membership::Member| it.is_witness;
+        while !(holder.get_alive_members().await.expect("it runs").iter()).any(is_witness) {
+            futures_lite::future::yield_now().await;
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "the witness", is_known).await;
+    assert_eq!(draining.drain(TIMEOUT).await, Ok(()));
+    let other = holder.role("other");
+    other.create(Placement::Voter).await.expect("a quorum");
+    for target in [draining.me().node, witness.me().node] {
+        let refused = Err(Error::TakesNoRole { target });
+        assert_eq!(other.switch_over(target).await, refused);
+        assert_eq!(acquired(holder).await.hand_over(target).await, refused);
+    }
+    assert_eq!(acquired(holder).await.epoch(), held.epoch());
 }
