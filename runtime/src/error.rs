@@ -313,6 +313,9 @@ pub enum Error {
         /// The id of the session that moved.
         session: SessionId,
     },
+    /// A session's request has the sequence number 0.
+    #[error("the requests of a session are numbered from 1, not from 0")]
+    ZeroSequence,
     /// No other node can take this node's sessions, so they stay here.
     #[error(
         "the sessions stay on this node: every other node is dead, suspected, draining or a witness"
@@ -481,6 +484,7 @@ impl Error {
             | Error::OtherType { .. }
             | Error::Panicked { .. }
             | Error::SessionLost { .. }
+            | Error::ZeroSequence
             | Error::NotEncodable { .. }
             | Error::CommandTooLarge { .. } => false,
         }

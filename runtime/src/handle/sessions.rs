@@ -223,7 +223,8 @@ impl<S: Runtime> Session<S> {
     }
 
     /// Says whether the client's request `sequence` is new, already done, or ahead of missing ones.
-    /// The client numbers its requests from 1 and reuses the number when it retries.
+    /// The client numbers its requests from 1 and reuses the number when it retries. Request 0
+    /// counts as done, so its turn is [`Turn::Forgotten`].
     #[must_use]
     pub fn turn(&self, sequence: u64) -> Turn {
         self.record.turn(sequence)
@@ -250,6 +251,7 @@ impl<S: Runtime> Session<S> {
     /// [`Error::SessionLost`] when the session no longer exists. [`Error::TooLarge`] when the state
     /// or the reply is too long. [`Error::Refused`] with `Refusal::Busy` when there is no room.
     /// A retransmission may find room after all, so repeat the same save, or resume the session.
+    /// [`Error::ZeroSequence`] when `sequence` is 0.
     pub async fn save(
         &mut self,
         sequence: u64,
@@ -293,6 +295,9 @@ impl<S: Runtime> Session<S> {
         reply: &[u8],
         may_lag: bool,
     ) -> Result<(), Error> {
+        if sequence == 0 {
+            return Err(Error::ZeroSequence);
+        }
         for (len, max) in [
             (state.len(), STATE_BYTES_MAX),
             (reply.len(), REPLIES_BYTES_MAX),

@@ -425,3 +425,12 @@ async fn session_call_fails_at_a_node_that_has_left_and_gets_no_answer<S: Runtim
     let saved = with_timeout(&S::default(), "the save", session.save(1, "a", "b")).await;
     assert!(saved.expect_err("nobody answers").may_have_happened());
 }
+
+#[tokio::test]
+async fn save_of_request_zero_is_refused_and_the_session_goes_on() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<TokioRuntime>(&TestCluster::new(directory.path())).await;
+    let mut session = open(&all[0]).await;
+    assert_eq!(save(&mut session, 0).await, Err(Error::ZeroSequence));
+    assert_eq!(save(&mut session, 1).await, Ok(()));
+}
