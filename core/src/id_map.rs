@@ -181,6 +181,7 @@ impl<K: Id, V> IdMap<K, V> {
     }
 
     /// Sets the value of a key, and returns the one that it had.
+    #[inline]
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         if let Some(old) = self.get_mut(&key) {
             return Some(core::mem::replace(old, value));

@@ -52,6 +52,7 @@ impl Payload {
     }
 
     /// Some of the bytes, without a copy. They keep the whole block alive.
+    #[inline]
     pub(crate) fn slice(&self, range: Range<usize>) -> Payload {
         let before = u32::try_from(self.before as usize + range.start);
         let after = u32::try_from(self.after as usize + (self.len() - range.end));
@@ -66,6 +67,7 @@ impl Payload {
     }
 
     /// The last `len` bytes, like [`slice`](Self::slice).
+    #[inline]
     pub(crate) fn tail(&self, len: usize) -> Payload {
         self.slice(self.len() - len..self.len())
     }

@@ -295,6 +295,7 @@ impl Command {
     ///
     /// # Errors
     /// [`Refused::OutOfBounds`], as applying it would find.
+    #[inline]
     pub fn check(&self) -> Result<(), Refused> {
         let fits = match self {
             Command::Write { key, value, .. } => is_register(key, value),

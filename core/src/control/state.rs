@@ -6,8 +6,8 @@
 //! * I1: a role's epoch identifies the entry of its last grant or release; it only grows.
 //! * I2: a write is accepted only under the epoch in force of its role, which must have a holder.
 //! * I3: a request takes effect once: repeating the client's last request returns its remembered
-//!   outcome, and another command under the same number is refused. A refusal for its epoch is not
-//!   remembered, so the request may be retried under the epoch in force.
+//!   outcome, and another command under a number of the host is refused. A refusal for its epoch is
+//!   not remembered, so the request may be retried under the epoch in force.
 //! * I4: the feature level only rises.
 
 use alloc::boxed::Box;
@@ -80,26 +80,22 @@ pub struct DedupEntry {
 }
 
 impl DedupEntry {
-    /// The result for a request at `index` that is not its client's next one, and so must not take
-    /// effect.
-    fn repeated(&self, index: LogIndex, envelope: &Envelope) -> Option<Applied> {
-        if self.request > envelope.request {
-            let outcome = Err(Refused::Superseded);
-            return Some(Applied { index, outcome });
-        }
-        self.answer(envelope.request, &envelope.command)
-    }
-
-    /// The result for a request, if it is this one.
-    fn answer(&self, request: RequestId, command: &Command) -> Option<Applied> {
-        (self.request == request && !mutant!(NoDedup)).then(|| Applied {
+    /// The result for a repetition of this request.
+    fn answer(&self, client: ClientId, command: &Command) -> Applied {
+        Applied {
             index: self.index,
-            outcome: match self.content == command.content() {
+            outcome: match self.content == content_of(client, command) {
                 true => self.outcome.clone(),
                 false => Err(Refused::Superseded),
             },
-        })
+        }
     }
+}
+
+/// A hash that reveals another command under the same request number. Only a host can make that
+/// mistake: a node's pool uses each number once. So no node hashes the commands of a pool.
+fn content_of(client: ClientId, command: &Command) -> u64 {
+    pool_of(client).map_or_else(|| command.content(), |_| 0)
 }
 
 /// The fold of the log so far.
@@ -141,57 +137,51 @@ impl State {
     /// Applies the command at `index`.
     pub fn apply(&mut self, index: LogIndex, envelope: &Envelope) -> Applied {
         self.applied = index;
-        // No command reads the clients. Without them in `self`, one search serves both uses.
-        let mut clients = core::mem::take(&mut self.clients);
-        let last = clients.get_mut(&envelope.client);
-        let (last, repeated) = match last {
-            Some(last) => {
-                let repeated = last.repeated(index, envelope);
-                (Some(last), repeated)
-            }
-            None => (None, evicted(&clients, index, envelope)),
-        };
-        let applied = if let Some(applied) = repeated {
-            applied
-        } else {
-            let outcome = self.execute(index, &envelope.command);
-            // Example: n1 writes request 7 under epoch 5 while epoch 9 is granted to n2. The write
-            // is refused, the client retries request 7 at n2 under epoch 9, and that must take
-            // effect.
-            let is_final = is_final_for_epoch(self.epoch_of(index), &envelope.command, &outcome);
-            if !is_final || mutant!(RemembersStaleRefusals) {
-                let remembered = DedupEntry {
-                    request: envelope.request,
-                    content: envelope.command.content(),
-                    index,
-                    outcome: outcome.clone(),
-                };
-                match last {
-                    Some(last) => *last = remembered,
-                    None => _ = clients.insert(envelope.client, remembered),
-                }
-            }
-            Applied { index, outcome }
-        };
-        self.clients = clients;
+        if let Some(applied) = self.repeated(envelope) {
+            return applied;
+        }
+        let outcome = self.execute(index, &envelope.command);
+        // Example: n1 writes request 7 under epoch 5 while epoch 9 is granted to n2. The write is
+        // refused, the client retries request 7 at n2 under epoch 9, and that must take effect.
+        let is_final = is_final_for_epoch(self.epoch_of(index), &envelope.command, &outcome);
+        if !is_final || mutant!(RemembersStaleRefusals) {
+            let remembered = DedupEntry {
+                request: envelope.request,
+                content: content_of(envelope.client, &envelope.command),
+                index,
+                outcome: outcome.clone(),
+            };
+            self.clients.insert(envelope.client, remembered);
+        }
         if self.clients.len() > CLIENTS_MAX {
             self.forget_clients();
         }
-        applied
+        Applied { index, outcome }
     }
 
     /// The result for a request that is not its client's next one.
+    #[inline]
     pub(crate) fn repeated(&self, envelope: &Envelope) -> Option<Applied> {
-        match self.clients.get(&envelope.client) {
-            Some(last) => last.repeated(self.applied, envelope),
-            None => evicted(&self.clients, self.applied, envelope),
-        }
+        let (client, request) = (envelope.client, envelope.request);
+        let is_superseded = match self.clients.get(&client) {
+            Some(last) if last.request == request && !mutant!(NoDedup) => {
+                return Some(last.answer(client, &envelope.command));
+            }
+            Some(last) => request < last.request,
+            // The table may have evicted its outcome.
+            None => request <= self.clients.get(&pool_of(client)?)?.request,
+        };
+        is_superseded.then(|| Applied {
+            index: self.applied,
+            outcome: Err(Refused::Superseded),
+        })
     }
 
     /// The result of a request, if it is its client's last one.
     pub(super) fn remembered(&self, key: Key, command: &Command) -> Option<Applied> {
         let (client, request, _) = key;
-        self.clients.get(&client)?.answer(request, command)
+        let last = self.clients.get(&client)?;
+        (last.request == request && !mutant!(NoDedup)).then(|| last.answer(client, command))
     }
 
     /// A role, if it was ever granted.
@@ -473,17 +463,6 @@ impl State {
             self.clients.insert(pool, entry);
         }
     }
-}
-
-/// The refusal of a request whose client is unknown, if the table may have evicted its outcome.
-fn evicted(
-    clients: &IdMap<ClientId, DedupEntry>,
-    index: LogIndex,
-    envelope: &Envelope,
-) -> Option<Applied> {
-    let highest = clients.get(&pool_of(envelope.client)?)?;
-    let outcome = Err(Refused::Superseded);
-    (envelope.request <= highest.request).then_some(Applied { index, outcome })
 }
 
 /// Whether the epoch alone explains a refusal. An epoch identifies the entry that made it. So an
@@ -780,7 +759,10 @@ mod tests {
         let mut log = Log::new();
         assert!(log.append_as(7, 1, Command::Barrier).is_ok());
         let admit = Command::AdmitNode { node: NodeId(9) };
-        assert_eq!(log.append_as(7, 1, admit), Err(Refused::Superseded));
+        assert_eq!(log.append_as(7, 1, admit.clone()), Err(Refused::Superseded));
+        let outside = outside_client("host", 7).0;
+        assert!(log.append_as(outside, 1, Command::Barrier).is_ok());
+        assert_eq!(log.append_as(outside, 1, admit), Err(Refused::Superseded));
     }
 
     #[test]

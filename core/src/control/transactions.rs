@@ -304,6 +304,7 @@ impl Transactions {
     }
 
     /// The process that a command keeps from committing under its epoch.
+    #[inline]
     pub(super) fn ended_by(&self, command: &Command) -> Option<Peer> {
         if let Command::RemoveNode { node } = command {
             let open = self.coordinators.values().filter(|it| it.is_open);

@@ -63,6 +63,7 @@ impl Proposed {
     }
 
     /// The proposal of a committed entry, if this leader has appended it.
+    #[inline]
     pub(super) fn take(&mut self, data: &Payload) -> Option<Arc<Envelope>> {
         let at = self.0.iter().position(|(own, _)| own == data)?;
         self.0.remove(at).map(|(_, envelope)| envelope)

@@ -40,7 +40,7 @@ pub enum Command {
     /// Put a command through the control log. Answered when it is applied.
     Propose {
         /// Who asks, and which request it is, when the host retries by itself; otherwise the node
-        /// numbers it.
+        /// numbers it. Take the id from [`control::outside_client`], so that it is no node's.
         request: Option<(ClientId, RequestId)>,
         /// What is asked.
         command: control::Command,

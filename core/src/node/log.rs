@@ -151,8 +151,12 @@ impl Node {
                 self.record_bootstrap_id();
             }
             self.on_control_outputs(next);
-            next.extend(places.then_some(REVIEW_PLACEMENT));
-            next.extend(has_voters.then_some(Work::UpdateRemoved));
+            if places {
+                next.push(REVIEW_PLACEMENT);
+            }
+            if has_voters {
+                next.push(Work::UpdateRemoved);
+            }
         }
         next.push(Work::Apply { up_to });
     }
@@ -173,6 +177,7 @@ impl Node {
         self.on_control_outputs(next);
     }
 
+    #[inline]
     fn on_control_outputs(&mut self, next: &mut Vec<Work>) {
         if self.buffers.control.is_empty() {
             return;
@@ -184,6 +189,8 @@ impl Node {
         self.buffers.control = out;
     }
 
+    /// Not inlined, so that the loop over no outputs stays small.
+    #[inline(never)]
     fn on_control(&mut self, output: Output, next: &mut Vec<Work>) {
         match output {
             Output::Append { envelope, proposer } => self.on_append(envelope, proposer, next),

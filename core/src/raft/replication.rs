@@ -578,7 +578,10 @@ impl Raft {
 
     /// Reports the entries up to `commit` as committed (I5).
     pub(super) fn commit_up_to(&mut self, commit: LogIndex) {
-        let before = self.commit;
+        if commit <= self.commit {
+            return;
+        }
+        let (before, threshold) = (self.commit, self.snapshot_threshold());
         while self.commit < commit
             && let Some(entry) = self.log.entry(self.commit.next())
         {
@@ -587,7 +590,7 @@ impl Raft {
             self.stats.entries_committed += 1;
             self.bytes_since_snapshot = self.bytes_since_snapshot.saturating_add(bytes);
             self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(bytes);
-            if self.needs_snapshot() {
+            if self.bytes_since_snapshot >= threshold && self.begin_snapshot() {
                 self.out.push(Output::Committed { up_to: self.commit });
                 self.out.push(Output::SnapshotDue { index: self.commit });
             }

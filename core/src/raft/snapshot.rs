@@ -201,19 +201,14 @@ const REFUSED_BYTES: usize = 16 << 20;
 /// In memory the log is kept from the snapshot before on, so that a follower that lags a little
 /// catches up by entries.
 impl Raft {
-    /// Whether a snapshot is due as of the commit index; true once for each.
-    pub(super) fn needs_snapshot(&mut self) -> bool {
+    /// After how many bytes of committed entries the next snapshot is due.
+    pub(super) fn snapshot_threshold(&self) -> usize {
         let last = self.snapshot.as_ref().map_or(0, |it| it.state().len());
-        let least = self.config.snapshot_bytes.max(last);
-        let least = least.max(if self.was_snapshot_too_large {
-            REFUSED_BYTES
-        } else {
-            0
-        });
+        let retry = REFUSED_BYTES * usize::from(self.was_snapshot_too_large);
+        let least = self.config.snapshot_bytes.max(last).max(retry);
         // By position: the ids may have a pattern.
-        let eighths = self.voters.iter().filter(|it| *it < self.me).count() % 8;
-        let is_long = self.bytes_since_snapshot >= least.saturating_add(least / 8 * eighths);
-        is_long && self.begin_snapshot()
+        let eighths = self.voters.now().range(..self.me).count() % 8;
+        least.saturating_add(least / 8 * eighths)
     }
 
     /// The last entry that the last snapshot covers; 0 without a snapshot.
@@ -230,7 +225,7 @@ impl Raft {
     }
 
     /// Whether a snapshot is due from now on: none is yet, and the voters do not change.
-    fn begin_snapshot(&mut self) -> bool {
+    pub(super) fn begin_snapshot(&mut self) -> bool {
         let is_due = !self.is_snapshot_pending && !self.log.voters_at(self.commit).1.is_joint();
         if is_due {
             self.is_snapshot_pending = true;
