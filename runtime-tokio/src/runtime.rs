@@ -110,7 +110,11 @@ impl Runtime for TokioRuntime {
     }
 
     async fn sleep(&self, span: Duration) {
-        tokio::time::sleep(span).await;
+        match span.is_zero() {
+            // Tokio would round up to its next millisecond, and work that is due would wait.
+            true => tokio::task::yield_now().await,
+            false => tokio::time::sleep(span).await,
+        }
     }
 
     fn wake_later(cx: &mut Context<'_>) {
@@ -157,5 +161,21 @@ impl Writer for TokioWriter {
 
     async fn shutdown(&mut self) -> io::Result<()> {
         self.0.shutdown().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn sleep_of_zero_only_yields() {
+        let (runtime, mut cx) = (TokioRuntime::default(), Context::from_waker(Waker::noop()));
+        let mut sleep = pin!(runtime.sleep(Duration::ZERO));
+        // No timer can fire between the two polls: this is the runtime's only thread.
+        let polls = [(); 2].map(|()| sleep.as_mut().poll(&mut cx).is_ready());
+        assert_eq!(polls, [false, true]);
     }
 }

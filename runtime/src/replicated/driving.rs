@@ -182,7 +182,6 @@ impl Machines {
     pub(crate) fn answered(&mut self, asked: MachineWaiter, answer: Result<Answer, Refusal>) {
         let (slot, work) = match asked {
             MachineWaiter::Gathered(slot, data, waiters) => {
-                self.served.push(slot.clone());
                 let driven = self.of(&slot);
                 driven.entries_in_flight -= 1;
                 if let Ok(Answer::Applied { outcome, .. }) = &answer {
@@ -191,7 +190,8 @@ impl Machines {
                     } else if *outcome == Err(Refused::OutOfBounds) && waiters.len() > 1 {
                         // No leader has appended it: otherwise the answer is `Unknown`.
                         driven.fits_bytes = ALWAYS_FITS_BYTES;
-                        return slot.retry_in_halves(&data, waiters);
+                        slot.retry_in_halves(&data, waiters);
+                        return self.served.push(slot);
                     }
                 }
                 (slot, Work::Decided { answer, waiters })
@@ -202,7 +202,6 @@ impl Machines {
             }
             MachineWaiter::Reads(slot, waiters) => {
                 self.of(&slot).is_confirming = false;
-                self.served.push(slot.clone());
                 slot.queued_reads
                     .fetch_add(waiters.len(), Ordering::Relaxed);
                 (slot, Work::Confirmed { answer, waiters })
@@ -210,6 +209,9 @@ impl Machines {
             MachineWaiter::Nobody => return,
         };
         self.of(&slot).work.push(work);
+        if slot.settle() != (false, false) {
+            self.served.push(slot);
+        }
     }
 
     /// Passes the work of this round on.
