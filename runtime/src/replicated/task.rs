@@ -116,6 +116,15 @@ fn take_slice(waiting: &mut VecDeque<Work>) -> (Vec<Work>, bool) {
     (slice, commands > 2 * SLICE_COMMANDS)
 }
 
+/// Readers that wait, and whether they may go on.
+type Reads = (Vec<ReadWaiter>, Result<(), Error>);
+
+fn answer_reads((waiters, result): Reads) {
+    for waiter in waiters {
+        let _caller_gone = waiter.send(result.clone());
+    }
+}
+
 /// The task of one machine.
 pub(super) struct Task<M> {
     pub(super) slot: Arc<Slot>,
@@ -133,7 +142,7 @@ pub(super) struct Results {
     replies: Vec<(Vec<CommandWaiter>, Result<Payload, Error>)>,
     pub(super) saved: Option<(LogIndex, Vec<u8>)>,
     /// Reads that may go on.
-    confirmed: Vec<(Vec<ReadWaiter>, Result<(), Error>)>,
+    confirmed: Vec<Reads>,
     checksum: Option<Checksum>,
     halted: Option<String>,
     /// The state as of this entry is kept apart and not here. The work behind that waits.
@@ -161,6 +170,17 @@ impl<M: StateMachine> Task<M> {
                     return;
                 };
                 waiting = more.into();
+            }
+            // All earlier work is applied and committed. So these reads need no write lock, for
+            // which they would wait behind other readers.
+            while !self.slot.is_closed()
+                && let Some(Work::Confirmed { .. }) = waiting.front()
+                && let Some(Work::Confirmed { answer, waiters }) = waiting.pop_front()
+            {
+                answer_reads(self.on_confirmed(answer, waiters));
+            }
+            if waiting.is_empty() {
+                continue;
             }
             *lock(&self.slot.busy_since) = Some(context.runtime.now());
             let is_on_disk = self.storage.on_disk.is_some();
@@ -209,11 +229,7 @@ impl<M: StateMachine> Task<M> {
             for (waiters, replies) in replies {
                 commands::answer(waiters, replies);
             }
-            for (waiters, confirmed) in confirmed {
-                for waiter in waiters {
-                    let _caller_gone = waiter.send(confirmed.clone());
-                }
-            }
+            confirmed.into_iter().for_each(answer_reads);
             if have_readers_waited {
                 context.runtime.sleep(READERS_TURN).await;
             }
@@ -270,10 +286,7 @@ impl<M: StateMachine> Task<M> {
                     self.on_decided(&replica, answer, waiters, &mut results);
                 }
                 Work::Confirmed { answer, waiters } => {
-                    let queued = &self.slot.queued_reads;
-                    queued.fetch_sub(waiters.len(), Ordering::Relaxed);
-                    let confirmed = self.of_read(answer);
-                    results.confirmed.push((waiters, confirmed));
+                    results.confirmed.push(self.on_confirmed(answer, waiters));
                 }
                 work @ (Work::Save { .. } | Work::Sync { .. } | Work::Open { .. }) => {
                     let mut applied = replica.applied();
@@ -502,12 +515,15 @@ impl<M: StateMachine> Task<M> {
         }
     }
 
-    fn of_read(&self, answer: Result<Answer, Refusal>) -> Result<(), Error> {
-        match (answer, self.slot.error()) {
+    fn on_confirmed(&self, answer: Result<Answer, Refusal>, waiters: Vec<ReadWaiter>) -> Reads {
+        let queued = &self.slot.queued_reads;
+        queued.fetch_sub(waiters.len(), Ordering::Relaxed);
+        let result = match (answer, self.slot.error()) {
             (_, Some(error)) => Err(error),
             (Ok(_), None) => Ok(()),
             (Err(refusal), None) => Err(refusal.into()),
-        }
+        };
+        (waiters, result)
     }
 
     fn halt(&mut self, reason: &str, results: &mut Results) {

@@ -719,6 +719,26 @@ async fn node_and_readers_are_served_while_a_state_is_saved() {
         .expect("done");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn linearizable_read_does_not_wait_for_another_reader() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let manager = test_cluster.node::<TokioRuntime>(1, 1).build().await;
+    let manager = manager.expect("a node");
+    manager.start().await.expect("it starts");
+    let state = manager.replicated::<Catalog>("state").await;
+    let state = state.expect("it runs");
+    latest(&state).await;
+    let (reader, runtime) = (state.clone(), tokio::runtime::Handle::current());
+    // The second read begins and must end while the first one holds the state.
+    let both = tokio::task::spawn_blocking(move || {
+        let second = async { state.within(Duration::from_secs(20)).read(|_| ()).await };
+        reader.read_local(|_| runtime.block_on(second))
+    });
+    let both = both.await.expect("no panic");
+    assert!(matches!(both, Ok(Ok(()))), "{both:?}");
+}
+
 /// A counter that reports a large size. The first snapshot of it blocks halfway until its node has
 /// stopped.
 struct Large {
