@@ -400,8 +400,11 @@ impl Inbox {
     /// Puts in what a sender had credit or room for; leaves it when the inbox is closed.
     pub(crate) fn put(&self, from: Option<&Arc<Peer>>, incoming: &mut Vec<Incoming>) {
         let count = incoming.len();
+        if count == 0 {
+            return;
+        }
         let mut held = self.queue.lock();
-        if held.is_closed || count == 0 {
+        if held.is_closed {
             return;
         }
         let (mut cost, mut shared) = (0, 0);

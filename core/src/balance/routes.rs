@@ -562,8 +562,8 @@ impl<H> Routes<H> {
     /// owner.
     fn common_owner(&self, written: &[String], owns_all: bool) -> Result<Option<Holder>, NoTarget> {
         let named = |name| Some((name, self.table(String::as_str(name))?));
-        let is_needed = |(_, table): &(_, &Table)| owns_all && table.owner != Owner::Nobody;
-        let others = self.tables.iter().filter(is_needed);
+        let others = self.tables.iter().take_while(|_| owns_all);
+        let others = others.filter(|(_, table)| table.owner != Owner::Nobody);
         let mut only: Option<Holder> = None;
         for (name, table) in written.iter().filter_map(named).chain(others) {
             let owner = match &table.owner {
