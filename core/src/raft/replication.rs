@@ -4,7 +4,7 @@
 //! A message carries entries and the commit index, and shows the leader is up. A heartbeat is a
 //! message without entries that claims everything sent before it, so its answer tells of any loss.
 //! When the commit index advances, followers with nothing in flight get it at once, the others with
-//! their next message. Nobody answers such a message, because nothing depends on it.
+//! their next message, or once they have answered. Nobody answers a message with only that index.
 //!
 //! An acknowledgement waits for the follower's disk. A heartbeat that arrives meanwhile is also
 //! answered at once, with `Syncing`. So reads do not wait for that disk, and the leader can tell a
@@ -467,8 +467,8 @@ impl Raft {
         self.advance_commit(now);
         if let Some((progress, mut context)) = self.follower(from) {
             context.stream(from, progress);
-            // A voter learns the commit index with the next heartbeat.
-            if progress.misses_commit(context.commit) && !context.voters.contains(from) {
+            // Its host may wait for this entry, and the next heartbeat can be 50 ms away.
+            if progress.misses_commit(context.commit) {
                 context.send_commit(from, progress);
             }
         }

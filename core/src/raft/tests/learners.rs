@@ -74,7 +74,7 @@ fn learner_receives_every_heartbeat_until_its_log_matches() {
 }
 
 #[test]
-fn learner_that_answers_late_receives_the_commit_index_at_once() {
+fn follower_that_answers_late_receives_the_commit_index_at_once() {
     let mut raft = leading();
     do_step(&mut raft, 1000, Input::PeerUp { node: n(4) });
     receive(&mut raft, 1002, 1, append_reply(1, 0, matched(1)));
@@ -95,7 +95,7 @@ fn learner_that_answers_late_receives_the_commit_index_at_once() {
     let out = receive(&mut raft, 1003, 4, append_reply(1, 2, matched(1)));
     assert_eq!(reported(&out, 4), 0, "it knows");
     let out = receive(&mut raft, 1003, 3, append_reply(1, 1, matched(1)));
-    assert_eq!(reported(&out, 3), 0, "the next heartbeat tells a voter");
+    assert_eq!(reported(&out, 3), 1, "a voter, too");
 }
 
 #[test]

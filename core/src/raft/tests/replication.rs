@@ -199,7 +199,7 @@ fn lost_acknowledgements_fill_the_window_until_the_next_heartbeat() {
 }
 
 #[test]
-fn one_proposal_costs_five_messages() {
+fn one_proposal_costs_six_messages_until_all_have_committed_it() {
     let mut cluster = Cluster::new(3, 0, 18);
     let leader = cluster.elect();
     cluster.latency = (Duration::from_micros(50), Duration::from_micros(100));
@@ -208,8 +208,8 @@ fn one_proposal_costs_five_messages() {
     let before = cluster.sent;
     cluster.propose(leader, 1);
     cluster.run(10 * MS);
-    assert!(cluster.has_committed(leader, 1));
-    assert_eq!(cluster.sent - before, 5);
+    assert!((1..=3).all(|node| cluster.has_committed(n(node), 1)));
+    assert_eq!(cluster.sent - before, 6);
 }
 
 #[test]
