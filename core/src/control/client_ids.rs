@@ -20,6 +20,8 @@ use crate::sum::xxh3_of;
 const OUTSIDE: u64 = 1 << 63;
 /// The bits of an id that name its holder.
 const HOLDER: u64 = 0xffff << 48;
+/// Set in the ids of a node whose own id is too large for a holder, and so shares one.
+const SHARED: u64 = 1 << 47;
 /// The bits of an id that number it within a pool.
 const SLOT: u64 = 0xffff;
 
@@ -40,6 +42,17 @@ pub(super) fn pool_of(client: ClientId) -> Option<ClientId> {
     is_of_node.then_some(ClientId(client.0 & !SLOT))
 }
 
+/// Whether an id belongs to one node, so that no other member without a vote can use it.
+pub(super) fn is_of_one_node(client: ClientId) -> bool {
+    pool_of(client).is_some() && client.0 & SHARED == 0
+}
+
+/// One of the ids of a node, chosen by `word`.
+fn id_of(node: NodeId, word: u64) -> u64 {
+    let is_shared = !(1..=0x7fff).contains(&node.0);
+    holder(node.0) | (u64::from(is_shared) * SHARED) | word & !(HOLDER | SHARED)
+}
+
 /// A holder from 1 to 32 767. Larger numbers share these, but none gets the holder 0 of the hosts.
 fn holder(number: u64) -> u64 {
     (number.wrapping_sub(1) % 0x7fff + 1) << 48
@@ -48,15 +61,14 @@ fn holder(number: u64) -> u64 {
 /// Whether a node may make requests under an id: not if the id belongs to another node.
 #[must_use]
 pub fn may_use(node: NodeId, client: ClientId) -> bool {
-    let taken_by = holder_of(client);
-    taken_by == 0 || taken_by & OUTSIDE != 0 || taken_by == holder(node.0)
+    pool_of(client).is_none() || client.0 == id_of(node, client.0)
 }
 
 /// The request with which a rebuilding node asks for its demotion. Every member learns the `token`
 /// of a new log, so the id is one of the node's own: otherwise any member could use up the request.
 #[must_use]
 pub fn demotion_request(node: NodeId, token: u64) -> (ClientId, RequestId) {
-    (ClientId(holder(node.0) | token & !HOLDER), RequestId(1))
+    (ClientId(id_of(node, token)), RequestId(1))
 }
 
 /// The id under which a client outside of the cluster repeats its requests, through any node.
@@ -79,10 +91,10 @@ pub(super) struct ClientIdPool {
 }
 
 impl ClientIdPool {
-    /// A pool of ids of a node that share 32 bits of a random `word`.
+    /// A pool of ids of a node that share 31 bits of a random `word`.
     pub(super) fn new(node: NodeId, word: u64) -> ClientIdPool {
         ClientIdPool {
-            base: holder(node.0) | word & !(HOLDER | SLOT),
+            base: id_of(node, word) & !SLOT,
             ..ClientIdPool::default()
         }
     }
@@ -151,6 +163,15 @@ mod tests {
         assert!(may(4, ClientId(7)) && may(4, outside_client("client-billing", 7)));
         let (demotion, _) = demotion_request(NodeId(3), u64::MAX);
         assert!(may(3, demotion) && !may(4, demotion));
+    }
+
+    #[test]
+    fn only_nodes_with_large_ids_share_their_client_ids() {
+        let nodes = [3, 3 + 0x7fff, 3 + 2 * 0x7fff].map(NodeId);
+        let [small, large, _] = nodes.map(|it| ClientIdPool::new(it, u64::MAX).take().unwrap().0);
+        assert_eq!(nodes.map(|it| may_use(it, small)), [true, false, false]);
+        assert_eq!(nodes.map(|it| may_use(it, large)), [false, true, true]);
+        assert!(is_of_one_node(small) && !is_of_one_node(large));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use core::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
-use super::client_ids::{holder_of, pool_of};
+use super::client_ids::{holder_of, is_of_one_node, pool_of};
 use super::command::{Command, Effect, Envelope, Key, Outcome, Refused};
 use super::machines::{Guard, MACHINES_MAX, MachineCommand};
 use super::placement::{Expired, LEASE_DEFAULT, PlacementCommand, PlacementState};
@@ -92,10 +92,13 @@ impl DedupEntry {
     }
 }
 
-/// A hash that reveals another command under the same request number. Only a host can make that
-/// mistake: a node's pool uses each number once. So no node hashes the commands of a pool.
+/// A hash that reveals another command under the same request number. A node uses each number of
+/// its own ids once, so those commands need none.
 fn content_of(client: ClientId, command: &Command) -> u64 {
-    pool_of(client).map_or_else(|| command.content(), |_| 0)
+    match is_of_one_node(client) {
+        true => 0,
+        false => command.content(),
+    }
 }
 
 /// The fold of the log so far.
@@ -483,7 +486,7 @@ fn stale(current: RoleState) -> Refused {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::{KEY_MAX, VALUE_MAX, outside_client};
+    use crate::control::{KEY_MAX, VALUE_MAX, demotion_request, outside_client};
 
     fn role() -> RoleName {
         RoleName::new("primary").unwrap()
@@ -760,9 +763,12 @@ mod tests {
         assert!(log.append_as(7, 1, Command::Barrier).is_ok());
         let admit = Command::AdmitNode { node: NodeId(9) };
         assert_eq!(log.append_as(7, 1, admit.clone()), Err(Refused::Superseded));
-        let outside = outside_client("host", 7).0;
-        assert!(log.append_as(outside, 1, Command::Barrier).is_ok());
-        assert_eq!(log.append_as(outside, 1, admit), Err(Refused::Superseded));
+        let (shared, _) = demotion_request(NodeId(40_000), 7);
+        for ClientId(client) in [outside_client("host", 7), shared] {
+            assert!(log.append_as(client, 1, Command::Barrier).is_ok());
+            let again = log.append_as(client, 1, admit.clone());
+            assert_eq!(again, Err(Refused::Superseded));
+        }
     }
 
     #[test]
