@@ -70,12 +70,12 @@ pub(crate) async fn run<S: Runtime>(
     // A transaction that stays in doubt must leave the node time to restart.
     let view = context.published.view();
     let timeout = view.and_then(|it| Some(it.restart_plan.as_ref()?.schedule.timeout));
-    let for_transactions = timeout.unwrap_or_default() / 4;
+    let wait_end = context.runtime.now() + timeout.unwrap_or_default() / 4;
     let prepare = async {
         while !context.mailbox.is_closed() {
             drain::hand_over(&context, |_| {}).await;
             let _late = answered().await;
-            drain::finish_prepared(&context, for_transactions).await;
+            drain::finish_prepared(&context, wait_end.since(context.runtime.now())).await;
             // The stop of a bridge would end the quorum, and the plan times out unless the other
             // links heal. During a pause the leader does not check the quorum.
             while is(|view| view.is_only_bridge || view.pause.is_some()) {
