@@ -32,6 +32,7 @@
 //!
 //! Deliberately absent: sessions on disk. They live as long as one of their two nodes does.
 
+mod early;
 mod record;
 mod store;
 #[cfg(test)]
@@ -48,6 +49,7 @@ pub use record::{
 };
 use serde::{Deserialize, Serialize};
 
+use self::early::{EarlyCopies, ReceivedCopy};
 use self::store::Store;
 use crate::control::SessionCommand;
 use crate::control::sessions::{Bucket, PLACED_MAX, Replica};
@@ -306,6 +308,8 @@ pub struct Sessions {
     buckets: BTreeMap<u16, Bucket>,
     /// The sessions of the buckets that this node is a replica of.
     held: BTreeMap<u16, Store>,
+    /// Copies that wait until this node applies the placement of their epoch.
+    early: EarlyCopies,
     /// Pending requests, each with the time since which it waits under the current placement.
     asks: BTreeMap<Ticket, (Ask, Time)>,
     ask_again: Timers<Ticket>,
@@ -343,6 +347,7 @@ impl Sessions {
             me,
             buckets: BTreeMap::new(),
             held: BTreeMap::new(),
+            early: EarlyCopies::default(),
             asks: BTreeMap::new(),
             ask_again: Timers::default(),
             propose_start_at: Time::ZERO,
@@ -475,17 +480,14 @@ impl Sessions {
                 stamp,
                 record,
             } => {
-                // If the log names this pair here only later, the owner sends the copy again.
-                if self.receiver(session, epoch, from, self.me.node).is_some()
-                    && self.store(session).accept_copy(now, session, stamp, record)
-                {
-                    let copied = Message::Copied {
-                        epoch,
-                        session,
-                        stamp,
-                    };
-                    self.send(from, copied, out);
-                }
+                let copy = ReceivedCopy {
+                    from,
+                    epoch,
+                    session,
+                    stamp,
+                    record,
+                };
+                self.on_copy(now, copy, out);
             }
             Message::Copied {
                 epoch,
@@ -496,6 +498,26 @@ impl Sessions {
                     self.on_copied(now, session, by, stamp, out);
                 }
             }
+        }
+    }
+
+    // The backup or the target of a bucket.
+
+    /// Stores and confirms a copy of the epoch in force (I2). One of a later epoch waits for it.
+    fn on_copy(&mut self, now: Time, copy: ReceivedCopy, out: &mut Vec<Output>) {
+        let (from, epoch, session, stamp) = (copy.from, copy.epoch, copy.session, copy.stamp);
+        let bucket = self.bucket(session.bucket());
+        if bucket.is_none_or(|it| it.epoch < epoch) {
+            self.early.push(copy);
+        } else if self.receiver(session, epoch, from, self.me.node).is_some()
+            && (self.store(session)).accept_copy(now, session, stamp, copy.record)
+        {
+            let copied = Message::Copied {
+                epoch,
+                session,
+                stamp,
+            };
+            self.send(from, copied, out);
         }
     }
 
@@ -856,6 +878,10 @@ impl Sessions {
                 self.on_bucket_changed(now, number, before, bucket, out);
             }
         }
+        // This must happen in the same step, so that no later copy overtakes an early one.
+        for copy in core::mem::take(&mut self.early).copies {
+            self.on_copy(now, copy, out);
+        }
         self.send_markers(now, out);
         self.send_queued(now, out);
         let mut affected = Vec::new();
@@ -1001,7 +1027,7 @@ impl Sessions {
 }
 
 /// When to send again what has had no answer `since` then. The first repetitions come soon, because
-/// a receiver drops what arrives before it has applied the placement. Later ones come more and more
+/// the receiver may only have lacked the placement, and now have it. Later ones come more and more
 /// rarely: the message probably waits in a queue, which repetitions only make longer.
 fn backoff(now: Time, since: Time, pause_min: Duration) -> Time {
     now + (now.since(since) / 2).clamp(pause_min, AGAIN_MAX)

@@ -689,14 +689,93 @@ fn copy_is_resent_with_backoff_that_starts_anew_for_another_backup() {
     let saved = cluster.ask(3, holder(3, 1), save(1, "5"));
     let sent = sent_in_ten_seconds(&mut cluster, 1);
     assert!((5..=15).contains(&sent), "{sent}");
-    // n4 gets the first copy before it knows that it is the backup.
+    // The first copy for n4 is lost.
     cluster.place(1, Some(4));
-    cluster.cut.remove(&4);
     cluster.run();
+    cluster.cut.remove(&4);
     cluster.learn(4);
+    cluster.run();
     assert_eq!(cluster.answers.get(&saved), None);
     cluster.tick(100);
     assert_eq!(cluster.answers.get(&saved), Some(&Answer::Saved));
+}
+
+/// n1 has applied a new placement, and its backup n2 has not. Returns a save that waits for n2.
+fn save_with_early_copy(cluster: &mut Cluster) -> u64 {
+    cluster.held(3, holder(3, 1), Request::Open);
+    cluster.cut.insert(2);
+    cluster.place_moving(1, Some(2), Some(4));
+    cluster.cut.clear();
+    let saved = cluster.ask(3, holder(3, 1), save(1, "5"));
+    assert_eq!(cluster.answers.get(&saved), None);
+    assert_eq!(cluster.nodes[&2].record(SESSION).unwrap().sequence, 0);
+    saved
+}
+
+#[test]
+fn early_copy_is_confirmed_as_soon_as_the_backup_applies_its_placement() {
+    let mut cluster = Cluster::new();
+    let saved = save_with_early_copy(&mut cluster);
+    // It outlasts the placement of other buckets.
+    cluster.step(2, Input::Placed(Vec::new()));
+    cluster.learn(2);
+    cluster.run();
+    assert_eq!(cluster.answers.get(&saved), Some(&Answer::Saved));
+    assert_eq!(cluster.nodes[&2].record(SESSION).unwrap().sequence, 1);
+    assert_eq!(cluster.nodes[&2].early, EarlyCopies::default());
+}
+
+#[test]
+fn early_copy_of_a_replaced_owner_is_dropped() {
+    let mut cluster = Cluster::new();
+    let saved = save_with_early_copy(&mut cluster);
+    cluster.cut.extend([1, 3]);
+    cluster.place(2, Some(4));
+    cluster.cut.clear();
+    cluster.run();
+    assert_eq!(cluster.answers.get(&saved), None);
+    assert_eq!(cluster.nodes[&2].record(SESSION).unwrap().sequence, 0);
+    assert_eq!(cluster.nodes[&2].early, EarlyCopies::default());
+}
+
+#[test]
+fn early_copies_keep_their_order() {
+    let mut cluster = Cluster::new();
+    save_with_early_copy(&mut cluster);
+    let ended = cluster.ask(3, holder(3, 1), Request::End);
+    cluster.learn(2);
+    cluster.run();
+    assert_eq!(cluster.answers.get(&ended), Some(&Answer::Ended));
+    assert_eq!(cluster.nodes[&2].record(SESSION), None);
+}
+
+#[test]
+fn forged_early_copies_are_bounded_and_keep_no_others_out() {
+    let longest = early::EARLY_BYTES_MAX / STATE_BYTES_MAX;
+    for (bytes, kept) in [
+        (0, early::EARLY_MAX),
+        (STATE_BYTES_MAX, longest),
+        (STATE_BYTES_MAX + 1, 0),
+    ] {
+        let mut cluster = Cluster::new();
+        let mut record = Record::new(holder(4, 1));
+        record.state = vec![0; bytes].into();
+        for _ in 0..kept + 10 {
+            let message = Message::Copy {
+                epoch: Epoch(u64::MAX),
+                session: SESSION,
+                stamp: Stamp::default(),
+                record: Some(record.clone()),
+            };
+            let from = NodeId(4);
+            cluster.step(2, Input::Received { from, message });
+        }
+        assert_eq!(cluster.nodes[&2].early.copies.len(), kept);
+        let saved = save_with_early_copy(&mut cluster);
+        cluster.learn(2);
+        cluster.run();
+        assert_eq!(cluster.answers.get(&saved), Some(&Answer::Saved));
+    }
 }
 
 #[test]
