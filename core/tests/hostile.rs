@@ -263,7 +263,8 @@ fn learner_that_knows_the_id_of_a_new_log_cannot_block_its_rebuild() {
     // `NewLog` tells it to every member.
     let token = cluster.node(node).view().raft().rebuild_token();
     let token = token.expect("a new log");
-    for client in [token, node << 48 | token & (u64::MAX >> 16)].map(ClientId) {
+    let (own, _) = control::demotion_request(NodeId(node), token);
+    for client in [ClientId(token), own] {
         for request in [1, 2, u64::MAX].map(RequestId) {
             let command = control::Command::Barrier;
             let envelope = Envelope {

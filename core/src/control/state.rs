@@ -442,7 +442,8 @@ impl State {
         let mut counts = BTreeMap::new();
         let count = |(index, id)| {
             let is_pool = pool_of(id) == Some(id);
-            let count = counts.entry((holder_of(id), is_pool)).or_insert(0_usize);
+            let group = (holder_of(id), is_of_one_node(id), is_pool);
+            let count = counts.entry(group).or_insert(0_usize);
             *count += 1;
             (*count, index, id)
         };

@@ -8,6 +8,7 @@ use alloc::collections::VecDeque;
 
 use super::{BUCKET_BYTES_MAX, Record, SessionId, Stamp};
 use crate::id::{Epoch, NodeId};
+use crate::time::Time;
 
 /// The number of early copies that a node keeps.
 pub(super) const EARLY_MAX: usize = 1024;
@@ -18,6 +19,7 @@ pub(super) const EARLY_BYTES_MAX: usize = BUCKET_BYTES_MAX;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ReceivedCopy {
     pub(super) from: NodeId,
+    pub(super) received_at: Time,
     pub(super) epoch: Epoch,
     pub(super) session: SessionId,
     pub(super) stamp: Stamp,

@@ -482,6 +482,7 @@ impl Sessions {
             } => {
                 let copy = ReceivedCopy {
                     from,
+                    received_at: now,
                     epoch,
                     session,
                     stamp,
@@ -880,7 +881,10 @@ impl Sessions {
         }
         // This must happen in the same step, so that no later copy overtakes an early one.
         for copy in core::mem::take(&mut self.early).copies {
-            self.on_copy(now, copy, out);
+            // An older one has been sent again, unless a liar guessed the epoch long ago.
+            if now.since(copy.received_at) <= AGAIN_MAX {
+                self.on_copy(now, copy, out);
+            }
         }
         self.send_markers(now, out);
         self.send_queued(now, out);

@@ -739,6 +739,16 @@ fn early_copy_of_a_replaced_owner_is_dropped() {
 }
 
 #[test]
+fn early_copy_expires() {
+    let mut cluster = Cluster::new();
+    save_with_early_copy(&mut cluster);
+    cluster.cut.insert(1);
+    cluster.tick(2001);
+    cluster.learn(2);
+    assert_eq!(cluster.nodes[&2].record(SESSION).unwrap().sequence, 0);
+}
+
+#[test]
 fn early_copies_keep_their_order() {
     let mut cluster = Cluster::new();
     save_with_early_copy(&mut cluster);
