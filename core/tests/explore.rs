@@ -7,7 +7,8 @@
 //! * `network`: whatever was sent may arrive at any time, any number of times, or never.
 //! * `cluster`: the states and the steps. `properties`: what holds in all of them.
 //!
-//! The configurations and their numbers of states. Optimised builds use larger bounds.
+//! The configurations and their numbers of states when last counted. Optimised builds use larger
+//! bounds.
 //!
 //! | test | nodes | terms | timeouts | crashes | other events | states |
 //! |---|---|---|---|---|---|---|

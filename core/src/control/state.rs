@@ -174,10 +174,8 @@ impl State {
             // The table may have evicted its outcome.
             None => request <= self.clients.get(&pool_of(client)?)?.request,
         };
-        is_superseded.then(|| Applied {
-            index: self.applied,
-            outcome: Err(Refused::Superseded),
-        })
+        let (index, outcome) = (self.applied, Err(Refused::Superseded));
+        is_superseded.then_some(Applied { index, outcome })
     }
 
     /// The result of a request, if it is its client's last one.
