@@ -34,7 +34,7 @@ use crate::yielding::yield_now;
 
 /// Bytes of a saved state that go to the driver at a time.
 const PART_BYTES: usize = 1 << 20;
-/// How long a state on disk waits for its readers before it applies more.
+/// How long a state on disk waits at most for its readers to wake up before it applies more.
 const READERS_TURN: Duration = Duration::from_millis(1);
 /// A state on disk takes no more work from its backlog than this for one commit: its readers and
 /// the callers wait for all of it.
@@ -231,7 +231,8 @@ impl<M: StateMachine> Task<M> {
             }
             confirmed.into_iter().for_each(answer_reads);
             if have_readers_waited {
-                context.runtime.sleep(READERS_TURN).await;
+                let served = self.slot.turns.until_nobody_waits();
+                let _late = context.runtime.within(READERS_TURN, served).await;
             }
             self.slot
                 .is_missing

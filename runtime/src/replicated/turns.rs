@@ -13,6 +13,9 @@ pub(super) struct Turns {
     reading: AtomicUsize,
     nobody_reads: Event,
     given_back: Event,
+    /// Readers that have met the task's turn, and have not got theirs yet.
+    waiting: AtomicUsize,
+    nobody_waits: Event,
 }
 
 /// The task waits until this is dropped: keep it over no `await`.
@@ -26,8 +29,29 @@ impl Drop for Reading {
     }
 }
 
+struct Waiting<'a>(&'a Turns);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if self.0.waiting.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.0.nobody_waits.notify(usize::MAX);
+        }
+    }
+}
+
+async fn until_zero(count: &AtomicUsize, is_zero: &Event) {
+    loop {
+        let notified = is_zero.listen();
+        if count.load(Ordering::SeqCst) == 0 {
+            return;
+        }
+        notified.await;
+    }
+}
+
 impl Turns {
     pub(super) async fn read(self: &Arc<Self>) -> Reading {
+        let mut waiting = None;
         loop {
             let given_back = self.given_back.listen();
             self.reading.fetch_add(1, Ordering::SeqCst);
@@ -35,6 +59,10 @@ impl Turns {
             if !self.is_taken.load(Ordering::SeqCst) {
                 return reading;
             }
+            waiting.get_or_insert_with(|| {
+                self.waiting.fetch_add(1, Ordering::SeqCst);
+                Waiting(self)
+            });
             drop(reading);
             given_back.await;
         }
@@ -42,13 +70,12 @@ impl Turns {
 
     pub(super) async fn take(&self) {
         self.is_taken.store(true, Ordering::SeqCst);
-        loop {
-            let nobody_reads = self.nobody_reads.listen();
-            if self.reading.load(Ordering::SeqCst) == 0 {
-                return;
-            }
-            nobody_reads.await;
-        }
+        until_zero(&self.reading, &self.nobody_reads).await;
+    }
+
+    /// Completes when each reader that has waited reads, or is dropped.
+    pub(super) async fn until_nobody_waits(&self) {
+        until_zero(&self.waiting, &self.nobody_waits).await;
     }
 
     /// The task's turn is over; whether readers have waited for that.
@@ -74,7 +101,10 @@ mod tests {
             let mut reading = pin!(turns.read());
             assert!(poll_once(&mut reading).await.is_none());
             assert!(turns.give_back(), "a reader has waited");
+            let mut served = pin!(turns.until_nobody_waits());
+            assert!(poll_once(&mut served).await.is_none());
             let reading = reading.await;
+            assert!(poll_once(&mut served).await.is_some());
             let mut taking = pin!(turns.take());
             assert!(poll_once(&mut taking).await.is_none());
             drop(reading);
