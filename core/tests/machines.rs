@@ -215,3 +215,17 @@ fn writes_during_a_backup_begin_no_snapshot_that_would_replace_it() {
     assert!(matches!(cluster.answers[&backup], Ok(Answer::Backup(_))));
     assert_eq!(saves(&cluster), [index]);
 }
+
+#[test]
+fn follower_applies_its_own_command_with_the_answer_although_its_disk_hangs() {
+    let mut cluster = formed_cluster();
+    cluster.run_for(1000);
+    let follower = cluster.leader().expect("a leader") % 3 + 1;
+    cluster.hang_disk(follower);
+    for request in 1..=3 {
+        let command = command(vec![request], None);
+        let (_, outcome) = propose(&mut cluster, follower, request.into(), command);
+        assert_eq!(outcome, Ok(Effect::MachineCommandCommitted));
+        assert_eq!(applied_by(&cluster, follower).last(), Some(&request));
+    }
+}

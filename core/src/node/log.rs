@@ -194,7 +194,12 @@ impl Node {
     fn on_control(&mut self, output: Output, next: &mut Vec<Work>) {
         match output {
             Output::Append { envelope, proposer } => self.on_append(envelope, proposer, next),
-            Output::Send { to, message } => next.push(send(to, Message::Control(message))),
+            Output::Send { to, message } => {
+                if matches!(&message, control::Message::Answer(it) if it.index > LogIndex(0)) {
+                    next.push(Work::Raft(raft::Input::SendCommit { to }));
+                }
+                next.push(send(to, Message::Control(message)));
+            }
             // Placement sees the lease in the state, or announces it again.
             Output::Reply { ticket, .. } if ticket == Ticket::LEASE => {}
             Output::Reply { ticket, result } if ticket == Ticket::REBUILD => {

@@ -158,8 +158,8 @@ pub struct Append {
 }
 
 impl Append {
-    /// The round of a message that only carries the commit index and needs no answer: to a follower
-    /// that has acknowledged everything. A later heartbeat finds out if it was lost.
+    /// The round of a message that only carries the commit index and needs no answer. A later
+    /// heartbeat finds out if it was lost.
     pub const UNANSWERED: u64 = 0;
 }
 

@@ -197,6 +197,12 @@ pub enum Input {
         /// The transfer target.
         to: Option<NodeId>,
     },
+    /// A node waits for an entry that is committed: send it the commit index now, even if its disk
+    /// has not acknowledged that entry.
+    SendCommit {
+        /// The node that proposed the entry.
+        to: NodeId,
+    },
     /// Take a snapshot now. Ignored if the last one covers the commit index, another one is under
     /// way, or the voters as of the commit index are joint.
     TakeSnapshot,
@@ -585,6 +591,7 @@ impl Raft {
         match input {
             Input::Tick => self.on_tick(now),
             Input::Received { from, message } => self.on_message(now, from, message),
+            Input::SendCommit { to } => self.on_send_commit(to),
             Input::TakeSnapshot => self.on_take_snapshot(),
             Input::Compact { index, state } => self.on_compact(index, state),
             Input::SnapshotRefused => {

@@ -63,7 +63,7 @@ pub(super) struct Progress {
     /// The highest round after which it elects nobody for as long as this leader's lease needs.
     pub(super) lease_round: u64,
     /// The last commit index sent to it.
-    commit_sent: LogIndex,
+    pub(super) commit_sent: LogIndex,
     /// It has acknowledged that it does not rebuild, so not even a restart keeps it from voting.
     pub(super) can_vote: bool,
     /// Until then it gets every heartbeat, since it is to become a voter.

@@ -4,7 +4,8 @@
 //! A message carries entries and the commit index, and shows the leader is up. A heartbeat is a
 //! message without entries that claims everything sent before it, so its answer tells of any loss.
 //! When the commit index advances, followers with nothing in flight get it at once, the others with
-//! their next message, or once they have answered. Nobody answers a message with only that index.
+//! their next message, or once they have answered. A node that has forwarded one of those entries
+//! always gets it at once, since its host waits. Nobody answers a message with only that index.
 //!
 //! An acknowledgement waits for the follower's disk. A heartbeat that arrives meanwhile is also
 //! answered at once, with `Syncing`. So reads do not wait for that disk, and the leader can tell a
@@ -182,7 +183,7 @@ impl SendContext<'_> {
         }
     }
 
-    /// Sends the commit index to a follower that holds everything. It does not answer.
+    /// Sends only the commit index. The follower does not answer.
     fn send_commit(&mut self, to: NodeId, progress: &mut Progress) {
         self.send_append(to, progress, Append::UNANSWERED, Vec::new());
     }
@@ -371,6 +372,17 @@ impl Raft {
             self.on_matched(now, from);
         } else if needs_probe && let Some((progress, mut context)) = self.follower(from) {
             context.send(from, progress, true);
+        }
+    }
+
+    pub(super) fn on_send_commit(&mut self, to: NodeId) {
+        if let Some((progress, mut context)) = self.follower(to)
+            && !progress.is_catching_up()
+            && progress.commit_sent < context.commit
+            // Otherwise the term of the previous entry is compacted.
+            && progress.next > context.log.base()
+        {
+            context.send_commit(to, progress);
         }
     }
 
