@@ -5,7 +5,7 @@
 //! message without entries that claims everything sent before it, so its answer tells of any loss.
 //! When the commit index advances, followers with nothing in flight get it at once, the others with
 //! their next message, or once they have answered. A node that has forwarded one of those entries
-//! always gets it at once, since its host waits. Nobody answers a message with only that index.
+//! gets it at once, since its host waits. Nobody answers a message with only that index.
 //!
 //! An acknowledgement waits for the follower's disk. A heartbeat that arrives meanwhile is also
 //! answered at once, with `Syncing`. So reads do not wait for that disk, and the leader can tell a
