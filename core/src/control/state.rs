@@ -6,7 +6,7 @@
 //! * I1: a role's epoch identifies the entry of its last grant or release; it only grows.
 //! * I2: a write is accepted only under the epoch in force of its role, which must have a holder.
 //! * I3: a request takes effect once: repeating the client's last request returns its remembered
-//!   outcome, and another command under a number of the host is refused. A refusal for its epoch is
+//!   outcome, and another command under a host-chosen number is refused. A refusal for its epoch is
 //!   not remembered, so the request may be retried under the epoch in force.
 //! * I4: the feature level only rises.
 

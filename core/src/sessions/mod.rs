@@ -881,7 +881,7 @@ impl Sessions {
         }
         // This must happen in the same step, so that no later copy overtakes an early one.
         for copy in core::mem::take(&mut self.early).copies {
-            // An older one has been sent again, unless a liar guessed the epoch long ago.
+            // The owner has retransmitted an older copy. A forged one must not stay valid.
             if now.since(copy.received_at) <= AGAIN_MAX {
                 self.on_copy(now, copy, out);
             }
