@@ -325,9 +325,7 @@ impl<S: Runtime> Builder<S> {
     /// [`StartError`].
     pub async fn examine(self) -> Result<Survivor, StartError> {
         let (name, mut log, is_witness) = self.stopped().await?;
-        let mut survivor = recovery::examine(log.as_mut(), &name).await?;
-        survivor.is_witness = is_witness;
-        Ok(survivor)
+        Ok(recovery::examine(log.as_mut(), &name, is_witness).await?)
     }
 
     /// Makes this node the only voter of a new generation of its cluster, which starts with
@@ -344,9 +342,7 @@ impl<S: Runtime> Builder<S> {
     /// with [`examine`](Self::examine).
     pub async fn recover(self) -> Result<Survivor, StartError> {
         let (name, mut log, is_witness) = self.stopped().await?;
-        let mut survivor = recovery::recover(log.as_mut(), &name).await?;
-        survivor.is_witness = is_witness;
-        Ok(survivor)
+        Ok(recovery::recover(log.as_mut(), &name, is_witness).await?)
     }
 
     /// Restores a backup: this node becomes the only voter of a new generation of the cluster,

@@ -44,7 +44,12 @@ impl Survivor {
         (self.generation, self.term, self.index)
     }
 
-    fn of(name: &Name, loaded: &Loaded, log: &dyn Disk) -> Result<Survivor, DiskError> {
+    fn of(
+        name: &Name,
+        loaded: &Loaded,
+        log: &dyn Disk,
+        is_witness: bool,
+    ) -> Result<Survivor, DiskError> {
         let (file, raft) = (log.name(), &loaded.durable.raft);
         let state = match loaded.durable.state() {
             Ok(state) => state,
@@ -62,8 +67,7 @@ impl Survivor {
             term,
             index,
             voters: raft.voters(),
-            // The builder knows the configuration.
-            is_witness: false,
+            is_witness,
         })
     }
 }
@@ -81,15 +85,23 @@ fn next_generation(last: Generation, now: SystemTime) -> Generation {
 }
 
 /// Reads a log, and changes nothing.
-pub(crate) async fn examine(log: &mut dyn Disk, name: &Name) -> Result<Survivor, DiskError> {
+pub(crate) async fn examine(
+    log: &mut dyn Disk,
+    name: &Name,
+    is_witness: bool,
+) -> Result<Survivor, DiskError> {
     let loaded = disk::read(log, name).await?;
-    Survivor::of(name, &loaded, log)
+    Survivor::of(name, &loaded, log, is_witness)
 }
 
 /// Makes a node the only voter of another generation, with everything that its log holds.
-pub(crate) async fn recover(log: &mut dyn Disk, name: &Name) -> Result<Survivor, DiskError> {
+pub(crate) async fn recover(
+    log: &mut dyn Disk,
+    name: &Name,
+    is_witness: bool,
+) -> Result<Survivor, DiskError> {
     let loaded = disk::recover(log, name).await?;
-    let survivor = Survivor::of(name, &loaded, log)?;
+    let survivor = Survivor::of(name, &loaded, log, is_witness)?;
     let generation = next_generation(survivor.generation, SystemTime::now());
     disk::write(log, recovery::recover(&loaded, name.node, generation)).await?;
     Ok(survivor)
