@@ -375,11 +375,12 @@ async fn rolling_restart_waits_for_a_transaction_but_not_until_its_timeout<S: Ru
     let test_cluster = TestCluster::new(directory.path());
     let banks = [1, 2, 3].map(|node| Bank::open(&test_cluster.home(node)));
     let (runtime, all) = (S::default(), three::<S>(&test_cluster, &banks).await);
-    let ((_never_opened, gate), (turns, turn)) =
-        (async_channel::bounded(1), async_channel::bounded(1));
+    let (calls, called) = async_channel::unbounded();
+    let (open, gate) = async_channel::bounded(1);
+    let (turns, turn) = async_channel::bounded(1);
     let hook = move || turns.try_send(()).expect("one turn");
     let builder = test_cluster.node::<S>(4, 3);
-    let builder = builder.participant(Bank::gated(&test_cluster.home(4), Some(gate)));
+    let builder = builder.participant(Reporting { calls, gate });
     let builder = builder.configure(|config| config.membership.leave_timeout = 2 * TIMEOUT);
     let builder = builder.restart_by(RestartMethod::Hook(Arc::new(hook)));
     let node = builder.build().await.expect("a node");
@@ -395,7 +396,8 @@ async fn rolling_restart_waits_for_a_transaction_but_not_until_its_timeout<S: Ru
             timeout: Duration::from_secs(16),
             ..Restart::default()
         };
-        with_timeout(&runtime, "the first yes", banks[1].voted_yes(1)).await;
+        let call = with_timeout(&runtime, "the prepare of n4", called.recv()).await;
+        assert_eq!(call, Ok("prepare"));
         all[0].rolling_restart(restart).await.expect("a quorum");
         let early = runtime.within(Duration::from_secs(2), turn.recv());
         assert_eq!(early.await, None);
@@ -409,6 +411,7 @@ async fn rolling_restart_waits_for_a_transaction_but_not_until_its_timeout<S: Ru
         std::future::pending().await
     };
     futures_lite::future::or(paid, restarted).await;
+    open.send(()).await.expect("it waits");
 }
 
 async fn start_without_the_participant_confirms_no_commit<S: Runtime>() {
