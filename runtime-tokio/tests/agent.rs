@@ -89,6 +89,21 @@ impl Cluster {
         applied.outcome.expect("it is done");
     }
 
+    /// Grants a role that has no spec, so the leader never places it. `switch_over` refuses that.
+    async fn grant_to_agent(&self, name: &str) {
+        let members = self.node.get_alive_members().await.expect("it runs");
+        let agent = members.iter().find(|it| it.node == AGENT);
+        let grant = control::Command::GrantRole {
+            role: quorate_tokio::id::RoleName::new(name).expect("a name"),
+            holder: agent.expect("it lives").peer(),
+            expected: self.node.role(name).state().unwrap_or_default().epoch,
+        };
+        let applied = self.node.propose(grant).await.expect("a quorum");
+        applied.outcome.expect("it is granted");
+        let index = applied.index;
+        wait_for_status(&self.node, |it| (it.applied >= index).then_some(())).await;
+    }
+
     async fn until(&self, what: &str, is_so: impl AsyncFn() -> bool) {
         let end = Instant::now() + Duration::from_secs(30);
         while !is_so().await {
@@ -226,7 +241,7 @@ async fn role_without_commands_is_given_back_each_time() {
         .until("it starts", async || cluster.file("started").exists())
         .await;
     for _ in 0..2 {
-        other.switch_over(AGENT).await.expect("it is granted");
+        cluster.grant_to_agent("other").await;
         cluster.until_held(&other, false).await;
     }
 }
@@ -253,7 +268,7 @@ async fn agent_creates_its_roles_only_when_it_has_a_vote() {
     cluster.until("it is back", is_back).await;
     // It gives this back through the leader, so its earlier proposals have arrived by then.
     let other = cluster.node.role("other");
-    other.switch_over(AGENT).await.expect("it is granted");
+    cluster.grant_to_agent("other").await;
     cluster.until_held(&other, false).await;
     assert!(
         !cluster.read("log").contains("writer: "),

@@ -3,13 +3,16 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_tests::cluster::{event, leader, members, wait_for_status, with_timeout};
 use quorate_tokio::core::level::Level;
 use quorate_tokio::core::node::Config;
 use quorate_tokio::{
-    CONFIG_FILE, ClusterEvent, ClusterNetworkManager, NodeId, Placement, TokioRuntime, control,
+    Builder, CONFIG_FILE, ClusterEvent, ClusterNetworkManager, NodeId, Participant, Payload,
+    Placement, TokioRuntime, TransactionId, TransactionOutcome, Vote, control,
 };
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -26,6 +29,10 @@ impl Cluster {
     }
 
     async fn configured(count: usize, configure: fn(&mut Config)) -> Cluster {
+        Cluster::built(count, |builder| builder.configure(configure)).await
+    }
+
+    async fn built(count: usize, adjust: impl Fn(Builder) -> Builder) -> Cluster {
         let directory = tempfile::tempdir().expect("a directory");
         let new = format!("certs new --cluster demo --nodes {count} --out .");
         for certs in [&new, "certs add operator-anna --out ."] {
@@ -42,7 +49,7 @@ impl Cluster {
             );
             fs::write(home.join(CONFIG_FILE), config).expect("room");
             let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
-            let builder = builder.configure(configure);
+            let builder = adjust(builder);
             let node = builder.build().await.expect("all it needs is there");
             node.start().await.expect("it starts");
             if let Some(seed) = nodes.first().map(address) {
@@ -130,6 +137,53 @@ async fn drain_fails_if_the_quorum_needs_the_node() {
     assert!(text.ends_with(": stop it\n"), "{text}");
     let text = cluster.ask("drain", "n2").await.expect_err("n3 drains");
     assert!(text.contains("do not stop it"), "{text}");
+}
+
+/// A host whose commits fail until the test sets the flag.
+struct FailingCommits(Arc<AtomicBool>);
+
+impl Participant for FailingCommits {
+    async fn prepare(&self, _: TransactionId, _: Vec<Payload>) -> Vote {
+        Vote::Yes
+    }
+
+    async fn commit(&self, _: TransactionId) -> Result<(), String> {
+        match self.0.load(Ordering::Relaxed) {
+            true => Ok(()),
+            false => Err("the disk is busy".into()),
+        }
+    }
+
+    async fn abort(&self, _: TransactionId) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn in_doubt(&self) -> Vec<TransactionId> {
+        Vec::new()
+    }
+}
+
+#[tokio::test]
+async fn drain_waits_for_a_prepared_transaction() {
+    let may_commit = Arc::new(AtomicBool::new(false));
+    let cluster = Cluster::built(2, |builder| {
+        let builder = builder.participant(FailingCommits(may_commit.clone()));
+        builder.configure(|it| it.membership.leave_timeout = Duration::from_secs(600))
+    })
+    .await;
+    let second = &cluster.nodes[1];
+    let drained = async {
+        wait_for_status(second, |_| second.get_all_metrics().oldest_in_doubt).await;
+        let early = cluster.ask("drain", "n2 --timeout 3s").await;
+        let text = early.expect_err("its commit fails");
+        assert!(text.contains("transactions to finish"), "{text}");
+        may_commit.store(true, Ordering::Relaxed);
+        cluster.ask("drain", "n2").await.expect("it commits");
+        assert_eq!(second.get_all_metrics().oldest_in_doubt, None);
+    };
+    let transaction = cluster.nodes[0].transact([(NodeId(1), "a"), (NodeId(2), "b")]);
+    let (ended, ()) = tokio::join!(transaction, drained);
+    assert_eq!(ended, Ok(TransactionOutcome::Committed));
 }
 
 /// Three of the five voters are left, so only the role speaks against stopping the node.

@@ -60,7 +60,7 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
         Err(Refusal::StillVotes { .. } | Refusal::OnlyBridge)
     ) && let Some(view) = before_drain
         // Unlike `is_draining`, this leaves out a turn in a rolling restart, which ends by itself.
-        && view.draining.get(&view.status.me.node) != Some(&view.status.me.boot)
+        && view.placement.draining.get(&view.status.me.node) != Some(&view.status.me.boot)
     {
         let peer = view.status.me;
         let ended = decide(context, PlacementCommand::EndDrain { peer });
@@ -92,7 +92,7 @@ fn can_hand_over<S: Runtime>(context: &NodeContext<S>) -> bool {
     context.published.view().is_some_and(|view| {
         let me = context.name.node;
         let live = || view.members.iter().filter(|it| it.state.is_live());
-        let drains = |it: &Member| view.draining.get(&it.node) == Some(&it.peer().boot);
+        let drains = |it: &Member| view.placement.draining.get(&it.node) == Some(&it.peer().boot);
         context.services.stats().sessions.is_started
             && view.pause.is_none()
             && live().any(|it| it.node == me)

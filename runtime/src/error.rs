@@ -217,6 +217,12 @@ pub enum Error {
         /// The name of the role.
         role: RoleName,
     },
+    /// The role was never created or granted, and this node's configuration does not have it.
+    #[error("this node knows no role {role}: check the name, or create the role")]
+    UnknownRole {
+        /// The name of the role.
+        role: RoleName,
+    },
     /// The node is a witness or drains, so it would not serve the role.
     #[error("{target} is a witness or drains, so it takes no role: choose another node")]
     TakesNoRole {
@@ -476,6 +482,7 @@ impl Error {
             | Error::Name(_)
             | Error::Exclusive { .. }
             | Error::RoleNotConfigured { .. }
+            | Error::UnknownRole { .. }
             | Error::TakesNoRole { .. }
             | Error::NotServed { .. }
             | Error::TooLargeForBackup { .. }

@@ -11,7 +11,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use event_listener::Event;
-use quorate_core::control::{RestartPlan, RoleSpec, RoleState};
+use quorate_core::control::{PlacementState, RoleSpec, RoleState};
 use quorate_core::health::{LinkHealth, PartitionStatus, PublishedLink};
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName, Zone};
 use quorate_core::membership::{Member, State};
@@ -123,8 +123,8 @@ pub(crate) struct PublishedView {
     /// The roles that the cluster keeps placed: those of the configuration, then those created at
     /// run time.
     pub(crate) role_specs: Arc<Vec<RoleSpec>>,
-    /// Roles that were taken from a holder that may act on them still.
-    pub(crate) expired_roles: BTreeSet<RoleName>,
+    /// What the log says about expired roles, drains and the last rolling restart.
+    pub(crate) placement: Arc<PlacementState>,
     /// Until when this node may act on the roles that it holds.
     pub(crate) role_lease_end: Option<Time>,
     /// This node is to give its roles away.
@@ -135,10 +135,6 @@ pub(crate) struct PublishedView {
     /// The other voters whose disks stall.
     pub(crate) stalled_voters: Vec<NodeId>,
     pub(crate) was_snapshot_too_large: bool,
-    /// The last rolling restart.
-    pub(crate) restart_plan: Option<RestartPlan>,
-    /// The boots that have asked to drain.
-    pub(crate) draining: BTreeMap<NodeId, u64>,
     /// The pause of placement that is in force.
     pub(crate) pause: Option<LogIndex>,
     /// The rolling restart in which it is this node's turn.
@@ -201,7 +197,10 @@ impl PublishedView {
                 Some(before) => before.role_specs.clone(),
                 None => Arc::new(specs().cloned().collect()),
             },
-            expired_roles: placement.expired.keys().cloned().collect(),
+            placement: match before.filter(|before| *before.placement == *placement) {
+                Some(before) => before.placement.clone(),
+                None => Arc::new(placement.clone()),
+            },
             role_lease_end: node.role_lease_end(),
             is_draining,
             // Cached for up to a second: during a partition it scans all members.
@@ -213,8 +212,6 @@ impl PublishedView {
             stalled_voters: same_second
                 .map_or_else(|| node.stalled_voters(), |it| it.stalled_voters.clone()),
             was_snapshot_too_large: node.raft().was_snapshot_too_large(),
-            restart_plan: placement.restart.clone(),
-            draining: placement.draining.clone(),
             pause: placement.pause.map(|(began, _)| began),
             restart: placement.restart_of(node.me()).map(|plan| plan.id),
             links: match same_links {
@@ -338,15 +335,13 @@ pub(crate) mod tests {
             members_changes: 0,
             roles: Arc::default(),
             role_specs: Arc::default(),
-            expired_roles: BTreeSet::new(),
+            placement: Arc::default(),
             role_lease_end: None,
             is_draining: false,
             is_only_bridge: false,
             is_disk_stalled: false,
             stalled_voters: Vec::new(),
             was_snapshot_too_large: false,
-            restart_plan: None,
-            draining: BTreeMap::new(),
             pause: None,
             restart: None,
             links: Arc::default(),

@@ -69,7 +69,7 @@ pub(crate) async fn run<S: Runtime>(
         |holds: fn(&PublishedView) -> bool| context.published.view().is_some_and(|it| holds(&it));
     // A transaction that stays in doubt must leave the node time to restart.
     let view = context.published.view();
-    let timeout = view.and_then(|it| Some(it.restart_plan.as_ref()?.schedule.timeout));
+    let timeout = view.and_then(|it| Some(it.placement.restart.as_ref()?.schedule.timeout));
     let wait_end = context.runtime.now() + timeout.unwrap_or_default() / 4;
     let prepare = async {
         while !context.mailbox.is_closed() {

@@ -256,7 +256,8 @@ impl<S: Runtime> RoleHandle<S> {
     /// role is exclusive and any node holds it, this one included: the holder may still be working.
     /// See [`HeldRole::hand_over`] and [`confirm_stopped`](Self::confirm_stopped). An exclusive
     /// role on the leader moves after its lease instead. [`Error::RoleNotConfigured`] when the role
-    /// is held and this node cannot tell whether it is exclusive. Without a quorum,
+    /// is held and this node cannot tell whether it is exclusive. [`Error::UnknownRole`] when the
+    /// role was never created or granted, and this node's configuration lacks it. Without a quorum,
     /// [`Error::Refused`] or [`Error::NoDecision`].
     pub async fn switch_over(&self, to: NodeId) -> Result<Epoch, Error> {
         self.move_to(to, None).await
@@ -306,10 +307,14 @@ impl<S: Runtime> RoleHandle<S> {
             let granted = context.runtime.within(context.proposal_timeout, granted);
             return granted.await.unwrap_or(Err(Refusal::Unknown.into()))?;
         }
+        // The grant would create the role, and nothing deletes one.
+        if spec.is_none() && !view.roles.contains_key(&role) {
+            return Err(Error::UnknownRole { role });
+        }
         if spec.is_none() && state.holder.is_some() && ended.is_none() {
             return Err(Error::RoleNotConfigured { role });
         }
-        let may_work = view.expired_roles.contains(&role)
+        let may_work = view.placement.expired.contains_key(&role)
             || state.holder.is_some() && spec.is_some_and(|it| it.exclusive);
         if may_work && ended != Some(state.epoch) {
             let role = role.as_str().to_owned();
@@ -321,8 +326,7 @@ impl<S: Runtime> RoleHandle<S> {
             return Err(Error::Unreachable { target, address });
         };
         let peer = member.peer();
-        let has_turn = (view.restart_plan.as_ref()).is_some_and(|it| it.current == Some(peer));
-        if member.is_witness || has_turn || view.draining.get(&to) == Some(&peer.boot) {
+        if member.is_witness || view.placement.is_draining(peer) {
             return Err(Error::TakesNoRole { target: to });
         }
         let grant = control::Command::GrantRole {

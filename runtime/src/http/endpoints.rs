@@ -234,7 +234,7 @@ impl<S: Runtime> Endpoints<S> {
             json!({ "ago_ms": ago(*at), "term": term.0, "leader": leader.map(|node| node.0) })
         });
         let services = self.context.services.stats();
-        let restart = view.restart_plan.as_ref().map(|plan| {
+        let restart = view.placement.restart.as_ref().map(|plan| {
             json!({
                 "id": plan.id.0,
                 "done": plan.done,
@@ -277,6 +277,7 @@ impl<S: Runtime> Endpoints<S> {
                 "aborted": services.transactions.aborted,
                 "recovered": services.transactions.recovered,
                 "in_doubt_ms": services.in_doubt_since.map(ago),
+                "unfinished_ms": services.unfinished_since.map(ago),
             },
             "restart": restart,
             "events": events.collect::<Vec<Value>>(),
@@ -359,7 +360,7 @@ fn member(view: &PublishedView, member: &Member) -> Value {
         "levels": [member.levels.min.0, member.levels.max.0],
         "votes": view.status.voters.iter().any(|voter| voter == member.node),
         "leads": view.status.leader == Some(member.node),
-        "drains": view.draining.get(&member.node) == Some(&member.peer().boot),
+        "drains": view.placement.draining.get(&member.node) == Some(&member.peer().boot),
         "witness": member.is_witness,
         "roles": roles,
         "link": known.map(link),

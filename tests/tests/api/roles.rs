@@ -33,6 +33,7 @@ on_both_runtimes!(
     new_role_goes_to_the_most_advanced_node,
     role_stays_exclusive_and_keeps_its_zone_when_it_is_created_again,
     malformed_role_name_is_an_error,
+    switch_over_refuses_an_unknown_role,
     holder_without_a_majority_is_warned_before_its_deadline,
 );
 
@@ -404,6 +405,17 @@ async fn malformed_role_name_is_an_error<S: Runtime>() {
     let manager = TestCluster::new(directory.path()).started::<S>(1, 1).await;
     let acquired = manager.role("Not a name").acquired().await;
     assert!(matches!(acquired, Err(Error::Name(_))), "{acquired:?}");
+}
+
+async fn switch_over_refuses_an_unknown_role<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let manager = TestCluster::new(directory.path()).started::<S>(1, 1).await;
+    let me = leader(&manager).await;
+    let mistyped = manager.role("orders/primray");
+    let role = RoleName::new("orders/primray").expect("a name");
+    let refused = Err(Error::UnknownRole { role });
+    assert_eq!(mistyped.switch_over(me).await, refused);
+    assert_eq!(mistyped.state(), None);
 }
 
 async fn restarted_node_does_not_move_a_role_that_became_exclusive<S: Runtime>() {

@@ -426,14 +426,17 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             let own = cluster(&itself).await?;
             let sessions = &own["sessions"];
             let has_sessions = sessions["buckets"] != 0 || sessions["backups"].as_u64() > Some(0);
-            // This query is itself an unanswered request. Those after the drain do not count.
-            let has_requests = own["unanswered"].as_u64() > Some(1) && own["drained"] != true;
+            // This query is itself an unanswered request.
+            let has_requests = own["unanswered"].as_u64() > Some(1);
+            let has_transactions = !own["transactions"]["unfinished_ms"].is_null();
+            // Requests and transactions that arrive after the drain do not count.
+            let has_work = (has_requests || has_transactions) && own["drained"] != true;
             let cluster = cluster(&client).await?;
             let is_busy =
                 |it: &Value| it["node"] == drained.0 && (it["leads"] == true || holds_roles(it));
             let is_current =
                 [&cluster, &own].map(|it| it["applied"].as_u64() >= Some(index)) == [true; 2];
-            if is_current && !has_sessions && !has_requests && !members_of(&cluster).any(is_busy) {
+            if is_current && !has_sessions && !has_work && !members_of(&cluster).any(is_busy) {
                 return Ok::<_, Box<dyn std::error::Error>>(cluster);
             }
             sleep(Duration::from_millis(100)).await;
@@ -441,8 +444,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     };
     let late = |_| {
         format!(
-            "{drained} still leads, holds roles or sessions, has requests to answer, or does not \
-             follow the log; it goes on draining"
+            "{drained} still leads, holds roles or sessions, has requests to answer or \
+             transactions to finish, or does not follow the log; it goes on draining"
         )
     };
     let after = timeout(options.timeout, handed_over)
