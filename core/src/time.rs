@@ -167,6 +167,11 @@ impl Timer {
         self.at = self.at.map(|armed| armed.min(at));
     }
 
+    /// Moves an armed timer to `at`, if that is later.
+    pub(crate) fn postpone(&mut self, at: Time) {
+        self.at = self.at.map(|armed| armed.max(at));
+    }
+
     /// Disarms the timer.
     pub fn stop(&mut self) {
         self.at = None;

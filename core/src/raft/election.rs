@@ -7,8 +7,9 @@
 //! turned off.
 //!
 //! Several voters may miss the leader at the same moment. While they ask whether they could win,
-//! the one with the older log gives way, or else the one with the higher id. If they split the vote
-//! all the same, they try again after a short random pause, not after another election timeout.
+//! the one with the older log gives way, or else the one with the higher id. A follower that was
+//! about to campaign early gives way to any pre-candidate. If they split the vote all the same,
+//! they try again after a short random pause, not after another election timeout.
 //!
 //! Example: n1 led term 4 and has crashed. The logs of n2 and n3 end with entry 9 of term 4.
 //!
@@ -26,7 +27,7 @@ use core::time::Duration;
 
 use super::{
     Cause, Config, LeaderStepDown, Message, Notice, Output, PreVote, PreVoteReply, Raft, RaftState,
-    Record, Unconfirmed, Vote, VoteReply,
+    Record, Role, Unconfirmed, Vote, VoteReply,
 };
 use crate::id::{LogIndex, NodeId, Term};
 use crate::quorum::Verdict;
@@ -54,6 +55,10 @@ impl Votes {
 
     pub(super) fn is_granted_by(&self, voter: NodeId) -> bool {
         self.answers.get(&voter) == Some(&true)
+    }
+
+    fn is_refused_by(&self, voter: NodeId) -> bool {
+        self.answers.get(&voter) == Some(&false)
     }
 }
 
@@ -123,19 +128,33 @@ impl Raft {
         if from == self.me {
             return;
         }
-        let granted = ask.term > self.term
+        let counts = ask.term > self.term
             && !self.has_leader_contact(now)
             && !self.withholds_votes(now)
-            && self.log.is_no_newer_than(ask.last_term, ask.last_index)
             && self.is_eligible(now, from, ask.term);
-        if granted && let RaftState::PreCandidate(votes) = &mut self.state {
-            // Of two pre-candidates, the one with the older log or the higher id yields. It
-            // receives the rival's request before the rival's reply.
-            let log_end = (self.log.last_index(), self.log.last_term());
-            votes.gives_way |= (ask.last_index, ask.last_term) != log_end || from < self.me;
-        }
+        let granted = counts && self.log.is_no_newer_than(ask.last_term, ask.last_index);
         let term = if granted { ask.term } else { self.term };
         self.send(from, Message::PreVoteReply(PreVoteReply { term, granted }));
+        if let RaftState::PreCandidate(votes) = &mut self.state {
+            if granted {
+                // Of two pre-candidates, the one with the older log or the higher id yields. It
+                // receives the rival's request before the rival's reply.
+                let log_end = (self.log.last_index(), self.log.last_term());
+                votes.gives_way |= (ask.last_index, ask.last_term) != log_end || from < self.me;
+            } else if counts && !votes.gives_way && votes.is_refused_by(from) {
+                // The rival refused while it still had a leader, and its own log is older.
+                self.send(from, self.pre_vote());
+            }
+        } else if granted && self.state.role() == Role::Follower && self.expedited_by.is_some() {
+            // The pre-candidate asks for votes only after a sync. A campaign that began meanwhile
+            // would split the vote.
+            self.election.postpone(now + self.turn());
+        }
+    }
+
+    /// The time that a voter leaves to another one that campaigns early.
+    fn turn(&self) -> Duration {
+        self.config.election_timeout_min / 3
     }
 
     /// Campaigns again after a split vote, sooner than a full election timeout. The pause is long
@@ -244,14 +263,9 @@ impl Raft {
     /// campaigns early, after `rank` others.
     pub(super) fn expedite_election(&mut self, now: Time, cause: Cause, rank: u32) {
         self.last_contact = None;
-        let turn = self.config.election_timeout_min / 3;
-        let earliest = turn.saturating_mul(rank);
-        // Each voter has a different rank then, so less randomness avoids a split vote.
-        let spread = match cause == Cause::LeaderSteppedDown {
-            true => turn / 2,
-            false => turn,
-        };
-        self.campaign_within(now, cause, (earliest, earliest + spread));
+        let earliest = self.turn().saturating_mul(rank);
+        // The pause is short, since voters give way to each other. It lets the others notice too.
+        self.campaign_within(now, cause, (earliest, earliest + self.turn() / 5));
     }
 
     /// Draws the time of the next campaign, if that is sooner than the election timeout.
@@ -341,16 +355,19 @@ impl Raft {
         let mut votes = Votes::default();
         votes.record(self.me, true);
         self.change_state(RaftState::PreCandidate(votes), cause);
-        let message = Message::PreVote(PreVote {
-            term: self.term.next(),
-            last_index: self.log.last_index(),
-            last_term: self.log.last_term(),
-        });
         for to in self.voters.except(self.me) {
-            let message = message.clone();
+            let message = self.pre_vote();
             self.out.push(Output::Send { to, message });
         }
         self.count_pre_votes(now);
+    }
+
+    fn pre_vote(&self) -> Message {
+        Message::PreVote(PreVote {
+            term: self.term.next(),
+            last_index: self.log.last_index(),
+            last_term: self.log.last_term(),
+        })
     }
 
     fn count_pre_votes(&mut self, now: Time) {

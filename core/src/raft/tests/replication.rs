@@ -265,7 +265,6 @@ fn replication_to_a_learner_ends_when_it_is_dead_not_when_its_connection_breaks(
 
 #[test]
 fn leader_reported_down_is_replaced_before_the_election_timeout() {
-    let mut soon = 0;
     for seed in 0..30 {
         let mut cluster = Cluster::new(3, 0, 100 + seed);
         let leader = cluster.elect();
@@ -280,13 +279,11 @@ fn leader_reported_down_is_replaced_before_the_election_timeout() {
             cluster.step(node, input);
         }
         let took = cluster.run_until(1000 * MS, |w| w.leader().is_some());
-        soon += u32::from(took <= 56 * MS);
+        assert!(took <= 20 * MS, "seed {seed}: {took:?}");
         let is_hinted = |notice: &Notice| has_cause(notice, Cause::LeaderDown);
         let has_hint = |node: &NodeId| cluster.nodes[node].notices.iter().any(is_hinted);
         assert!(others(&cluster, leader).iter().any(has_hint), "seed {seed}");
     }
-    // The others are split votes: both survivors ask within one network delay.
-    assert!(soon >= 26, "{soon} of 30");
 }
 
 /// A false report about a leader that the others can reach changes nothing.

@@ -1,10 +1,11 @@
-//! A leader that steps down notifies its voters, which campaign early.
+//! Voters campaign early when their leader steps down and notifies them, or its connection breaks.
 
 use alloc::vec::Vec;
 
 use super::super::*;
 use super::cluster::Cluster;
 use super::helpers::*;
+use crate::id::NodeId;
 use crate::seed::{Seed, Stream};
 use crate::voters::VoterChange;
 
@@ -212,4 +213,36 @@ fn leader_that_receives_nothing_is_replaced_right_after_it_steps_down() {
         quick += u32::from(took <= (300 + 50 + 20) * MS);
     }
     assert!(quick >= 19, "{quick} of 20");
+}
+
+const LEADER_DOWN: Input = Input::PeerDown {
+    node: NodeId(1),
+    dead: false,
+};
+
+#[test]
+fn follower_postpones_its_early_campaign_after_it_grants_a_pre_vote() {
+    let mut raft = following(config());
+    do_step(&mut raft, 1010, LEADER_DOWN);
+    assert!(campaigns_at(&raft) <= at(1020));
+    receive(&mut raft, 1010, 2, pre_vote(3, (0, 0)));
+    assert!(campaigns_at(&raft) <= at(1020), "that log is older");
+    receive(&mut raft, 1010, 2, pre_vote(3, (1, 2)));
+    assert_eq!(campaigns_at(&raft), at(1060));
+}
+
+#[test]
+fn pre_candidate_asks_again_when_a_voter_that_refused_loses_the_leader_too() {
+    let mut raft = following(config());
+    do_step(&mut raft, 1010, LEADER_DOWN);
+    let (asked, refused) = (pre_vote(3, (1, 2)), pre_vote_reply(2, false));
+    let out = do_step(&mut raft, 1020, Input::Tick);
+    assert!(out.contains(&send(2, asked.clone())));
+    let out = receive(&mut raft, 1021, 2, pre_vote(3, (0, 0)));
+    assert_eq!(out, [send(2, refused.clone())], "its answer is on the way");
+    receive(&mut raft, 1021, 2, refused.clone());
+    let out = receive(&mut raft, 1025, 2, pre_vote(3, (0, 0)));
+    assert_eq!(out, [send(2, refused), send(2, asked)]);
+    receive(&mut raft, 1026, 2, pre_vote_reply(3, true));
+    assert_eq!(raft.soft_state().role, Role::Candidate);
 }
