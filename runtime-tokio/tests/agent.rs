@@ -233,6 +233,30 @@ async fn draining_agent_gives_back_a_role_that_it_has_not_acquired() {
 }
 
 #[tokio::test]
+async fn agent_releases_a_revoked_role_once_its_program_has_stopped() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let role = cluster.role("writer").await;
+    let lost = "['sh', '-c', 'rm -f started; while [ -e busy ]; do sleep 0.1; done']";
+    cluster.start_agent(&WRITER.replace("['true']", lost), Stdio::null());
+    let runs = async || cluster.file("started").exists();
+    cluster.until("it starts", runs).await;
+    cluster.until_held(&role, true).await;
+    fs::write(cluster.file("busy"), "").expect("room");
+    // As if the leader had declared the agent dead.
+    let expire = PlacementCommand::ExpireRole {
+        role: quorate_tokio::id::RoleName::new("writer").expect("a name"),
+        expected: role.state().expect("it was granted").epoch,
+    };
+    cluster.decide(control::Command::Placement(expire)).await;
+    cluster.until("it stops", async || !runs().await).await;
+    cluster.decide(control::Command::Barrier).await;
+    assert_eq!(role.holder(), None, "`lost` still runs");
+    fs::remove_file(cluster.file("busy")).expect("it is there");
+    // The lease would last five minutes.
+    cluster.until("it starts again", runs).await;
+}
+
+#[tokio::test]
 async fn role_without_commands_is_given_back_each_time() {
     let mut cluster = Cluster::new("[1, 2]").await;
     let (_writer, other) = (cluster.role("writer").await, cluster.node.role("other"));

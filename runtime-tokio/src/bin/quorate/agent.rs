@@ -446,6 +446,10 @@ async fn give_back(manager: &ClusterNetworkManager, name: &str, epoch: Epoch) {
             Err(_) => {}
         }
     }
+    if role.holder().is_none() {
+        // The role is revoked. Without a confirmation the next holder waits for the lease.
+        let _has_moved = role.confirm_stopped(epoch).await;
+    }
 }
 
 /// The epoch of a role, if the log names this node as its holder.
