@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
 use crate::Failure;
-use crate::decisions::{Decision, Order};
+use crate::decisions::{Decision, Decisions, Order};
 use crate::node::{Node, State, Status};
 use crate::server::POLL_INTERVAL;
 
@@ -232,10 +232,20 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
         return Err(format!("{to} is the primary, so it has nothing to copy").into());
     } else if to != node.me && !alive.iter().any(|it| it.node == to) {
         return Err(format!("{to} is down").into());
-    } else if decided.pause.is_some() && !is_primary {
-        return Err("the cluster is paused: `resume` first".into());
     }
+    // This node may not have applied the last promotion yet.
+    let latest = node.decisions.read(Decisions::clone).await?;
     let epoch = node.role.state().unwrap_or_default().epoch;
+    let is_serving = latest.primary == Some((to, epoch))
+        && (node.statuses().await.iter()).any(|it| it.node == to && it.is_primary);
+    if decided.pause.is_some() && !is_serving {
+        return Err("the cluster is paused: `resume` first".into());
+    } else if node.role.holder().is_some_and(|it| it.node == to) && !is_serving {
+        // It reads no orders while it waits, and would run this one after its promotion.
+        return Err(format!("{to} holds the role, and is not the primary yet: see its log").into());
+    } else if let Order::SwitchOver(next) = order {
+        node.choose_successor(to, next, &latest.synchronous).await?;
+    }
     node.decisions.apply(Decision::Order(to, order)).await?;
     let mut changes = node.decisions.changes();
     while node.decided().orders.contains_key(&to) {
@@ -256,7 +266,9 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
         let late = |_| "there is no new primary yet; see `list` and the logs of the nodes";
         timeout(2 * REQUEST_TIMEOUT, moved).await.map_err(late)?;
         let new = node.decided().primary.map(|(new, _)| new);
-        if let Some((new, named)) = new.zip(named).filter(|(new, named)| new != named) {
+        if new == Some(to) {
+            return Err(format!("{to} has become the primary again; its log says why").into());
+        } else if let Some((new, named)) = new.zip(named).filter(|(new, named)| new != named) {
             return Err(format!("{new} has become the primary, and not {named}").into());
         }
     }

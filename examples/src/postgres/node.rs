@@ -116,6 +116,9 @@ pub(crate) struct DataState {
     /// Its data was last that of a standby.
     pub(crate) is_standby: bool,
     pub(crate) priority: u8,
+    /// Older versions do not report it.
+    #[serde(default)]
+    pub(crate) is_draining: bool,
 }
 
 impl DataState {
@@ -229,6 +232,12 @@ impl Node {
         let voters = self.manager.status().await?.voters;
         let all = voters.iter().chain(members);
         Ok(all.filter(|it| *it != self.me).collect())
+    }
+
+    /// Whether a node drains, so that it cannot get the role.
+    pub(crate) fn drains(&self, node: NodeId) -> bool {
+        let routes = self.manager.routes().unwrap_or_default();
+        (routes.targets().iter()).any(|it| it.peer.node == node && it.is_drained)
     }
 
     pub(crate) fn decided(&self) -> Decisions {
@@ -379,6 +388,7 @@ impl Node {
             system,
             is_standby,
             priority,
+            is_draining: self.manager.is_draining(),
         })
     }
 

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use quorate_tokio::id::Epoch;
 use quorate_tokio::{HeldRole, NodeId, TokioRuntime};
+use rustix::process::{Signal, kill_process, test_kill_process};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -96,12 +97,20 @@ impl Node {
             self.is_primary.store(false, Ordering::SeqCst);
             self.change(|it| (it.is_primary, it.state) = (false, State::Stopped));
         }
+        let state = self.role.state().unwrap_or_default();
+        if state.holder.is_none() && self.decided().pause.is_none() {
+            // The role is revoked. Without a confirmation the next holder waits for the lease.
+            // What still runs here is a standby, or was started by an operator during a pause.
+            if self.server.runs() || self.server.stop_unmanaged().await.is_ok() {
+                let _moved_already = timeout(self.config.lease, held.release()).await;
+            }
+            return;
+        }
         if held.deadline().is_none() && !self.manager.is_draining() {
             // The lease is over, so nobody waits for this node. A release would be final, and after
             // an outage of the whole cluster this node is the best one to go on.
             return;
         }
-        let state = self.role.state().unwrap_or_default();
         if state.holder == Some(self.manager.me()) && state.epoch == held.epoch() {
             // It has stopped for certain, so the next one need not wait.
             let given_back = async {
@@ -150,7 +159,16 @@ impl Node {
                     log!("{error}");
                 }
             }
-            match self.check_promotion(held.epoch()).await? {
+            let mut verdict = self.check_promotion(held.epoch()).await?;
+            if let Verdict::HandOver(node) = verdict
+                && self.drains(node)
+            {
+                verdict = Verdict::Wait(format!(
+                    "{node} has more of the data, and drains: restart its node, or end that by \
+                     `quorate drain --end`"
+                ));
+            }
+            match verdict {
                 Verdict::Promote(synchronous, logged) => break (synchronous, logged),
                 Verdict::HandOver(node) => {
                     log!("{node} has more of the data, and gets the role");
@@ -243,7 +261,7 @@ impl Node {
     async fn returned_primary(&self, epoch: Epoch) -> Option<NodeId> {
         let mut next_return = self.next_return.lock().await;
         let (last, _) = self.decided().primary?;
-        if last == self.me || Instant::now() < *next_return {
+        if last == self.me || self.drains(last) || Instant::now() < *next_return {
             return None;
         }
         self.ask(last, epoch).await.ok()?.position?;
@@ -315,7 +333,8 @@ impl Node {
         let may_succeed =
             |node: &NodeId| is_asynchronous || last.is_none() || decided.synchronous.contains(node);
         let best = standbys(&answers).into_iter().filter(may_succeed);
-        let best = best.max_by_key(|it| (answers[it].position, answers[it].priority));
+        let rank = |it: DataState| (it.position, !it.is_draining, it.priority);
+        let best = best.max_by_key(|it| rank(answers[it]));
         let hand_over_or_wait = |why| Ok(best.map_or(Verdict::Wait(why), Verdict::HandOver));
         // What it still gets from an old primary would be missing in what the others are asked for.
         let own = match self.fenced(epoch).await {
@@ -443,7 +462,7 @@ impl Node {
                 Some(Order::Restart) => {
                     self.shorten_stop().await;
                     self.server.end_logical_replication().await?;
-                    self.server.stop().await;
+                    self.without_dead_standbys(self.server.stop()).await;
                     let until = self.until(held).ok_or("the role is lost")?;
                     self.server.start(Some(until)).await?;
                     waiting.started = Instant::now();
@@ -461,25 +480,45 @@ impl Node {
         }
     }
 
-    /// Who gets the role next: the wanted node, or the best.
+    /// Who gets the role from this node. Logs why none does.
     async fn successor(
         &self,
         wanted: Option<NodeId>,
         synchronous: &BTreeSet<NodeId>,
     ) -> Option<NodeId> {
-        let statuses = self.statuses().await;
+        let chosen = self.choose_successor(self.me, wanted, synchronous).await;
+        chosen.inspect_err(|why| log!("no switchover: {why}")).ok()
+    }
+
+    /// Who can get the role from `primary`: the wanted node, or the best.
+    pub(crate) async fn choose_successor(
+        &self,
+        primary: NodeId,
+        wanted: Option<NodeId>,
+        synchronous: &BTreeSet<NodeId>,
+    ) -> Result<NodeId, Failure> {
+        let alive = self.manager.get_alive_members().await?;
+        let refusal = |node: NodeId| match alive.iter().any(|it| it.node == node) {
+            true => self.drains(node).then(|| format!("{node} drains")),
+            false => Some(format!("{node} is down")),
+        };
+        if let Some(why) = wanted.and_then(refusal) {
+            return Err(why.into());
+        }
+        let mut statuses = self.statuses().await;
+        statuses.retain(|it| refusal(it.node).is_none());
         let fit = statuses.iter().filter(|it| {
             let is_wanted = wanted.is_none_or(|wanted| wanted == it.node);
             let is_asynchronous = self.config.synchronous == Synchronous::Off;
             let is_safe = is_asynchronous || synchronous.contains(&it.node);
             let is_up = matches!(it.state, State::Streaming | State::Running);
-            is_wanted && is_safe && is_up && it.node != self.me && it.tags.priority() > 0
+            is_wanted && is_safe && is_up && it.node != primary && it.tags.priority() > 0
         });
         let best = fit.max_by_key(|it| (it.tags.priority(), it.position));
-        if best.is_none() {
-            log!("no switchover: there is no standby that may be promoted and is up to date");
-        }
-        best.map(|it| it.node)
+        best.map(|it| it.node).ok_or_else(|| match wanted {
+            Some(node) => format!("{node} is not running, or is not a synchronous standby").into(),
+            None => "there is no standby that may be promoted and is up to date".into(),
+        })
     }
 
     async fn stop_for_successor(
@@ -490,13 +529,35 @@ impl Node {
         if self.server.runs() {
             self.shorten_stop().await;
             let names = synchronous.iter().chain([&to]).map(NodeId::to_string);
-            self.server.stop_quickly(&names.collect()).await;
+            let names = names.collect();
+            let stop = self.server.stop_quickly(&names);
+            self.without_dead_standbys(stop).await;
         } else {
             self.server.stop_unmanaged().await?;
         }
         self.is_primary.store(false, Ordering::SeqCst);
         self.change(|it| (it.is_primary, it.state) = (false, State::Stopped));
         Ok(())
+    }
+
+    /// Runs `stop`, and meanwhile terminates the WAL senders of dead nodes. An orderly stop would
+    /// wait for each of them until `wal_sender_timeout`, a minute by default.
+    async fn without_dead_standbys(&self, stop: impl Future<Output = ()>) {
+        // PostgreSQL answers no query once it stops.
+        let mut senders = self.server.senders().await.unwrap_or_default();
+        let mut stop = std::pin::pin!(stop);
+        while timeout(TICK, &mut stop).await.is_err() {
+            let Ok(members) = self.manager.get_cluster_members().await else {
+                continue;
+            };
+            let is_live = |node| (members.iter()).any(|it| it.node == node && it.state.is_live());
+            // A sender whose socket is full needs a second signal. One that has ended is dropped,
+            // because another process may get its id.
+            senders.retain(|(node, sender)| match is_live(*node) {
+                true => test_kill_process(*sender).is_ok(),
+                false => kill_process(*sender, Signal::TERM).is_ok(),
+            });
+        }
     }
 
     /// Tries a checkpoint: what is written now need not be written while nobody serves.
@@ -515,11 +576,14 @@ impl Node {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        if self.is_primary.load(Ordering::SeqCst) {
+        let synchronous = self.decided().synchronous;
+        if self.is_primary.load(Ordering::SeqCst)
+            && self.successor(None, &synchronous).await.is_some()
+        {
             let _alone = timeout(10 * ABSENCE, handed_over).await;
         }
         self.server.is_retired.store(true, Ordering::SeqCst);
-        self.server.stop().await;
+        self.without_dead_standbys(self.server.stop()).await;
         // One that was started by hand has no watchdog, and would stay a primary.
         if let Err(error) = self.server.stop_unmanaged().await {
             log!("{error}");
@@ -699,7 +763,7 @@ fn compare_positions(
     let best = answers
         .iter()
         .filter(|(node, _)| is_first || standbys.contains(node))
-        .max_by_key(|(_, it)| it.position);
+        .max_by_key(|(_, it)| (it.position, !it.is_draining));
     if let Some((node, _)) = best.filter(|(_, it)| it.position > own) {
         return Verdict::HandOver(*node);
     }
@@ -733,6 +797,7 @@ mod tests {
             system: None,
             is_standby: true,
             priority: 1,
+            is_draining: false,
         }
     }
 
@@ -772,6 +837,19 @@ mod tests {
         for own in [standby(1, 900), old_primary] {
             let verdict = compare_positions(own, &answers, &BTreeSet::new(), false);
             assert!(matches!(verdict, Verdict::HandOver(NodeId(3))));
+        }
+    }
+
+    #[test]
+    fn role_goes_to_a_draining_standby_only_if_no_other_has_as_much() {
+        let draining = DataState {
+            is_draining: true,
+            ..standby(1, 500)
+        };
+        for (bytes, next) in [(500, NodeId(3)), (490, NodeId(4))] {
+            let answers = BTreeMap::from([(NodeId(3), standby(1, bytes)), (NodeId(4), draining)]);
+            let verdict = compare_positions(standby(1, 480), &answers, &BTreeSet::new(), false);
+            assert!(matches!(verdict, Verdict::HandOver(node) if node == next));
         }
     }
 

@@ -149,6 +149,10 @@ const FOLLOWS: &str = "state = 'streaming' AND flush_lsn <= sent_lsn";
 const HAS_NAMES: &str = "SELECT setting <> '' AND sourcefile LIKE '%/quorate.conf'
   FROM pg_settings WHERE name = 'synchronous_standby_names';";
 
+/// Flushes the WAL, and with it all commits with `synchronous_commit = off`. Only a transaction
+/// with an id and a record does that. Unlike a logical message, this record reaches no consumer.
+const FLUSH: &str = "SELECT pg_current_xact_id(), pg_create_restore_point('quorate switchover');";
+
 impl Server {
     pub(crate) fn new(config: Config, home: &Path, node: NodeId, cluster: String) -> Server {
         Server {
@@ -462,6 +466,7 @@ impl Server {
             while !self.ask(end).await?.is_empty() {
                 sleep(POLL_INTERVAL).await;
             }
+            self.ask(FLUSH).await?;
             let position = self.inspect().await?.position;
             while !standbys.is_subset(&self.standbys_at(position).await?) {
                 sleep(POLL_INTERVAL).await;
@@ -768,6 +773,17 @@ impl Server {
             Some((NodeId(number(0)?), number(1)?))
         };
         Ok(self.ask(&sql).await?.iter().filter_map(parse).collect())
+    }
+
+    /// The WAL senders, with the nodes that they send to.
+    pub(crate) async fn senders(&self) -> Result<Vec<(NodeId, Pid)>, Failure> {
+        let sql = "SELECT substr(application_name, 2), pid FROM pg_stat_replication
+                   WHERE application_name ~ '^n[0-9]+$';";
+        let parse = |row: &Vec<String>| {
+            let node = NodeId(row.first()?.parse().ok()?);
+            Some((node, Pid::from_raw(row.get(1)?.parse().ok()?)?))
+        };
+        Ok(self.ask(sql).await?.iter().filter_map(parse).collect())
     }
 
     /// Keeps one replication slot for each of these nodes, so that a standby that was away finds
