@@ -253,6 +253,11 @@ fn certs_renew_loses_no_serial_number_unnoticed() {
     assert!(fails("show", out).contains("n2/node.pem"));
     let shown = String::from_utf8(certs("show", out).stdout).expect("text");
     assert!(shown.contains("n1.demo.quorate"), "{shown}");
+    let json = certs("show -o json", out);
+    assert!(!json.status.success());
+    let json: serde_json::Value = serde_json::from_slice(&json.stdout).expect("JSON");
+    let shown = json["text"].as_str().expect("text");
+    assert!(shown.contains("n1.demo.quorate"), "{shown}");
     fs::remove_file(&file).expect("it exists");
     assert!(succeeds("renew n2", out).contains("stays valid"));
 }

@@ -297,6 +297,32 @@ async fn drain_of_a_holder_during_a_pause_needs_force() {
 }
 
 #[tokio::test]
+async fn drain_that_loses_its_connection_says_that_the_node_still_drains() {
+    let cluster = Cluster::new(3).await;
+    let role = cluster.nodes[0].role("writer");
+    let created = role.create_with(Placement::Voter, |it| it.exclusive = true);
+    created.await.expect("a quorum");
+    let acquire = async |index: usize| {
+        let held = cluster.nodes[index].role("writer").acquired().await;
+        (index, held.expect("it runs"))
+    };
+    let first = async {
+        tokio::select! { it = acquire(0) => it, it = acquire(1) => it, it = acquire(2) => it }
+    };
+    let (index, held) = with_timeout(&TokioRuntime::default(), "the role", first).await;
+    let (holder, asked) = (&cluster.nodes[index], &cluster.nodes[(index + 1) % 3]);
+    let line = format!("drain {} {}", address(asked), holder.me().node);
+    // The holder never releases the role, so the command still waits when the holder stops.
+    let stop = async {
+        held.lost().await;
+        holder.shutdown().await;
+    };
+    let (drained, ()) = tokio::join!(quorate(cluster.directory.path(), &line), stop);
+    let text = drained.expect_err("the holder has stopped");
+    assert!(text.contains("goes on draining until it"), "{text}");
+}
+
+#[tokio::test]
 async fn removal_fails_while_the_node_votes_and_add_undoes_it() {
     let cluster = Cluster::with_dead_voter().await;
     let removed = cluster.ask("members", "--remove n2 --timeout 1s").await;
@@ -321,12 +347,39 @@ async fn removal_waits_for_its_effect_and_remarks_on_an_unknown_node() {
         .await
         .expect("a quorum");
     assert!(text.contains("n9 is unknown"), "{text}");
+    // The second round shows that the advice works: n9 was removed again.
+    for _ in 0..2 {
+        let added = cluster.ask("members", "--add n9@127.0.0.1:1").await;
+        let text = added.expect_err("nobody listens there");
+        assert!(text.contains("n9 is admitted again"), "{text}");
+        let undo = text.rsplit('`').nth(1).expect("advice");
+        cluster.ask("members", undo).await.expect("a quorum");
+    }
     let text = cluster
         .ask("members", "--remove n1 --timeout 1m")
         .await
         .expect("two are left");
     let has_left = |line: &str| line.starts_with("n1 ") && line.ends_with("Left");
     assert!(text.lines().any(has_left), "{text}");
+}
+
+#[tokio::test]
+async fn dead_member_does_not_get_the_numbers_of_the_node_at_its_address() {
+    let cluster = Cluster::with_dead_voter().await;
+    let certs = quorate(cluster.directory.path(), "certs add n4 --out .").await;
+    certs.expect("room");
+    let all = cluster.nodes[0].get_cluster_members().await;
+    let all = all.expect("it runs");
+    let dead = all.iter().find(|it| it.node == NodeId(3)).expect("n3");
+    let home = cluster.directory.path().join("n4");
+    let builder = ClusterNetworkManager::builder(dead.address).home(home);
+    let fourth: ClusterNetworkManager = builder.build().await.expect("a node");
+    fourth.start().await.expect("it starts");
+    for command in ["transactions", "sessions"] {
+        let text = cluster.ask(command, "").await.expect("n1 answers");
+        let is_named = |it: &str| it.starts_with("n3 ") && it.contains("n4 answers at its address");
+        assert!(text.lines().any(is_named), "{text}");
+    }
 }
 
 #[tokio::test]
@@ -398,7 +451,8 @@ async fn backup_is_not_restored_on_a_node_that_it_lists_as_removed() {
         .expect("certificates");
     let refused = run("restore b --home copy/n3").await.expect_err("removed");
     assert!(refused.contains("lists n3 as removed"), "{refused}");
-    run("restore b --home copy/n1").await.expect("restored");
+    let text = run("restore b --home copy/n1").await.expect("restored");
+    assert!(text.contains("this node's files of states"), "{text}");
 }
 
 /// Starts n3 again with an empty disk.

@@ -36,6 +36,8 @@ use rcgen::{
 };
 use ring::rand::{SecureRandom, SystemRandom};
 
+use crate::output::{Format, Report};
+
 /// The CA's private key, beside `ca.pem`.
 const CA_KEY_FILE: &str = "ca.key";
 /// The holder in the CA's own name.
@@ -100,7 +102,7 @@ struct Validity {
 }
 
 /// Runs the subcommand and returns the text to print.
-pub(crate) fn run(options: &Options) -> Result<String> {
+pub(crate) fn run(options: &Options, format: Format) -> Result<String> {
     let out = options.out.as_path();
     match &options.command {
         Command::New {
@@ -110,7 +112,7 @@ pub(crate) fn run(options: &Options) -> Result<String> {
         } => new(out, cluster, *nodes, validity.days),
         Command::Add { holders, validity } => add(out, holders, validity.days),
         Command::Renew { holders, validity } => renew(out, holders, validity.days),
-        Command::Show => show(out),
+        Command::Show => show(out, format),
     }
 }
 
@@ -251,7 +253,7 @@ fn replaced_in(home: &Path) -> Result<Vec<PathBuf>> {
     Ok(files.filter(|file| !has_expired(file)).collect())
 }
 
-fn show(out: &Path) -> Result<String> {
+fn show(out: &Path, format: Format) -> Result<String> {
     let mut files = vec![out.join(CA_FILE)];
     let holders = holders_in(out)?;
     let homes = holders.iter().map(|holder| out.join(holder.to_string()));
@@ -279,6 +281,7 @@ fn show(out: &Path) -> Result<String> {
         }
     }
     if !problems.is_empty() {
+        let text = Report::of_text(text).render(format);
         std::io::stdout().write_all(text.as_bytes())?;
         return Err(problems.trim_end().into());
     }

@@ -159,11 +159,15 @@ impl Target {
         Ok(Client::connect(&identity, addresses).await?)
     }
 
-    /// What a member says of itself.
+    /// What a member says of itself. Another node may have taken the address of a dead member.
     async fn page_of(&self, member: &Member) -> Result<Value> {
         let asked = async { cluster(&self.connect_to([member.address]).await?).await };
         let asked = timeout(Duration::from_secs(3), asked).await;
-        asked.unwrap_or_else(|_| Err("it does not answer".into()))
+        let page = asked.unwrap_or_else(|_| Err("it does not answer".into()))?;
+        if page["node"] != member.node.0 {
+            return Err(format!("n{} answers at its address", page["node"]).into());
+        }
+        Ok(page)
     }
 
     /// What each node says of itself, or why it says nothing.
@@ -257,19 +261,29 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
             }
             added
         };
-        let mut added = add().await;
+        let added = add().await;
         if let Err(CallError::Refused(Refusal::Removed { .. })) = added {
             let index = decide(&client, control::Command::AdmitNode { node }).await?;
-            // The leader's answer can reach a follower before the commit index does.
-            until(&client, options.timeout, |it| it.applied >= index).await?;
-            added = add().await;
-        } else if !is_current && added.is_ok() && client.status().await?.applied > LogIndex(0) {
-            eprintln!(
-                "quorate: this node may not know all removals; if {node} was removed, add it \
-                 again through a node that has a quorum"
-            );
+            let added = async {
+                // The leader's answer can reach a follower before the commit index does.
+                until_applied(&client, options.timeout, index).await?;
+                Result::Ok(add().await?)
+            };
+            added.await.map_err(|error| {
+                format!(
+                    "{node} is admitted again, but has not joined: {error}. `--remove {node}` \
+                     undoes that"
+                )
+            })?;
+        } else {
+            added?;
+            if !is_current && client.status().await?.applied > LogIndex(0) {
+                eprintln!(
+                    "quorate: this node may not know all removals; if {node} was removed, add it \
+                     again through a node that has a quorum"
+                );
+            }
         }
-        added?;
     }
     if let Some(node) = options.remove {
         let members = client.members().await?;
@@ -448,10 +462,15 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
              transactions to finish, or does not follow the log; it goes on draining"
         )
     };
-    let after = timeout(options.timeout, handed_over)
-        .await
-        .map_err(late)??;
-    if cluster(&itself).await?["only_bridge"] == true {
+    let unchecked = |error: &dyn std::error::Error| {
+        format!(
+            "cannot check whether {drained} may stop: {error}. It goes on draining until it \
+             restarts: repeat the command, or end the drain with `--end`"
+        )
+    };
+    let after = timeout(options.timeout, handed_over).await.map_err(late)?;
+    let after = after.map_err(|it| unchecked(&*it))?;
+    if cluster(&itself).await.map_err(|it| unchecked(&*it))?["only_bridge"] == true {
         return Err(format!(
             "{drained} is drained, but do not stop it: the other voters reach each other only \
              through it. See `quorate links`; `--end` ends the drain"
@@ -463,11 +482,11 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         let is_well = members_of(&after).any(|it| it["node"] == voter.0 && is_well(it));
         is_well && voter != drained && after["restart"]["current"] != voter.0
     };
-    let voters = client.status().await?.voters;
+    let voters = client.status().await.map_err(|it| unchecked(&it))?.voters;
     // In an idle cluster, the drain's entry is the first write that a disk can hang on.
     sleep(STALL_NOTICED.saturating_sub(decided_at.elapsed())).await;
     let mut voting = Vec::new();
-    for other in client.members().await? {
+    for other in client.members().await.map_err(|it| unchecked(&it))? {
         if voters.contains(other.node)
             && stays(other.node)
             && can_vote(&options.target, &other, LogIndex(index)).await
@@ -608,9 +627,15 @@ pub(crate) async fn catch_up(client: &Client) -> Result<()> {
         // may not propose a `Barrier`; no pause has the index 0, so this changes nothing either.
         let nothing = PlacementCommand::Resume { pause: LogIndex(0) };
         let index = decide(client, control::Command::Placement(nothing)).await?;
-        if !until(client, Duration::from_secs(10), |it| it.applied >= index).await? {
-            return Err("this node lags behind the leader: ask another one".into());
-        }
+        until_applied(client, Duration::from_secs(10), index).await?;
+    }
+    Ok(())
+}
+
+/// Fails unless the node applies the entry `index` within `limit`.
+async fn until_applied(client: &Client, limit: Duration, index: LogIndex) -> Result<()> {
+    if !until(client, limit, |it| it.applied >= index).await? {
+        return Err("this node lags behind the leader: ask another one".into());
     }
     Ok(())
 }

@@ -101,7 +101,7 @@ async fn run(command: Command, format: Format) -> Result<Report> {
         Command::Backup(options) => recovery::backup(&options).await.map(Report::of_text),
         Command::Restore(options) => recovery::restore(&options).await.map(Report::of_text),
         Command::Recover(options) => recovery::recover(&options).await.map(Report::of_text),
-        Command::Certs(options) => certs::run(&options).map(Report::of_text),
+        Command::Certs(options) => certs::run(&options, format).map(Report::of_text),
         Command::Config(options) => config::run(&options),
         Command::Recording(options) => recording::run(&options).await,
         Command::Completion { shell } => {

@@ -20,6 +20,8 @@ use crate::{certs, cluster};
 const OTHERS: &str = "On each other node, move away the data directory and the files of states on \
                       disk, and delete `voters` from quorate.toml. Then start them, and let them \
                       join it.";
+/// Where the runbook says what to do with a state on disk that has entries which the log lacks.
+const STATE_AHEAD: &str = "docs/recovery.md, \"A state on disk may be ahead of the log\"";
 
 #[derive(Args)]
 pub(crate) struct BackupOptions {
@@ -75,8 +77,8 @@ pub(crate) async fn restore(options: &RestoreOptions) -> Result<String> {
     refuse_root(&home)?;
     stopped(&home).restore(&backup).await?;
     Ok(format!(
-        "{}: begins with the state of the cluster {} as of entry {}. Start this node first. \
-         {OTHERS}\n",
+        "{}: begins with the state of the cluster {} as of entry {}. Move away this node's files \
+         of states on disk, then start it first. {OTHERS}\n",
         home.display(),
         backup.cluster,
         backup.snapshot.meta().index
@@ -108,8 +110,12 @@ pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
     }
     refuse_root(home)?;
     stopped(home).recover().await?;
-    let (node, home) = (best.node, home.display());
-    writeln!(text, "Done. Start {node} with the home {home}. {OTHERS}")?;
+    let (node, index, home) = (best.node, best.index, home.display());
+    writeln!(
+        text,
+        "Done. First check that no state on disk of {node} is beyond entry {index} \
+         ({STATE_AHEAD}). Then start {node} with the home {home}. {OTHERS}"
+    )?;
     Ok(text)
 }
 
@@ -156,7 +162,12 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
     let majority = best.voters.tally(|node| Some(here.contains(&node)));
     if best.voters.is_only(best.node) && best.generation > Generation::default() {
         let node = best.node;
-        return Err(format!("{node} was already recovered or restored: start it. {OTHERS}").into());
+        return Err(format!(
+            "{node} was already recovered or restored: start it. If it has not run since, first \
+             move away its files of states on disk after `restore`, or check them after `recover` \
+             ({STATE_AHEAD}). {OTHERS}"
+        )
+        .into());
     }
     if majority == Verdict::Won {
         let here = list(here.iter());
