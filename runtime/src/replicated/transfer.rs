@@ -409,9 +409,9 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
     context.tasks.until_stopped(held).await.unwrap_or(false)
 }
 
-/// Waits until all other live members but witnesses hold the states that the host of this node
-/// keeps on disk. It is to leave: a node that has just got its vote may still fetch them, perhaps
-/// from here. Without such a member, it waits for a witness that votes.
+/// Waits until all other live members, except witnesses without a vote, hold the states that the
+/// host of this node keeps on disk. It is to leave: a node that has just got its vote may still
+/// fetch them, perhaps from here.
 ///
 /// # Errors
 /// [`Error::StateMissing`] when one neither holds a state nor fetches it, or none is alive.
@@ -492,20 +492,15 @@ async fn until_members_are_known<S: Runtime>(context: &NodeContext<S>) -> Result
     Ok(())
 }
 
-/// The next node that has to hold a state before this one leaves.
+/// The next node that has to hold a state before this one leaves. No number of other holders
+/// excuses a witness that votes: they may all leave, too, and then it is the only voter.
 fn next_to_hold<S: Runtime>(
     context: &NodeContext<S>,
     holders: &BTreeSet<Process>,
 ) -> Option<Process> {
     let ordinary = others(context).into_iter().filter(|it| !it.is_witness);
-    let next = ordinary
-        .map(|it| it.peer())
-        .find(|it| !holders.contains(it));
-    match next {
-        // Any live voter is a witness then.
-        None if holders.is_empty() => voters(context).pop(),
-        next => next,
-    }
+    let mut needed = ordinary.map(|it| it.peer()).chain(voters(context));
+    needed.find(|it| !holders.contains(it))
 }
 
 /// A node that may need a state from this one (I2): another voter, or a dead member that may return

@@ -1048,6 +1048,31 @@ async fn voter_gets_a_large_state_from_a_witness() {
     assert!(!two.has_fetched.is_empty());
 }
 
+/// Each of the two has the state, but only the witness stays.
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_that_leave_together_wait_until_the_witness_has_a_large_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let one = StateNode::start(&test_cluster, 1, false, None).await;
+    let two = StateNode::start(&test_cluster, 2, false, Some(&one)).await;
+    let witness = StateNode::start(&test_cluster, 3, true, Some(&one)).await;
+    one.gate.close();
+    two.gate.close();
+    let count = witness.fall_behind([&one, &two]).await;
+    let witness = StateNode::start(&test_cluster, 3, true, Some(&one)).await;
+    let fetched = with_timeout(&runtime, "the state", witness.has_fetched.recv()).await;
+    fetched.expect("the state lives");
+
+    let (mut first, mut second) = (pin!(one.manager.leave()), pin!(two.manager.leave()));
+    let either = futures_lite::future::or(&mut first, &mut second);
+    assert_eq!(runtime.within(Duration::from_secs(2), either).await, None);
+    witness.gate.close();
+    let both = futures_lite::future::zip(first, second);
+    let left = with_timeout(&runtime, "the leaves", both).await;
+    assert_eq!(left, (Ok(()), Ok(())));
+    assert_eq!(witness.count().await, count);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn client_uses_another_node_while_the_leader_fetches_a_large_state() {
     let directory = tempfile::tempdir().expect("a directory");
