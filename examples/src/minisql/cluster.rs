@@ -50,7 +50,8 @@ impl Cluster {
         let all = (0..NODES).map(|node| local(self.port + NODES + node));
         let all: Vec<String> = all.collect();
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg("node").arg("--home");
+        // Five nodes share one terminal.
+        command.args(["node", "--quiet", "--home"]);
         command.arg(self.home.join(format!("n{}", node + 1)));
         command.args(["--listen", &all[usize::from(node)]]);
         command.args(["--join", &all.join(",")]);

@@ -64,11 +64,17 @@ struct Node {
     /// Where some of the nodes listen.
     #[arg(long, value_delimiter = ',')]
     join: Vec<SocketAddr>,
+    /// Do not print the log of the library.
+    #[arg(long)]
+    quiet: bool,
 }
 
 type Failure = Box<dyn Error + Send + Sync>;
 
 async fn run(node: Node) -> Result<(), Failure> {
+    if !node.quiet {
+        quorate_examples::log::start()?;
+    }
     let Holder::Node(me) = Identity::load(&node.home)?.subject().holder else {
         return Err("this is no certificate of a node".into());
     };

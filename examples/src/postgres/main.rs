@@ -144,6 +144,7 @@ fn is_final(error: &Error) -> bool {
 }
 
 async fn run(home: PathBuf) -> Result<(), Failure> {
+    quorate_examples::log::start()?;
     let mut config = Config::load(&home)?;
     let lease = config.lease_ms.map(Duration::from_millis);
     let (report, in_force) = tokio::sync::oneshot::channel();
