@@ -2,11 +2,12 @@
 
 #![cfg(target_os = "linux")]
 
+use std::cell::RefCell;
 use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -28,6 +29,8 @@ struct Cluster {
     directory: TempDir,
     node: ClusterNetworkManager,
     agent: Option<Child>,
+    /// More environment variables for the agent.
+    variables: Vec<(&'static str, &'static str)>,
 }
 
 impl Cluster {
@@ -50,6 +53,7 @@ impl Cluster {
             directory,
             node,
             agent: None,
+            variables: Vec::new(),
         }
     }
 
@@ -80,8 +84,35 @@ impl Cluster {
         let mut agent = Command::new(QUORATE);
         agent
             .args(["agent", "--home", "n2"])
+            .envs(self.variables.iter().copied())
             .current_dir(&self.directory);
         self.agent = Some(agent.stdout(stdout).stderr(log).spawn().expect("it runs"));
+    }
+
+    /// The socket of systemd, for an agent whose watchdog has a period of 200 ms.
+    fn supervise(&mut self) -> UnixDatagram {
+        let variables = [("NOTIFY_SOCKET", "notify"), ("WATCHDOG_USEC", "200000")];
+        self.variables.extend(variables);
+        let socket = UnixDatagram::bind(self.file("notify")).expect("a socket");
+        socket.set_nonblocking(true).expect("a socket");
+        socket
+    }
+
+    /// Reads up to this message, and returns those before it.
+    async fn until_notified(&self, socket: &UnixDatagram, state: &str) -> Vec<String> {
+        let before = RefCell::new(Vec::new());
+        let has_arrived = async || {
+            let mut buffer = [0; 64];
+            while let Ok(length) = socket.recv(&mut buffer) {
+                match String::from_utf8_lossy(&buffer[..length]) {
+                    message if message == state => return true,
+                    message => before.borrow_mut().push(message.into_owned()),
+                }
+            }
+            false
+        };
+        self.until(state, has_arrived).await;
+        before.into_inner()
     }
 
     async fn decide(&self, command: control::Command) {
@@ -499,4 +530,78 @@ async fn agent_stops_waiting_for_a_successor_when_the_majority_is_gone() {
     fs::write(cluster.file("alone"), "").expect("room");
     let has_ended = async || !is_running(&agent.id().to_string());
     cluster.until("it ends", has_ended).await;
+}
+
+#[tokio::test]
+async fn agent_does_not_wait_for_a_successor_that_drains() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let _writer = cluster.role("writer").await;
+    cluster.start_agent(WRITER, Stdio::null());
+    cluster
+        .until("it starts", async || cluster.file("started").exists())
+        .await;
+    // The agent leads afterwards.
+    let drained = cluster.node.drain(Duration::from_secs(30)).await;
+    drained.expect("the agent takes over");
+    let agent = cluster.agent.as_ref().expect("it runs");
+    kill_process(Pid::from_child(agent), Signal::TERM).expect("it runs");
+    let has_ended = async || !is_running(&agent.id().to_string());
+    cluster.until("it ends", has_ended).await;
+}
+
+#[tokio::test]
+async fn agent_feeds_the_watchdog_while_it_starts_runs_and_stops() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let _writer = cluster.role("writer").await;
+    let systemd = cluster.supervise();
+    let lost = "['sh', '-c', 'while [ -e busy ]; do sleep 0.1; done']\nstops_within = '1m'";
+    fs::write(cluster.file("busy"), "").expect("room");
+    cluster.start_agent(&WRITER.replace("['true']", lost), Stdio::null());
+    let is_fed = async || {
+        for _ in 0..3 {
+            let others = cluster.until_notified(&systemd, "WATCHDOG=1").await;
+            assert!(others.is_empty(), "{others:?}");
+        }
+    };
+    is_fed().await;
+    fs::remove_file(cluster.file("busy")).expect("it is there");
+    cluster.until_notified(&systemd, "READY=1").await;
+    let runs = async || {
+        is_fed().await;
+        cluster.file("started").exists()
+    };
+    cluster.until("it starts", runs).await;
+    fs::write(cluster.file("busy"), "").expect("room");
+    let agent = cluster.agent.as_ref().expect("it runs");
+    kill_process(Pid::from_child(agent), Signal::TERM).expect("it runs");
+    cluster.until_notified(&systemd, "STOPPING=1").await;
+    is_fed().await;
+}
+
+#[tokio::test]
+async fn agent_does_not_feed_the_watchdog_of_another_process() {
+    let mut cluster = Cluster::new("[1]").await;
+    let systemd = cluster.supervise();
+    cluster.variables.push(("WATCHDOG_PID", "1"));
+    cluster.start_agent(WRITER, Stdio::null());
+    let before = cluster.until_notified(&systemd, "READY=1").await;
+    assert!(before.is_empty(), "{before:?}");
+}
+
+#[tokio::test]
+async fn agent_works_while_the_socket_of_systemd_is_full() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let _writer = cluster.role("writer").await;
+    let _unread = cluster.supervise();
+    // Each sender has a limit of its own, so each message gets a new one.
+    let send = || {
+        let sender = UnixDatagram::unbound()?;
+        sender.set_nonblocking(true)?;
+        sender.send_to(b"", cluster.file("notify"))
+    };
+    while send().is_ok() {}
+    cluster.start_agent(WRITER, Stdio::null());
+    cluster
+        .until("it starts", async || cluster.file("started").exists())
+        .await;
 }

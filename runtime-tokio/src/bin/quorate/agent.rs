@@ -176,6 +176,7 @@ fn check_program(program: &str) -> std::result::Result<(), &'static str> {
 pub(crate) async fn run(options: &Options) -> Result<Report> {
     let home = home(options.home.as_ref());
     let _flush = log::start()?;
+    tokio::spawn(feed_watchdog());
     let settings = Settings::read(&home)?;
     let directory = home.join(DATA_DIRECTORY);
     if is_in_use(&directory) {
@@ -287,13 +288,13 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
 /// Whether a majority of the voters lives, and another one of them can lead.
 async fn has_successor(manager: &ClusterNetworkManager) -> Result<bool> {
     let (status, quorum) = (manager.status().await?, manager.quorum().await?);
-    let members = manager.get_cluster_members().await?;
-    let mut others = members
-        .iter()
-        .filter(|it| it.node != status.me.node && status.voters.contains(it.node));
+    // The targets are the live members, without witnesses.
+    let routes = manager.routes()?;
+    let mut others = (routes.targets().iter())
+        .filter(|it| it.peer.node != status.me.node && status.voters.contains(it.peer.node));
     let lacks_voters = |it: &Shortfall| matches!(it, Shortfall::Voters { .. });
     let has_majority = !quorum.shortfalls.iter().any(lacks_voters);
-    Ok(has_majority && others.any(|it| it.state.is_live() && !it.is_witness))
+    Ok(has_majority && others.any(|it| !it.is_drained))
 }
 
 /// Returns a future that waits for SIGTERM, SIGINT or SIGHUP, which would kill the agent and leave
@@ -642,10 +643,25 @@ fn has_succeeded(command: &Command, role: &str, status: io::Result<ExitStatus>) 
     false
 }
 
-/// Reports the agent's state to systemd, if systemd started it.
+/// Reports to systemd twice in each `WatchdogSec` that the agent runs. All tasks share one thread,
+/// so whatever blocks those that stop the programs also blocks this one.
+async fn feed_watchdog() {
+    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
+    let Some(micros) = number("WATCHDOG_USEC").filter(|it| is_ours && *it > 0) else {
+        return;
+    };
+    loop {
+        tell_supervisor("WATCHDOG=1");
+        sleep(Duration::from_micros(micros) / 2).await;
+    }
+}
+
+/// Reports the agent's state to systemd, if systemd started it. Does not wait for a full socket.
 fn tell_supervisor(state: &str) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")
         && let Ok(own) = UnixDatagram::unbound()
+        && own.set_nonblocking(true).is_ok()
     {
         let _nobody_listens = own.send_to(state.as_bytes(), socket);
     }
