@@ -40,6 +40,8 @@ pub struct Cluster<'a> {
     pub state: &'a State,
     /// Who leads, if that is known.
     pub leader: Option<NodeId>,
+    /// The former leader handed over to that one. Only voters know it.
+    pub is_by_transfer: bool,
     /// This node leads, and has applied an entry of its own term.
     pub is_leading: bool,
     /// This node, or the leader that it follows, has a majority behind it.
@@ -83,6 +85,7 @@ impl<'a> Cluster<'a> {
             direct,
             state,
             leader: soft_state.leader,
+            is_by_transfer: raft.is_term_by_transfer(),
             is_leading: is_leader && raft.term_at(state.applied()) == Some(soft_state.term),
             has_quorum: raft.has_quorum(now),
             voters: raft.voters(),
@@ -199,6 +202,7 @@ pub(crate) mod testing {
                 direct: &self.direct,
                 state: &self.state,
                 leader: self.is_leading.then_some(self.me.node),
+                is_by_transfer: false,
                 is_leading: self.is_leading,
                 has_quorum: true,
                 voters: &self.voters,

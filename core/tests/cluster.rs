@@ -446,3 +446,22 @@ fn exclusive_role_moves_off_a_holder_whose_disk_stalls() {
     }
     assert!(holder(&cluster).is_some_and(|it| it != stalled));
 }
+
+#[test]
+fn failover_gaps_of_transfers_and_of_failures_are_counted_apart() {
+    let mut cluster = formed_cluster(3, 5);
+    let gaps = |cluster: &Cluster, node| {
+        let stats = cluster.node(node).view().metrics().placement;
+        (stats.transfer_gaps.count(), stats.failover_gaps.count())
+    };
+    let first = cluster.leader().expect("one leads");
+    let (second, third) = (first % 3 + 1, (first + 1) % 3 + 1);
+    let to = Some(NodeId(second));
+    cluster.command(first, Command::TransferLeadership { to });
+    cluster.run_for(1_000);
+    let all = [first, second, third].map(|node| gaps(&cluster, node));
+    assert_eq!(all, [(1, 0); 3]);
+    cluster.kill(second);
+    cluster.run_for(1_000);
+    assert_eq!([first, third].map(|node| gaps(&cluster, node)), [(1, 1); 2]);
+}

@@ -57,7 +57,6 @@ use crate::id_map::IdMap;
 use crate::membership::{MemberEvent, Membership};
 use crate::metric::metrics;
 use crate::payload::Payload;
-use crate::quorum::majority;
 use crate::settings::{ms, secs, settings};
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
 
@@ -380,8 +379,13 @@ impl Health {
         &self.announced
     }
 
-    /// Whether one of `nodes` reaches a majority of them, but none does without this node.
-    pub(crate) fn is_only_bridge(&self, nodes: &[NodeId], members: &Membership) -> bool {
+    /// Whether one of `nodes` reaches `needed` of them, but none does without this node.
+    pub(crate) fn is_only_bridge(
+        &self,
+        nodes: &[NodeId],
+        needed: usize,
+        members: &Membership,
+    ) -> bool {
         let fails = |observer, subject| match observer == self.me {
             true => self.unreachable.contains(&subject),
             false => (self.lists.get(&observer)).is_some_and(|list| list.contains(&subject)),
@@ -396,7 +400,7 @@ impl Health {
                     .iter()
                     .filter(|it| members.live_address(**it).is_some())
             };
-            live().any(|a| live().filter(|b| reaches(*a, **b)).count() >= majority(nodes.len()))
+            live().any(|a| live().filter(|b| reaches(*a, **b)).count() >= needed)
         };
         // Until the status has settled, a crash that only some have noticed looks the same.
         let is_settled = self.announced != PartitionStatus::Whole;

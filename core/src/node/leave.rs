@@ -36,7 +36,8 @@ pub(super) struct Leave {
 impl Node {
     /// The host wants to leave.
     pub(super) fn on_leave(&mut self, ticket: Ticket) {
-        if self.view().is_only_bridge() {
+        let remaining = self.raft.voters().except(self.me.node).count();
+        if self.view().is_only_bridge_of(remaining) {
             return self.reply(ticket, Err(Refusal::OnlyBridge));
         }
         self.leaving = Some(Leave {

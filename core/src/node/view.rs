@@ -158,12 +158,18 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether the other voters reach a majority only through this node.
+    /// Whether the other voters reach a majority only through this node, so that it must not stop.
     #[must_use]
     pub fn is_only_bridge(&self) -> bool {
+        self.is_only_bridge_of(self.node.raft.voters().iter().count())
+    }
+
+    /// The same for a majority of `voters` votes. A node that leaves takes its vote with it.
+    pub(super) fn is_only_bridge_of(&self, voters: usize) -> bool {
         let node = self.node;
         let others: Vec<NodeId> = node.raft.voters().except(node.me.node).collect();
-        node.health.is_only_bridge(&others, &node.membership)
+        node.health
+            .is_only_bridge(&others, quorum::majority(voters), &node.membership)
     }
 
     /// A zone whose loss would end the quorum, although learners of other zones could prevent that.

@@ -185,8 +185,11 @@ metrics! {
         rolling_restarts: Counter in Failover,
     }
     fields {
-        /// How long each failover took, from the last sign of the old leader. Only voters count it.
+        /// How long it took to replace a leader that failed or stepped down, from the last sign of
+        /// it. Only voters count it.
         failover_gaps: Histogram,
+        /// The same for leadership transfers.
+        transfer_gaps: Histogram,
     }
 }
 
@@ -333,7 +336,11 @@ impl Placer {
         if let Some(failover) = failover {
             self.stats.failover_events += 1;
             if cluster.voters.contains(cluster.me.node) {
-                self.stats.failover_gaps.add(failover.granted, 1);
+                let gaps = match cluster.is_by_transfer {
+                    true => &mut self.stats.transfer_gaps,
+                    false => &mut self.stats.failover_gaps,
+                };
+                gaps.add(failover.granted, 1);
             }
             out.push(Output::Notify(Notice::FailedOver(failover)));
         }

@@ -7,9 +7,12 @@
 //! turned off.
 //!
 //! Several voters may miss the leader at the same moment. While they ask whether they could win,
-//! the one with the older log gives way, or else the one with the higher id. A follower that was
-//! about to campaign early gives way to any pre-candidate. If they split the vote all the same,
-//! they try again after a short random pause, not after another election timeout.
+//! the one with the older log gives way, or else the one with the higher id. If they split the vote
+//! all the same, they try again after a short random pause, not after another election timeout.
+//!
+//! A follower whose connection to the leader breaks campaigns within 50 ms, and within 5 ms once
+//! the leader's address refuses a new connection. If it grants a pre-vote first, it waits 50 ms
+//! for that election.
 //!
 //! Example: n1 led term 4 and has crashed. The logs of n2 and n3 end with entry 9 of term 4.
 //!
@@ -27,7 +30,7 @@ use core::time::Duration;
 
 use super::{
     Cause, Config, LeaderStepDown, Message, Notice, Output, PreVote, PreVoteReply, Raft, RaftState,
-    Record, Role, Unconfirmed, Vote, VoteReply,
+    Record, Unconfirmed, Vote, VoteReply,
 };
 use crate::id::{LogIndex, NodeId, Term};
 use crate::quorum::Verdict;
@@ -55,10 +58,6 @@ impl Votes {
 
     pub(super) fn is_granted_by(&self, voter: NodeId) -> bool {
         self.answers.get(&voter) == Some(&true)
-    }
-
-    fn is_refused_by(&self, voter: NodeId) -> bool {
-        self.answers.get(&voter) == Some(&false)
     }
 }
 
@@ -128,28 +127,29 @@ impl Raft {
         if from == self.me {
             return;
         }
-        let counts = ask.term > self.term
-            && !self.has_leader_contact(now)
+        let has_leader = self.has_leader_contact(now);
+        if has_leader {
+            self.refused_pre_vote = Some((now, from, ask.clone()));
+        }
+        let granted = ask.term > self.term
+            && !has_leader
             && !self.withholds_votes(now)
+            && self.log.is_no_newer_than(ask.last_term, ask.last_index)
             && self.is_eligible(now, from, ask.term);
-        let granted = counts && self.log.is_no_newer_than(ask.last_term, ask.last_index);
-        let term = if granted { ask.term } else { self.term };
-        self.send(from, Message::PreVoteReply(PreVoteReply { term, granted }));
-        if let RaftState::PreCandidate(votes) = &mut self.state {
-            if granted {
-                // Of two pre-candidates, the one with the older log or the higher id yields. It
-                // receives the rival's request before the rival's reply.
-                let log_end = (self.log.last_index(), self.log.last_term());
-                votes.gives_way |= (ask.last_index, ask.last_term) != log_end || from < self.me;
-            } else if counts && !votes.gives_way && votes.is_refused_by(from) {
-                // The rival refused while it still had a leader, and its own log is older.
-                self.send(from, self.pre_vote());
-            }
-        } else if granted && self.state.role() == Role::Follower && self.expedited_by.is_some() {
+        if granted && let RaftState::PreCandidate(votes) = &mut self.state {
+            // Of two pre-candidates, the one with the older log or the higher id yields. It
+            // receives the rival's request before the rival's reply.
+            let log_end = (self.log.last_index(), self.log.last_term());
+            votes.gives_way |= (ask.last_index, ask.last_term) != log_end || from < self.me;
+        }
+        if granted && self.expedited_by == Some(Cause::LeaderDown) {
             // The pre-candidate asks for votes only after a sync. A campaign that began meanwhile
             // would split the vote.
+            self.expedited_by = Some(Cause::ElectionLost);
             self.election.postpone(now + self.turn());
         }
+        let term = if granted { ask.term } else { self.term };
+        self.send(from, Message::PreVoteReply(PreVoteReply { term, granted }));
     }
 
     /// The time that a voter leaves to another one that campaigns early.
@@ -195,6 +195,9 @@ impl Raft {
         let counts = counts && self.is_eligible(now, from, ask.term);
         if ask.term > self.term && counts {
             self.adopt_term(now, ask.term);
+        }
+        if ask.by_transfer && counts {
+            self.transfer_term = Some(self.term);
         }
         let is_free = self.vote.is_none() && self.leader.is_none();
         let granted = counts
@@ -263,9 +266,33 @@ impl Raft {
     /// campaigns early, after `rank` others.
     pub(super) fn expedite_election(&mut self, now: Time, cause: Cause, rank: u32) {
         self.last_contact = None;
-        let earliest = self.turn().saturating_mul(rank);
-        // The pause is short, since voters give way to each other. It lets the others notice too.
-        self.campaign_within(now, cause, (earliest, earliest + self.turn() / 5));
+        let turn = self.turn();
+        let earliest = turn.saturating_mul(rank);
+        // Each voter has a different rank then, so less randomness avoids a split vote.
+        let spread = match cause == Cause::LeaderSteppedDown {
+            true => turn / 2,
+            false => turn,
+        };
+        self.campaign_within(now, cause, (earliest, earliest + spread));
+    }
+
+    /// The connection to the leader broke, or it is declared dead. A voter that noticed it first
+    /// may have asked a moment ago, and would not ask again for an election timeout.
+    pub(super) fn on_leader_down(&mut self, now: Time) {
+        self.expedite_election(now, Cause::LeaderDown, 0);
+        if let Some((at, from, ask)) = self.refused_pre_vote.take()
+            && now.since(at) < self.turn()
+        {
+            self.on_pre_vote(now, from, ask);
+        }
+    }
+
+    /// After a broken connection, the pause leaves time to reconnect. A leader whose address
+    /// refuses connections needs none.
+    pub(super) fn on_peer_refused(&mut self, now: Time, node: NodeId) {
+        if self.leader == Some(node) && self.expedited_by == Some(Cause::LeaderDown) {
+            self.campaign_within(now, Cause::LeaderDown, (Duration::ZERO, self.turn() / 10));
+        }
     }
 
     /// Draws the time of the next campaign, if that is sooner than the election timeout.
@@ -355,19 +382,16 @@ impl Raft {
         let mut votes = Votes::default();
         votes.record(self.me, true);
         self.change_state(RaftState::PreCandidate(votes), cause);
-        for to in self.voters.except(self.me) {
-            let message = self.pre_vote();
-            self.out.push(Output::Send { to, message });
-        }
-        self.count_pre_votes(now);
-    }
-
-    fn pre_vote(&self) -> Message {
-        Message::PreVote(PreVote {
+        let message = Message::PreVote(PreVote {
             term: self.term.next(),
             last_index: self.log.last_index(),
             last_term: self.log.last_term(),
-        })
+        });
+        for to in self.voters.except(self.me) {
+            let message = message.clone();
+            self.out.push(Output::Send { to, message });
+        }
+        self.count_pre_votes(now);
     }
 
     fn count_pre_votes(&mut self, now: Time) {
@@ -386,6 +410,7 @@ impl Raft {
     pub(super) fn become_candidate(&mut self, now: Time, cause: Cause, by_transfer: bool) {
         self.stats.elections_started += 1;
         self.term = self.term.next();
+        self.transfer_term = by_transfer.then_some(self.term);
         self.jitter.on_campaign(now, self.term);
         self.vote = Some(self.me);
         self.persist_hard_state();

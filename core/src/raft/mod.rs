@@ -288,6 +288,11 @@ pub enum Input {
         /// True when the failure detector has a verdict: a learner is no longer replicated to.
         dead: bool,
     },
+    /// Nobody listens at a node's address. A hint that shortens the wait after `PeerDown`.
+    PeerRefused {
+        /// The node that was dialled.
+        node: NodeId,
+    },
 }
 
 /// What Raft wants done, and the facts it has established.
@@ -440,6 +445,10 @@ pub struct Raft {
     quiet_since: Time,
     /// Why this node campaigns before the timeout, if it does.
     expedited_by: Option<Cause>,
+    /// The last pre-vote that came while this node had a leader: when, and from which node.
+    refused_pre_vote: Option<(Time, NodeId, PreVote)>,
+    /// The last term that is known to have begun with a leadership transfer.
+    transfer_term: Option<Term>,
     /// Measured delays, which extend all election timeouts.
     jitter: Jitter,
     /// Nodes that have connected and not died since: the leader replicates to them, voters or not.
@@ -556,6 +565,8 @@ impl Raft {
             election: Timer::stopped(),
             quiet_since: now,
             expedited_by: None,
+            refused_pre_vote: None,
+            transfer_term: None,
             jitter: Jitter::default(),
             reachable: IdSet::default(),
             unconnected: IdSet::default(),
@@ -620,6 +631,7 @@ impl Raft {
             Input::PeerUp { node } => self.on_peer_up(node),
             Input::PeerKnown { node } => self.on_peer_known(node),
             Input::PeerDown { node, dead } => self.on_peer_down(now, node, dead),
+            Input::PeerRefused { node } => self.on_peer_refused(now, node),
         }
         mem::swap(&mut self.out, out);
     }
@@ -673,6 +685,11 @@ impl Raft {
     #[must_use]
     pub const fn last_contact(&self) -> Option<Time> {
         self.last_contact
+    }
+
+    /// Whether the current term began with a leadership transfer. Only voters learn that.
+    pub(crate) fn is_term_by_transfer(&self) -> bool {
+        self.transfer_term == Some(self.term)
     }
 
     /// Whether the last snapshot was refused as too large, so that the log grows.
@@ -793,6 +810,9 @@ impl Raft {
         self.stats = Stats::default();
         self.quiet_since = Time::ZERO;
         self.expedited_by = None;
+        // The explorer repeats messages at any time, which covers the late answer.
+        self.refused_pre_vote = None;
+        self.transfer_term = None;
         self.jitter = Jitter::default();
         self.attempts = 0;
         self.random = random;

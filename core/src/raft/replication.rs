@@ -649,7 +649,7 @@ impl Raft {
             }
         }
         if self.leader == Some(node) && node != self.me {
-            self.expedite_election(now, Cause::LeaderDown, 0);
+            self.on_leader_down(now);
             self.drop_unconfirmed_reads(Unconfirmed::ConnectionLost);
             // A voter forgets its leader when it campaigns. A learner would name it for ever. The
             // death may be false, and only a voter in the log is certain to be accepted again.

@@ -150,9 +150,12 @@ pub(super) fn render(metrics: &Metrics, members: &[Member], links: &[LinkHealth]
     out.family(name, "histogram", "Round trips to all peers.");
     out.histogram(name, "", &metrics.node.health.round_trips);
     let name = "quorate_failover_gap_seconds";
-    let help = "Failovers: from the last sign of the old leader until the next one held its roles.";
+    let help = "From the last sign of the old leader until the next one held its roles, by cause: \
+                a failure or a transfer.";
     out.family(name, "histogram", help);
-    out.histogram(name, "", &metrics.node.placement.failover_gaps);
+    let placement = &metrics.node.placement;
+    out.histogram(name, "cause=\"failure\"", &placement.failover_gaps);
+    out.histogram(name, "cause=\"transfer\"", &placement.transfer_gaps);
     for (name, help, read) in LINKS {
         out.family(name, "gauge", help);
         for link in links {

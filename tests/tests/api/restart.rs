@@ -37,10 +37,19 @@ async fn start<S: Runtime>(
     seeds: Vec<std::net::SocketAddr>,
     turns: &async_channel::Sender<u64>,
 ) -> ClusterNetworkManager<S> {
+    start_among(test_cluster, (node, 3), seeds, turns).await
+}
+
+async fn start_among<S: Runtime>(
+    test_cluster: &TestCluster,
+    (node, voters): (u64, u64),
+    seeds: Vec<std::net::SocketAddr>,
+    turns: &async_channel::Sender<u64>,
+) -> ClusterNetworkManager<S> {
     let turns = turns.clone();
     let hook = move || turns.try_send(node).expect("it is unbounded");
     let builder = test_cluster
-        .node::<S>(node, 3)
+        .node::<S>(node, voters)
         .role(RoleName::new("primary").expect("a name"), Placement::Leader)
         .restart_by(RestartMethod::Hook(Arc::new(hook)));
     let manager = builder.build().await.expect("a node");
@@ -533,17 +542,32 @@ async fn node_that_has_just_started_knows_the_members_when_it_plans_a_restart() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_bridge_between_the_other_voters_does_not_restart() {
+    only_bridge_does_not_restart(3).await;
+}
+
+/// Two of the others are linked directly. That is a majority of three voters, but not of four.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_bridge_among_four_voters_does_not_restart() {
+    only_bridge_does_not_restart(4).await;
+}
+
+/// Node 3 reaches the other voters only through node 2.
+async fn only_bridge_does_not_restart(voters: u64) {
     type Cut<const N: usize> = BrokenLink<TokioRuntime, N>;
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let (turns, turn) = async_channel::unbounded();
-    let one = start::<Cut<0>>(&test_cluster, 1, Vec::new(), &turns).await;
-    let three = start::<Cut<1>>(&test_cluster, 3, Vec::new(), &turns).await;
-    let (first, third) = (one.local_addr(), three.local_addr());
-    let (first, third) = first.zip(third).expect("they listen");
-    let _cut = Cut::<0>::cut(third);
-    let _cut = Cut::<1>::cut(first);
-    let two = start::<TokioRuntime>(&test_cluster, 2, vec![first, third], &turns).await;
+    let three = start_among::<Cut<1>>(&test_cluster, (3, voters), Vec::new(), &turns).await;
+    let mut seeds = Vec::from_iter(three.local_addr());
+    let _cut = Cut::<0>::cut(seeds[0]);
+    let mut others = Vec::new();
+    for node in [1].into_iter().chain(4..=voters) {
+        let other = start_among::<Cut<0>>(&test_cluster, (node, voters), Vec::new(), &turns).await;
+        let address = other.local_addr().expect("it listens");
+        seeds.push(address);
+        others.push((other, Cut::<1>::cut(address)));
+    }
+    let two = start_among::<TokioRuntime>(&test_cluster, (2, voters), seeds, &turns).await;
     let mut events = two.subscribe_to_events();
     let is_bridged = |event| {
         matches!(
@@ -553,7 +577,7 @@ async fn only_bridge_between_the_other_voters_does_not_restart() {
         .then_some(())
     };
     event::<TokioRuntime, _>(&mut events, "a bridge", is_bridged).await;
-    members(&two, 3).await;
+    members(&two, others.len() + 2).await;
     let node = NodeId(2);
     let restart = Restart {
         nodes: Some(vec![node]),

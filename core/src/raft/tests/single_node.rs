@@ -151,11 +151,11 @@ fn follower_with_leader_contact_refuses_votes_until_the_leader_is_reported_down(
         node: n(2),
         dead: false,
     };
-    assert_eq!(do_step(&mut raft, 200, down), []);
+    let consent = [send(3, pre_vote_reply(7, true))];
+    assert_eq!(do_step(&mut raft, 200, down), consent);
     let after = raft.deadline().unwrap().at;
     assert!(after < before && after <= Time::from_millis(250));
-    let consent = send(3, pre_vote_reply(7, true));
-    assert_eq!(receive(&mut raft, 201, 3, pre_vote(7, (5, 5))), [consent]);
+    assert_eq!(receive(&mut raft, 201, 3, pre_vote(7, (5, 5))), consent);
     let out = receive(&mut raft, 202, 3, vote(7, (5, 5)));
     assert_eq!(out.last(), Some(&promise(3, vote_reply(7, true))));
     // Silence alone does it, too.

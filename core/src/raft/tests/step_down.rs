@@ -219,30 +219,41 @@ const LEADER_DOWN: Input = Input::PeerDown {
     node: NodeId(1),
     dead: false,
 };
+const LEADER_REFUSED: Input = Input::PeerRefused { node: NodeId(1) };
+
+#[test]
+fn follower_campaigns_at_once_when_the_address_of_its_leader_refuses_connections() {
+    let mut raft = following(config());
+    do_step(&mut raft, 1010, LEADER_REFUSED);
+    assert!(campaigns_at(&raft) >= at(1150), "it is still connected");
+    do_step(&mut raft, 1010, LEADER_DOWN);
+    let after_the_break = campaigns_at(&raft);
+    assert!(after_the_break > at(1016));
+    do_step(&mut raft, 1011, Input::PeerRefused { node: n(2) });
+    assert_eq!(campaigns_at(&raft), after_the_break);
+    do_step(&mut raft, 1011, LEADER_REFUSED);
+    assert!(campaigns_at(&raft) <= at(1016));
+}
 
 #[test]
 fn follower_postpones_its_early_campaign_after_it_grants_a_pre_vote() {
     let mut raft = following(config());
     do_step(&mut raft, 1010, LEADER_DOWN);
-    assert!(campaigns_at(&raft) <= at(1020));
+    let before = campaigns_at(&raft);
     receive(&mut raft, 1010, 2, pre_vote(3, (0, 0)));
-    assert!(campaigns_at(&raft) <= at(1020), "that log is older");
+    assert_eq!(campaigns_at(&raft), before, "that log is older");
     receive(&mut raft, 1010, 2, pre_vote(3, (1, 2)));
+    do_step(&mut raft, 1011, LEADER_REFUSED);
     assert_eq!(campaigns_at(&raft), at(1060));
 }
 
 #[test]
-fn pre_candidate_asks_again_when_a_voter_that_refused_loses_the_leader_too() {
-    let mut raft = following(config());
-    do_step(&mut raft, 1010, LEADER_DOWN);
-    let (asked, refused) = (pre_vote(3, (1, 2)), pre_vote_reply(2, false));
-    let out = do_step(&mut raft, 1020, Input::Tick);
-    assert!(out.contains(&send(2, asked.clone())));
-    let out = receive(&mut raft, 1021, 2, pre_vote(3, (0, 0)));
-    assert_eq!(out, [send(2, refused.clone())], "its answer is on the way");
-    receive(&mut raft, 1021, 2, refused.clone());
-    let out = receive(&mut raft, 1025, 2, pre_vote(3, (0, 0)));
-    assert_eq!(out, [send(2, refused), send(2, asked)]);
-    receive(&mut raft, 1026, 2, pre_vote_reply(3, true));
-    assert_eq!(raft.soft_state().role, Role::Candidate);
+fn follower_grants_a_pre_vote_that_came_just_before_it_lost_the_leader() {
+    for (lost_at, is_granted) in [(1012, true), (1060, false)] {
+        let mut raft = following(config());
+        let out = receive(&mut raft, 1010, 2, pre_vote(3, (1, 2)));
+        assert_eq!(out, [send(2, pre_vote_reply(2, false))]);
+        let out = do_step(&mut raft, lost_at, LEADER_DOWN);
+        assert_eq!(out.contains(&send(2, pre_vote_reply(3, true))), is_granted);
+    }
 }
