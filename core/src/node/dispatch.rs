@@ -535,7 +535,7 @@ impl Node {
             }
             links::Output::Refused { node } => {
                 next.push(Work::Membership(membership::Input::Refused { node }));
-                next.push(Work::Raft(raft::Input::PeerRefused { node }));
+                next.push(Work::Raft(raft::Input::ConnectionRefused { node }));
             }
             links::Output::Detour { node, relay } => {
                 next.push(Work::Health(health::Input::Detour { node, relay }));

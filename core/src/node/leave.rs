@@ -36,8 +36,7 @@ pub(super) struct Leave {
 impl Node {
     /// The host wants to leave.
     pub(super) fn on_leave(&mut self, ticket: Ticket) {
-        let remaining = self.raft.voters().except(self.me.node).count();
-        if self.view().is_only_bridge_of(remaining) {
+        if self.view().is_only_bridge_after_leave() {
             return self.reply(ticket, Err(Refusal::OnlyBridge));
         }
         self.leaving = Some(Leave {

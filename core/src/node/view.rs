@@ -158,18 +158,24 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether the other voters reach a majority only through this node, so that it must not stop.
+    /// Whether the other voters reach a majority only through this node: one of all voters, which
+    /// they need while it is stopped, or one of themselves, which they need once it is removed.
     #[must_use]
     pub fn is_only_bridge(&self) -> bool {
-        self.is_only_bridge_of(self.node.raft.voters().iter().count())
+        let voters = self.node.raft.voters().iter().count();
+        self.is_only_bridge_among(voters) || self.is_only_bridge_after_leave()
     }
 
-    /// The same for a majority of `voters` votes. A node that leaves takes its vote with it.
-    pub(super) fn is_only_bridge_of(&self, voters: usize) -> bool {
+    pub(super) fn is_only_bridge_after_leave(&self) -> bool {
         let node = self.node;
+        self.is_only_bridge_among(node.raft.voters().except(node.me.node).count())
+    }
+
+    fn is_only_bridge_among(&self, voters: usize) -> bool {
+        let (node, needed) = (self.node, quorum::majority(voters));
         let others: Vec<NodeId> = node.raft.voters().except(node.me.node).collect();
         node.health
-            .is_only_bridge(&others, quorum::majority(voters), &node.membership)
+            .is_only_bridge(&others, needed, &node.membership)
     }
 
     /// A zone whose loss would end the quorum, although learners of other zones could prevent that.

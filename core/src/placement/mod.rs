@@ -332,11 +332,11 @@ impl Placer {
 
     fn report_failover(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         let are_granted = |leader| roles::are_with_leader(&self.configured, leader, cluster);
-        let failover = self.timeline.review(now, cluster.leader, are_granted);
-        if let Some(failover) = failover {
+        let leader = (cluster.leader, cluster.is_by_transfer);
+        if let Some((failover, is_by_transfer)) = self.timeline.review(now, leader, are_granted) {
             self.stats.failover_events += 1;
             if cluster.voters.contains(cluster.me.node) {
-                let gaps = match cluster.is_by_transfer {
+                let gaps = match is_by_transfer {
                     true => &mut self.stats.transfer_gaps,
                     false => &mut self.stats.failover_gaps,
                 };

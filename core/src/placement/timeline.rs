@@ -42,7 +42,8 @@ struct Open {
     from: NodeId,
     last_contact: Time,
     noticed: Time,
-    elected: Option<Time>,
+    /// When the first new leader was known, and whether it was elected by a transfer.
+    elected: Option<(Time, bool)>,
 }
 
 impl Timeline {
@@ -50,14 +51,15 @@ impl Timeline {
         self.last_contact = Some(at);
     }
 
-    /// Notes who leads; a failover that is over. `are_granted` tells whether a leader holds the
-    /// roles that live with it.
+    /// Notes who leads, and whether by a transfer. Returns a failover that is over, and whether it
+    /// began with a transfer. `are_granted` tells whether a leader holds the roles that live with
+    /// it.
     pub(super) fn review(
         &mut self,
         now: Time,
-        leader: Option<NodeId>,
+        (leader, is_by_transfer): (Option<NodeId>, bool),
         are_granted: impl Fn(NodeId) -> bool,
-    ) -> Option<Failover> {
+    ) -> Option<(Failover, bool)> {
         if let Some(from) = self.leader.filter(|old| Some(*old) != leader) {
             self.open.get_or_insert(Open {
                 from,
@@ -73,18 +75,19 @@ impl Timeline {
             self.open = None;
             return None;
         }
-        let elected = *open.elected.get_or_insert(now);
+        let (elected, is_by_transfer) = *open.elected.get_or_insert((now, is_by_transfer));
         if !are_granted(to) {
             return None;
         }
         let open = self.open.take()?;
-        Some(Failover {
+        let failover = Failover {
             from: open.from,
             to,
             noticed: open.noticed.since(open.last_contact),
             elected: elected.since(open.last_contact),
             granted: now.since(open.last_contact),
-        })
+        };
+        Some((failover, is_by_transfer))
     }
 }
 
@@ -99,12 +102,13 @@ mod tests {
         let mut at = |millis, leader, holder| {
             timeline.on_leader_contact(Time::from_millis(10_000));
             let now = Time::from_millis(millis);
-            timeline.review(now, leader, |node| Some(node) == holder)
+            timeline.review(now, (leader, millis > 10_020), |node| Some(node) == holder)
         };
         assert_eq!(at(9_000, Some(old), Some(old)), None);
         assert_eq!(at(10_002, None, Some(old)), None);
         assert_eq!(at(10_020, Some(new), Some(old)), None);
-        let failover = at(10_023, Some(new), Some(new)).unwrap();
+        let (failover, is_by_transfer) = at(10_023, Some(new), Some(new)).unwrap();
+        assert!(!is_by_transfer, "the first election tells");
         let spans = [failover.noticed, failover.elected, failover.granted];
         assert_eq!(spans.map(|span| span.as_millis()), [2, 20, 23]);
         assert_eq!((failover.from, failover.to), (old, new));

@@ -10,9 +10,9 @@
 //! the one with the older log gives way, or else the one with the higher id. If they split the vote
 //! all the same, they try again after a short random pause, not after another election timeout.
 //!
-//! A follower whose connection to the leader breaks campaigns within 50 ms, and within 5 ms once
-//! the leader's address refuses a new connection. If it grants a pre-vote first, it waits 50 ms
-//! for that election.
+//! A follower whose connection to the leader breaks campaigns early: with the preset `lan` within
+//! 50 ms, and within 5 ms once the leader's address refuses a new connection. If it grants a
+//! pre-vote first, it leaves that election 50 ms.
 //!
 //! Example: n1 led term 4 and has crashed. The logs of n2 and n3 end with entry 9 of term 4.
 //!
@@ -143,16 +143,16 @@ impl Raft {
             votes.gives_way |= (ask.last_index, ask.last_term) != log_end || from < self.me;
         }
         if granted && self.expedited_by == Some(Cause::LeaderDown) {
-            // The pre-candidate asks for votes only after a sync. A campaign that began meanwhile
-            // would split the vote.
-            self.expedited_by = Some(Cause::ElectionLost);
-            self.election.postpone(now + self.turn());
+            // The rival sends `Vote` only once its own vote is durable. A campaign that began
+            // meanwhile would split the vote.
+            self.gives_way_until = now + self.turn();
+            self.election.postpone(self.gives_way_until);
         }
         let term = if granted { ask.term } else { self.term };
         self.send(from, Message::PreVoteReply(PreVoteReply { term, granted }));
     }
 
-    /// The time that a voter leaves to another one that campaigns early.
+    /// The time that an early election is expected to take at most.
     fn turn(&self) -> Duration {
         self.config.election_timeout_min / 3
     }
@@ -276,20 +276,24 @@ impl Raft {
         self.campaign_within(now, cause, (earliest, earliest + spread));
     }
 
-    /// The connection to the leader broke, or it is declared dead. A voter that noticed it first
-    /// may have asked a moment ago, and would not ask again for an election timeout.
+    /// The connection to the leader broke, or it is declared dead.
+    ///
+    /// A voter that noticed it first may have asked for a pre-vote a moment ago, and would not ask
+    /// again for an election timeout. So this node answers that request a second time. It does not
+    /// give way for it: the first answers may have made the other voter give up.
     pub(super) fn on_leader_down(&mut self, now: Time) {
-        self.expedite_election(now, Cause::LeaderDown, 0);
+        self.last_contact = None;
         if let Some((at, from, ask)) = self.refused_pre_vote.take()
             && now.since(at) < self.turn()
         {
             self.on_pre_vote(now, from, ask);
         }
+        self.expedite_election(now, Cause::LeaderDown, 0);
     }
 
     /// After a broken connection, the pause leaves time to reconnect. A leader whose address
     /// refuses connections needs none.
-    pub(super) fn on_peer_refused(&mut self, now: Time, node: NodeId) {
+    pub(super) fn on_connection_refused(&mut self, now: Time, node: NodeId) {
         if self.leader == Some(node) && self.expedited_by == Some(Cause::LeaderDown) {
             self.campaign_within(now, Cause::LeaderDown, (Duration::ZERO, self.turn() / 10));
         }
@@ -298,7 +302,8 @@ impl Raft {
     /// Draws the time of the next campaign, if that is sooner than the election timeout.
     fn campaign_within(&mut self, now: Time, cause: Cause, (low, high): (Duration, Duration)) {
         self.expedited_by = Some(cause);
-        let at = now + self.random.span(low, high) + self.election_delay();
+        let from = now.max(self.gives_way_until);
+        let at = from + self.random.span(low, high) + self.election_delay();
         let at = self.no_vote_until.map_or(at, |until| until.max(at));
         self.election.expedite(at);
     }

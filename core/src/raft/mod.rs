@@ -289,7 +289,7 @@ pub enum Input {
         dead: bool,
     },
     /// Nobody listens at a node's address. A hint that shortens the wait after `PeerDown`.
-    PeerRefused {
+    ConnectionRefused {
         /// The node that was dialled.
         node: NodeId,
     },
@@ -445,6 +445,8 @@ pub struct Raft {
     quiet_since: Time,
     /// Why this node campaigns before the timeout, if it does.
     expedited_by: Option<Cause>,
+    /// Until then this node leaves the election to the voter whose pre-vote it has granted.
+    gives_way_until: Time,
     /// The last pre-vote that came while this node had a leader: when, and from which node.
     refused_pre_vote: Option<(Time, NodeId, PreVote)>,
     /// The last term that is known to have begun with a leadership transfer.
@@ -565,6 +567,7 @@ impl Raft {
             election: Timer::stopped(),
             quiet_since: now,
             expedited_by: None,
+            gives_way_until: Time::ZERO,
             refused_pre_vote: None,
             transfer_term: None,
             jitter: Jitter::default(),
@@ -631,7 +634,7 @@ impl Raft {
             Input::PeerUp { node } => self.on_peer_up(node),
             Input::PeerKnown { node } => self.on_peer_known(node),
             Input::PeerDown { node, dead } => self.on_peer_down(now, node, dead),
-            Input::PeerRefused { node } => self.on_peer_refused(now, node),
+            Input::ConnectionRefused { node } => self.on_connection_refused(now, node),
         }
         mem::swap(&mut self.out, out);
     }
@@ -810,6 +813,7 @@ impl Raft {
         self.stats = Stats::default();
         self.quiet_since = Time::ZERO;
         self.expedited_by = None;
+        self.gives_way_until = Time::ZERO;
         // The explorer repeats messages at any time, which covers the late answer.
         self.refused_pre_vote = None;
         self.transfer_term = None;

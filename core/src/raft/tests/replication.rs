@@ -277,7 +277,7 @@ fn leader_reported_down_is_replaced_before_the_election_timeout() {
                 dead: true,
             };
             cluster.step(node, input);
-            cluster.step(node, Input::PeerRefused { node: leader });
+            cluster.step(node, Input::ConnectionRefused { node: leader });
         }
         let took = cluster.run_until(1000 * MS, |w| w.leader().is_some());
         assert!(took <= 20 * MS, "seed {seed}: {took:?}");

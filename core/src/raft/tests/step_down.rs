@@ -219,7 +219,7 @@ const LEADER_DOWN: Input = Input::PeerDown {
     node: NodeId(1),
     dead: false,
 };
-const LEADER_REFUSED: Input = Input::PeerRefused { node: NodeId(1) };
+const LEADER_REFUSED: Input = Input::ConnectionRefused { node: NodeId(1) };
 
 #[test]
 fn follower_campaigns_at_once_when_the_address_of_its_leader_refuses_connections() {
@@ -229,7 +229,7 @@ fn follower_campaigns_at_once_when_the_address_of_its_leader_refuses_connections
     do_step(&mut raft, 1010, LEADER_DOWN);
     let after_the_break = campaigns_at(&raft);
     assert!(after_the_break > at(1016));
-    do_step(&mut raft, 1011, Input::PeerRefused { node: n(2) });
+    do_step(&mut raft, 1011, Input::ConnectionRefused { node: n(2) });
     assert_eq!(campaigns_at(&raft), after_the_break);
     do_step(&mut raft, 1011, LEADER_REFUSED);
     assert!(campaigns_at(&raft) <= at(1016));
@@ -244,6 +244,7 @@ fn follower_postpones_its_early_campaign_after_it_grants_a_pre_vote() {
     assert_eq!(campaigns_at(&raft), before, "that log is older");
     receive(&mut raft, 1010, 2, pre_vote(3, (1, 2)));
     do_step(&mut raft, 1011, LEADER_REFUSED);
+    do_step(&mut raft, 1012, LEADER_DOWN);
     assert_eq!(campaigns_at(&raft), at(1060));
 }
 
@@ -255,5 +256,7 @@ fn follower_grants_a_pre_vote_that_came_just_before_it_lost_the_leader() {
         assert_eq!(out, [send(2, pre_vote_reply(2, false))]);
         let out = do_step(&mut raft, lost_at, LEADER_DOWN);
         assert_eq!(out.contains(&send(2, pre_vote_reply(3, true))), is_granted);
+        do_step(&mut raft, lost_at, LEADER_REFUSED);
+        assert!(campaigns_at(&raft) <= at(lost_at + 5));
     }
 }
