@@ -264,12 +264,9 @@ impl<S: Runtime> NodeContext<S> {
         answered.recv().await.ok()
     }
 
-    /// Where a node listens, as far as the routing table knows.
+    /// Where a live member listens.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<SocketAddr> {
-        let routes = self.router.snapshot();
-        let mut targets = routes.targets().iter();
-        let known = targets.find(|known| known.peer.node == node)?;
-        Some(known.address)
+        Some(self.published.view()?.live_member(node)?.address)
     }
 
     /// Makes all tasks end, with a goodbye where there is time for it; no further ones start.

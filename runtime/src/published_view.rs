@@ -115,7 +115,7 @@ pub(crate) struct PublishedView {
     /// A zone that has too many votes.
     pub(crate) crowded_zone: Option<Zone>,
     pub(crate) partition: PartitionStatus,
-    /// All known members, this node included.
+    /// All known members, this node included, in the order of their ids.
     pub(crate) members: Arc<Vec<Member>>,
     /// The change counter of the member list when `members` was copied.
     members_changes: u64,
@@ -242,6 +242,17 @@ impl PublishedView {
                 self.status.me.node
             )
         })
+    }
+
+    /// Returns a member that is alive or suspected.
+    pub(crate) fn live_member(&self, node: NodeId) -> Option<&Member> {
+        let at = self.members.binary_search_by_key(&node, |it| it.node);
+        Some(&self.members[at.ok()?]).filter(|it| it.state.is_live())
+    }
+
+    /// Whether this very boot is a live member.
+    pub(crate) fn is_live(&self, peer: Peer) -> bool {
+        self.live_member(peer.node).map(Member::peer) == Some(peer)
     }
 
     /// Returns the specification of a role.

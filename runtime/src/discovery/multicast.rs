@@ -100,7 +100,10 @@ async fn serve<S: Runtime>(
             Woken::Datagram(received)
         };
         let is_due = async {
-            context.runtime.sleep_until(due).await;
+            // Even a sleep that is over yields once, and a full socket would then always win.
+            if context.runtime.now() < due {
+                context.runtime.sleep_until(due).await;
+            }
             Woken::Due
         };
         match context.tasks.until_stopped(or(is_due, received)).await {
@@ -139,9 +142,10 @@ async fn serve<S: Runtime>(
 
 /// Whether `node` is not a member, and this node is the one to dial it.
 fn is_ours_to_dial<S: Runtime>(context: &NodeContext<S>, node: NodeId) -> bool {
-    let routes = context.router.snapshot();
-    let mut live = routes.targets().iter().map(|target| target.peer.node);
-    let is_first = live.all(|member| context.name.node <= member && member != node);
+    let is_first = context.published.view().is_none_or(|view| {
+        let mut live = view.members.iter().filter(|it| it.state.is_live());
+        live.all(|member| context.name.node <= member.node && member.node != node)
+    });
     is_first && context.directory.connected(node).is_none()
 }
 

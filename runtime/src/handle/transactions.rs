@@ -66,19 +66,19 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ) -> Result<TransactionOutcome, Error> {
         // The caller may try again at once while a participant is gone.
         yield_now::<S>().await;
-        // During `start`, this waits until the routes list this node.
-        self.view().await?;
+        let view = self.view().await?;
         let context = &self.running()?.context;
         let (answer, ended) = async_channel::bounded(1);
         let mut by_peer: BTreeMap<Peer, Vec<Payload>> = BTreeMap::new();
         let mut bytes: BTreeMap<Peer, usize> = BTreeMap::new();
-        let routes = context.router.snapshot();
+        let me = view.status.me;
         for (node, operation) in operations {
-            let mut live = routes.targets().iter().map(|target| target.peer);
-            let Some(peer) = live.find(|peer| peer.node == node) else {
+            let Some(member) = view.live_member(node) else {
                 let why = Abort::Gone { node };
                 return Ok(TransactionOutcome::Aborted { why });
             };
+            // The member list may name a later boot of this node, which does not run.
+            let peer = if node == me.node { me } else { member.peer() };
             let operation = Payload::copy_from(operation.as_ref());
             let (sum, max) = (bytes.entry(peer).or_default(), OPERATIONS_BYTES_MAX);
             *sum += operation.len() + LENGTH_BYTES;

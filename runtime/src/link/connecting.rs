@@ -467,10 +467,8 @@ async fn supervise<S: Runtime>(context: Arc<NodeContext<S>>, peer: Arc<Peer>) {
 /// Forgets a node, unless it is a live member or in use. Returns whether it did.
 fn forget<S: Runtime>(context: &NodeContext<S>, peer: &Arc<Peer>) -> bool {
     let node = peer.node();
-    let is_live = context.published.view().is_some_and(|view| {
-        let mut members = view.members.iter();
-        members.any(|member| member.node == node && member.state.is_live())
-    });
+    let view = context.published.view();
+    let is_live = view.is_some_and(|view| view.live_member(node).is_some());
     let on_forgotten = || context.limiter.forget(node);
     !is_live && context.directory.forget(peer, on_forgotten)
 }

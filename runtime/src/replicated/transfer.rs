@@ -350,10 +350,7 @@ async fn wait<S: Runtime>(
             return answer.map_err(|_| io::ErrorKind::NotConnected.into());
         }
         let view = context.published.view();
-        let is_there = view.is_some_and(|view| {
-            let mut members = view.members.iter();
-            members.any(|it| it.state.is_live() && it.peer() == asked)
-        });
+        let is_there = view.is_some_and(|view| view.is_live(asked));
         let peer = context.directory.connected(asked.node);
         if !is_there || peer.is_none_or(|it| it.session_generation() != pending.session) {
             return Err(io::ErrorKind::ConnectionReset.into());

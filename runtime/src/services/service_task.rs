@@ -250,11 +250,7 @@ impl<S: Runtime> Task<S> {
     /// already, and is not told again.
     fn gone(&self, operations: &BTreeMap<Peer, Vec<Payload>>) -> Option<NodeId> {
         let view = self.context.published.view()?;
-        let is_live = |peer: &Peer| {
-            let at = view.members.binary_search_by_key(peer, |it| it.peer());
-            at.is_ok_and(|at| view.members[at].state.is_live())
-        };
-        let gone = operations.keys().find(|peer| !is_live(peer));
+        let gone = operations.keys().find(|peer| !view.is_live(**peer));
         gone.map(|peer| peer.node)
     }
 

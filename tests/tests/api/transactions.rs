@@ -21,6 +21,7 @@ use quorate_tokio::TokioRuntime;
 on_both_runtimes!(
     start_without_the_participant_confirms_no_commit,
     transfer_is_atomic,
+    live_witness_refuses_a_transaction_and_is_not_reported_dead,
     coordinator_commits_after_it_was_removed_and_added_again,
     transaction_of_a_coordinator_that_stops_is_resolved_by_the_others,
     restarted_participant_learns_from_the_log_how_its_transaction_ended,
@@ -123,6 +124,27 @@ async fn transfer_is_atomic<S: Runtime>() {
     for manager in all {
         manager.shutdown().await;
     }
+}
+
+async fn live_witness_refuses_a_transaction_and_is_not_reported_dead<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let first = node_of::<S>(&test_cluster, 1, &Bank::open(&test_cluster.home(1))).await;
+    let witness = test_cluster.node::<S>(2, 3).witness().build().await;
+    let witness = witness.expect("a node");
+    witness.start().await.expect("it starts");
+    let seeds = vec![first.local_addr().expect("it listens")];
+    let joined = with_timeout(&S::default(), "join", witness.join_cluster(seeds)).await;
+    joined.expect("a member answered");
+    members(&first, 2).await;
+    let why = Abort::Refused {
+        by: NodeId(2),
+        why: "its host takes part in no transactions: see Builder::participant".into(),
+    };
+    let outcome = transact(&first, &[(2, "bob 1")]).await;
+    assert_eq!(outcome, TransactionOutcome::Aborted { why });
+    witness.shutdown().await;
+    first.shutdown().await;
 }
 
 /// Bob has 10 at the second bank. The third one prepares only when the test sends a token.
