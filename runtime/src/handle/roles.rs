@@ -8,7 +8,7 @@ use futures_lite::future::or;
 use quorate_core::control::{self, Effect, Placement, PlacementCommand, RoleSpec, RoleState};
 use quorate_core::error::NameError;
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName};
-use quorate_core::membership::{Member, State};
+use quorate_core::membership::State;
 use quorate_core::node::{Command, Refusal};
 use quorate_core::placement::{CANDIDATE_PREFIX, Candidate};
 use quorate_core::time::Time;
@@ -283,6 +283,10 @@ impl<S: Runtime> RoleHandle<S> {
             }
         }
         let view = self.manager.view().await?;
+        let member = view.live_member(to);
+        if member.is_some_and(|it| it.is_witness || view.placement.is_draining(it.peer())) {
+            return Err(Error::TakesNoRole { target: to });
+        }
         let spec = view.role_spec(&role);
         if spec.is_some_and(|it| it.placement == Placement::Leader) {
             self.manager.transfer_leadership(Some(to)).await?;
@@ -320,18 +324,13 @@ impl<S: Runtime> RoleHandle<S> {
             let role = role.as_str().to_owned();
             return Err(Error::Exclusive { role });
         }
-        let alive = |it: &&Member| it.node == to && it.state == State::Alive;
-        let Some(member) = view.members.iter().find(alive) else {
+        let Some(member) = member.filter(|it| it.state == State::Alive) else {
             let (target, address) = (to, None);
             return Err(Error::Unreachable { target, address });
         };
-        let peer = member.peer();
-        if member.is_witness || view.placement.is_draining(peer) {
-            return Err(Error::TakesNoRole { target: to });
-        }
         let grant = control::Command::GrantRole {
             role,
-            holder: peer,
+            holder: member.peer(),
             expected: ended.unwrap_or(state.epoch),
         };
         let effect = match ended {

@@ -516,8 +516,11 @@ async fn role_is_not_moved_to_a_draining_node_or_a_witness() {
     assert_eq!(draining.drain(TIMEOUT).await, Ok(()));
     let other = holder.role("other");
     other.create(Placement::Voter).await.expect("a quorum");
+    let of_leader = holder.role("of-leader");
+    of_leader.create(Placement::Leader).await.expect("a quorum");
     for target in [draining.me().node, witness.me().node] {
         let refused = Err(Error::TakesNoRole { target });
+        assert_eq!(of_leader.switch_over(target).await, refused);
         assert_eq!(other.switch_over(target).await, refused);
         assert_eq!(acquired(holder).await.hand_over(target).await, refused);
     }
