@@ -340,9 +340,12 @@ impl<S: Runtime> Requests<S> {
                     false => error,
                 });
             }
-            runtime
-                .sleep(if is_not_served { pause } else { PAUSE })
-                .await;
+            // When a leader dies, its successor is elected sooner than the pause would end.
+            let is_first_break = !is_repeated && matches!(error, Error::Disconnected { .. });
+            if !is_first_break {
+                let pause = if is_not_served { pause } else { PAUSE };
+                runtime.sleep(pause).await;
+            }
             // Each attempt costs a handshake, and all nodes that the client knows may be fetching.
             if is_not_served {
                 pause = pause.saturating_mul(2).min(PAUSE_MAX);
