@@ -110,27 +110,54 @@ pub fn run(seeds: u64, rounds: u32, only: &str, mut show: impl FnMut(Figure)) {
             }
         }
     }
-    for (preset, delays, pause) in [
-        ("lan", "200us..1ms", "100ms"),
-        ("lan", "200us..1ms", "200ms"),
-        ("wan", "20ms..40ms", "200ms"),
-    ] {
-        let case =
-            format!("{preset}: needless elections in {few_seeds} hours, pauses up to {pause}");
-        if case.contains(only) {
-            let elections = |report: &Report| report.totals.leaders.saturating_sub(1) as f64;
-            let sum = |text: &str| run_seeds(text, few_seeds, elections).iter().sum::<f64>();
-            let network = format!("latency {delays} loss 0.1% spikes 0.1% of 50ms");
-            let text = format!("preset {preset}\nnetwork {network}\n{NOISE_SCENARIO}{pause}\n");
-            let pair = (sum(&text), sum(&format!("{text}{ETCD}\n")));
-            show(Paired::new(BENCH, case, "", PEER).fewer_is_better(&[pair]));
-        }
+    if "tuning".contains(only) {
+        tuning(seeds, &mut show);
     }
     if "sessions".contains(only) {
         sessions::run(rounds).into_iter().for_each(&mut show);
     }
     if "processes".contains(only) {
         state::run(rounds, 1.0, "killed", show);
+    }
+}
+
+/// What shorter election timeouts gain when a leader hangs, and what they cost while none fails.
+fn tuning(seeds: u64, mut show: impl FnMut(Figure)) {
+    let hours = seeds.div_ceil(SEED_DIVISOR);
+    let gap = |setup: &str| {
+        let text = format!("{GAP_SCENARIO}{setup}\nbetween 11s and 12s pause leader\n");
+        let gap = |report: &Report| report.totals.longest_gap_ns as f64 / 1e6;
+        quantile(&mut run_seeds(&text, seeds, gap), 500)
+    };
+    let elections = |setup: &str, pause: &str| {
+        let text = format!("{setup}\n{NOISE_SCENARIO}{pause}\n");
+        let elections = |report: &Report| report.totals.leaders.saturating_sub(1) as f64;
+        run_seeds(&text, hours, elections).iter().sum::<f64>() * 1000.0 / hours as f64
+    };
+    let noise = "loss 0.1% spikes 0.1% of 50ms";
+    // The peer is always the LAN with etcd's timeouts.
+    let lan = |timeouts: &str| format!("network latency 200us..1ms {noise}\n{timeouts}");
+    let pauses = ["100ms", "200ms", "1s"];
+    let etcd_gap = gap(&lan(ETCD));
+    let etcd_elections = pauses.map(|pause| elections(&lan(ETCD), pause));
+    let timeouts = [75, 150, 300].map(|least| {
+        let (heartbeat, most) = (least / 3, least * 2);
+        let timeouts = format!(
+            "config raft.heartbeat_interval {heartbeat}ms
+             config raft.election_timeout_min {least}ms
+             config raft.election_timeout_max {most}ms"
+        );
+        (format!("lan, {least} to {most} ms"), lan(&timeouts))
+    });
+    let wan = format!("preset wan\nnetwork latency 20ms..40ms {noise}");
+    for (name, setup) in timeouts.into_iter().chain([("wan".to_owned(), wan)]) {
+        let case = format!("{name}: the leader hangs, median");
+        show(Paired::new(BENCH, case, "ms", PEER).less_is_better(&[(gap(&setup), etcd_gap)]));
+        for (pause, theirs) in pauses.into_iter().zip(etcd_elections) {
+            let case = format!("{name}: needless elections, pauses up to {pause}");
+            let paired = Paired::new(BENCH, case, "per 1000 h", PEER);
+            show(paired.fewer_is_better(&[(elections(&setup, pause), theirs)]));
+        }
     }
 }
 

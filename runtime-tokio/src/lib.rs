@@ -10,6 +10,8 @@
 //! manager.join_cluster(vec!["10.0.0.1:7000".parse()?]).await?;
 //! let target = manager.route_query("SELECT * FROM orders", MessagePriority::Normal).await?;
 //! manager.send(target, "hello").await?;
+//! # let (addr, message) = ("10.0.0.2:7000".parse()?, "hello");
+//! manager.send_message(target, addr, message).await?; // also reaches a node that is no member
 //! let health = manager.health_check().await;
 //! let metrics = manager.get_all_metrics();
 //! # println!("{health}\n{metrics:?}");
