@@ -1062,6 +1062,16 @@ async fn voters_that_leave_together_wait_until_the_witness_has_a_large_state() {
     let witness = StateNode::start(&test_cluster, 3, true, Some(&one)).await;
     let fetched = with_timeout(&runtime, "the state", witness.has_fetched.recv()).await;
     fetched.expect("the state lives");
+    // A leave does not wait for a member that it still counts as dead.
+    for node in [&one, &two] {
+        let knows_witness = async {
+            let alive = async || node.manager.get_alive_members().await.expect("it runs");
+            while !(alive().await.iter()).any(|it| it.peer() == witness.manager.me()) {
+                yield_now().await;
+            }
+        };
+        with_timeout(&runtime, "the witness's return", knows_witness).await;
+    }
 
     let (mut first, mut second) = (pin!(one.manager.leave()), pin!(two.manager.leave()));
     let either = futures_lite::future::or(&mut first, &mut second);
