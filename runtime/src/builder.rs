@@ -265,7 +265,8 @@ impl<S: Runtime> Builder<S> {
     /// // Clients write under the role `billing` only.
     /// builder.authorize(|_holder, operation| match operation {
     ///     Operation::Command(Command::Propose {
-    ///         command: control::Command::Write { role, .. },
+    ///         command:
+    ///             control::Command::Write { role, .. } | control::Command::WriteIf { role, .. },
     ///         ..
     ///     }) => role.as_str() == "billing",
     ///     _ => true,

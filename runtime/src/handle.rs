@@ -205,6 +205,26 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Do not move an exclusive role with this: `GrantRole` and `ReleaseRole` do not wait for its
     /// holder to stop. [`role`](Self::role) has calls that do.
     ///
+    /// This appends a byte to a register by compare-and-set, so that no concurrent update is lost:
+    ///
+    /// ```
+    /// # use quorate_runtime::{ClusterNetworkManager, Error, control::*, id::*, runtime::Runtime};
+    /// # async fn append<S: Runtime>(
+    /// #     manager: ClusterNetworkManager<S>, role: RoleName, epoch: Epoch,
+    /// # ) -> Result<Outcome, Error> {
+    /// loop {
+    ///     let old = manager.read_latest("marks").await?.unwrap_or_default();
+    ///     let value = [&old.value[..], b"x"].concat().into();
+    ///     let (role, key, expected) = (role.clone(), "marks".into(), old.version);
+    ///     let write = Command::WriteIf { role, epoch, key, expected, value };
+    ///     match manager.propose(write).await?.outcome {
+    ///         Err(Refused::OtherVersion { .. }) => continue,
+    ///         outcome => return Ok(outcome),
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::Unknown` when no answer came in time: the command may or
     /// may not take effect. Use [`propose_as`](Self::propose_as) if you need to retry safely.

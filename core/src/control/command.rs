@@ -208,6 +208,19 @@ pub enum Command {
         /// The newest feature level that the first leader knows.
         level: Level,
     },
+    /// Compare-and-set: as [`Command::Write`], if the register still has the version `expected`.
+    WriteIf {
+        /// The role it is written under.
+        role: RoleName,
+        /// The writer's epoch of that role.
+        epoch: Epoch,
+        /// The register, 1 to [`KEY_MAX`] bytes.
+        key: String,
+        /// The version that the writer has read; 0 for a register that was never written.
+        expected: u64,
+        /// Its new value, at most [`VALUE_MAX`] bytes.
+        value: Payload,
+    },
 }
 
 impl Command {
@@ -230,6 +243,7 @@ impl Command {
             | Command::Transactions(TransactionCommand::Resolve { .. })
             | Command::RaiseLevel { .. } => true,
             Command::Write { .. }
+            | Command::WriteIf { .. }
             | Command::Machine(_)
             | Command::Transactions(_)
             | Command::Barrier => false,
@@ -240,7 +254,7 @@ impl Command {
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         match self {
-            Command::Write { epoch, .. } => *epoch,
+            Command::Write { epoch, .. } | Command::WriteIf { epoch, .. } => *epoch,
             Command::GrantRole { expected, .. }
             | Command::ReleaseRole { expected, .. }
             | Command::Placement(PlacementCommand::ExpireRole { expected, .. }) => *expected,
@@ -283,6 +297,9 @@ impl Command {
         let mut command = self.clone();
         if let Command::GrantRole { expected, .. }
         | Command::ReleaseRole { expected, .. }
+        | Command::WriteIf {
+            epoch: expected, ..
+        }
         | Command::Placement(PlacementCommand::ExpireRole { expected, .. }) = &mut command
         {
             *expected = Epoch(0);
@@ -298,7 +315,9 @@ impl Command {
     #[inline]
     pub fn check(&self) -> Result<(), Refused> {
         let fits = match self {
-            Command::Write { key, value, .. } => is_register(key, value),
+            Command::Write { key, value, .. } | Command::WriteIf { key, value, .. } => {
+                is_register(key, value)
+            }
             Command::ChangeVoters(change) | Command::ForceVoters(change) => {
                 let fits = change.add.len() <= VOTERS_MAX && change.remove.len() <= VOTERS_MAX;
                 fits && change.add.is_disjoint(&change.remove)
@@ -458,6 +477,12 @@ pub enum Refused {
     /// `Bootstrap` or `Recover` was proposed to a running cluster.
     #[error("a running cluster cannot be bootstrapped or recovered: stop its nodes first")]
     ClusterIsRunning,
+    /// The register has another version than a [`Command::WriteIf`] expects: read it again.
+    #[error("the register has version {current}, not the expected one")]
+    OtherVersion {
+        /// Its version; 0 if it was never written.
+        current: u64,
+    },
 }
 
 fn fmt_stale_epoch(

@@ -6,7 +6,7 @@
 //!
 //! | command | voter | other member |
 //! |---|---|---|
-//! | `Barrier`, `Write`, `Machine` with commands of the host | yes | yes |
+//! | `Barrier`, `Write`, `WriteIf`, `Machine` with commands of the host | yes | yes |
 //! | `Machine` with a checksum, which halts what differs | yes | no |
 //! | `ReleaseRole` | yes | a role that it holds |
 //! | `ChangeVoters` | yes | the removal of its own vote |
@@ -29,7 +29,7 @@ use crate::id::{Epoch, NodeId};
 #[must_use]
 pub fn may_propose(member: NodeId, command: &Command, state: &State) -> bool {
     match command {
-        Command::Barrier | Command::Write { .. } => true,
+        Command::Barrier | Command::Write { .. } | Command::WriteIf { .. } => true,
         Command::Machine(command) => match command.operation {
             MachineOperation::Apply(_) => true,
             MachineOperation::Check { .. } => false,

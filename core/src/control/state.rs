@@ -317,7 +317,23 @@ impl State {
                 epoch,
                 key,
                 value,
-            } => self.write(role, *epoch, key, value),
+            } => {
+                self.check_epoch(role, *epoch)?;
+                self.write(*epoch, key, value)
+            }
+            Command::WriteIf {
+                role,
+                epoch,
+                key,
+                expected,
+                value,
+            } => {
+                self.check_epoch(role, *epoch)?;
+                match self.register(key).map_or(0, |it| it.version) {
+                    current if current == *expected => self.write(*epoch, key, value),
+                    current => Err(Refused::OtherVersion { current }),
+                }
+            }
             Command::ChangeVoters(_) | Command::ForceVoters(_) => Ok(Effect::VotersChanged),
             Command::Barrier => Ok(Effect::NoOp),
             Command::RemoveNode { node } => self.remove(index, *node),
@@ -386,8 +402,7 @@ impl State {
         }
     }
 
-    fn write(&mut self, role: &RoleName, epoch: Epoch, key: &str, value: &Payload) -> Outcome {
-        self.check_epoch(role, epoch)?;
+    fn write(&mut self, epoch: Epoch, key: &str, value: &Payload) -> Outcome {
         let is_full = self.registers.len() >= REGISTERS_MAX;
         let register = match self.registers.get_mut(key) {
             Some(register) => register,
@@ -544,6 +559,46 @@ mod tests {
             key: "k".into(),
             value,
         }
+    }
+
+    #[test]
+    fn compare_and_set_writes_only_the_expected_version_and_takes_effect_once() {
+        let mut state = State::default();
+        let mut apply = |request, command| {
+            let (client, request) = (ClientId(1), RequestId(request));
+            let envelope = Envelope {
+                client,
+                request,
+                command,
+            };
+            state.apply(state.applied().next(), &envelope).outcome
+        };
+        let write_if = |epoch, expected| Command::WriteIf {
+            role: role(),
+            epoch: Epoch(epoch),
+            key: "k".into(),
+            expected,
+            value: Payload::default(),
+        };
+        let (node, boot) = (NodeId(1), 1);
+        apply(1, grant(Peer { node, boot }, 0)).unwrap();
+        assert_eq!(
+            apply(2, write_if(1, 1)),
+            Err(Refused::OtherVersion { current: 0 })
+        );
+        assert_eq!(apply(3, write_if(1, 0)), Ok(Effect::Written { version: 1 }));
+        assert_eq!(
+            apply(3, write_if(1, 0)),
+            Ok(Effect::Written { version: 1 }),
+            "a retry"
+        );
+        assert_eq!(
+            apply(4, write_if(1, 0)),
+            Err(Refused::OtherVersion { current: 1 })
+        );
+        let fenced = apply(5, write_if(0, 1));
+        assert!(matches!(fenced, Err(Refused::StaleEpoch { .. })));
+        assert_eq!(apply(5, write_if(1, 1)), Ok(Effect::Written { version: 2 }));
     }
 
     #[test]

@@ -144,6 +144,7 @@ impl Right {
                 Right::Join
             }
             control::Command::Write { .. }
+            | control::Command::WriteIf { .. }
             | control::Command::Machine(_)
             | control::Command::Barrier => Right::Write,
             // The machines of nodes decide these among themselves.

@@ -306,6 +306,7 @@ impl Node {
             Command::GrantRole { .. }
             | Command::ReleaseRole { .. }
             | Command::Write { .. }
+            | Command::WriteIf { .. }
             | Command::AdmitNode { .. }
             | Command::DemoteVoter { .. }
             | Command::Machine(_)

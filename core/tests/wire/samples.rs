@@ -317,6 +317,13 @@ fn commands() -> Vec<(&'static str, Command)> {
         role: role.clone(),
         expected: Epoch(17),
     };
+    let write_if = Command::WriteIf {
+        role: role.clone(),
+        epoch: Epoch(17),
+        key: "key".into(),
+        expected: 4,
+        value: Payload::copy_from(b"value"),
+    };
     let write = Command::Write {
         role,
         epoch: Epoch(17),
@@ -375,6 +382,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("begin-restart", placement(begin)),
         ("restart-node", placement(turn)),
         ("end-restart", placement(finished)),
+        ("write-if", write_if),
     ]
 }
 

@@ -54,8 +54,24 @@ impl Checker {
                 self.expired.insert(Epoch(index.0), *expected);
                 self.hand_over(index, role, *expected, None)
             }
-            Command::Write { .. } if envelope.command.check().is_err() => true,
+            Command::Write { .. } | Command::WriteIf { .. }
+                if envelope.command.check().is_err() =>
+            {
+                true
+            }
+            Command::WriteIf {
+                role,
+                epoch,
+                key,
+                expected,
+                ..
+            } if *expected != self.registers.get(key).map_or(0, |it| it.0) => {
+                self.is_in_force(role, *epoch)
+            }
             Command::Write {
+                role, epoch, key, ..
+            }
+            | Command::WriteIf {
                 role, epoch, key, ..
             } => {
                 let is_accepted = self.write(index, envelope, role, *epoch);
@@ -86,6 +102,11 @@ impl Checker {
         }
     }
 
+    fn is_in_force(&self, role: &RoleName, epoch: Epoch) -> bool {
+        let (current, holder) = self.role(role);
+        current == epoch && holder.is_some()
+    }
+
     /// Whether a write under this epoch is accepted.
     fn write(
         &mut self,
@@ -94,8 +115,7 @@ impl Checker {
         role: &RoleName,
         epoch: Epoch,
     ) -> bool {
-        let (current, holder) = self.role(role);
-        let is_accepted = current == epoch && holder.is_some();
+        let is_accepted = self.is_in_force(role, epoch);
         if is_accepted {
             let request = (envelope.client, envelope.request);
             self.written.insert(request, index);

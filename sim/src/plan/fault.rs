@@ -135,8 +135,9 @@ pub enum NodeCommand {
     Release(String, Option<u64>),
     /// To read a register.
     Read(String),
-    /// To write a register under the role `primary`: the key and the value.
-    Write(String, String),
+    /// To write a register under the role `primary`: the key, the value, and the version that it
+    /// must have, if any.
+    Write(String, String, Option<u64>),
     /// To restart all members that it knows alive, one after the other.
     RollingRestart,
     /// To pause placement for this long.

@@ -41,7 +41,14 @@ impl Draft {
             }
             "release" => NodeCommand::Release(role(clause)?, under(clause)?),
             "read" => NodeCommand::Read(key(clause)?),
-            "write" => NodeCommand::Write(key(clause)?, values::name(clause, "a value", 200)?),
+            "write" => {
+                let (key, value) = (key(clause)?, values::name(clause, "a value", 200)?);
+                let version = clause.eat("if").then(|| {
+                    clause.require("version")?;
+                    values::number(clause, "a version", 0, u64::MAX)
+                });
+                NodeCommand::Write(key, value, version.transpose()?)
+            }
             "rolling-restart" => NodeCommand::RollingRestart,
             "pause-placement" => NodeCommand::PausePlacement(values::span(clause)?),
             "resume-placement" => NodeCommand::ResumePlacement,
@@ -102,7 +109,10 @@ impl fmt::Display for NodeCommand {
             }
             NodeCommand::Release(role, epoch) => write!(f, "release \"{role}\"{}", under(epoch)),
             NodeCommand::Read(key) => write!(f, "read \"{key}\""),
-            NodeCommand::Write(key, value) => write!(f, "write \"{key}\" \"{value}\""),
+            NodeCommand::Write(key, value, version) => {
+                write!(f, "write \"{key}\" \"{value}\"")?;
+                version.map_or(Ok(()), |version| write!(f, " if version {version}"))
+            }
             NodeCommand::RollingRestart => f.write_str("rolling-restart"),
             NodeCommand::PausePlacement(lasts) => write!(f, "pause-placement {lasts}"),
             NodeCommand::ResumePlacement => f.write_str("resume-placement"),

@@ -62,7 +62,10 @@ impl Simulation {
         let bounds = (config.uncommitted_max, config.uncommitted_bytes_max);
         let is_write = matches!(
             command,
-            Command::Write { .. } | Command::Machine(_) | Command::Barrier
+            Command::Write { .. }
+                | Command::WriteIf { .. }
+                | Command::Machine(_)
+                | Command::Barrier
         );
         let times = if is_write { 1 } else { 2 };
         verify!(self: backlog_bounded::check(self.hosts[index].id, backlog, bounds, times));

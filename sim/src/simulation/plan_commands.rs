@@ -140,12 +140,25 @@ impl Simulation {
                 })
             }
             NodeCommand::Read(key) => Command::Read { key: key.clone() },
-            NodeCommand::Write(key, value) => propose(control::Command::Write {
-                role: self.primary.clone(),
-                epoch: self.epoch_seen_by(index),
-                key: key.clone(),
-                value: bytes(value),
-            }),
+            NodeCommand::Write(key, value, version) => {
+                let (role, epoch) = (self.primary.clone(), self.epoch_seen_by(index));
+                let (key, value) = (key.clone(), bytes(value));
+                propose(match *version {
+                    Some(expected) => control::Command::WriteIf {
+                        role,
+                        epoch,
+                        key,
+                        expected,
+                        value,
+                    },
+                    None => control::Command::Write {
+                        role,
+                        epoch,
+                        key,
+                        value,
+                    },
+                })
+            }
             NodeCommand::RaiseLevel(to) => propose(control::Command::RaiseLevel { to: Level(*to) }),
             NodeCommand::RollingRestart => {
                 place(PlacementCommand::BeginRestart(self.restart_order(index)))

@@ -410,7 +410,10 @@ impl<'a> Chaos<'a> {
             1 => NodeCommand::Status,
             2 => NodeCommand::Role(PRIMARY.to_string()),
             3 => NodeCommand::Read(key),
-            4 => NodeCommand::Write(key, random.word().to_string()),
+            4 => {
+                let value = random.word();
+                NodeCommand::Write(key, value.to_string(), Some(value % 4).filter(|it| *it < 2))
+            }
             5 => NodeCommand::Barrier,
             6 => NodeCommand::SetState(key, random.word().to_string()),
             7 => NodeCommand::DeleteState(key),

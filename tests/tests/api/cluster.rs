@@ -7,7 +7,7 @@ use quorate_runtime::runtime::Runtime;
 use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status, with_timeout};
 use quorate_tokio::control::{Command, Effect, Refused};
-use quorate_tokio::id::{ClientId, RequestId, RoleName};
+use quorate_tokio::id::{ClientId, Epoch, RequestId, RoleName};
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
     ClusterEvent, ClusterNetworkManager, Error, MessagePriority, NodeId, Placement, Refusal,
@@ -99,6 +99,43 @@ async fn read<S: Runtime>(
         .expect("written")
         .value
         .to_vec()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_three_concurrent_compare_and_sets_wins() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three(&TestCluster::new(directory.path())).await;
+    // Nobody places this role, so an election does not change its epoch.
+    let role = RoleName::new("writer").expect("a name");
+    let (holder, expected) = (all[0].me(), Epoch(0));
+    let grant = Command::GrantRole {
+        role: role.clone(),
+        holder,
+        expected,
+    };
+    let Ok(Effect::Granted { epoch }) = all[0].propose(grant).await.expect("a quorum").outcome
+    else {
+        panic!("it is not granted");
+    };
+    let claim = async |node: usize| {
+        let (role, key, value) = (role.clone(), "owner".into(), vec![b'x'; node].into());
+        let write = Command::WriteIf {
+            role,
+            epoch,
+            key,
+            expected: 0,
+            value,
+        };
+        all[node].propose(write).await.expect("a quorum").outcome
+    };
+    let outcomes: [_; 3] = tokio::join!(claim(0), claim(1), claim(2)).into();
+    let winner = read(&all[0], "owner").await.len();
+    for (node, outcome) in outcomes.into_iter().enumerate() {
+        match node == winner {
+            true => assert_eq!(outcome, Ok(Effect::Written { version: 1 })),
+            false => assert_eq!(outcome, Err(Refused::OtherVersion { current: 1 })),
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
