@@ -89,9 +89,9 @@ impl Cluster {
         self.agent = Some(agent.stdout(stdout).stderr(log).spawn().expect("it runs"));
     }
 
-    /// The socket of systemd, for an agent whose watchdog has a period of 200 ms.
+    /// The socket of systemd, for an agent whose watchdog has a period of 1 s.
     fn supervise(&mut self) -> UnixDatagram {
-        let variables = [("NOTIFY_SOCKET", "notify"), ("WATCHDOG_USEC", "200000")];
+        let variables = [("NOTIFY_SOCKET", "notify"), ("WATCHDOG_USEC", "1000000")];
         self.variables.extend(variables);
         let socket = UnixDatagram::bind(self.file("notify")).expect("a socket");
         socket.set_nonblocking(true).expect("a socket");
@@ -589,19 +589,30 @@ async fn agent_does_not_feed_the_watchdog_of_another_process() {
 }
 
 #[tokio::test]
-async fn agent_works_while_the_socket_of_systemd_is_full() {
+async fn agent_works_and_retries_its_states_while_the_socket_of_systemd_is_full() {
     let mut cluster = Cluster::new("[1, 2]").await;
     let _writer = cluster.role("writer").await;
-    let _unread = cluster.supervise();
+    let systemd = cluster.supervise();
+    let path = cluster.file("notify");
     // Each sender has a limit of its own, so each message gets a new one.
     let send = || {
         let sender = UnixDatagram::unbound()?;
         sender.set_nonblocking(true)?;
-        sender.send_to(b"", cluster.file("notify"))
+        sender.send_to(b"", &path)
     };
     while send().is_ok() {}
-    cluster.start_agent(WRITER, Stdio::null());
+    // The program stops only when the test ends, so the agent keeps running.
+    let script = "[ ! -e started ] || touch stopping; while [ -e stopping ]; do sleep 0.1; done";
+    let lost = format!("['sh', '-c', '{script}']\nstops_within = '1m'");
+    cluster.start_agent(&WRITER.replace("['true']", &lost), Stdio::null());
     cluster
         .until("it starts", async || cluster.file("started").exists())
         .await;
+    let agent = cluster.agent.as_ref().expect("it runs");
+    kill_process(Pid::from_child(agent), Signal::TERM).expect("it runs");
+    cluster
+        .until("it drains", async || cluster.file("stopping").exists())
+        .await;
+    cluster.until_notified(&systemd, "READY=1").await;
+    cluster.until_notified(&systemd, "STOPPING=1").await;
 }

@@ -43,6 +43,8 @@ use crate::output::{Report, Result};
 const FILE: &str = "agent.toml";
 /// The pause before a failed command is retried.
 const AGAIN: Duration = Duration::from_secs(1);
+/// The pause before a state is sent again to a full socket of systemd.
+const NOTIFY_AGAIN: Duration = Duration::from_millis(10);
 /// How long an agent that cannot start tries to stop programs. Its `stops_within` may be wrong.
 const STOP_BEFORE_REFUSAL: Duration = Duration::from_secs(10);
 /// How long programs may take to stop when the agent is told to end.
@@ -253,7 +255,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
             leftover.end(&name).await;
         });
     }
-    tell_supervisor("READY=1");
+    let ready = tokio::spawn(report_state("READY=1"));
     tokio::select! {
         () = must_end => {}
         reason = halted => {
@@ -261,7 +263,11 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
             return Err(reason?.into());
         }
     }
-    tell_supervisor("STOPPING=1");
+    tokio::spawn(async move {
+        // systemd must receive the states in order.
+        let _is_sent = ready.await;
+        report_state("STOPPING=1").await;
+    });
     // The roles go back one by one, as their programs stop.
     let cannot_complete = async {
         let mut since = Instant::now();
@@ -643,8 +649,8 @@ fn has_succeeded(command: &Command, role: &str, status: io::Result<ExitStatus>) 
     false
 }
 
-/// Reports to systemd twice in each `WatchdogSec` that the agent runs. All tasks share one thread,
-/// so whatever blocks those that stop the programs also blocks this one.
+/// Reports to systemd ten times in each `WatchdogSec` that the agent runs. All tasks share one
+/// thread, so whatever blocks those that stop the programs also blocks this one.
 async fn feed_watchdog() {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
@@ -652,17 +658,25 @@ async fn feed_watchdog() {
         return;
     };
     loop {
-        tell_supervisor("WATCHDOG=1");
-        sleep(Duration::from_micros(micros) / 2).await;
+        let _next_one_follows = notify("WATCHDOG=1");
+        sleep(Duration::from_micros(micros) / 10).await;
     }
 }
 
-/// Reports the agent's state to systemd, if systemd started it. Does not wait for a full socket.
-fn tell_supervisor(state: &str) {
-    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")
-        && let Ok(own) = UnixDatagram::unbound()
-        && own.set_nonblocking(true).is_ok()
-    {
-        let _nobody_listens = own.send_to(state.as_bytes(), socket);
+/// Reports a new state to systemd, and retries while its socket is full. Without `READY=1`,
+/// systemd kills a healthy agent after `TimeoutStartSec`.
+async fn report_state(state: &str) {
+    while notify(state).is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock) {
+        sleep(NOTIFY_AGAIN).await;
     }
+}
+
+/// Sends a message to systemd, if systemd started the agent. Fails at once if the socket is full.
+fn notify(message: &str) -> io::Result<()> {
+    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
+        let own = UnixDatagram::unbound()?;
+        own.set_nonblocking(true)?;
+        own.send_to(message.as_bytes(), socket)?;
+    }
+    Ok(())
 }
