@@ -67,16 +67,22 @@ impl Cluster {
     /// Three voters, of which n3 is dead.
     async fn with_dead_voter() -> Cluster {
         let cluster = Cluster::new(3).await;
-        let (first, third) = (&cluster.nodes[0], &cluster.nodes[2]);
+        cluster.stop_third(async {}).await;
+        cluster
+    }
+
+    /// Stops n3, runs `right_after`, and waits until n1 reports n3 as dead and another leader.
+    async fn stop_third(&self, right_after: impl Future<Output = ()>) {
+        let (first, third) = (&self.nodes[0], &self.nodes[2]);
         let mut events = first.subscribe_to_events();
         third.shutdown().await;
+        right_after.await;
         event::<TokioRuntime, _>(&mut events, "its death", |event| {
             matches!(event, ClusterEvent::Died { peer, .. } if peer == third.me()).then_some(())
         })
         .await;
         let leads = |leader: &NodeId| *leader != third.me().node;
         wait_for_status(first, |it| it.leader.filter(leads)).await;
-        cluster
     }
 
     /// Runs a command through n1.
@@ -223,6 +229,38 @@ async fn repeated_drain_fails_while_the_successor_of_its_role_is_silent() {
     );
 }
 
+#[tokio::test]
+async fn drain_succeeds_if_a_healthy_learner_takes_over_its_role() {
+    let cluster = Cluster::configured(4, |it| {
+        it.voter_management.target = 0;
+        it.raft.election_timeout_min = Duration::from_secs(3);
+        it.raft.election_timeout_max = Duration::from_secs(6);
+    })
+    .await;
+    let first = &cluster.nodes[0];
+    let leads = leader(first).await;
+    let mut followers = cluster.nodes.iter().filter(|it| it.me().node != leads);
+    let holder = followers.next().expect("three follow");
+    let learner = followers.next().expect("three follow").me().node;
+    let demotion = format!("--remove {learner}");
+    cluster.ask("voters", &demotion).await.expect("a quorum");
+    // During the pause only the test moves the role.
+    let paused = holder.pause_placement(Duration::from_secs(600)).await;
+    paused.expect("a quorum");
+    let role = holder.role("writer");
+    role.create(Placement::Voter).await.expect("a quorum");
+    let old = holder.me().node;
+    role.switch_over(old).await.expect("a quorum");
+    let take_over = async {
+        wait_for_status(holder, |_| holder.is_draining().then_some(())).await;
+        role.switch_over(learner).await.expect("a quorum");
+    };
+    let options = format!("{old} --force");
+    let (drained, ()) = tokio::join!(cluster.ask("drain", &options), take_over);
+    let text = drained.expect("the learner answers");
+    assert!(text.contains(": stop it"), "{text}");
+}
+
 /// At level 1, only the leader confirms reads. A node that knows no leader cannot either.
 #[tokio::test]
 async fn operator_can_act_through_a_node_that_cannot_confirm_a_read() {
@@ -313,6 +351,7 @@ async fn drain_that_loses_its_connection_says_that_the_node_still_drains() {
     let (holder, asked) = (&cluster.nodes[index], &cluster.nodes[(index + 1) % 3]);
     let line = format!("drain {} {}", address(asked), holder.me().node);
     // The holder never releases the role, so the command still waits when the holder stops.
+    // It gives the same advice whether or not the answer to its proposal has arrived by then.
     let stop = async {
         held.lost().await;
         holder.shutdown().await;
@@ -365,16 +404,15 @@ async fn removal_waits_for_its_effect_and_remarks_on_an_unknown_node() {
 
 #[tokio::test]
 async fn dead_member_does_not_get_the_numbers_of_the_node_at_its_address() {
-    let cluster = Cluster::with_dead_voter().await;
+    let cluster = Cluster::new(3).await;
     let certs = quorate(cluster.directory.path(), "certs add n4 --out .").await;
     certs.expect("room");
-    let all = cluster.nodes[0].get_cluster_members().await;
-    let all = all.expect("it runs");
-    let dead = all.iter().find(|it| it.node == NodeId(3)).expect("n3");
     let home = cluster.directory.path().join("n4");
-    let builder = ClusterNetworkManager::builder(dead.address).home(home);
+    let builder = ClusterNetworkManager::builder(address(&cluster.nodes[2])).home(home);
     let fourth: ClusterNetworkManager = builder.build().await.expect("a node");
-    fourth.start().await.expect("it starts");
+    // n4 binds the port at once, before another test gets it.
+    let start = async { fourth.start().await.expect("it starts") };
+    cluster.stop_third(start).await;
     for command in ["transactions", "sessions"] {
         let text = cluster.ask(command, "").await.expect("n1 answers");
         let is_named = |it: &str| it.starts_with("n3 ") && it.contains("n4 answers at its address");

@@ -429,11 +429,17 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     }
     // If this fails, nothing has changed yet.
     let itself = options.target.connect_to([member.address]).await?;
-    let LogIndex(index) = decide(
-        &client,
-        control::Command::Placement(PlacementCommand::Drain { peer }),
-    )
-    .await?;
+    let goes_on =
+        "goes on draining until it restarts: repeat the command, or end the drain with `--end`";
+    let in_doubt = |error: Box<dyn std::error::Error>| {
+        if (error.downcast_ref()).is_some_and(CallError::may_have_happened) {
+            format!("{drained} may be draining: {error}. If so, it {goes_on}").into()
+        } else {
+            error
+        }
+    };
+    let command = control::Command::Placement(PlacementCommand::Drain { peer });
+    let LogIndex(index) = decide(&client, command).await.map_err(in_doubt)?;
     let decided_at = Instant::now();
     let handed_over = async {
         loop {
@@ -463,10 +469,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         )
     };
     let unchecked = |error: &dyn std::error::Error| {
-        format!(
-            "cannot check whether {drained} may stop: {error}. It goes on draining until it \
-             restarts: repeat the command, or end the drain with `--end`"
-        )
+        format!("cannot check whether {drained} may stop: {error}. It {goes_on}")
     };
     let after = timeout(options.timeout, handed_over).await.map_err(late)?;
     let after = after.map_err(|it| unchecked(&*it))?;
@@ -485,13 +488,15 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     let voters = client.status().await.map_err(|it| unchecked(&it))?.voters;
     // In an idle cluster, the drain's entry is the first write that a disk can hang on.
     sleep(STALL_NOTICED.saturating_sub(decided_at.elapsed())).await;
-    let mut voting = Vec::new();
+    let mut healthy = Vec::new();
     for other in client.members().await.map_err(|it| unchecked(&it))? {
-        if voters.contains(other.node)
+        // A learner can take over a role, too.
+        let is_holder = members_of(&after).any(|it| it["node"] == other.node.0 && holds_roles(it));
+        if (voters.contains(other.node) || is_holder)
             && stays(other.node)
-            && can_vote(&options.target, &other, LogIndex(index)).await
+            && follows_log(&options.target, &other, LogIndex(index)).await
         {
-            voting.push(other.node);
+            healthy.push(other.node);
         }
     }
     let had = members_of(&before)
@@ -502,7 +507,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     let is_repeated = members_of(&before).any(|it| it["node"] == drained.0 && it["drains"] == true);
     let is_silent_successor = |it: &&Value| {
         roles_of(it).any(|role| had.contains(&role) || is_repeated && it["votes"] == true)
-            && voting.iter().all(|node| it["node"] != node.0)
+            && healthy.iter().all(|node| it["node"] != node.0)
     };
     if let Some(successor) = members_of(&after).find(is_silent_successor) {
         return Err(format!(
@@ -513,7 +518,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         )
         .into());
     }
-    let advice = if !voters.contains(drained) || voters.reached(|it| voting.contains(&it)) {
+    let advice = if !voters.contains(drained) || voters.reached(|it| healthy.contains(&it)) {
         "stop it"
     } else if voters.iter().count() < 3
         && members_of(&after)
@@ -537,11 +542,11 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     )))
 }
 
-/// Asks a voter itself: one whose disk is lost or hangs is alive, but does not vote. One that was
-/// just cut off is alive, too, but does not apply the entry `recent`.
-async fn can_vote(target: &Target, voter: &Member, recent: LogIndex) -> bool {
+/// Asks a member itself: one whose disk is lost or hangs is alive, but acknowledges nothing. One
+/// that was just cut off is alive, too, but does not apply the entry `recent`.
+async fn follows_log(target: &Target, member: &Member, recent: LogIndex) -> bool {
     let asked = async {
-        let client = target.connect_to([voter.address]).await.ok()?;
+        let client = target.connect_to([member.address]).await.ok()?;
         let is_stalled = cluster(&client).await.ok()?["disk_stalled"] == true;
         let follows = |it: &Status| it.waiting.is_none() && it.applied >= recent;
         Some(!is_stalled && until(&client, Duration::from_secs(1), follows).await.ok()?)
