@@ -128,8 +128,7 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
                 tracing::warn!(
                     %node,
                     %error,
-                    "cannot check the files of the identity: until they can be read, no new \
-                     certificate, revocation or other restriction comes into force"
+                    "cannot read the files of the identity"
                 );
                 continue;
             }
@@ -151,8 +150,7 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
                     tracing::warn!(
                         %node,
                         %error,
-                        "only [identity] is taken: the rest of the file has an error, and this \
-                         version would not start with it"
+                        "error in the configuration outside [identity]"
                     );
                 }
                 refused = None;
@@ -164,8 +162,7 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
                 tracing::warn!(
                     %node,
                     %error,
-                    "the files of the identity have changed: not taken, so no new certificate, \
-                     revocation or other restriction is in force"
+                    "changed identity rejected"
                 );
                 refused = Some(error);
             }
@@ -179,8 +176,8 @@ fn announce_own<S: Runtime>(context: &NodeContext<S>) {
         return;
     };
     if left < WARNED_BEFORE {
-        let ends = describe_expiry(left);
-        tracing::warn!(node = %context.name.node, "our certificate {ends}");
+        let validity = describe_expiry(left);
+        tracing::warn!(node = %context.name.node, %validity, "renew this node's certificate");
         let event = ClusterEvent::CertificateEnds { left };
         context.event_bus.publish(context.runtime.now(), event);
     }

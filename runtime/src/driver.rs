@@ -620,8 +620,7 @@ impl<S: Runtime> Driver<S> {
         let flushed = context.runtime.within(FLUSH_TIMEOUT, flushed).await;
         if flushed.is_none() {
             let node = context.name.node;
-            tracing::warn!(%node, "stopped before its write-ahead log was written: the log stays \
-                locked until the disk answers");
+            tracing::warn!(%node, "stopped before its write-ahead log was written");
         }
         let _late = context
             .runtime

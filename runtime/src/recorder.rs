@@ -254,18 +254,18 @@ async fn write<S: Runtime>(
         opening.start.config.node,
         opening.recording.directory.clone(),
     );
-    let given_up = |error: io::Error, what: &str| {
-        queue.close();
-        let directory = directory.display();
-        tracing::warn!(%node, %directory, %error, "{what}");
-    };
+    let directory = directory.display();
     let opened = runtime
         .blocking(move || RecordingFile::begin(&opening.recording, &opening.start, opening.unix_ns))
         .await
         .flatten();
     let mut recording_file = match opened {
         Ok(recording_file) => recording_file,
-        Err(error) => return given_up(error, "this boot is not recorded"),
+        Err(error) => {
+            queue.close();
+            tracing::warn!(%node, %directory, %error, "this boot is not recorded");
+            return;
+        }
     };
     tracing::info!(%node, file = %recording_file.path().display(), "recording");
     while let Ok(first) = queue.recv().await {
@@ -289,14 +289,18 @@ async fn write<S: Runtime>(
                 recording_file = back;
                 ended
             }
-            Err(error) => return given_up(error, "the recording ends: it cannot be written"),
+            Err(error) => {
+                queue.close();
+                tracing::warn!(%node, %directory, %error, "the recording ends: a write failed");
+                return;
+            }
         };
         waiting.fetch_sub(len, Ordering::Relaxed);
         match ended {
             Some(End::Full) => {
                 queue.close();
                 let file = recording_file.path().display();
-                tracing::warn!(%node, %file, "the recording or its disk is full; the node goes on");
+                tracing::warn!(%node, %file, "the recording ends: it or its disk is full");
                 return;
             }
             Some(End::Stopped | End::Halted | End::Behind | End::TooLong) => return,

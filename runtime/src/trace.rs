@@ -1,4 +1,7 @@
 //! The core's notices as log lines.
+//!
+//! In the whole crate, each event at `INFO` and above has a constant message of its own, because
+//! operators alert on it. Details are fields. `docs/operations.md` lists the warnings and errors.
 
 use std::time::Duration;
 
@@ -67,10 +70,7 @@ fn line(node: NodeId, notice: &Notice) {
         Notice::Started { incarnation } => tracing::info!(%node, %incarnation, "started"),
         Notice::Member(event) => member(node, event),
         Notice::View(view) => of_view(node, view),
-        Notice::Membership(membership::Notice::JoinRejected { by, reason }) => {
-            tracing::warn!(%node, %by, %reason, "join rejected");
-        }
-        Notice::Membership(what) => tracing::warn!(%node, ?what, "membership"),
+        Notice::Membership(what) => of_membership(node, what),
         Notice::Leadership(soft_state) => tracing::info!(
             %node,
             term = %soft_state.term,
@@ -142,7 +142,10 @@ fn placement(node: NodeId, notice: &placement::Notice) {
     match notice {
         placement::Notice::Drained { restart } => tracing::info!(%node, ?restart, "drained"),
         placement::Notice::Restart(plan) => match &plan.end {
-            Some(end) => tracing::info!(%node, plan = %plan.id, done = plan.done, "restart: {end}"),
+            Some(end) => {
+                let (plan, done) = (plan.id, plan.done);
+                tracing::info!(%node, %plan, done, %end, "rolling restart ended");
+            }
             None => tracing::info!(
                 %node,
                 plan = %plan.id,
@@ -152,8 +155,48 @@ fn placement(node: NodeId, notice: &placement::Notice) {
                 "rolling restart"
             ),
         },
-        placement::Notice::FailedOver(failover) => tracing::info!(%node, ?failover, "failed over"),
-        advice @ placement::Notice::Advice { .. } => tracing::warn!(%node, ?advice, "split brain"),
+        placement::Notice::FailedOver(failover) => tracing::info!(
+            %node,
+            from = %failover.from,
+            to = %failover.to,
+            noticed = ?failover.noticed,
+            elected = ?failover.elected,
+            granted = ?failover.granted,
+            "failed over"
+        ),
+        placement::Notice::Advice {
+            verdict,
+            strategy,
+            members,
+            reachable,
+            has_quorum,
+        } => tracing::warn!(
+            %node,
+            ?verdict,
+            ?strategy,
+            members = members.len(),
+            ?reachable,
+            has_quorum,
+            "split brain"
+        ),
+    }
+}
+
+fn of_membership(node: NodeId, notice: &membership::Notice) {
+    match notice {
+        membership::Notice::Refuting {
+            accuser,
+            incarnation,
+        } => tracing::warn!(%node, ?accuser, %incarnation, "refuted a suspicion"),
+        membership::Notice::FlapDamped { accuser } => {
+            tracing::warn!(%node, ?accuser, "declared dead too often");
+        }
+        membership::Notice::JoinRejected { by, reason } => {
+            tracing::warn!(%node, %by, %reason, "join rejected");
+        }
+        membership::Notice::PeerFault { from, fault } => {
+            tracing::warn!(%node, %from, ?fault, "membership: a peer broke a rule");
+        }
     }
 }
 
@@ -177,19 +220,35 @@ fn of_raft(node: NodeId, notice: &raft::Notice) {
             term,
             cause,
         } => tracing::info!(%node, %term, ?from, ?to, ?cause, "raft role changed"),
-        what @ (raft::Notice::TransferBegun { .. }
-        | raft::Notice::TransferEnded { .. }
-        | raft::Notice::SnapshotInstalled { .. }
-        | raft::Notice::Rebuilt { .. }
-        | raft::Notice::Bootstrapped
-        | raft::Notice::Removed { .. }) => tracing::info!(%node, ?what, "raft"),
-        raft::Notice::Waiting(waiting) => tracing::warn!(%node, "{waiting}"),
+        raft::Notice::ElectionRepeated {
+            term,
+            attempts,
+            granted,
+            refused,
+        } => tracing::warn!(%node, %term, attempts, granted, refused, "election failed"),
+        raft::Notice::TransferBegun { to, why } => {
+            tracing::info!(%node, %to, cause = ?why, "transferring leadership");
+        }
+        raft::Notice::TransferEnded { to, outcome } => match outcome {
+            Ok(()) => tracing::info!(%node, %to, "leadership transferred"),
+            Err(reason) => tracing::info!(%node, %to, %reason, "leadership not transferred"),
+        },
+        raft::Notice::Removed { term } => {
+            tracing::info!(%node, %term, "lost its vote and steps down");
+        }
         raft::Notice::SnapshotTaken { index, bytes } => {
             tracing::debug!(%node, %index, bytes, "snapshot");
         }
-        what @ (raft::Notice::PeerFault { .. }
-        | raft::Notice::ElectionRepeated { .. }
-        | raft::Notice::Rebuilding { .. }) => tracing::warn!(%node, ?what, "raft"),
+        raft::Notice::SnapshotInstalled { from, index, bytes } => {
+            tracing::info!(%node, %from, %index, bytes, "snapshot installed");
+        }
+        raft::Notice::Rebuilding { leader } => tracing::warn!(%node, %leader, "rebuilding"),
+        raft::Notice::Rebuilt { at } => tracing::info!(%node, %at, "rebuilt"),
+        raft::Notice::Bootstrapped => tracing::info!(%node, "bootstrapped"),
+        raft::Notice::Waiting(reason) => tracing::warn!(%node, %reason, "not taking part yet"),
+        raft::Notice::PeerFault { from, fault } => {
+            tracing::warn!(%node, %from, ?fault, "raft: a peer broke a rule");
+        }
     }
 }
 
@@ -214,7 +273,48 @@ fn member(node: NodeId, event: &MemberEvent) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
+    use std::path::Path;
+
     use super::*;
+
+    /// The messages of all events of one level in the sources below `path`.
+    fn messages(path: &Path, level: &str) -> Vec<String> {
+        if let Ok(entries) = fs::read_dir(path) {
+            let paths = entries.map(|entry| entry.expect("an entry").path());
+            return paths.flat_map(|path| messages(&path, level)).collect();
+        }
+        let message = |call: &str| {
+            let (_fields, rest) = call.split_once(" \"").expect("a message after the fields");
+            rest.split('"').take(1).collect()
+        };
+        let source = fs::read_to_string(path).expect("text");
+        let start = format!("tracing::{level}!(");
+        source.split(&start).skip(1).map(message).collect()
+    }
+
+    #[test]
+    fn messages_are_constant_and_distinct_and_warnings_are_documented() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let of = |level| messages(&root.join("src"), level);
+        let mut seen = BTreeSet::new();
+        for message in ["info", "warn", "error"].map(of).concat() {
+            assert!(!message.contains(['{', '\n']), "{message}: use fields");
+            assert!(seen.insert(message.clone()), "{message}: used twice");
+        }
+        let page = fs::read_to_string(root.join("../docs/operations.md")).expect("the page");
+        for level in ["warn", "error"] {
+            let header = format!("| message at `{}` |", level.to_uppercase());
+            let rows = page.lines().skip_while(|it| !it.starts_with(&header));
+            let cells = rows.skip(1).map_while(|row| row.split('|').nth(1));
+            let quoted = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+            let listed: BTreeSet<_> = quoted.map(str::to_owned).collect();
+            let logged = BTreeSet::from_iter(of(level));
+            let differing: Vec<_> = listed.symmetric_difference(&logged).collect();
+            assert!(differing.is_empty(), "docs/operations.md: {differing:?}");
+        }
+    }
 
     #[test]
     fn flood_is_logged_once_a_second_after_a_burst() {

@@ -458,7 +458,7 @@ async fn supervise<S: Runtime>(context: Arc<NodeContext<S>>, peer: Arc<Peer>) {
             Some(Stall::Failed(Lost { frames: 0, .. })) => {}
             Some(Stall::Failed(Lost { frames, .. })) => {
                 let (node, to) = (context.name.node, peer.node());
-                tracing::warn!(%node, %to, frames, "given up: it is unknown whether they arrived");
+                tracing::warn!(%node, %to, frames, "gave up on unconfirmed messages");
             }
         }
     }

@@ -568,8 +568,7 @@ pub(super) async fn fetch<S: Runtime>(
                     }
                     // Another voter would copy its state in vain, too.
                     Err(error) if is_disk_error(&error) => {
-                        tracing::warn!(%node, %state, %error, ?pause, "this node cannot store a \
-                            large state in its data directory; it tries again after a pause");
+                        tracing::warn!(%node, %state, %error, ?pause, "cannot store a large state");
                         context.runtime.sleep(pause).await;
                         pause = (2 * pause).min(DISK_PAUSE_MAX);
                         warn_at = context.runtime.now() + WARN_INTERVAL;
@@ -580,8 +579,8 @@ pub(super) async fn fetch<S: Runtime>(
             }
             let (now, failures) = (context.runtime.now(), failures.join("; "));
             if now >= warn_at {
-                tracing::warn!(%node, %state, %index, %failures, "this node lacks a large state, \
-                    and no voter gives it; it goes on trying");
+                tracing::warn!(%node, %state, %index, %failures,
+                    "lacks a large state that no voter gives");
                 warn_at = now + WARN_INTERVAL;
             }
             context.runtime.sleep(ASK_AGAIN).await;

@@ -100,8 +100,7 @@ fn recover<S: Runtime>(context: &Arc<NodeContext<S>>) {
                     break in_doubt;
                 }
                 let node = context.name.node;
-                tracing::warn!(%node, "the host panicked when it was asked which transactions are \
-                    in doubt, and is asked again");
+                tracing::warn!(%node, "the host panicked while listing transactions in doubt");
                 if !context.tasks.pause(ASK_AGAIN).await {
                     return;
                 }
@@ -153,8 +152,8 @@ async fn finish_at_host<S: Runtime>(
     };
     while let Err(error) = participant.finish(transaction, commits).await {
         let node = context.name.node;
-        tracing::warn!(%node, %transaction, commits, %error, "the host did not finish a \
-            transaction and is asked again");
+        tracing::warn!(%node, %transaction, commits, %error,
+            "the host did not finish a transaction");
         context.tasks.pause(ASK_AGAIN).await;
         if context.mailbox.is_closed() {
             // The next process finds it in doubt.
@@ -172,8 +171,7 @@ fn warn_of_forgotten(node: NodeId, command: &TransactionCommand, outcome: Option
         && (decisions.iter()).any(|it| !matches!(it, Decision::Committed | Decision::Aborted))
     {
         // The log forgets what all have confirmed and whole epochs, or loses them in a recovery.
-        tracing::warn!(%node, %epoch, ?numbers, "the log does not know how these transactions \
-            ended: compare those that stay in doubt with their other participants");
+        tracing::warn!(%node, %epoch, ?numbers, "the log does not know how transactions ended");
     }
 }
 
@@ -280,8 +278,7 @@ impl<S: Runtime> Task<S> {
         {
             self.next_warning = now + WARN_AGAIN;
             let node = self.context.name.node;
-            tracing::warn!(%node, %from, "dropped a message about transactions, sessions or \
-                states that does not decode");
+            tracing::warn!(%node, %from, "dropped a message that does not decode");
         }
     }
 
