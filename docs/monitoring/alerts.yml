@@ -53,6 +53,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} follows no leader, although the cluster has one"
           runbook: docs/operations.md#quoratenodewithoutleader
+      - alert: QuorateRoleWithoutHolder
+        expr: max by (job, role) (quorate_failover_role_holder and on (job, instance) quorate_raft_has_quorum == 1) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "no live node holds the role {{ $labels.role }}"
+          runbook: docs/operations.md#quoraterolewithoutholder
+      - alert: QuorateRoleUnstable
+        expr: max by (job, role) (changes(quorate_failover_role_holder[10m]) and on (job, instance) quorate_raft_is_leader == 1) > 6
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "the holder of the role {{ $labels.role }} has changed {{ $value }} times within ten minutes"
+          runbook: docs/operations.md#quorateroleunstable
       - alert: QuorateApplyLag
         expr: quorate_raft_commit_index - quorate_raft_applied_index > 10000
         for: 1m

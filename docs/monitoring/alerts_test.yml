@@ -87,3 +87,23 @@ tests:
       - expr: 'count by (instance) (ALERTS{alertname="QuorateNodeWithoutLeader", alertstate="firing"})'
         eval_time: 15m
         exp_samples: [{ value: 1, labels: '{instance="n2"}' }]
+  - name: one role has no holder, and one moves often
+    interval: 30s
+    input_series:
+      - { series: 'quorate_raft_is_leader{job="quorate", instance="n1"}', values: "1x40" }
+      - { series: 'quorate_raft_has_quorum{job="quorate", instance="n1"}', values: "1x40" }
+      - { series: 'quorate_failover_role_holder{job="quorate", instance="n1", role="free"}', values: "2x20 0x20" }
+      - { series: 'quorate_failover_role_holder{job="quorate", instance="n1", role="moving"}', values: "1x15 2 3 1 2 3 1 2 3x20" }
+      - { series: 'quorate_failover_role_holder{job="quorate", instance="n1", role="failed-over"}', values: "2x28 0 0 3x10" }
+      # n2 is cut off, so its view does not count.
+      - { series: 'quorate_raft_is_leader{job="quorate", instance="n2"}', values: "0x40" }
+      - { series: 'quorate_raft_has_quorum{job="quorate", instance="n2"}', values: "0x40" }
+      - { series: 'quorate_failover_role_holder{job="quorate", instance="n2", role="free"}', values: "2x40" }
+      - { series: 'quorate_failover_role_holder{job="quorate", instance="n2", role="failed-over"}', values: "2x15 0 2 0 2 0 2 0x20" }
+    promql_expr_test:
+      - expr: 'count by (role) (ALERTS{alertname="QuorateRoleWithoutHolder", alertstate="firing"})'
+        eval_time: 15m
+        exp_samples: [{ value: 1, labels: '{role="free"}' }]
+      - expr: 'count by (role) (ALERTS{alertname="QuorateRoleUnstable", alertstate="firing"})'
+        eval_time: 15m
+        exp_samples: [{ value: 1, labels: '{role="moving"}' }]

@@ -116,7 +116,8 @@ impl<S: Runtime> Endpoints<S> {
                 Ok(view) => {
                     let metrics = Metrics::of(&self.context);
                     let links = exposition::exported_links(&view.links, &view.status.voters);
-                    let text = exposition::render(&metrics, &view.members, &links);
+                    let roles = exposition::exported_roles(view);
+                    let text = exposition::render(&metrics, &view.members, &links, &roles);
                     Response::text("text/plain; version=0.0.4; charset=utf-8", text)
                 }
                 Err(reason) => Response::problem(503, &reason),

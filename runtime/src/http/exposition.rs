@@ -2,7 +2,7 @@
 //!
 //! A node's numbers are a plain value, so that rendering them is all there is to do; the
 //! instruments of a metrics library would be a second place for each number. Labels have a bound: a
-//! priority, a state, or one of the members.
+//! priority, a state, a role, or one of the members.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -10,12 +10,14 @@ use std::time::Duration;
 
 use quorate_core::health::LinkHealth;
 use quorate_core::histogram::Histogram;
+use quorate_core::id::{NodeId, RoleName};
 use quorate_core::membership::{Member, State};
 use quorate_core::metric::Kind;
 use quorate_core::transport::Priority;
 use quorate_core::voters::Voters;
 
 use crate::metrics::Metrics;
+use crate::published_view::PublishedView;
 
 /// A number of a link, in millionths of its unit.
 type OfLink = fn(&LinkHealth) -> u64;
@@ -64,6 +66,28 @@ pub(super) fn exported_links(links: &[LinkHealth], voters: &Voters) -> Vec<LinkH
         links.truncate(LINKS_MAX);
     }
     links
+}
+
+/// A role and its live holder.
+type RoleHolder = (RoleName, Option<NodeId>);
+
+/// A node exports at most this many roles. A cluster can have 1024.
+const ROLES_MAX: usize = 64;
+
+/// The roles that get series: those that are kept placed or have a live holder. Of more than
+/// [`ROLES_MAX`], those without a holder come first, then the others by name.
+pub(super) fn exported_roles(view: &PublishedView) -> Vec<RoleHolder> {
+    let mut roles = BTreeMap::from_iter(view.role_specs.iter().map(|it| (it.name.clone(), None)));
+    for (role, state) in view.roles.iter() {
+        // The log can name a dead holder for long: in a pause, or if no node can take the role.
+        if let Some(holder) = state.holder.filter(|it| view.is_live(*it)) {
+            roles.insert(role.clone(), Some(holder.node));
+        }
+    }
+    let mut roles = Vec::from_iter(roles);
+    roles.sort_by_key(|(_, holder)| holder.is_some());
+    roles.truncate(ROLES_MAX);
+    roles
 }
 
 fn micros(span: Duration) -> u64 {
@@ -117,7 +141,12 @@ impl Display for Seconds {
 }
 
 /// The numbers of a node and of what it knows of the others.
-pub(super) fn render(metrics: &Metrics, members: &[Member], links: &[LinkHealth]) -> String {
+pub(super) fn render(
+    metrics: &Metrics,
+    members: &[Member],
+    links: &[LinkHealth],
+    roles: &[RoleHolder],
+) -> String {
     let mut out = Exposition::default();
     for metric in metrics.all() {
         let name = metric.exported_name();
@@ -156,6 +185,14 @@ pub(super) fn render(metrics: &Metrics, members: &[Member], links: &[LinkHealth]
     let placement = &metrics.node.placement;
     out.histogram(name, "cause=\"failure\"", &placement.failover_gaps);
     out.histogram(name, "cause=\"transfer\"", &placement.transfer_gaps);
+    let name = "quorate_failover_role_holder";
+    let help = "The id of the node that holds a role; 0 if no live node does.";
+    out.family(name, "gauge", help);
+    for (role, holder) in roles {
+        // No node has the id 0, and no character of a role's name needs an escape.
+        let holder = holder.map_or(0, |it| it.0);
+        out.sample(name, &format!("role=\"{role}\""), holder);
+    }
     for (name, help, read) in LINKS {
         out.family(name, "gauge", help);
         for link in links {
@@ -170,10 +207,17 @@ pub(super) fn render(metrics: &Metrics, members: &[Member], links: &[LinkHealth]
 mod tests {
     use std::collections::BTreeSet;
     use std::path::Path;
+    use std::sync::Arc;
 
-    use quorate_core::id::NodeId;
+    use quorate_core::control::{Placement, RoleSpec, RoleState};
+    use quorate_core::id::Epoch;
 
     use super::*;
+    use crate::published_view::tests::view;
+
+    fn role(name: &str) -> RoleName {
+        RoleName::new(name).expect("a name")
+    }
 
     fn link() -> LinkHealth {
         let mut link = LinkHealth::default();
@@ -196,7 +240,7 @@ mod tests {
 
     #[test]
     fn exported_names_follow_the_rules_of_prometheus() {
-        let text = render(&Metrics::default(), &[], &[link()]);
+        let text = render(&Metrics::default(), &[], &[link()], &[(role("a"), None)]);
         let families = families(&text);
         let names: BTreeSet<&str> = families.iter().map(|[name, ..]| *name).collect();
         assert_eq!(names.len(), families.len(), "each once");
@@ -226,12 +270,40 @@ mod tests {
     }
 
     #[test]
+    fn roles_without_a_live_holder_are_exported_first() {
+        let mut view = view(&[1, 2], &[State::Alive, State::Dead], &[]);
+        let [alive, dead] = [0, 1].map(|nth| Some(view.members[nth].peer()));
+        let held = (100..200).map(|nth| (role(&format!("held-{nth}")), alive));
+        let others = [(role("of-dead"), dead), (role("not-placed"), None)];
+        let epoch = Epoch(1);
+        let state = |(role, holder)| (role, RoleState { epoch, holder });
+        view.roles = Arc::new(held.chain(others).map(state).collect());
+        let spec = |name| RoleSpec::new(role(name), Placement::Voter);
+        view.role_specs = Arc::new(["of-dead", "new", "held-100"].map(spec).into());
+        let exported = exported_roles(&view);
+        let first = [
+            (role("new"), None),
+            (role("of-dead"), None),
+            (role("held-100"), Some(NodeId(1))),
+            (role("held-101"), Some(NodeId(1))),
+        ];
+        assert_eq!((exported.len(), &exported[..4]), (64, &first[..]));
+    }
+
+    #[test]
+    fn role_name_has_no_character_that_a_label_must_escape() {
+        for name in ["a\"b", "a\\b", "a\nb"] {
+            assert!(RoleName::new(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
     fn histogram_counts_durations_up_to_each_bound() {
         let mut metrics = Metrics::default();
         for millis in [1, 3, 70] {
             metrics.queue_delay[0].add(Duration::from_millis(millis), 1);
         }
-        let text = render(&metrics, &[], &[]);
+        let text = render(&metrics, &[], &[], &[]);
         let critical = "quorate_communication_queue_delay_seconds";
         for sample in [
             "_bucket{priority=\"critical\",le=\"0.001024\"} 1",
@@ -247,7 +319,7 @@ mod tests {
     /// `QUORATE_BLESS=1` writes the page anew.
     #[test]
     fn reference_page_lists_every_metric() {
-        let text = render(&Metrics::default(), &[], &[link()]);
+        let text = render(&Metrics::default(), &[], &[link()], &[(role("a"), None)]);
         let all = Metrics::default().all();
         let mut page = "# Metrics\n\n\
              `GET /metrics` of a node's HTTP address answers these for Prometheus; \

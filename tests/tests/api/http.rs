@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use futures_lite::future::zip;
 use quorate_runtime::runtime::Runtime;
-use quorate_runtime::{ClusterEvent, ClusterNetworkManager, HttpConfig, NodeId, Role};
+use quorate_runtime::{ClusterEvent, ClusterNetworkManager, HttpConfig, NodeId, Placement, Role};
 use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status};
 use quorate_tests::http::{exchange, get, request};
 
@@ -165,6 +166,30 @@ async fn more_than_thirty_metrics_are_exported_by_name<S: Runtime>() {
     }
 }
 
+async fn gauge_shows_the_holder_of_each_role<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let builder = test_cluster.node::<S>(1, 1);
+    let any = ([127, 0, 0, 1], 0).into();
+    let node = builder.http(HttpConfig::at(any)).build().await;
+    let node = node.expect("a node");
+    node.start().await.expect("it starts");
+    leader(&node).await;
+    let (held, free) = (node.role("orders/primary"), node.role("users/primary"));
+    held.create(Placement::Voter).await.expect("a quorum");
+    wait_for_status(&node, |_| held.holder()).await;
+    // The leader grants no role during a pause.
+    let paused = node.pause_placement(Duration::from_secs(600)).await;
+    paused.expect("a quorum");
+    free.create(Placement::Voter).await.expect("a quorum");
+    let (_, text) = get::<S>(node.http_addr().expect("it has one"), "/metrics").await;
+    for (role, holder) in [("orders/primary", 1), ("users/primary", 0)] {
+        let sample = format!("\nquorate_failover_role_holder{{role=\"{role}\"}} {holder}\n");
+        assert!(text.contains(&sample), "{sample} in {text}");
+    }
+    node.shutdown().await;
+}
+
 /// 10 000 clients send half a request and wait; the last 300 stay connected. One more client sends
 /// headers that exceed the limit.
 async fn slow_clients_do_not_block_the_endpoints<S: Runtime>() {
@@ -201,5 +226,6 @@ on_both_runtimes!(
     removed_node_is_not_ready_until_it_is_added_again,
     concurrent_requests_for_pages_over_tls_are_all_answered,
     more_than_thirty_metrics_are_exported_by_name,
+    gauge_shows_the_holder_of_each_role,
     slow_clients_do_not_block_the_endpoints,
 );
