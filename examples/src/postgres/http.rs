@@ -245,6 +245,15 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
         return Err(format!("{to} holds the role, and is not the primary yet: see its log").into());
     } else if let Order::SwitchOver(next) = order {
         node.choose_successor(to, next, &latest.synchronous).await?;
+        // A learner can only release the role. The leader then picks a voter, but not in a pause.
+        let votes = node.manager.status().await?.voters.contains(to);
+        if !votes && (next.is_some() || latest.pause.is_some()) {
+            return Err(format!(
+                "{to}, the primary, has no vote, so it cannot hand over to a named node or in a \
+                 pause: give it one first by `quorate voters ADDRESS --add {to}`"
+            )
+            .into());
+        }
     }
     node.decisions.apply(Decision::Order(to, order)).await?;
     let mut changes = node.decisions.changes();

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_tokio::core::voters::Voters;
 use quorate_tokio::id::Epoch;
 use quorate_tokio::{HeldRole, NodeId, TokioRuntime};
 use rustix::process::{Signal, kill_process, test_kill_process};
@@ -505,6 +506,7 @@ impl Node {
         if let Some(why) = wanted.and_then(refusal) {
             return Err(why.into());
         }
+        let voters = self.manager.status().await?.voters;
         let mut statuses = self.statuses().await;
         statuses.retain(|it| refusal(it.node).is_none());
         let fit = statuses.iter().filter(|it| {
@@ -514,8 +516,8 @@ impl Node {
             let is_up = matches!(it.state, State::Streaming | State::Running);
             is_wanted && is_safe && is_up && it.node != primary && it.tags.priority() > 0
         });
-        let best = fit.max_by_key(|it| (it.tags.priority(), it.position));
-        best.map(|it| it.node).ok_or_else(|| match wanted {
+        let fit = fit.map(|it| (it.node, it.tags.priority(), it.position));
+        best_successor(fit, &voters).ok_or_else(|| match wanted {
             Some(node) => format!("{node} is not running, or is not a synchronous standby").into(),
             None => "there is no standby that may be promoted and is up to date".into(),
         })
@@ -742,6 +744,13 @@ impl Node {
     }
 }
 
+/// Chooses among standbys, each with its priority and position. Among equals a voter wins, because
+/// only a voter can hand the role over again.
+fn best_successor(fit: impl Iterator<Item = (NodeId, u8, u64)>, voters: &Voters) -> Option<NodeId> {
+    fit.max_by_key(|&(node, priority, position)| (priority, position, voters.contains(node)))
+        .map(|(node, ..)| node)
+}
+
 /// Those that may replace a primary.
 fn standbys(answers: &BTreeMap<NodeId, DataState>) -> BTreeSet<NodeId> {
     let may_lead = |it: &DataState| it.is_standby && it.priority > 0;
@@ -798,6 +807,15 @@ mod tests {
             is_standby: true,
             priority: 1,
             is_draining: false,
+        }
+    }
+
+    #[test]
+    fn voter_is_the_successor_at_equal_priority_and_position() {
+        let voters = Voters::of([1, 2, 3].map(NodeId).into());
+        for (priority, position, best) in [(1, 500, 2), (1, 501, 4), (2, 499, 4)] {
+            let fit = [(NodeId(2), 1, 500), (NodeId(4), priority, position)];
+            assert_eq!(best_successor(fit.into_iter(), &voters), Some(NodeId(best)));
         }
     }
 
