@@ -39,7 +39,7 @@ pub(crate) struct Config {
     pub(crate) lease: Duration,
     #[serde(default)]
     pub(crate) tags: Tags,
-    /// A program that is told of each change: `on_role_change primary CLUSTER`.
+    /// A program that is told of each change: `on_role_change primary CLUSTER`, or `on_stop …`.
     pub(crate) callback: Option<PathBuf>,
     /// Lines for `pg_hba.conf`.
     #[serde(default)]

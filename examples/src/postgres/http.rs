@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_tokio::NodeId;
@@ -28,6 +29,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_MAX: u64 = 8192;
 /// The pause after a connection was not accepted, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// A standby that has not streamed for this long does not know its lag: it may be cut off.
+const LAG_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn serve(node: Arc<Node>, home: &Path) -> Result<(), Failure> {
     let socket = home.join(SOCKET);
@@ -121,7 +124,8 @@ async fn answer(node: Arc<Node>, stream: impl AsyncRead + AsyncWrite + Unpin, ma
 /// Whether the node is what the path names, and what it says about itself.
 async fn check(node: &Node, path: &str, lag_max: Option<&str>) -> (bool, Value) {
     let mut own = node.status.borrow().clone();
-    if own.is_primary && !node.server.accepts() {
+    let is_up = |it: &Status| matches!(it.state, State::Running | State::Streaming);
+    if is_up(&own) && !node.server.accepts() {
         // It restarts, or was stopped during a pause.
         (own.is_primary, own.state) = (false, State::Stopped);
     }
@@ -134,10 +138,14 @@ async fn check(node: &Node, path: &str, lag_max: Option<&str>) -> (bool, Value) 
         it.is_primary &= decided.primary.is_some_and(|(last, _)| last == it.node);
     }
     let primary = statuses.iter().find(|it| it.is_primary);
-    let lag = primary.map_or(0, |it| it.position.saturating_sub(own.replayed));
-    let is_up = matches!(own.state, State::Running | State::Streaming);
-    let is_near = lag_max.is_none_or(|max| bytes(max).is_some_and(|max| lag <= max));
-    let is_replica = own.state == State::Streaming && !own.tags.noloadbalance && is_near;
+    let end = primary.map_or(node.last_position.load(Ordering::SeqCst), |it| it.position);
+    let streamed = *node.last_streamed.lock().await;
+    let knows_lag = streamed.is_some_and(|at| at.elapsed() < LAG_TIMEOUT);
+    let lag = end.saturating_sub(own.replayed);
+    let is_near = lag_max.is_none_or(|max| knows_lag && bytes(max).is_some_and(|max| lag <= max));
+    // A standby serves reads also while there is no primary to stream from.
+    let is_readable = is_up(&own) && !own.is_primary && streamed.is_some();
+    let is_replica = is_readable && !own.tags.noloadbalance && is_near;
     let is_synchronous = decided.synchronous.contains(&own.node);
     let is_ok = match path {
         "/" | "/primary" | "/leader" | "/master" | "/read-write" => own.is_primary,
@@ -145,7 +153,7 @@ async fn check(node: &Node, path: &str, lag_max: Option<&str>) -> (bool, Value) 
         "/read-only" => own.is_primary || is_replica,
         "/sync" | "/synchronous" => is_replica && is_synchronous,
         "/async" | "/asynchronous" => is_replica && !is_synchronous,
-        "/health" | "/readiness" => is_up,
+        "/health" | "/readiness" => is_up(&own),
         "/liveness" | "/patroni" => true,
         "/cluster" => {
             let alive = node.manager.get_alive_members().await.unwrap_or_default();

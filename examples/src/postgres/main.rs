@@ -188,6 +188,8 @@ async fn run(home: PathBuf) -> Result<(), Failure> {
         end = node.run() => end?,
         () = retired => {}
     }
+    node.report_stop().await;
     manager.shutdown().await;
+    node.await_callback().await;
     Ok(())
 }

@@ -15,7 +15,7 @@ use quorate_tokio::{
 };
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -39,6 +39,8 @@ const RECOVERY_CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a copy has failed: each attempt forces a checkpoint on the primary.
 const COPY_PAUSE: Duration = Duration::from_secs(5);
+/// How long a node that stops waits for its callback.
+const CALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The placement of roles goes on after a day.
 const PAUSE_MAX: Duration = Duration::from_secs(86_400);
 /// Nodes within 16 MiB count as equally advanced: before a promotion they compare in detail.
@@ -61,6 +63,11 @@ pub(crate) struct Node {
     pub(crate) is_new_standby: AtomicBool,
     /// The last WAL position that the last primary published, in bytes.
     pub(crate) last_position: AtomicU64,
+    /// When this standby last streamed. `None` if it has not since PostgreSQL started, or if it
+    /// fails to follow a live primary: its data may then not be that of the cluster.
+    pub(crate) last_streamed: Mutex<Option<Instant>>,
+    /// The last call of the callback.
+    callback: Mutex<Option<Child>>,
     /// Until then the role does not go back to the last primary again: it may be unable to start.
     pub(crate) next_return: Mutex<Instant>,
     /// Held while it is decided whom to follow.
@@ -158,6 +165,8 @@ impl Node {
             has_confirmed: AtomicBool::new(false),
             is_new_standby: AtomicBool::new(false),
             last_position: AtomicU64::new(0),
+            last_streamed: Mutex::default(),
+            callback: Mutex::default(),
             next_return: Mutex::new(Instant::now()),
             following: Mutex::new(()),
             status: watch::Sender::new(status),
@@ -299,6 +308,7 @@ impl Node {
                 let text = serde_json::to_vec(&status).unwrap_or_default();
                 match self.manager.set_state(STATUS, text).await {
                     Ok(_) => (published, at) = (Some(status), Instant::now()),
+                    Err(quorate_tokio::Error::Stopped) => return,
                     Err(error) => log!("{error}"),
                 }
             }
@@ -459,7 +469,7 @@ impl Node {
         if self.is_new_standby.load(Ordering::SeqCst) {
             // Those of a primary that has become a standby would hold back its log.
             self.server.keep_slots(&BTreeSet::new()).await?;
-            self.call_back("replica");
+            self.report_role("replica").await;
         }
         // A standby begins to stream only when it has replayed what it has.
         // A standby that is ahead of the fork stays connected, but never leaves the old timeline.
@@ -467,10 +477,18 @@ impl Node {
         let has_advanced = (server.position, server.replayed) != (before.position, before.replayed);
         let follows =
             |it: &Status| server.is_streaming && (server.timeline >= it.timeline || has_advanced);
-        if primary.as_ref().is_none_or(follows) || !server.is_complete {
+        // A dead primary's last status stays for a while.
+        let alive = self.manager.get_alive_members().await?;
+        let is_alive = |it: &&Status| alive.iter().any(|member| member.node == it.node);
+        if primary.as_ref().filter(is_alive).is_none_or(follows) || !server.is_complete {
             *followed = Instant::now();
         } else if followed.elapsed() > RECOVERY_CONFLICT_TIMEOUT {
             self.server.end_sessions_that_hold_up_recovery().await?;
+        }
+        if followed.elapsed() > DIVERGENCE_TIMEOUT {
+            *self.last_streamed.lock().await = None;
+        } else if server.is_streaming {
+            *self.last_streamed.lock().await = Some(Instant::now());
         }
         // The status of a dead node is forgotten after a while.
         *last = primary.or(last.take());
@@ -581,6 +599,7 @@ impl Node {
             self.follow_primary().await?;
         }
         self.change(|it| it.state = State::Starting);
+        *self.last_streamed.lock().await = None;
         self.is_new_standby.store(true, Ordering::SeqCst);
         // Rewound data needs log from a primary to start, and the primary may change meanwhile.
         let mut starting = std::pin::pin!(self.server.start(None));
@@ -644,17 +663,38 @@ impl Node {
         Ok(())
     }
 
-    /// Runs the callback, as Patroni does.
-    pub(crate) fn call_back(&self, role: &str) {
+    /// Tells the callback that PostgreSQL runs in this role.
+    pub(crate) async fn report_role(&self, role: &str) {
         self.is_new_standby.store(false, Ordering::SeqCst);
-        if let Some(program) = &self.config.callback {
-            let cluster = self.manager.name().cluster.to_string();
-            let called = Command::new(program)
-                .args(["on_role_change", role, &cluster])
-                .spawn();
-            if let Err(error) = called {
-                log!("{}: {error}", program.display());
-            }
+        self.call_back("on_role_change", role).await;
+    }
+
+    /// Records that PostgreSQL has stopped, and tells the callback if it was the primary.
+    pub(crate) async fn report_stop(&self) {
+        self.change(|it| (it.is_primary, it.state) = (false, State::Stopped));
+        if self.is_primary.swap(false, Ordering::SeqCst) {
+            self.call_back("on_stop", "primary").await;
+        }
+    }
+
+    /// Starts the callback. Like Patroni, it kills the previous call, which could undo this one.
+    async fn call_back(&self, action: &str, role: &str) {
+        let Some(program) = &self.config.callback else {
+            return;
+        };
+        let mut last = self.callback.lock().await;
+        let _has_ended = last.as_mut().map(Child::start_kill);
+        let cluster = self.manager.name().cluster.to_string();
+        match Command::new(program).args([action, role, &cluster]).spawn() {
+            Ok(call) => *last = Some(call),
+            Err(error) => log!("{}: {error}", program.display()),
+        }
+    }
+
+    /// Lets the last call end: a supervisor kills it when this process exits.
+    pub(crate) async fn await_callback(&self) {
+        if let Some(mut call) = self.callback.lock().await.take() {
+            let _too_slow = timeout(CALLBACK_TIMEOUT, call.wait()).await;
         }
     }
 

@@ -95,8 +95,7 @@ impl Node {
         if self.is_primary.load(Ordering::SeqCst) {
             // The watchdog makes sure that it ends in time.
             self.server.stop().await;
-            self.is_primary.store(false, Ordering::SeqCst);
-            self.change(|it| (it.is_primary, it.state) = (false, State::Stopped));
+            self.report_stop().await;
         }
         let state = self.role.state().unwrap_or_default();
         if state.holder.is_none() && self.decided().pause.is_none() {
@@ -213,7 +212,7 @@ impl Node {
         self.change(|it| {
             (it.is_primary, it.is_source, it.state) = (true, false, State::Running);
         });
-        self.call_back("primary");
+        self.report_role("primary").await;
         self.server.prepare().await?;
         let node = self.clone();
         tokio::spawn(async move {
@@ -537,8 +536,7 @@ impl Node {
         } else {
             self.server.stop_unmanaged().await?;
         }
-        self.is_primary.store(false, Ordering::SeqCst);
-        self.change(|it| (it.is_primary, it.state) = (false, State::Stopped));
+        self.report_stop().await;
         Ok(())
     }
 

@@ -125,6 +125,7 @@ pub(crate) struct ServerStatus {
 }
 
 /// A receiver starts with equal times of sending and receipt, and each message sets both.
+/// No restart applies a line of a file that [`Server::fixed_settings`] overrides.
 const SERVER_STATUS: &str = "SELECT NOT r OR pg_last_wal_receive_lsn() IS NOT NULL,
   CASE WHEN r THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())
        ELSE pg_current_wal_flush_lsn() END - '0/0',
@@ -134,7 +135,8 @@ const SERVER_STATUS: &str = "SELECT NOT r OR pg_last_wal_receive_lsn() IS NOT NU
   (SELECT pid FROM pg_stat_wal_receiver),
   (SELECT last_msg_receipt_time <> last_msg_send_time OR last_msg_receipt_time + '3s' < now()
    FROM pg_stat_wal_receiver),
-  EXISTS (SELECT FROM pg_settings WHERE pending_restart),
+  EXISTS (SELECT FROM pg_settings WHERE pending_restart AND source <> 'command line'
+                                  AND name NOT IN ('hba_file', 'ident_file')),
   CASE WHEN r THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END - '0/0',
   CASE WHEN r THEN pg_is_wal_replay_paused() END,
   (SELECT system_identifier FROM pg_control_system()),
@@ -356,6 +358,8 @@ impl Server {
             // A standby is there sooner than a recovery, which would not be noticed.
             "restart_after_crash=off".into(),
             format!("hba_file={}", in_home(HBA)),
+            // Patroni writes an absolute path, which a rewind or copy takes to another node.
+            format!("ident_file={}", self.file("pg_ident.conf").display()),
             "ssl=on".into(),
             format!("ssl_cert_file={}", in_home("node.pem")),
             format!("ssl_key_file={}", in_home("node.key")),
