@@ -26,6 +26,17 @@ pub(super) const COMMANDS_MAX: usize = MACHINE_COMMAND_MAX - 256;
 /// Gets the reply to a command.
 pub(crate) type CommandWaiter = oneshot::Sender<Result<Reply, Error>>;
 
+/// A caller that waits for the reply to a command.
+pub(crate) trait Waiter {
+    fn has_given_up(&self) -> bool;
+}
+
+impl Waiter for CommandWaiter {
+    fn has_given_up(&self) -> bool {
+        self.is_canceled()
+    }
+}
+
 /// The reply to a command, among those to its entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
@@ -47,14 +58,21 @@ impl Reply {
 
 /// Commands that go into the log together, and who waits for their replies: one caller for each, or
 /// one for all.
-#[derive(Debug, Default)]
-pub(crate) struct Commands {
+#[derive(Debug)]
+pub(crate) struct Commands<W = CommandWaiter> {
     pub(crate) data: Vec<u8>,
-    pub(crate) waiters: Vec<CommandWaiter>,
+    pub(crate) waiters: Vec<W>,
 }
 
-impl Commands {
-    fn add(&mut self, command: &[u8], waiter: CommandWaiter) {
+impl<W> Default for Commands<W> {
+    fn default() -> Self {
+        let (data, waiters) = (Vec::new(), Vec::new());
+        Commands { data, waiters }
+    }
+}
+
+impl<W> Commands<W> {
+    fn add(&mut self, command: &[u8], waiter: W) {
         push_part(&mut self.data, |data| data.extend_from_slice(command));
         self.waiters.push(waiter);
     }
@@ -91,26 +109,28 @@ pub(crate) fn answer(waiters: Vec<CommandWaiter>, replies: Result<Payload, Error
 }
 
 /// Commands that wait for the next entry.
-#[derive(Debug, Default)]
-pub(crate) struct Waiting {
-    entries: VecDeque<Commands>,
+#[derive(Debug)]
+pub(crate) struct Waiting<W = CommandWaiter> {
+    entries: VecDeque<Commands<W>>,
     bytes: usize,
 }
 
-impl Waiting {
+impl<W> Default for Waiting<W> {
+    fn default() -> Self {
+        let entries = VecDeque::new();
+        Waiting { entries, bytes: 0 }
+    }
+}
+
+impl<W: Waiter> Waiting<W> {
     /// Adds a command of at most [`COMMANDS_MAX`] bytes with its head. It shares an entry with
     /// earlier ones if that stays within `batch_max` bytes.
-    pub(crate) fn add(
-        &mut self,
-        command: &[u8],
-        waiter: CommandWaiter,
-        batch_max: usize,
-    ) -> Result<(), Error> {
+    pub(crate) fn add(&mut self, command: &[u8], waiter: W, batch_max: usize) -> Result<(), Error> {
         let len = command.len() + PART_HEAD;
         if self.bytes + len > BYTES_MAX {
             return Err(Error::Refused(Refusal::Busy));
         }
-        let has_room = |last: &Commands| last.data.len() + len <= batch_max;
+        let has_room = |last: &Commands<W>| last.data.len() + len <= batch_max;
         if !self.entries.back().is_some_and(has_room) {
             self.entries.push_back(Commands::default());
         }
@@ -123,7 +143,7 @@ impl Waiting {
 
     /// Puts refused commands back at the front, as two entries. Repeated, this isolates the command
     /// that was the reason.
-    pub(crate) fn retry_in_halves(&mut self, data: &[u8], waiters: Vec<CommandWaiter>) {
+    pub(crate) fn retry_in_halves(&mut self, data: &[u8], waiters: Vec<W>) {
         let middle = waiters.len() / 2;
         let mut halves = [Commands::default(), Commands::default()];
         for (place, (command, waiter)) in parts(data).zip(waiters).enumerate() {
@@ -137,7 +157,7 @@ impl Waiting {
 
     /// The commands of the next entry, without those whose callers have given up: they may have
     /// written something newer by another path since.
-    pub(crate) fn next(&mut self) -> Option<Commands> {
+    pub(crate) fn next(&mut self) -> Option<Commands<W>> {
         while let Some(Commands { data, waiters }) = self.entries.pop_front() {
             self.bytes -= data.len();
             let mut next = Commands {
@@ -145,7 +165,7 @@ impl Waiting {
                 waiters: Vec::with_capacity(waiters.len()),
             };
             for (command, waiter) in parts(&data).zip(waiters) {
-                if !waiter.is_canceled() {
+                if !waiter.has_given_up() {
                     next.add(command, waiter);
                 }
             }

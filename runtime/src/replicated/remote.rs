@@ -4,6 +4,8 @@
 //!   other, until its reply is known or its time is over.
 //! * I2. A client number has one request open at a time, since the cluster remembers one reply for
 //!   each. So there is a number for each request that may be on its way.
+//! * I3. Each caller has its own timeout. A request is repeated for 10 s, and longer only while one
+//!   of its callers with a longer timeout still waits.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -21,7 +23,7 @@ use quorate_core::wire::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::commands::{self, COMMANDS_MAX, CommandWaiter, Commands, Reply, parts};
+use super::commands::{self, COMMANDS_MAX, CommandWaiter, Commands, Reply, Waiter, parts};
 use super::encoded;
 use super::serving::{Outcome, Request, RequestKind};
 use crate::client::Client;
@@ -33,8 +35,11 @@ use crate::yielding::yield_on_error;
 const REQUESTS_IN_FLIGHT: usize = 2;
 /// The client tries the next node after this time without an answer.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A request fails after this long.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// A request is repeated for at least this long, which is also the limit of one attempt. So a short
+/// timeout of one caller never makes the client leave a healthy node, or stay with a silent one.
+const RETRY_MIN: Duration = Duration::from_secs(10);
+/// The default timeout of a call. A request that was sent at once ends first, and says why.
+const TIMEOUT: Duration = RETRY_MIN.saturating_add(ATTEMPT_TIMEOUT);
 /// At most this many nodes are asked for a reply that others have forgotten.
 const FORGOTTEN_MAX: u32 = 5;
 /// Questions fail after this many attempts that a node has left unanswered: one of the answers is
@@ -42,7 +47,8 @@ const FORGOTTEN_MAX: u32 = 5;
 const UNANSWERED_MAX: u32 = 3;
 /// Pause before a node that could not help is asked again.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The pause doubles up to this with each node that does not serve the state.
+/// The pause doubles up to this with each node that does not serve the state. It is also the pause
+/// of a request that is older than [`RETRY_MIN`].
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// A handle to a cluster's replicated state, for a program that is not a node. Clones share one
@@ -50,6 +56,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 pub struct RemoteState<S: Runtime, M: StateMachine> {
     writes: Arc<Requests<S>>,
     reads: Arc<Requests<S>>,
+    timeout: Duration,
     state: PhantomData<fn() -> M>,
 }
 
@@ -58,6 +65,7 @@ impl<S: Runtime, M: StateMachine> Clone for RemoteState<S, M> {
         RemoteState {
             writes: self.writes.clone(),
             reads: self.reads.clone(),
+            timeout: self.timeout,
             state: PhantomData,
         }
     }
@@ -86,6 +94,7 @@ impl<S: Runtime> Client<S> {
         Ok(RemoteState {
             writes: requests(true),
             reads: requests(false),
+            timeout: TIMEOUT,
             state: PhantomData,
         })
     }
@@ -100,7 +109,22 @@ impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
     /// [`Error::may_have_happened`] says whether the command may have taken effect, or may still do
     /// so. The client needs the right `write`.
     pub async fn apply(&self, command: M::Command) -> Result<M::Reply, Error> {
-        self.writes.call(&encoded(&command)?).await?.decode()
+        let command = encoded(&command)?;
+        self.writes.call(&command, self.timeout).await?.decode()
+    }
+
+    /// Sets the timeout of this handle's calls. Default: 12 s. A longer one lets the retries of
+    /// [`apply`](Self::apply) outlast an outage. A shorter one ends only the wait, with
+    /// `Refusal::Unknown`: the client repeats a request that it has begun for 10 s in any case.
+    /// Concurrent calls of clones share a request, which lasts as long as one of them waits.
+    ///
+    /// The cluster remembers a client's last request until 4096 other clients have made a later
+    /// one, however long that takes. If that many write while this client is cut off, a retry can
+    /// take effect a second time. A handle and all its clones count as two clients.
+    #[must_use]
+    pub fn within(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
     }
 
     /// Sends a query that a host answers with the function passed to
@@ -116,7 +140,8 @@ impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
         Q: Serialize + DeserializeOwned,
         A: DeserializeOwned,
     {
-        self.reads.call(&encoded(&question)?).await?.decode()
+        let question = encoded(&question)?;
+        self.reads.call(&question, self.timeout).await?.decode()
     }
 }
 
@@ -182,9 +207,29 @@ struct Requests<S: Runtime> {
 }
 
 struct State {
-    waiting: commands::Waiting,
+    waiting: commands::Waiting<Caller>,
     /// The client numbers that are free, with the last request of each.
     free: Vec<Number>,
+}
+
+/// A call that waits for its reply.
+struct Caller {
+    waiter: CommandWaiter,
+    timeout: Duration,
+}
+
+impl Waiter for Caller {
+    fn has_given_up(&self) -> bool {
+        self.waiter.has_given_up()
+    }
+}
+
+/// How long the request of these callers is repeated. It ends shortly before the longest timeout,
+/// so that the caller learns why it failed.
+fn retry_time(callers: &[Caller]) -> Duration {
+    let waiting = callers.iter().filter(|it| !it.has_given_up());
+    let times = waiting.map(|it| it.timeout.saturating_sub(ATTEMPT_TIMEOUT));
+    times.fold(RETRY_MIN, Duration::max)
 }
 
 /// One client as the cluster knows it.
@@ -217,28 +262,27 @@ impl<S: Runtime> Requests<S> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn call(self: &Arc<Self>, data: &[u8]) -> Result<Reply, Error> {
+    async fn call(self: &Arc<Self>, data: &[u8], timeout: Duration) -> Result<Reply, Error> {
         let (waiter, reply) = oneshot::channel();
+        let caller = Caller { waiter, timeout };
         let client = self.access.lock().0.clone();
-        if let Some(number) = yield_on_error::<S, _, _>(self.add(data, waiter)).await? {
+        if let Some(number) = yield_on_error::<S, _, _>(self.add(data, caller)).await? {
             client.runtime().spawn(self.clone().send_all(number));
         }
-        // For one that waits behind others. A request that was sent ends first, and says why.
-        let limit = TIMEOUT + ATTEMPT_TIMEOUT;
-        let reply = client.runtime().within(limit, reply).await;
+        let reply = client.runtime().within(timeout, reply).await;
         let late = Ok(Err(Error::Refused(Refusal::Unknown)));
         reply.unwrap_or(late).unwrap_or(Err(Error::Stopped))
     }
 
     /// Adds a command; with a number under which it is to be sent, if one is free.
-    fn add(&self, data: &[u8], waiter: CommandWaiter) -> Result<Option<Number>, Error> {
+    fn add(&self, data: &[u8], caller: Caller) -> Result<Option<Number>, Error> {
         let mut state = self.lock();
-        state.waiting.add(data, waiter, COMMANDS_MAX)?;
+        state.waiting.add(data, caller, COMMANDS_MAX)?;
         Ok(state.free.pop())
     }
 
     /// What is to be sent next; if there is nothing, the number is free.
-    fn next(&self, number: Number) -> Option<(Number, Commands)> {
+    fn next(&self, number: Number) -> Option<(Number, Commands<Caller>)> {
         let mut state = self.lock();
         let Some(commands) = state.waiting.next() else {
             state.free.push(number);
@@ -252,7 +296,7 @@ impl<S: Runtime> Requests<S> {
         while let Some((mut number, Commands { data, mut waiters })) = self.next(free) {
             number.last = number.last.next();
             let data = Payload::from(data);
-            let replies = self.send(&number, data.clone()).await;
+            let replies = self.send(&number, data.clone(), &waiters).await;
             // A node answers as many questions as fit a reply: a later request has the others.
             if !self.is_write
                 && let Ok(replies) = &replies
@@ -268,13 +312,19 @@ impl<S: Runtime> Requests<S> {
             if replies.as_ref().is_err_and(may_pass) && waiters.len() > 1 {
                 self.lock().waiting.retry_in_halves(&data, waiters);
             } else {
+                let waiters = waiters.into_iter().map(|it| it.waiter).collect();
                 commands::answer(waiters, replies);
             }
             free = number;
         }
     }
 
-    async fn send(&self, number: &Number, parts: Payload) -> Result<Payload, Error> {
+    async fn send(
+        &self,
+        number: &Number,
+        parts: Payload,
+        callers: &[Caller],
+    ) -> Result<Payload, Error> {
         let (nonce, request) = (number.nonce, number.last);
         let request = Request {
             machine: self.machine.clone(),
@@ -285,14 +335,15 @@ impl<S: Runtime> Requests<S> {
             parts,
         };
         let body = codec::to_vec(&request);
-        let end = self.access.lock().0.runtime().now() + TIMEOUT;
+        let start = self.access.lock().0.runtime().now();
+        let end = || start + retry_time(callers);
         let mut busy_since = None;
         let (mut is_sent, mut forgotten, mut unanswered) = (false, 0, 0);
         let (mut attempt_timeout, mut pause) = (ATTEMPT_TIMEOUT, PAUSE);
         loop {
             let client = self.access.client().await;
             let runtime = client.runtime();
-            let limit = end.since(runtime.now()).min(attempt_timeout);
+            let limit = end().since(runtime.now()).min(attempt_timeout);
             let attempt_end = runtime.now() + limit;
             let reply = client.ask_state(&body, limit).await;
             let has_hung =
@@ -320,7 +371,7 @@ impl<S: Runtime> Requests<S> {
             };
             if let Error::Timeout { .. } = error {
                 // The answer may take longer.
-                attempt_timeout = attempt_timeout.saturating_mul(2);
+                attempt_timeout = attempt_timeout.saturating_mul(2).min(RETRY_MIN);
             }
             let is_forgotten = matches!(error, Error::ReplyForgotten { .. });
             forgotten += u32::from(is_forgotten);
@@ -329,12 +380,14 @@ impl<S: Runtime> Requests<S> {
                 return Err(error);
             }
             let is_not_served = matches!(error, Error::NotServed { .. });
+            let is_old = runtime.now() >= start + RETRY_MIN;
             // A last attempt that the deadline cuts short would replace this error by a timeout.
             let needed = match is_not_served {
                 true => ATTEMPT_TIMEOUT,
+                false if is_old => PAUSE_MAX,
                 false => PAUSE,
             };
-            if runtime.now() + needed >= end {
+            if runtime.now() + needed >= end() {
                 return Err(match is_sent && self.is_write {
                     true => Error::Refused(Refusal::Unknown),
                     false => error,
@@ -344,7 +397,7 @@ impl<S: Runtime> Requests<S> {
             let is_first_break = !is_repeated && matches!(error, Error::Disconnected { .. });
             if !is_first_break {
                 let pause = if is_not_served { pause } else { PAUSE };
-                runtime.sleep(pause).await;
+                runtime.sleep(if is_old { PAUSE_MAX } else { pause }).await;
             }
             // Each attempt costs a handshake, and all nodes that the client knows may be fetching.
             if is_not_served {

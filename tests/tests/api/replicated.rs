@@ -7,12 +7,12 @@ use std::io::{self, Read};
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_lite::StreamExt;
-use futures_lite::future::{poll_once, yield_now};
+use futures_lite::future::{or, poll_once, yield_now};
 use quorate_runtime::control::{Command, MachineCommand, MachineOperation, Refused};
 use quorate_runtime::core::replicated::push_part;
 use quorate_runtime::core::voters::VoterChange;
@@ -27,6 +27,7 @@ use quorate_tests::broken_link::{BrokenLink, skip};
 use quorate_tests::cluster::{
     CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
+use quorate_tests::proxy::Proxy;
 use quorate_tokio::runtime::TokioRuntime;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -1301,6 +1302,92 @@ async fn remote<S: Runtime, M: StateMachine>(
     let identity = test_cluster.authority.certificates_for(&names).identity();
     let client = Client::connect(&identity, node.local_addr()).await;
     client.expect("connected").replicated("c").expect("a name")
+}
+
+/// The state `c` at `address`, for a client whose clock [`skip`] advances.
+async fn remote_with_test_clock<M: StateMachine>(
+    cluster: &TestCluster,
+    address: SocketAddr,
+) -> RemoteState<BrokenLink<TokioRuntime, 0>, M> {
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    let identity = cluster.authority.certificates_for(&names).identity();
+    let client = Client::connect(&identity, [address]).await;
+    client.expect("connected").replicated("c").expect("a name")
+}
+
+#[tokio::test]
+async fn remote_command_with_a_long_timeout_outlasts_an_outage_and_takes_effect_once() {
+    static PROXY: OnceLock<Proxy> = OnceLock::new();
+    /// Counts its commands. Each loses its reply, and a minute passes at the client.
+    #[derive(Default, Serialize, Deserialize)]
+    struct Outages(u64);
+    impl StateMachine for Outages {
+        type Command = ();
+        type Reply = u64;
+
+        fn apply(&mut self, _: Entry<()>) -> u64 {
+            let _connections = PROXY.get().expect("it runs").cut();
+            skip(Duration::from_secs(60));
+            self.0 += 1;
+            self.0
+        }
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let state = node.replicated::<Outages>("c").await.expect("it runs");
+    leader(&node).await;
+    let proxy = PROXY.get_or_init(|| Proxy::to(node.local_addr().expect("it listens")));
+    let default = remote_with_test_clock::<Outages>(&cluster, proxy.address()).await;
+    let long = default.clone().within(Duration::MAX);
+
+    // On one thread, the commands share a request. The longest timeout counts.
+    let shared = all_of(
+        [&default, &long, &default]
+            .map(|it| it.apply(()))
+            .into_iter(),
+    );
+    assert_eq!(with_timeout(&runtime, "replies", shared).await[1], Ok(2));
+    assert_eq!(state.within(TIMEOUT).read(|it| it.0).await, Ok(3));
+    assert_eq!(default.apply(()).await, Err(Refusal::Unknown.into()));
+}
+
+/// With the default timeout, the calls would fail with `NotServed`.
+#[tokio::test]
+async fn remote_calls_with_a_short_timeout_give_up_before_their_requests() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let remote = remote::<_, Counter>(&cluster, &node).await;
+    let short = remote.within(Duration::from_millis(20));
+    assert_eq!(short.apply(1).await, Err(Refusal::Unknown.into()));
+    assert_eq!(short.ask::<(), ()>(()).await, Err(Refusal::Unknown.into()));
+}
+
+#[tokio::test]
+async fn remote_request_with_a_long_timeout_ends_when_its_caller_has_given_up() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let address = node.local_addr().expect("it listens");
+    let default = remote_with_test_clock::<Counter>(&cluster, address).await;
+    let long = default.clone().within(Duration::MAX);
+    // These use up the requests that may be in flight.
+    for _ in 0..2 {
+        let mut question = pin!(long.ask::<(), ()>(()));
+        assert_eq!(poll_once(&mut question).await, None);
+        tokio::task::yield_now().await;
+    }
+    let clock = async {
+        loop {
+            skip(Duration::from_secs(1));
+            tokio::task::yield_now().await;
+        }
+    };
+    let next = default.within(TIMEOUT);
+    let error = or(next.ask::<(), ()>(()), clock).await;
+    let error = error.expect_err("the node does not serve the state");
+    assert_ne!(error, Refusal::Unknown.into(), "it was never sent");
 }
 
 /// On one thread, the questions share a request. Each answer says how many arrived before it.
