@@ -370,12 +370,76 @@ fn process_restarts_although_its_host_returns_when_the_node_stops() {
         let child = child.expect("it starts");
         return assert_eq!(child.status.code(), Some(RESTART_EXIT_CODE), "{child:?}");
     };
+    run_until_the_restart(Path::new(&directory), None, |_| {});
+}
+
+/// The process starts through a symbolic link, which an upgrade points to another program.
+#[cfg(unix)]
+#[test]
+fn exec_runs_the_new_target_of_a_symbolic_link_in_the_same_process() {
+    use std::fs;
+    use std::os::unix::fs::{PermissionsExt, symlink};
+    use std::process::{self, Stdio};
+
+    const DIRECTORY: &str = "QUORATE_TEST_EXEC_DIRECTORY";
+    // The new program sets a variable, and runs this test again.
+    const NEW: &str = "#!/bin/sh\nQUORATE_TEST_UPGRADED=1 exec \"${0%/*}/old\" \"$@\"\n";
+    let Some(directory) = env::var_os(DIRECTORY) else {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = |name| directory.path().join(name);
+        symlink(env::current_exe().expect("a path"), path("old")).expect("a link");
+        symlink("old", path("app")).expect("a link");
+        let name = "restart::exec_runs_the_new_target_of_a_symbolic_link_in_the_same_process";
+        let child = Command::new(path("app"))
+            .args(["--exact", name])
+            .env(DIRECTORY, directory.path())
+            .stdout(Stdio::piped())
+            .spawn();
+        let child = child.expect("it starts");
+        let (pid, child) = (child.id(), child.wait_with_output().expect("it ends"));
+        assert!(child.status.success(), "{child:?}");
+        let second_pid = fs::read_to_string(path("pid")).expect("a second boot");
+        return assert_eq!(second_pid, pid.to_string());
+    };
+    let directory = Path::new(&directory);
+    let path = |name| directory.join(name);
+    let Ok(first_boot) = fs::read_to_string(path("boot")) else {
+        return run_until_the_restart(directory, Some(RestartMethod::Exec), |boot| {
+            fs::write(path("boot"), boot.to_string()).expect("a file");
+            // This process does not fork, so no child keeps the file open and causes `ETXTBSY`.
+            fs::write(path("new"), NEW).expect("a file");
+            fs::set_permissions(path("new"), fs::Permissions::from_mode(0o755)).expect("a mode");
+            fs::remove_file(path("app")).expect("a link");
+            symlink("new", path("app")).expect("a link");
+        });
+    };
+    let is_upgraded = env::var_os("QUORATE_TEST_UPGRADED").is_some();
+    assert!(is_upgraded, "the old program runs again");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let node = runtime.block_on(TestCluster::new(directory).started::<TokioRuntime>(2, 1));
+    assert!(node.me().boot > first_boot.parse().expect("a number"));
+    fs::write(path("pid"), process::id().to_string()).expect("a file");
+}
+
+/// Runs two nodes, calls `before` with the boot of node 2, and restarts that node by `method`.
+/// Drops the runtime as soon as the node has stopped.
+fn run_until_the_restart(
+    directory: &Path,
+    method: Option<RestartMethod>,
+    before: impl FnOnce(u64),
+) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let test_cluster = TestCluster::new(Path::new(&directory));
+        let test_cluster = TestCluster::new(directory);
         let voter = test_cluster.started::<TokioRuntime>(1, 1).await;
-        let node = test_cluster.started::<TokioRuntime>(2, 1).await;
+        let mut builder = test_cluster.node::<TokioRuntime>(2, 1);
+        if let Some(method) = method {
+            builder = builder.restart_by(method);
+        }
+        let node = builder.build().await.expect("a node");
+        node.start().await.expect("it starts");
+        before(node.me().boot);
         let join = node.join_cluster(vec![voter.local_addr().expect("it listens")]);
         join.await.expect("a member answered");
         members(&voter, 2).await;
