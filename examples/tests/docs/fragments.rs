@@ -158,6 +158,15 @@ mod routing {
 
         let target = manager.pick(&manager.request_for(sql))?;
         target.finish(RequestOutcome::Done);
+
+        let weights = Weights {
+            latency: 60,
+            locality: 0,
+            ..Weights::default()
+        };
+        manager
+            .set_cluster_routing_strategy(Strategy::Adaptive(weights))
+            .await?;
         Ok(())
     }
 }
