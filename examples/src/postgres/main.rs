@@ -184,12 +184,14 @@ async fn run(home: PathBuf) -> Result<(), Failure> {
         terminate.recv().await;
         node.retire().await;
     };
-    tokio::select! {
-        end = node.run() => end?,
-        () = retired => {}
+    let end = tokio::select! {
+        end = node.run() => end,
+        () = retired => Ok(()),
+    };
+    if end.is_ok() {
+        node.report_stop().await;
+        manager.shutdown().await;
     }
-    node.report_stop().await;
-    manager.shutdown().await;
     node.await_callback().await;
-    Ok(())
+    end
 }

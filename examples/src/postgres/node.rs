@@ -13,6 +13,7 @@ use quorate_tokio::{
     Candidate, ClusterNetworkManager, MessagePriority, NodeId, Placement, Replicated, RoleHandle,
     TokioRuntime,
 };
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
@@ -480,14 +481,16 @@ impl Node {
         // A dead primary's last status stays for a while.
         let alive = self.manager.get_alive_members().await?;
         let is_alive = |it: &&Status| alive.iter().any(|member| member.node == it.node);
-        if primary.as_ref().filter(is_alive).is_none_or(follows) || !server.is_complete {
+        let live_primary = primary.as_ref().filter(is_alive);
+        if live_primary.is_none_or(follows) || !server.is_complete {
             *followed = Instant::now();
         } else if followed.elapsed() > RECOVERY_CONFLICT_TIMEOUT {
             self.server.end_sessions_that_hold_up_recovery().await?;
         }
         if followed.elapsed() > DIVERGENCE_TIMEOUT {
             *self.last_streamed.lock().await = None;
-        } else if server.is_streaming {
+        } else if server.is_streaming && live_primary.is_some() {
+            // PostgreSQL itself notices a silent primary only after `wal_receiver_timeout`.
             *self.last_streamed.lock().await = Some(Instant::now());
         }
         // The status of a dead node is forgotten after a while.
@@ -683,9 +686,19 @@ impl Node {
             return;
         };
         let mut last = self.callback.lock().await;
-        let _has_ended = last.as_mut().map(Child::start_kill);
+        if let Some(call) = last.as_mut()
+            && matches!(call.try_wait(), Ok(None))
+            && let Some(group) = call.id().and_then(|id| Pid::from_raw(id.try_into().ok()?))
+        {
+            let _has_ended = kill_process_group(group, Signal::KILL);
+        }
         let cluster = self.manager.name().cluster.to_string();
-        match Command::new(program).args([action, role, &cluster]).spawn() {
+        let mut command = Command::new(program);
+        match command
+            .args([action, role, &cluster])
+            .process_group(0)
+            .spawn()
+        {
             Ok(call) => *last = Some(call),
             Err(error) => log!("{}: {error}", program.display()),
         }
