@@ -127,8 +127,12 @@ impl<W: Waiter> Waiting<W> {
     /// earlier ones if that stays within `batch_max` bytes.
     pub(crate) fn add(&mut self, command: &[u8], waiter: W, batch_max: usize) -> Result<(), Error> {
         let len = command.len() + PART_HEAD;
-        if self.bytes + len > BYTES_MAX {
-            return Err(Error::Refused(Refusal::Busy));
+        while self.bytes + len > BYTES_MAX {
+            // During a long outage, nothing else takes abandoned commands out.
+            let is_abandoned = |it: &&Commands<W>| it.waiters.iter().all(W::has_given_up);
+            let abandoned = self.entries.front().filter(is_abandoned);
+            self.bytes -= abandoned.ok_or(Error::Refused(Refusal::Busy))?.data.len();
+            self.entries.pop_front();
         }
         let has_room = |last: &Commands<W>| last.data.len() + len <= batch_max;
         if !self.entries.back().is_some_and(has_room) {
@@ -223,8 +227,12 @@ mod tests {
         };
         assert!(!refused.may_have_happened());
         assert_eq!(waiting.next().map(|it| it.waiters.len()), Some(2));
-        let (waiter, _receiver) = waiter();
-        assert_eq!(waiting.add(&half, waiter, COMMANDS_MAX), Ok(()));
+        let [(one, _first), (two, _second), (three, _third)] = [(); 3].map(|()| waiter());
+        assert_eq!(waiting.add(&half, one, COMMANDS_MAX), Ok(()));
+        // Commands whose callers have given up make room.
+        receivers.clear();
+        assert_eq!(waiting.add(&half, two, COMMANDS_MAX), Ok(()));
+        assert_eq!(waiting.add(&half, three, COMMANDS_MAX), Ok(()));
     }
 
     #[test]

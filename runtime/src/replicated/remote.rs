@@ -43,7 +43,7 @@ const TIMEOUT: Duration = RETRY_MIN.saturating_add(ATTEMPT_TIMEOUT);
 /// At most this many nodes are asked for a reply that others have forgotten.
 const FORGOTTEN_MAX: u32 = 5;
 /// Questions fail after this many attempts that a node has left unanswered: one of the answers is
-/// probably too long for a message.
+/// probably too long for a message, or takes longer than an attempt may.
 const UNANSWERED_MAX: u32 = 3;
 /// Pause before a node that could not help is asked again.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -375,7 +375,9 @@ impl<S: Runtime> Requests<S> {
             }
             let is_forgotten = matches!(error, Error::ReplyForgotten { .. });
             forgotten += u32::from(is_forgotten);
-            unanswered += u32::from(self.is_unanswered_question(&error));
+            let is_too_slow = limit == RETRY_MIN && matches!(error, Error::Timeout { .. });
+            unanswered +=
+                u32::from(self.is_unanswered_question(&error) || is_too_slow && !self.is_write);
             if forgotten == FORGOTTEN_MAX || unanswered == UNANSWERED_MAX {
                 return Err(error);
             }
