@@ -1,6 +1,7 @@
 //! A node's metrics since its start: those of its protocols, and of its connections summed over all
 //! peers.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ metrics! {
         health_checks: Counter in Health,
         /// Health checks that found a problem.
         failed_checks: Counter in Health,
+        /// 1 while this boot is being recorded; 0 without a recorder or after the recording ends.
+        recording: Gauge in Health,
         /// Sessions that this node took over from a node that was gone or handed them over.
         sessions_migrated: Counter in Failover,
         /// Transactions that this host began and that were committed.
@@ -83,6 +86,7 @@ impl Metrics {
             certificate_left_seconds: seconds(context.access.settings().validity_left()),
             health_checks: context.checks.all.load(Ordering::Relaxed),
             failed_checks: context.checks.failed.load(Ordering::Relaxed),
+            recording: u64::from(Arc::strong_count(&context.recorder_token) > 1),
             ..Metrics::default()
         };
         let services = context.services.stats();

@@ -70,6 +70,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) history: Mutex<History>,
     /// Where the node records its boots, if it does.
     pub(crate) recordings: Option<PathBuf>,
+    /// The recorder holds a clone until the recording of this boot ends.
+    pub(crate) recorder_token: Arc<()>,
     /// Each read of a recording holds a clone.
     pub(crate) recording_reads: Arc<()>,
     /// Has room for one request over TLS, whose long page is rendered next.
@@ -143,6 +145,7 @@ impl<S: Runtime> NodeContext<S> {
             checks: Checks::default(),
             history: Mutex::default(),
             recordings: parts.recordings,
+            recorder_token: Arc::default(),
             recording_reads: Arc::default(),
             page_turn: async_channel::bounded(1),
             data: parts.data,

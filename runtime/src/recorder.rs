@@ -122,6 +122,8 @@ struct ActiveRecording {
     waiting: Arc<AtomicUsize>,
     /// The number of the step after the last one handed over.
     next: u64,
+    /// Keeps the metric `recording` at 1.
+    _token: Arc<()>,
 }
 
 /// Starts a recorder if one is configured. The returned channel closes when its task ends.
@@ -129,6 +131,7 @@ pub(crate) fn launch<S: Runtime>(
     runtime: &S,
     recording: Option<Recording>,
     start: Start,
+    recorder_token: &Arc<()>,
 ) -> (Recorder, Receiver<Infallible>) {
     let (token, finished) = async_channel::bounded(1);
     let Some(recording) = recording else {
@@ -143,6 +146,7 @@ pub(crate) fn launch<S: Runtime>(
         queue,
         waiting: waiting.clone(),
         next: 1,
+        _token: recorder_token.clone(),
     };
     let recording_file = Opening {
         unix_ns: unix_ns_at_zero(runtime.now()),

@@ -213,7 +213,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             now: runtime.now(),
         };
         let node = start.node();
-        let (recorder, recorder_finished) = recorder::launch(runtime, setup.recording, start);
+        let (recorder, recorder_finished) =
+            recorder::launch(runtime, setup.recording, start, &context.recorder_token);
         let writing = wal_writer::write(runtime.clone(), setup.disk, records, mailbox);
         spawn(runtime, writing, wal_writer_token);
         let (found, resolver) = (setup.discovery, setup.resolver);

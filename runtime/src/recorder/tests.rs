@@ -46,6 +46,7 @@ fn stuck(start: &Start) -> (Recorder, Receiver<Batch>) {
         queue,
         waiting: Arc::default(),
         next: 1,
+        _token: Arc::default(),
     };
     (
         Recorder {

@@ -214,11 +214,16 @@ async fn full_recording_ends_and_the_node_keeps_running() {
         .record(recording);
     let node = builder.build().await.expect("a node");
     node.start().await.expect("it starts");
+    assert_eq!(node.get_all_metrics().recording, 1);
     let value = "x".repeat(4096);
     for version in 1..=40 {
         let written = write(&node, None, &value).await;
         assert_eq!(written, Ok(Effect::Written { version }));
     }
+    wait_for_status(&node, |_| {
+        (node.get_all_metrics().recording == 0).then_some(())
+    })
+    .await;
     let status = node.status().await.expect("it runs");
     node.shutdown().await;
     let file = only_recording(&test_cluster, 1);
@@ -244,6 +249,10 @@ async fn node_runs_without_a_recording_when_it_cannot_record() {
     node.start().await.expect("it starts");
     let written = write(&node, None, "Delft").await;
     assert_eq!(written, Ok(Effect::Written { version: 1 }));
+    wait_for_status(&node, |_| {
+        (node.get_all_metrics().recording == 0).then_some(())
+    })
+    .await;
     node.shutdown().await;
 }
 
