@@ -1,6 +1,7 @@
 //! Certificates on a running node: reloading, refusing invalid ones, and withdrawing trust.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
@@ -9,6 +10,7 @@ use quorate_runtime::{
 use quorate_tests::cluster::{CLUSTER, TestCluster, event, with_timeout};
 use quorate_tests::pki::{Authority, Certificates};
 use quorate_tests::untrusted_client::UntrustedClient;
+use rustls::CipherSuite;
 
 /// Two nodes with certificates of the same authority, connected.
 struct TwoNodes<S: Runtime> {
@@ -171,7 +173,43 @@ async fn invalid_identity_changes_nothing<S: Runtime>() {
     two.end().await;
 }
 
+async fn crypto_provider_limits_the_cipher_suites<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let limited = async |node, suite| {
+        #[allow(deprecated)] // It has no post-quantum key exchange.
+        let mut provider = rustls::crypto::ring::default_provider();
+        provider.cipher_suites.retain(|it| it.suite() == suite);
+        let builder = test_cluster.node::<S>(node, 1).crypto(Arc::new(provider));
+        let manager = builder.build().await.expect("a node");
+        manager.start().await.expect("it starts");
+        manager
+    };
+    let server = limited(1, CipherSuite::TLS13_CHACHA20_POLY1305_SHA256).await;
+    let same = limited(2, CipherSuite::TLS13_CHACHA20_POLY1305_SHA256).await;
+    let disjoint = limited(3, CipherSuite::TLS13_AES_128_GCM_SHA256).await;
+    let address = server.local_addr().expect("it listens");
+    let send = async |from: &ClusterNetworkManager<S>| {
+        let sent = from.send_message(NodeId(1), address, "hello");
+        with_timeout(&S::default(), "send", sent).await
+    };
+    send(&same).await.expect("they share a suite");
+    let mut events = server.subscribe_to_events();
+    send(&disjoint).await.expect_err("they share no suite");
+    event::<S, _>(&mut events, "a refusal for the suites", |event| {
+        let ClusterEvent::PeerRefused { reason, .. } = event else {
+            return None;
+        };
+        matches!(reason, PeerRefusal::Tls(why) if why.contains("CipherSuites")).then_some(())
+    })
+    .await;
+    for manager in [server, same, disjoint] {
+        manager.shutdown().await;
+    }
+}
+
 on_both_runtimes!(
+    crypto_provider_limits_the_cipher_suites,
     authorities_are_replaced_without_downtime,
     untrusted_peer_is_disconnected,
     peer_that_is_forbidden_during_its_handshake_is_refused,

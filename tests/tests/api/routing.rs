@@ -436,3 +436,35 @@ async fn requests_follow_strategy_locality_and_affinity_on_tokio() {
 async fn requests_follow_strategy_locality_and_affinity_on_smol() {
     requests_follow_strategy_locality_and_affinity::<SmolRuntime>().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reported_load_reaches_the_router_of_another_node() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<TokioRuntime>(&TestCluster::new(directory.path()), [("a", "fra"); 3]).await;
+    let (router, server) = (&all[0], &all[1]);
+    answer(server, Duration::ZERO);
+    let served = server.serve_tables(None, &["orders"]).await;
+    served.expect("spread");
+    settled(&all, "tables").await;
+    let read = |priority| Request {
+        priority,
+        ..Request::read("orders")
+    };
+    let (low, normal) = (read(MessagePriority::Low), read(MessagePriority::Normal));
+    server.report_busy(900);
+    assert_eq!(router.route(&low), Ok(NodeId(2)), "no reply has come yet");
+    // A report counts for a second, so a stalled test needs another reply.
+    let overloaded = async {
+        while !matches!(
+            router.route(&low),
+            Err(Error::NoTarget(NoTarget::Overloaded { .. }))
+        ) {
+            assert_eq!(ask(router, &normal).await, Ok(2));
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "the report", overloaded).await;
+    assert_eq!(router.route(&normal), Ok(NodeId(2)));
+    server.report_busy(0);
+    assert_eq!(ask(router, &normal).await, Ok(2));
+    assert_eq!(router.route(&low), Ok(NodeId(2)));
+}
