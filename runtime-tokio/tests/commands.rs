@@ -3,18 +3,22 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use quorate_tests::cluster::{event, leader, members, wait_for_status, with_timeout};
+use quorate_tests::cluster::{TIMEOUT, event, leader, members, wait_for_status, with_timeout};
 use quorate_tokio::core::level::Level;
 use quorate_tokio::core::node::Config;
 use quorate_tokio::{
     Builder, CONFIG_FILE, ClusterEvent, ClusterNetworkManager, NodeId, Participant, Payload,
-    Placement, TokioRuntime, TransactionId, TransactionOutcome, Vote, control,
+    Placement, Recording, RestartMethod, TokioRuntime, TransactionId, TransactionOutcome, Vote,
+    control,
 };
+use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
 /// Voters from n1 on, which know each other and a leader.
@@ -90,18 +94,39 @@ impl Cluster {
         let line = format!("{command} {} {options}", address(&self.nodes[0]));
         quorate(self.directory.path(), &line).await
     }
+
+    /// Repeats a command with `-o json` until it succeeds and `wanted` accepts its output.
+    async fn ask_until(&self, command: &str, options: &str, wanted: impl Fn(&Value) -> bool) {
+        let (options, start) = (format!("{options} -o json"), Instant::now());
+        loop {
+            let output = self.ask(command, &options).await;
+            if output.as_ref().is_ok_and(|it| wanted(&parse(it))) {
+                return;
+            }
+            assert!(start.elapsed() < TIMEOUT, "{command}: {output:?}");
+        }
+    }
+}
+
+fn parse(text: &str) -> Value {
+    serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
 }
 
 fn address(node: &ClusterNetworkManager) -> SocketAddr {
     node.local_addr().expect("it listens")
 }
 
-/// All that the command prints, as an error if it fails.
-async fn quorate(directory: &Path, line: &str) -> Result<String, String> {
+fn process(directory: &Path, line: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(line.split_whitespace()).current_dir(directory);
     command.env("QUORATE_HOME", "operator-anna");
-    let output = command.output().await.expect("it runs");
+    command.kill_on_drop(true);
+    command
+}
+
+/// All that the command prints, as an error if it fails.
+async fn quorate(directory: &Path, line: &str) -> Result<String, String> {
+    let output = process(directory, line).output().await.expect("it runs");
     let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
     match output.status.success() {
         true => Ok(text),
@@ -529,4 +554,144 @@ async fn drain_fails_while_a_rebuilt_node_waits_for_its_vote() {
     .await;
     let text = cluster.ask("drain", "n2").await.expect_err("two voters");
     assert!(text.contains("do not stop it"), "{text}");
+}
+
+#[tokio::test]
+async fn commands_print_json() {
+    let recordings = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::built(3, |it| it.record(Recording::new(recordings.path()))).await;
+    let rows = |it: &Value| it.as_array().expect("rows").clone();
+    let is_led = |it: &Value| it["node"] == 1 && it["leader"].is_u64();
+    cluster.ask_until("status", "", is_led).await;
+    cluster.ask_until("voters", "", is_led).await;
+    for command in ["members", "sessions", "transactions"] {
+        let lists_all = |it: &Value| rows(it).len() == 3 && it[2]["node"] == "n3";
+        cluster.ask_until(command, "", lists_all).await;
+    }
+    let is_measured = |it: &Value| {
+        let quality = it["quality"].as_f64().expect("a number");
+        assert!((0.0..=1.0).contains(&quality), "{it}");
+        it["from"] == "n1" && it["to"] == "n2" && it["ms"].as_f64() > Some(0.0)
+    };
+    let has_link = |it: &Value| rows(it).iter().any(is_measured);
+    cluster.ask_until("links", "", has_link).await;
+    // The three nodes share the directory, but n1 lists only its own recording.
+    let has_one = |it: &Value| rows(it).len() == 1 && it[0]["bytes"].as_u64() > Some(0);
+    cluster.ask_until("recording list", "", has_one).await;
+    let has_left = |it: &Value| it[2]["node"] == "n3" && it[2]["state"] == "Left";
+    let removal = "--remove n3 --force --timeout 1m";
+    cluster.ask_until("members", removal, has_left).await;
+    let has_number = |it: &Value| it["pause"].is_u64();
+    cluster.ask_until("pause", "", has_number).await;
+}
+
+#[tokio::test]
+async fn leader_transfer_moves_leadership_while_events_are_followed() {
+    let cluster = Cluster::configured(3, |it| {
+        it.raft.election_timeout_min = Duration::from_secs(3);
+        it.raft.election_timeout_max = Duration::from_secs(6);
+    })
+    .await;
+    let first = &cluster.nodes[0];
+    let line = format!("events {} --follow -o json", address(first));
+    let mut follow = process(cluster.directory.path(), &line);
+    let mut follow = follow.stdout(Stdio::piped()).spawn().expect("it runs");
+    let mut lines = BufReader::new(follow.stdout.take().expect("a pipe")).lines();
+    let mut next_number = async || {
+        let line = with_timeout(&TokioRuntime::default(), "an event", lines.next_line()).await;
+        let event = parse(&line.expect("text").expect("it goes on"));
+        event["number"].as_u64().expect("a number")
+    };
+    let mut last = next_number().await;
+    let so_far = cluster.ask("events", "-o json").await.expect("it answers");
+    let newest = parse(so_far.lines().last().expect("an event"))["number"].as_u64();
+
+    // n1 does not lead after the first transfer, so the second one goes through a follower.
+    for _ in 0..2 {
+        let to = NodeId(if leader(first).await.0 == 2 { 3 } else { 2 });
+        let (options, moved) = (format!("--to {to}"), json!({ "leader": to.to_string() }));
+        let has_moved = |it: &Value| *it == moved;
+        cluster
+            .ask_until("leader transfer", &options, has_moved)
+            .await;
+        wait_for_status(first, |it| it.leader.filter(|it| *it == to)).await;
+    }
+    while Some(last) <= newest {
+        let number = next_number().await;
+        assert!(number > last, "event {number} follows event {last}");
+        last = number;
+    }
+}
+
+/// Starts a node again with the default configuration, which knows the newest feature level.
+async fn upgrade(cluster: &mut Cluster, index: usize) {
+    cluster.nodes.remove(index).shutdown().await;
+    let home = cluster.directory.path().join(format!("n{}", index + 1));
+    let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
+    let builder = builder.restart_by(RestartMethod::Hook(Arc::new(|| {})));
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let seeds = cluster.nodes.iter().map(address).collect();
+    node.join_cluster(seeds).await.expect("it joins");
+    leader(&node).await;
+    cluster.nodes.insert(index, node);
+}
+
+#[tokio::test]
+async fn restart_takes_only_the_named_node_and_level_rises_after_the_upgrade() {
+    let is_due = Arc::new(AtomicBool::new(false));
+    let mut cluster = Cluster::built(3, |builder| {
+        let is_due = is_due.clone();
+        let hook = Arc::new(move || is_due.store(true, Ordering::Relaxed));
+        let builder = builder.restart_by(RestartMethod::Hook(hook));
+        builder.configure(|it| it.levels.max = Level(1))
+    })
+    .await;
+    let unknown = cluster.ask("restart", "--nodes n3,n9").await;
+    let text = unknown.expect_err("there is no n9");
+    assert!(text.contains("n9 is no live member"), "{text}");
+    let (directory, first) = (cluster.directory.path().to_owned(), &cluster.nodes[0]);
+    let line = format!("restart {} --nodes n3 --verify 0s -o json", address(first));
+    let restart = async {
+        let is_due = |_: &_| is_due.load(Ordering::Relaxed).then_some(());
+        wait_for_status(&cluster.nodes[0], is_due).await;
+        upgrade(&mut cluster, 2).await;
+    };
+    let (progress, ()) = tokio::join!(quorate(&directory, &line), restart);
+    let progress = progress.expect("n3 is back");
+    let end = progress.lines().map(parse).next_back().expect("a line");
+    assert!(end["finished"] == true && end["done"] == 1, "{progress}");
+
+    let early = cluster.ask("level", "--raise 2").await;
+    early.expect_err("n1 and n2 know only level 1");
+    let is_old = |it: &Value| *it == json!({ "level": 1, "newest": 1 });
+    cluster.ask_until("level", "", is_old).await;
+    for index in [1, 0] {
+        upgrade(&mut cluster, index).await;
+    }
+    // The leader refuses until it has learned the levels of all members.
+    let is_raised = |it: &Value| {
+        assert_eq!(it["level"], 2, "{it}");
+        true
+    };
+    cluster.ask_until("level", "--raise 2", is_raised).await;
+}
+
+#[tokio::test]
+async fn shown_configuration_reads_back_and_completion_knows_the_commands() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let run = |line| quorate(directory.path(), line);
+    let certs = run("certs new --cluster demo --nodes 1 --out .").await;
+    certs.expect("room");
+    let file = directory.path().join("n1").join(CONFIG_FILE);
+    fs::write(&file, "voters = [1]\nmembership.probe_interval = '7s'\n").expect("room");
+    let shown = run("config show --home n1").await.expect("it is valid");
+    assert!(shown.contains("probe_interval = \"7s\""), "{shown}");
+    fs::write(&file, &shown).expect("room");
+    assert_eq!(run("config show --home n1").await, Ok(shown));
+
+    for line in ["completion bash", "completion zsh", "completion fish"] {
+        let script = run(line).await.expect("a known shell");
+        assert!(script.contains("transfer"), "{line}");
+    }
 }
