@@ -134,6 +134,13 @@ fn level_is_not_raised_while_an_old_learner_may_come_back_from_an_outage() {
         assert_eq!(join(&mut cluster, node), Ok(Answer::Joined));
         settle(&mut cluster);
     }
+    cluster.run_until(10_000, "n1 and n2 know of the upgrades", |c| {
+        let knows = |node, other| {
+            let member = c.node(node).view().membership().member(NodeId(other));
+            member.is_some_and(|it| it.levels == NEW)
+        };
+        (1..=2).all(|node| (1..=3).all(|other| knows(node, other)))
+    });
     // Both n1 and n2 have long been without a leader when they declare n4 dead.
     cluster.kill(3);
     cluster.cut_off([1]);
