@@ -129,22 +129,24 @@ async fn transfer_is_atomic<S: Runtime>() {
 async fn live_witness_refuses_a_transaction_and_is_not_reported_dead<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let first = node_of::<S>(&test_cluster, 1, &Bank::open(&test_cluster.home(1))).await;
-    let witness = test_cluster.node::<S>(2, 3).witness().build().await;
+    let banks = [1, 2, 3].map(|node| Bank::open(&test_cluster.home(node)));
+    let all = three::<S>(&test_cluster, &banks).await;
+    let witness = test_cluster.node::<S>(4, 3).witness().build().await;
     let witness = witness.expect("a node");
     witness.start().await.expect("it starts");
-    let seeds = vec![first.local_addr().expect("it listens")];
+    let seeds = vec![all[0].local_addr().expect("it listens")];
     let joined = with_timeout(&S::default(), "join", witness.join_cluster(seeds)).await;
     joined.expect("a member answered");
-    members(&first, 2).await;
+    members(&all[0], 4).await;
     let why = Abort::Refused {
-        by: NodeId(2),
+        by: NodeId(4),
         why: "its host takes part in no transactions: see Builder::participant".into(),
     };
-    let outcome = transact(&first, &[(2, "bob 1")]).await;
+    let outcome = transact(&all[0], &[(4, "bob 1")]).await;
     assert_eq!(outcome, TransactionOutcome::Aborted { why });
-    witness.shutdown().await;
-    first.shutdown().await;
+    for manager in all.into_iter().chain([witness]) {
+        manager.shutdown().await;
+    }
 }
 
 /// Bob has 10 at the second bank. The third one prepares only when the test sends a token.
