@@ -9,6 +9,7 @@ const FAULTS = {
   "cut off with one other": (who, time) => `partition ${who} + 1 | rest for ${time}`,
   "hears nobody": (who, time) => `deafen ${who} for ${time}`,
   "slow disk": (who, time) => `disk ${who} slow 100ms for ${time}`,
+  "cut one link": (who, time) => `cut ${who} <-> n${byId("peer").value} for ${time}`,
 };
 let chosen = { t: 6.5e6, node: 0 };
 let running;
@@ -19,6 +20,8 @@ const when = () => `${(chosen.t / 1e6).toFixed(3)}s`;
 function choose(moment) {
   chosen = moment;
   byId("where").textContent = `At ${when()}, ${who()}:`;
+  // A node has no link to itself.
+  if (Number(byId("peer").value) === chosen.node) byId("peer").value = chosen.node === 1 ? 2 : 1;
 }
 
 async function run() {
@@ -58,9 +61,10 @@ choose(chosen);
 // `?selftest`: the page uses itself, and writes the scenario and its trace to the console.
 run().then(async () => {
   if (!new URLSearchParams(location.search).has("selftest")) return;
-  const freeze = [...byId("buttons").children].find((button) => button.textContent === "freeze");
-  freeze.click();
-  await running;
+  for (const name of ["freeze", "cut one link"]) {
+    [...byId("buttons").children].find((button) => button.textContent === name).click();
+    await running;
+  }
   const report = `${scenario.value}${told.textContent.split("\n")[1]}\n`;
   console.log(`selftest:${btoa(report)}`);
 });
