@@ -182,7 +182,7 @@ impl ModelBuilder {
             return;
         };
         if let Command::Propose { request, command } = command
-            && matches!(command, ControlCommand::Write { .. })
+            && let ControlCommand::Write { .. } | ControlCommand::WriteIf { .. } = command
         {
             let name = request.map_or("a write".to_string(), |(client, request)| {
                 format!("{client} {request}")
@@ -206,6 +206,7 @@ impl ModelBuilder {
         let (kind, result) = match outcome {
             Ok(Effect::Written { .. }) => ("acked", format!("written at {index}")),
             Err(Refused::StaleEpoch { .. }) => ("stale", "refused: its epoch is stale".into()),
+            Err(why @ Refused::OtherVersion { .. }) => ("conflict", format!("refused: {why}")),
             Ok(_) | Err(_) => return,
         };
         self.mark(this.at_ns, 0, kind, format!("{name} {result}, says {node}"));
@@ -451,6 +452,21 @@ mod tests {
         });
         let text = "of term 4, commit 8, 1 entries after 9".to_string();
         assert_eq!(shown(&append), ("Append", text, false));
+    }
+
+    #[test]
+    fn compare_and_set_shows_as_acknowledged_or_as_a_conflict() {
+        let text = "nodes 1\nclients none\nzombies none\nat 2s ask n1 write k a if version 0\n\
+                    at 3s ask n1 write k b if version 0\nend at 4s";
+        let plan = crate::plan::Plan::from_text("t", text).unwrap();
+        let events = build_model(&crate::engine::des::record(&plan).1).events;
+        let answers: Vec<_> = events
+            .iter()
+            .filter(|it| it.text.contains("says"))
+            .collect();
+        let kinds: Vec<_> = answers.iter().map(|it| it.kind).collect();
+        assert_eq!(kinds, ["acked", "conflict"]);
+        assert!(answers[1].text.contains("the register has version 1"));
     }
 
     #[test]

@@ -71,7 +71,8 @@ function nodePanel(node, t) {
     beliefs(state, node);
     roles(state);
   }
-  const own = (e) => e.node === node || (e.node === 0 && e.kind !== "acked" && e.kind !== "stale");
+  const answers = ["acked", "stale", "conflict"];
+  const own = (e) => e.node === node || (e.node === 0 && !answers.includes(e.kind));
   eventList("Events", run.events.filter(own), t, 8);
   messageList(node, t);
 }
