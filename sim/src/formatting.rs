@@ -5,6 +5,7 @@ mod notices;
 
 use std::fmt::Display;
 
+use quorate_core::control;
 use quorate_core::durable::Record as Durable;
 use quorate_core::gossip::StateEntry;
 use quorate_core::id::NodeId;
@@ -137,6 +138,10 @@ fn asked(command: &Command) -> String {
     match command {
         Command::Join { seeds } => format!("join through {} addresses", seeds.len()),
         Command::Leave => "leave".to_string(),
+        Command::Propose {
+            command: control::Command::RemoveNode { node },
+            ..
+        } => format!("remove {node}"),
         Command::Propose {
             request: Some((client, request)),
             ..

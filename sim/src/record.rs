@@ -269,7 +269,9 @@ impl Record {
             What::FaultInjected {
                 scheduled, hits, ..
             } => {
-                if let (Fault::Crash(..), Some(who)) = (&scheduled.fault, hits.first()) {
+                if let (Fault::Crash(..) | Fault::FailDisk(_), Some(who)) =
+                    (&scheduled.fault, hits.first())
+                {
                     self.pending_crashes.insert(*who, number);
                 }
                 if let (Fault::Pause(_), Some(who)) = (&scheduled.fault, hits.first()) {

@@ -277,6 +277,43 @@ mod tests {
     }
 
     #[test]
+    fn false_accusation_shows_the_local_health_score_of_the_accuser() {
+        let events = "config membership.lifeguard.health_max 2\nat 5s deafen n1";
+        let text = explained(events, 3, Fact::Dead, None);
+        let words = "marks n3#1 dead (accused by n1 with local health score ";
+        assert!(text.contains(words), "{text}");
+        assert_eq!(text.matches("n1  dial failed").count(), 1, "{text}");
+    }
+
+    #[test]
+    fn death_shows_the_own_probe_of_the_accuser_and_no_earlier_address() {
+        let moves = "at 2s crash n3\nat 3s restart n3 at new address";
+        for fault in ["at 8s crash n3 silently", "at 5s isolate n3"] {
+            let text = explained(&format!("{moves}\n{fault}"), 3, Fact::Dead, None);
+            assert!(text.contains("relay asked"), "{text}");
+            assert!(
+                !text.contains("told by        timer ProbeTimeout"),
+                "{text}"
+            );
+            assert!(!text.contains("10.0.0.3:"), "{text}");
+        }
+    }
+
+    #[test]
+    fn instant_faults_are_evidence() {
+        for fault in ["half-open n3 <-> all", "disk n3 error"] {
+            let text = explained(&format!("at 3s {fault}"), 3, Fact::Dead, Some(0));
+            assert!(text.contains(&format!("fault: {fault}")), "{text}");
+        }
+    }
+
+    #[test]
+    fn leader_by_transfer_is_explained_by_the_reason_of_the_transfer() {
+        let text = explained("at 2s ask leader drain", 2, Fact::Leader, None);
+        assert!(text.contains("hands over to n2 (Draining)"), "{text}");
+    }
+
+    #[test]
     fn former_leader_does_not_blame_its_own_predecessor() {
         let events = "at 1s transfer leadership to n2\nat 3s transfer leadership to n1\n\
                       at 5s crash n3\nat 6s pause n2 for 4s";

@@ -666,4 +666,5 @@ fn why_names_the_command_that_removed_a_node() {
     std::fs::write(&path, scenario).expect("room");
     let out = text(&sim(&["why", &path.display().to_string(), "n4", "left"]));
     assert!(out.contains("  command  "), "{out}");
+    assert!(out.contains("is asked to remove n4"), "{out}");
 }

@@ -216,6 +216,16 @@ fn accused_by(accuser: Option<NodeId>) -> String {
     accuser.map_or(String::new(), |by| format!("accused by {by}"))
 }
 
+/// Names the accuser, and its local health score (Lifeguard) when its probe failed. A score of 0
+/// is left out, because an accusation that arrives without evidence has it too.
+fn accusation(evidence: &membership::Evidence) -> String {
+    let accused = accused_by(Some(evidence.accuser));
+    match evidence.health {
+        0 => accused,
+        score => format!("{accused} with local health score {score}"),
+    }
+}
+
 /// Formats a Raft notice.
 fn of_raft_notice(notice: &raft::Notice) -> Change {
     match notice {
@@ -290,14 +300,13 @@ fn of_state(event: &gossip::StateEvent) -> Change {
 fn of_member_event(event: &MemberEvent, from: Option<NodeId>) -> Change {
     let mut change = match event {
         MemberEvent::Joined(member) => plain(format!("sees {} alive", member.peer())),
-        MemberEvent::Suspected { peer, evidence } => change(
-            format!("suspects {peer}"),
-            format!("accused by {}", evidence.accuser),
-        ),
+        MemberEvent::Suspected { peer, evidence } => {
+            change(format!("suspects {peer}"), accusation(evidence))
+        }
         MemberEvent::Refuted { peer } => change(format!("trusts {peer} again"), "refuted"),
         MemberEvent::Died { peer, evidence } => change(
             format!("marks {peer} dead"),
-            format!("accused by {}, not refuted", evidence.accuser),
+            format!("{}, not refuted", accusation(evidence)),
         ),
         MemberEvent::Left { peer } => plain(format!("saw {peer} leave")),
         MemberEvent::Moved { peer, address } => plain(format!("finds {peer} at {address}")),

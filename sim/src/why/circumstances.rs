@@ -1,5 +1,7 @@
 //! Collects the context of a fact: connections, process starts and ends, and active faults.
 
+use std::collections::BTreeMap;
+
 use quorate_core::id::NodeId;
 use quorate_core::node::Event;
 use quorate_core::notice::Notice;
@@ -13,7 +15,9 @@ impl Explanation<'_> {
     /// Adds the events in `since..=until` that concern two nodes: changes of their connection,
     /// starts and ends of their processes, and the faults in force.
     pub(super) fn circumstances(&mut self, since: usize, until: usize, nodes: [NodeId; 2]) {
-        let addresses = nodes.map(|node| address_of(&self.record.all, node));
+        let addresses = nodes.map(|node| address_of(&self.record.all[..=until], node));
+        // A long outage has dozens of failed dials. The last one of each node stands for them.
+        let mut failed_dials = BTreeMap::new();
         for (number, this) in self.between(since, until + 1) {
             let Some(node) = this.node.filter(|node| nodes.contains(node)) else {
                 continue;
@@ -29,11 +33,14 @@ impl Explanation<'_> {
             } else if let Some(Event::DialFailed { address, .. }) = this.event()
                 && addresses.contains(&Some(*address))
             {
-                self.add(number, "dial failed");
+                failed_dials.insert(node, number);
             } else if this.is_start() || this.is_end() || matches!(this.what, What::Resumed) {
                 self.add(number, "process");
                 self.add_cause(number, "fault");
             }
+        }
+        for number in failed_dials.into_values() {
+            self.add(number, "dial failed");
         }
         // A process may seem to end before its last message, because a crash loses the unwritten
         // tail of its recording.

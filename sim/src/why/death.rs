@@ -22,7 +22,9 @@ impl Explanation<'_> {
     ) -> usize {
         loop {
             let this = &self.record.all[number];
-            let Some(sent) = this.received().and(this.cause) else {
+            // A nack carries no gossip: it ends the node's own probe.
+            let is_nack = matches!(received(this), Some(membership::Message::Nack(_)));
+            let Some(sent) = this.received().and(this.cause).filter(|_| !is_nack) else {
                 return number;
             };
             let node = self.record.all[sent].node;
@@ -167,14 +169,16 @@ impl Explanation<'_> {
         // The step that suspects a node pings it again, and a relay pings it for others.
         let relays =
             |it: &TraceEvent| matches!(received(it), Some(membership::Message::PingReq(_)));
-        let pings = |it: &TraceEvent| !relays(it) && ping_of(it, peer.node).is_some();
-        let pinged = self.last(origin, |it| by(it) && pings(it));
-        let asked = self.last(origin, |it| by(it) && ping_req_of(it, peer.node).is_some());
-        // The later of the two belongs to the probe that failed; without a connection there may
-        // have been no ping at all.
-        let probe = pinged.max(asked);
-        if let Some(number) = probe.and_then(|probe| self.probe_of(probe, peer.node)) {
-            if let Some(pinged) = pinged.filter(|p| self.probe_of(*p, peer.node) == Some(number)) {
+        let pings = |it: &TraceEvent| ping_of(it, peer.node).filter(|_| by(it) && !relays(it));
+        let asks = |it: &TraceEvent| ping_req_of(it, peer.node);
+        // A node also pings to test its links, so the request to the relays identifies the probe
+        // best. Without relays there is only the ping, and without a connection not even that.
+        let asked = self.unrefuted(origin, Some(accuser), peer, |it| asks(it).is_some());
+        let asked = asked.filter(|asked| Some(*asked) > answered);
+        let probe = asked.or_else(|| self.last(origin, |it| pings(it).is_some()));
+        let event = probe.map(|probe| &self.record.all[probe]);
+        if let Some(number) = event.and_then(|it| asks(it).or_else(|| pings(it))) {
+            if let Some(pinged) = self.last(origin, |it| pings(it) == Some(number)) {
                 self.add(pinged, "probe");
             }
             let begun = answered.unwrap_or(0);
@@ -182,11 +186,6 @@ impl Explanation<'_> {
         }
         let since = answered.or(probe).unwrap_or(0);
         self.circumstances(since, until, [accuser, peer.node]);
-    }
-
-    fn probe_of(&self, number: usize, target: NodeId) -> Option<u64> {
-        let this = &self.record.all[number];
-        ping_of(this, target).or_else(|| ping_req_of(this, target))
     }
 
     /// Adds the indirect probes: the requests to relays, their receipt, and the nacks.

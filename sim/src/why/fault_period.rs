@@ -35,7 +35,8 @@ impl FaultPeriod<'_> {
     }
 }
 
-/// The periods of all lasting faults that were injected in these events.
+/// The periods of the faults that were injected in these events. That of an instant fault, such as
+/// a reset, is its moment.
 pub(super) fn periods(all: &[TraceEvent]) -> Vec<FaultPeriod<'_>> {
     let mut periods: Vec<FaultPeriod<'_>> = Vec::new();
     let end =
@@ -56,11 +57,14 @@ pub(super) fn periods(all: &[TraceEvent]) -> Vec<FaultPeriod<'_>> {
         let fault = &scheduled.fault;
         let is_partition = matches!(fault, Fault::Partition(_));
         end(&mut periods, this.at_ns, &|it| it.is_ended_by(fault, hits));
-        // Instant faults have no period.
-        if fault.lasting() == Lasting::Never {
+        // A crash is shown as the cause of the end of its process.
+        if fault.is_benign() || matches!(fault, Fault::Crash(..)) {
             continue;
         }
-        let lasts = scheduled.lasts.map_or(u64::MAX, |lasts| lasts.ns());
+        let lasts = match fault.lasting() == Lasting::Never {
+            true => 0,
+            false => scheduled.lasts.map_or(u64::MAX, |lasts| lasts.ns()),
+        };
         periods.push(FaultPeriod {
             number,
             // A partition concerns all.

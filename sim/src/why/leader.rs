@@ -59,7 +59,26 @@ impl Explanation<'_> {
         }
         // The deciding vote reply is the fact's own event; add the step that sent it.
         self.add_cause(number, "vote given");
+        self.add_transfer(begun, node);
         self.add_former_leader(begun, number, node);
+    }
+
+    /// If the leader asked for the campaign `begun`, adds the step that says why it did.
+    fn add_transfer(&mut self, begun: usize, node: NodeId) {
+        let this = &self.record.all[begun];
+        let Some(Message::Raft(raft::Message::TimeoutNow(_))) = this.received() else {
+            return;
+        };
+        let begins = |it: &Notice| {
+            let Notice::Raft(raft::Notice::TransferBegun { to, .. }) = it else {
+                return false;
+            };
+            *to == node
+        };
+        let transfer = self.last(begun, |it| it.node == this.peer && it.notices().any(begins));
+        if let Some(transfer) = transfer {
+            self.add(transfer, "hand-over");
+        }
     }
 
     /// Explains why a node had no leader at `number`. Returns its last Raft event without a leader.
@@ -92,7 +111,7 @@ impl Explanation<'_> {
             self.circumstances(lost, lost, [node, voter]);
             self.circumstances(lost, last, [node, voter]);
         }
-        // Drop failed dials: there may be hundreds, and a crash or a fault explains more.
+        // Drop failed dials: a crash or a fault explains more.
         self.found.retain(|_, part| *part != "dial failed");
         last
     }

@@ -70,10 +70,13 @@ pub(super) fn ping_req_of(this: &TraceEvent, target: NodeId) -> Option<u64> {
     })
 }
 
-/// The address that the first `Joined` notice about a node reports.
+/// The address at which a member has last seen a node.
 pub(super) fn address_of(all: &[TraceEvent], node: NodeId) -> Option<SocketAddr> {
-    let mut notices = all.iter().flat_map(TraceEvent::notices);
+    let mut notices = all.iter().rev().flat_map(TraceEvent::notices);
     notices.find_map(|notice| {
+        if let Notice::Member(MemberEvent::Moved { peer, address }) = notice {
+            return (peer.node == node).then_some(*address);
+        }
         let Notice::Member(MemberEvent::Joined(member)) = notice else {
             return None;
         };
