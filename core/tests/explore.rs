@@ -13,14 +13,14 @@
 //! | test | nodes | terms | timeouts | crashes | other events | states |
 //! |---|---|---|---|---|---|---|
 //! | `one_term_with_a_crash` | 3 | 1 | any | 1 | | 90 950 |
-//! | the same, optimised | 3 | 1 | any | 1 | a proposal | 2 622 962 |
+//! | the same, optimised | 3 | 1 | any | 1 | a proposal | 3 388 800 |
 //! | `two_terms` | 3 | 2 | 2 | 0 | suspicions | 43 015 |
-//! | the same, optimised | 3 | 2 | 3 | 0 | | 741 244 |
-//! | `two_terms_with_a_crash` | 3 | 2 | 2 | 1 | | 426 195 |
-//! | `two_nodes_in_two_terms_with_a_crash` | 2 | 2 | any | 1 | suspicions | 116 641 |
+//! | the same, optimised | 3 | 2 | 3 | 0 | | 516 580 |
+//! | `two_terms_with_a_crash` | 3 | 2 | 2 | 1 | | 426 513 |
+//! | `two_nodes_in_two_terms_with_a_crash` | 2 | 2 | any | 1 | suspicions | 105 193 |
 //! | `a_change_of_the_voters` | 3 | 1 | 1 | 0 | a voter is replaced | 6 601 |
-//! | the same, optimised | 3 | 1 | 1 | 1 | a voter is replaced | 898 495 |
-//! | `an_entry_of_an_old_term`, optimised only | 3 | 5, from 3 | 2 | 0 | suspicions | 608 802 |
+//! | the same, optimised | 3 | 2 | 2 | 1 | a voter is replaced | 942 517 |
+//! | `an_entry_of_an_old_term`, optimised only | 3 | 5, from 3 | 2 | 0 | suspicions | 630 612 |
 //!
 //! A crash loses what is not durable. The process restarts at once: a slow restart equals a
 //! schedule in which the node takes no step. With the feature `mutants` the explorer must detect
@@ -94,14 +94,16 @@ fn two_nodes_in_two_terms_with_a_crash() {
     explore(bounds, 50_000);
 }
 
-/// The voters change from nodes 1 and 2 to nodes 2 and 3. Optimised builds add one crash.
+/// The voters change from nodes 1 and 2 to nodes 2 and 3. Optimised builds add one crash and a
+/// second election, which may come at any point of the change.
 #[test]
 fn a_change_of_the_voters() {
-    let mut bounds = Bounds::terms(3, 1);
+    let terms = if IS_OPTIMISED { 2 } else { 1 };
+    let mut bounds = Bounds::terms(3, terms.into());
     bounds.voters = 2;
     bounds.changes = 1;
     bounds.crashes = u8::from(IS_OPTIMISED);
-    bounds.timeouts = Some(1);
+    bounds.timeouts = Some(terms);
     bounds.reconnects = 1;
     explore(bounds, if IS_OPTIMISED { 500_000 } else { 3_000 });
 }
