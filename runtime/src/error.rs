@@ -171,7 +171,8 @@ pub enum Error {
         /// The number of requests that the host has not answered.
         unanswered: usize,
     },
-    /// The control log refused the command, so it changed nothing.
+    /// The control log refused the command, so it changed nothing. With `Refused::Superseded`, an
+    /// earlier attempt under the same request id may have taken effect.
     #[error("not done: {0}")]
     NotDecided(control::Refused),
     /// Peers answered at the addresses, but every connection was refused. The node keeps trying.
@@ -395,7 +396,8 @@ pub enum Error {
         bytes: u64,
     },
     /// This node cannot leave, because another member lacks one of its replicated states on disk
-    /// and is not fetching it, or because no other voter is alive to confirm that it has it.
+    /// and is not fetching it or cannot store it, or because no other voter is alive to confirm
+    /// that it has it.
     #[error("{node} may lack the replicated state `{name}` that this node would take away")]
     StateMissing {
         /// The name of the replicated state.

@@ -123,6 +123,8 @@ pub(crate) struct Slot {
     pub(super) turns: Arc<Turns>,
     /// The state is being fetched from another node, or read from what was fetched.
     pub(super) is_missing: AtomicBool,
+    /// The fetch pauses after an error of this node's disk.
+    pub(super) cannot_store: AtomicBool,
     /// When the task began the batch that it is working on.
     pub(super) busy_since: Mutex<Option<Time>>,
     changed: Event,
@@ -222,6 +224,7 @@ impl Slot {
             is_on_disk: AtomicBool::new(false),
             turns: Arc::default(),
             is_missing: AtomicBool::new(false),
+            cannot_store: AtomicBool::new(false),
             busy_since: Mutex::default(),
             changed: Event::new(),
             halted: OnceLock::new(),

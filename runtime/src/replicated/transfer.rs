@@ -112,11 +112,10 @@ pub(crate) fn receive<S: Runtime>(
     context.clone().tasks.spawn(async move {
         let served = async {
             let Some(slot) = ready(&context, &machine).await else {
-                let slot = context.machines.find(&machine);
-                let is_fetching = slot.is_some_and(|it| it.is_missing.load(Ordering::Relaxed));
-                let answer = match is_fetching {
-                    true => Answer::Fetching,
-                    false => Answer::No,
+                let answer = match context.machines.find(&machine) {
+                    Some(it) if it.cannot_store.load(Ordering::Relaxed) => Answer::CannotStore,
+                    Some(it) if it.is_missing.load(Ordering::Relaxed) => Answer::Fetching,
+                    Some(_) | None => Answer::No,
                 };
                 return answer_at_once(&peer, ticket, answer);
             };
@@ -284,7 +283,8 @@ async fn all_lack_state<F: Future<Output = io::Result<()>>>(
         return false;
     }
     for voter in live {
-        if !ask(*voter).await.is_err_and(|it| is_fetching(&it)) {
+        let lacks_it = |error: io::Error| is_fetching(&error) || cannot_store(&error);
+        if !ask(*voter).await.is_err_and(lacks_it) {
             return false;
         }
     }
@@ -411,8 +411,8 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 /// fetch them, perhaps from here.
 ///
 /// # Errors
-/// [`Error::StateMissing`] when one neither holds a state nor fetches it, or none is alive.
-/// Those of [`until_members_are_known`].
+/// [`Error::StateMissing`] when one neither holds a state nor fetches it, cannot store it, or none
+/// is alive. Those of [`until_members_are_known`].
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
 ) -> Result<(), Error> {
@@ -445,7 +445,7 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 let (_, since) = refused.filter(|(it, _)| *it == next).unwrap_or((next, now));
                 let is_fetching = is_fetching(&error);
                 refused = Some((next, if is_fetching { now } else { since }));
-                if !is_fetching && now.since(since) >= APPLY_TIMEOUT {
+                if cannot_store(&error) || !is_fetching && now.since(since) >= APPLY_TIMEOUT {
                     let (name, node) = (slot.name.clone(), next.node);
                     return Err(Error::StateMissing { name, node });
                 }
@@ -528,6 +528,7 @@ async fn holds<S: Runtime>(
     match wait(context, voter, answer, 2 * APPLY_TIMEOUT).await? {
         Answer::Held => Ok(()),
         Answer::Fetching => Err(io::ErrorKind::WouldBlock.into()),
+        Answer::CannotStore => Err(io::ErrorKind::StorageFull.into()),
         Answer::No | Answer::Opened(_) | Answer::Part { .. } => Err(refused()),
     }
 }
@@ -535,6 +536,11 @@ async fn holds<S: Runtime>(
 /// Whether [`holds`] has failed because the node fetches the state itself.
 fn is_fetching(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock
+}
+
+/// Whether [`holds`] has failed because the node's disk cannot store the state.
+fn cannot_store(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::StorageFull
 }
 
 /// Whether a fetch has failed at this node's disk. No other failure has a code of the system.
@@ -569,7 +575,9 @@ pub(super) async fn fetch<S: Runtime>(
                     // Another voter would copy its state in vain, too.
                     Err(error) if is_disk_error(&error) => {
                         tracing::warn!(%node, %state, %error, ?pause, "cannot store a large state");
+                        slot.cannot_store.store(true, Ordering::Relaxed);
                         context.runtime.sleep(pause).await;
+                        slot.cannot_store.store(false, Ordering::Relaxed);
                         pause = (2 * pause).min(DISK_PAUSE_MAX);
                         warn_at = context.runtime.now() + WARN_INTERVAL;
                         break;

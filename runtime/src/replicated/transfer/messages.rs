@@ -52,6 +52,8 @@ pub(super) enum Answer {
     No,
     /// This node fetches the state itself.
     Fetching,
+    /// This node lacks the state, and its disk cannot store it.
+    CannotStore,
 }
 
 /// What a transfer consists of: the head, then the state, in parts.
