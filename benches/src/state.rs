@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crate::comparison::{Contender, Figure, Goal, Measure, Paired, Results, run_interleaved};
 use load::{Kind, Load, Outcome};
+use processes::Processes;
 
 pub use ours::{MAP, Nodes, runtime, serve as serve_node};
 pub use processes::free_port;
@@ -26,10 +27,13 @@ const NODES: u64 = 3;
 trait Store {
     /// Runs the clients that `load` describes.
     fn run_load(&mut self, load: &Load) -> Outcome;
-    /// Kills the leader by `kill -9` while clients write, starts it again, and returns the longest
-    /// time without an acknowledgement.
-    fn kill_leader(&mut self) -> Duration;
+    /// Applies `fault` to the leader while clients write, restarts that node, and returns the
+    /// longest time without an acknowledgement.
+    fn lose_leader(&mut self, fault: Fault) -> Duration;
 }
+
+/// What happens to the process of a node.
+type Fault = fn(&Processes, u64);
 
 const MEASURES: [Measure; 3] = [
     Measure {
@@ -89,21 +93,28 @@ pub fn run(rounds: u32, seconds: f64, only: &str, mut show: impl FnMut(Figure)) 
             });
         }
     }
-    let case = "leader killed, 16 clients";
-    if case.contains(only) {
+    let faults: [(_, Fault, _, _); 2] = [
+        ("leader killed, 16 clients", Processes::kill, 25.0, 100.0),
+        ("leader hangs, 16 clients", Processes::suspend, 250.0, 400.0),
+    ];
+    for (case, fault, median_goal, worst_goal) in faults {
+        if !case.contains(only) {
+            continue;
+        }
         let mut gaps = Vec::new();
         for _ in 0..rounds {
             let millis = |gap: Duration| gap.as_secs_f64() * 1000.0;
-            gaps.push((millis(ours.kill_leader()), millis(theirs.kill_leader())));
+            let gap = ours.lose_leader(fault);
+            gaps.push((millis(gap), millis(theirs.lose_leader(fault))));
         }
         let name = format!("{case}, longest gap");
         let figure = Paired::new("state", name, "ms", "etcd").less_is_better(&gaps);
-        show(figure.with_goal(Goal::AtMost(25.0)));
+        show(figure.with_goal(Goal::AtMost(median_goal)));
         let worst = gaps.iter().map(|gap| gap.0).fold(0.0, f64::max);
         let name = format!("{case}, worst of {rounds}");
         let theirs = gaps.iter().map(|gap| gap.1).fold(0.0, f64::max);
         let figure = Paired::new("state", name, "ms", "etcd").less_is_better(&[(worst, theirs)]);
-        show(figure.with_goal(Goal::AtMost(100.0)));
+        show(figure.with_goal(Goal::AtMost(worst_goal)));
     }
 }
 

@@ -382,12 +382,32 @@ impl<S: Runtime> Client<S> {
         Arc::ptr_eq(&self.inner, &other.inner)
     }
 
+    /// Returns the connected node, if there is one.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        Some(self.inner.context.directory.any_connected()?.node())
+    }
+
     /// Returns a client that tries the same addresses, starting with the next one.
     pub(crate) fn of_next_node(&self) -> Self {
-        let mut addresses = self.inner.addresses.clone();
-        let step = addresses.len().min(1);
-        addresses.rotate_left(step);
+        self.with_addresses(self.rotated_addresses())
+    }
+
+    /// Returns a client for all addresses but the one in use.
+    pub(crate) fn of_other_nodes(&self) -> Self {
+        let mut addresses = self.rotated_addresses();
+        addresses.pop();
         self.with_addresses(addresses)
+    }
+
+    /// The addresses, ending with the one in use. Without a connection, that is the first.
+    fn rotated_addresses(&self) -> Vec<SocketAddr> {
+        let mut addresses = self.inner.addresses.clone();
+        let peer = self.inner.context.directory.any_connected();
+        let connected = peer.and_then(|peer| peer.address());
+        let place = addresses.iter().position(|it| Some(*it) == connected);
+        let step = addresses.len().min(place.unwrap_or(0) + 1);
+        addresses.rotate_left(step);
+        addresses
     }
 
     /// Returns a client with the same identity, settings and clock for other addresses.

@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 
 use super::load::{self, Kind, Load, Outcome, key, value};
 use super::processes::{Processes, free_port};
-use super::{NODES, Store, certificates};
+use super::{Fault, NODES, Store, certificates};
 
 /// The cluster and its clients.
 pub struct Etcd {
@@ -264,10 +264,10 @@ impl Store for Etcd {
             .block_on(load::run(load, || processes.processor(), client))
     }
 
-    fn kill_leader(&mut self) -> Duration {
+    fn lose_leader(&mut self, fault: Fault) -> Duration {
         let leader = self.runtime.block_on(self.leader());
         let (client, processes) = (self.all.clone(), self.processes.clone());
-        let kill = move || processes.kill(leader);
+        let kill = move || fault(&processes, leader);
         let client =
             move |kind, id, number| operate(client.clone(), FAILOVER_PAUSE, kind, id, number);
         let gap = load::longest_gap(kill, Duration::from_secs(5), client);

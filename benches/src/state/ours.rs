@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_tokio::{
@@ -15,7 +14,7 @@ use tokio::runtime::Runtime;
 
 use super::load::{self, Kind, Load, Outcome, key, value};
 use super::processes::{Processes, free_port};
-use super::{NODES, Store, catch_up, certificates};
+use super::{Fault, NODES, Store, catch_up, certificates};
 
 type Remote = RemoteState<quorate_tokio::TokioRuntime, Map>;
 
@@ -196,17 +195,14 @@ impl Store for Ours {
             .block_on(load::run(load, || processes.processor(), client))
     }
 
-    fn kill_leader(&mut self) -> Duration {
+    fn lose_leader(&mut self, fault: Fault) -> Duration {
         let (leader, map) = (self.leader(), self.map.clone());
-        let processes = Arc::new(self.processes.clone());
-        let kill = {
-            let processes = processes.clone();
-            move || processes.kill(leader)
-        };
+        let processes = self.processes.clone();
+        let kill = move || fault(&processes, leader);
         let client = move |kind, client, number| operate(map.clone(), kind, client, number);
         let gap = load::longest_gap(kill, Duration::from_secs(4), client);
         let gap = self.runtime.block_on(gap);
-        processes.spawn(leader);
+        self.processes.spawn(leader);
         std::thread::sleep(Duration::from_secs(1));
         gap
     }

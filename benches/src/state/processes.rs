@@ -50,8 +50,9 @@ impl Processes {
         processes
     }
 
-    /// Starts a node, again if it was killed.
+    /// Starts a node, in place of its last process.
     pub fn spawn(&self, node: u64) {
+        self.kill(node);
         self.set(node, Some(Process::start(&mut (self.command)(node))));
     }
 
@@ -60,9 +61,17 @@ impl Processes {
         self.set(node, None);
     }
 
+    /// `kill -STOP`: the process hangs, and its connections stay open.
+    pub fn suspend(&self, node: u64) {
+        let all = self.all.lock().expect("no task panics");
+        let id = all[place(node)].as_ref().expect("it runs").0.id();
+        let kill = format!("kill -STOP {id}");
+        let status = Command::new("sh").args(["-c", &kill]).status();
+        assert!(status.expect("a shell").success());
+    }
+
     fn set(&self, node: u64, process: Option<Process>) {
-        let at = usize::try_from(node - 1).expect("a small number");
-        self.all.lock().expect("no task panics")[at] = process;
+        self.all.lock().expect("no task panics")[place(node)] = process;
     }
 
     /// The resident memory of all that run, in MiB.
@@ -76,6 +85,10 @@ impl Processes {
         let all = self.all.lock().expect("no task panics");
         all.iter().flatten().map(|it| used_by(it.0.id())).sum()
     }
+}
+
+fn place(node: u64) -> usize {
+    usize::try_from(node - 1).expect("a small number")
 }
 
 /// The user and system CPU time of a process. Linux counts it in ticks of 10 ms.

@@ -6,16 +6,19 @@
 //!   each. So there is a number for each request that may be on its way.
 //! * I3. Each caller has its own timeout. A request is repeated for 10 s, and longer only while one
 //!   of its callers with a longer timeout still waits.
+//! * I4. A slow attempt ends early when another node knows a new leader. Each term ends the
+//!   attempts only once, so a request that is just slow is not repeated again and again.
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_channel::oneshot;
+use futures_lite::future::or;
 use quorate_core::control::Refused;
-use quorate_core::id::{MachineName, RequestId};
+use quorate_core::id::{MachineName, RequestId, Term};
 use quorate_core::node::Refusal;
 use quorate_core::payload::Payload;
 use quorate_core::replicated::StateMachine;
@@ -35,6 +38,8 @@ use crate::yielding::yield_on_error;
 const REQUESTS_IN_FLIGHT: usize = 2;
 /// The client tries the next node after this time without an answer.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this time without an answer, the client begins to ask another node who leads.
+const LEADER_CHECK_DELAY: Duration = Duration::from_millis(100);
 /// A request is repeated for at least this long, which is also the limit of one attempt. So a short
 /// timeout of one caller never makes the client leave a healthy node, or stay with a silent one.
 const RETRY_MIN: Duration = Duration::from_secs(10);
@@ -86,7 +91,8 @@ impl<S: Runtime> Client<S> {
     pub fn replicated<M: StateMachine>(&self, name: &str) -> Result<RemoteState<S, M>, Error> {
         let machine = MachineName::new(name)?;
         let access = Arc::new(Access {
-            used: Mutex::new((self.clone(), false)),
+            used: Mutex::new(Used::new(self.clone(), false)),
+            term: AtomicU64::new(0),
             useless: AtomicUsize::new(0),
             is_silent: AtomicBool::new(false),
         });
@@ -147,24 +153,43 @@ impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
 
 /// The connection in use: to the leader, where it is known, since others pass everything on to it.
 struct Access<S: Runtime> {
-    /// And whether the leader was looked for.
-    used: Mutex<(Client<S>, bool)>,
+    used: Mutex<Used<S>>,
+    /// The latest term whose leader another node has named during a slow attempt.
+    term: AtomicU64,
     /// How many nodes could not help since the leader was looked for.
     useless: AtomicUsize,
     /// An attempt has timed out since the last answer.
     is_silent: AtomicBool,
 }
 
+struct Used<S: Runtime> {
+    client: Client<S>,
+    /// Whether the leader was looked for.
+    is_settled: bool,
+    /// A connection to another node, from the first slow attempt on.
+    other: Option<Client<S>>,
+}
+
+impl<S: Runtime> Used<S> {
+    fn new(client: Client<S>, is_settled: bool) -> Self {
+        Used {
+            client,
+            is_settled,
+            other: None,
+        }
+    }
+}
+
 impl<S: Runtime> Access<S> {
-    fn lock(&self) -> MutexGuard<'_, (Client<S>, bool)> {
+    fn lock(&self) -> MutexGuard<'_, Used<S>> {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn client(&self) -> Client<S> {
-        let (client, is_settled) = self.lock().clone();
-        if is_settled {
-            return client;
-        }
+        let client = match &*self.lock() {
+            used if used.is_settled => return used.client.clone(),
+            used => used.client.clone(),
+        };
         let found = client.near_leader();
         let found = client.runtime().within(ATTEMPT_TIMEOUT, found).await;
         self.settle(found.unwrap_or(client))
@@ -173,10 +198,39 @@ impl<S: Runtime> Access<S> {
     /// Uses a client from now on, unless another request has settled on one.
     fn settle(&self, client: Client<S>) -> Client<S> {
         let mut used = self.lock();
-        if !used.1 {
-            *used = (client, true);
+        if !used.is_settled {
+            *used = Used::new(client, true);
         }
-        used.0.clone()
+        used.client.clone()
+    }
+
+    /// Returns when another node knows a new leader that is not the node of `client` (I4). A leader
+    /// that hangs or has lost power closes no connection, and is replaced long before an attempt
+    /// times out.
+    async fn leader_changed(&self, client: &Client<S>) {
+        let runtime = client.runtime();
+        let (start, known) = (runtime.now(), Term(self.term.load(Ordering::Relaxed)));
+        runtime.sleep(LEADER_CHECK_DELAY).await;
+        let other = match &mut *self.lock() {
+            used if used.client.is_same(client) => {
+                let other = used.other.get_or_insert_with(|| client.of_other_nodes());
+                other.clone()
+            }
+            _left_by_another_request => client.of_other_nodes(),
+        };
+        loop {
+            if let Ok(status) = other.status().await
+                && status.leader.is_some()
+                && status.term > known
+            {
+                self.term.fetch_max(status.term.0, Ordering::Relaxed);
+                if status.leader != client.node() {
+                    return;
+                }
+            }
+            // The pauses grow, so that many clients do not load a cluster that has no leader.
+            runtime.sleep(runtime.now().since(start) / 4).await;
+        }
     }
 
     /// Switches to the next node when this one is gone, silent or cannot help. If it cannot help,
@@ -186,14 +240,14 @@ impl<S: Runtime> Access<S> {
     fn leave(&self, client: &Client<S>, mut is_useless: bool, is_late: bool) {
         let mut used = self.lock();
         // Another request may have left it already.
-        if used.0.is_same(client) {
+        if used.client.is_same(client) {
             is_useless |= is_late && self.is_silent.swap(true, Ordering::Relaxed);
             let tried = self.useless.fetch_add(1, Ordering::Relaxed) + 1;
             let is_settled = is_useless && tried < client.address_count();
             if !is_settled {
                 self.useless.store(0, Ordering::Relaxed);
             }
-            *used = (client.of_next_node(), is_settled);
+            *used = Used::new(client.of_next_node(), is_settled);
         }
     }
 }
@@ -240,7 +294,7 @@ struct Number {
 
 impl<S: Runtime> Requests<S> {
     fn new(access: Arc<Access<S>>, machine: MachineName, is_write: bool) -> Arc<Requests<S>> {
-        let numbers = access.lock().0.runtime().entropy();
+        let numbers = access.lock().client.runtime().entropy();
         let numbers = numbers.chunks_exact(8).take(REQUESTS_IN_FLIGHT).map(|it| {
             let nonce = it.try_into().map_or(0, u64::from_le_bytes);
             let last = RequestId(0);
@@ -265,7 +319,7 @@ impl<S: Runtime> Requests<S> {
     async fn call(self: &Arc<Self>, data: &[u8], timeout: Duration) -> Result<Reply, Error> {
         let (waiter, reply) = oneshot::channel();
         let caller = Caller { waiter, timeout };
-        let client = self.access.lock().0.clone();
+        let client = self.access.lock().client.clone();
         if let Some(number) = yield_on_error::<S, _, _>(self.add(data, caller)).await? {
             client.runtime().spawn(self.clone().send_all(number));
         }
@@ -335,7 +389,7 @@ impl<S: Runtime> Requests<S> {
             parts,
         };
         let body = codec::to_vec(&request);
-        let start = self.access.lock().0.runtime().now();
+        let start = self.access.lock().client.runtime().now();
         let end = || start + retry_time(callers);
         let mut busy_since = None;
         let (mut is_sent, mut forgotten, mut unanswered) = (false, 0, 0);
@@ -345,7 +399,11 @@ impl<S: Runtime> Requests<S> {
             let runtime = client.runtime();
             let limit = end().since(runtime.now()).min(attempt_timeout);
             let attempt_end = runtime.now() + limit;
-            let reply = client.ask_state(&body, limit).await;
+            let abandoned = async {
+                self.access.leader_changed(&client).await;
+                Err(Refusal::Unknown.into())
+            };
+            let reply = or(client.ask_state(&body, limit), abandoned).await;
             let has_hung =
                 matches!(reply, Err(Error::NotConnected { .. })) && runtime.now() >= attempt_end;
             if reply.is_ok() {

@@ -1011,6 +1011,17 @@ impl StateNode {
         with_timeout(&runtime, "read", read).await
     }
 
+    /// A leave does not wait for a member that it still counts as dead.
+    async fn wait_for_return_of(&self, other: &StateNode) {
+        let alive = async || self.manager.get_alive_members().await.expect("it runs");
+        let is_back = async {
+            while !(alive().await.iter()).any(|it| it.peer() == other.manager.me()) {
+                yield_now().await;
+            }
+        };
+        with_timeout(&TokioRuntime::default(), "its return", is_back).await;
+    }
+
     /// Stops this node once it is in the cluster, and applies commands until the others have
     /// dropped entries that it lacks. Returns the count.
     async fn fall_behind(self, others: [&StateNode; 2]) -> u64 {
@@ -1049,6 +1060,26 @@ async fn voter_gets_a_large_state_from_a_witness() {
     assert!(!two.has_fetched.is_empty());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn leave_fails_when_a_voter_cannot_store_a_large_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let one = StateNode::start(&test_cluster, 1, false, None).await;
+    let two = StateNode::start(&test_cluster, 2, false, Some(&one)).await;
+    let witness = StateNode::start(&test_cluster, 3, true, Some(&one)).await;
+    one.gate.close();
+    two.gate.close();
+    witness.fall_behind([&one, &two]).await;
+    let download = test_cluster.home(3).join("data/large.part");
+    std::fs::create_dir(download).expect("a directory in place of the file");
+    let witness = StateNode::start(&test_cluster, 3, true, Some(&one)).await;
+    one.wait_for_return_of(&witness).await;
+
+    let left = with_timeout(&runtime, "the leave", one.manager.leave()).await;
+    let (name, node) = (MachineName::new("large").expect("a name"), NodeId(3));
+    assert_eq!(left, Err(Error::StateMissing { name, node }));
+}
+
 /// Each of the two has the state, but only the witness stays.
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_that_leave_together_wait_until_the_witness_has_a_large_state() {
@@ -1063,16 +1094,8 @@ async fn voters_that_leave_together_wait_until_the_witness_has_a_large_state() {
     let witness = StateNode::start(&test_cluster, 3, true, Some(&one)).await;
     let fetched = with_timeout(&runtime, "the state", witness.has_fetched.recv()).await;
     fetched.expect("the state lives");
-    // A leave does not wait for a member that it still counts as dead.
-    for node in [&one, &two] {
-        let knows_witness = async {
-            let alive = async || node.manager.get_alive_members().await.expect("it runs");
-            while !(alive().await.iter()).any(|it| it.peer() == witness.manager.me()) {
-                yield_now().await;
-            }
-        };
-        with_timeout(&runtime, "the witness's return", knows_witness).await;
-    }
+    one.wait_for_return_of(&witness).await;
+    two.wait_for_return_of(&witness).await;
 
     let (mut first, mut second) = (pin!(one.manager.leave()), pin!(two.manager.leave()));
     let either = futures_lite::future::or(&mut first, &mut second);
@@ -1516,6 +1539,40 @@ async fn client_uses_a_follower_when_the_handshake_with_the_leader_hangs() {
     assert_eq!(state.apply(1).await, Ok(1));
     let remote = remote::<_, Counter>(&test_cluster, &two).await;
     assert_eq!(remote.apply(1).await, Ok(2));
+}
+
+/// An attempt at a silent node times out only after 2 s.
+#[tokio::test(flavor = "multi_thread")]
+async fn client_leaves_a_silent_leader_as_soon_as_another_node_knows_its_successor() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path()).with_stable_leader();
+    let all = join_as_voters(three_unjoined(&cluster).await).await;
+    let mut states = Vec::new();
+    for node in &all {
+        let state = node.replicated::<Counter>("c").await.expect("it runs");
+        state.answer(|counter: &Counter, (): ()| counter.0);
+        states.push(state);
+    }
+    let [one, two, _] = all
+        .each_ref()
+        .map(|it| it.local_addr().expect("it listens"));
+    let proxy = Proxy::to(one);
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    let identity = cluster.authority.certificates_for(&names).identity();
+    // Nothing listens at the first address, so the address in use is not the first.
+    let addresses = [([127, 0, 0, 1], 1).into(), proxy.address(), two];
+    let client = Client::<TokioRuntime>::connect(&identity, addresses).await;
+    let state = client.expect("connected").replicated::<Counter>("c");
+    let state = state.expect("a name");
+    assert_eq!(state.apply(1).await, Ok(1));
+
+    let successor = all[0].transfer_leadership(Some(NodeId(3))).await;
+    assert_eq!(successor, Ok(NodeId(3)));
+    assert_eq!(states[2].apply(1).await, Ok(2));
+    proxy.stall_after(0);
+    let short = state.clone().within(Duration::from_millis(1900));
+    let (read, written) = tokio::join!(short.ask::<(), u64>(()), state.apply(0));
+    assert_eq!((read, written), (Ok(2), Ok(2)));
 }
 
 #[tokio::test]
