@@ -188,8 +188,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::NotConfirmed` when no leader is known, the leader changed,
-    /// the connection to it broke, the read timed out, or too many reads are waiting. It is safe to
-    /// retry.
+    /// the connection to it broke, the read timed out, or too many reads are waiting. So does a
+    /// follower that has just started, until it has applied the cluster's feature level. It is safe
+    /// to retry.
     pub async fn read_latest(&self, key: &str) -> Result<Option<Register>, Error> {
         let key = key.to_owned();
         let Answer::Register(register) = self.ask(Command::ReadLatest { key }).await? else {

@@ -178,7 +178,7 @@ impl<S: Runtime> RoleHandle<S> {
     }
 
     /// Returns the role's epoch and holder, as far as this node has applied the log. `None` if the
-    /// role was never granted or the node has not started.
+    /// role was never granted or the node has not started. A halted node returns what it last knew.
     #[must_use]
     pub fn state(&self) -> Option<RoleState> {
         let view = self.manager.running().ok()?.context.published.view()?;
