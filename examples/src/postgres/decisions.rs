@@ -72,7 +72,7 @@ pub(crate) enum Decision {
     /// By the primary.
     Checkpoint(Checkpoint),
     Order(NodeId, Order),
-    /// By the node that had the order.
+    /// By the node that had the order, or by the one that gave it if that node is dead.
     Done(NodeId),
     Pause(Option<(LogIndex, SystemTime)>),
     /// By an operator: this node counts as the last primary instead of any that was promoted

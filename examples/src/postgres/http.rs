@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
 use crate::Failure;
-use crate::decisions::{Decision, Decisions, Order};
+use crate::decisions::{Decisions, Order};
 use crate::node::{Node, State, Status};
 use crate::server::POLL_INTERVAL;
 
@@ -73,7 +73,8 @@ pub(crate) async fn ask(home: &Path, method: &str, target: &str) -> Result<Value
     stream.write_all(request.as_bytes()).await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("no answer")?;
+    let stopped = "this node stopped before it answered. An order may still run: see `list`";
+    let (head, body) = answer.split_once("\r\n\r\n").ok_or(stopped)?;
     let body: Value = serde_json::from_str(body)?;
     match head.starts_with("HTTP/1.1 200") {
         true => Ok(body),
@@ -263,11 +264,7 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
             .into());
         }
     }
-    node.decisions.apply(Decision::Order(to, order)).await?;
-    let mut changes = node.decisions.changes();
-    while node.decided().orders.contains_key(&to) {
-        changes.next().await.ok_or("the node has stopped")?;
-    }
+    node.give_order(to, order).await?;
     if path == "/switchover" {
         // The log names a new primary before it is promoted.
         let has_moved = async || {

@@ -194,11 +194,13 @@ impl Node {
             }
             sleep(TICK).await;
         }
+        let mut ended = None;
         loop {
             let held = tokio::select! {
                 held = self.role.stand_by() => held?,
-                never = self.follow() => match never {},
+                never = self.follow(ended) => match never {},
             };
+            ended = Some(held.epoch());
             self.lead(held).await;
             sleep(POLL_INTERVAL).await;
         }
@@ -432,11 +434,12 @@ impl Node {
         Ok(primary.filter(|it| it.is_primary))
     }
 
-    /// Keeps PostgreSQL a standby of the primary.
-    async fn follow(&self) -> Infallible {
+    /// Keeps PostgreSQL a standby of the primary. `ended` is the epoch that this node held last.
+    async fn follow(&self, mut ended: Option<Epoch>) -> Infallible {
         let mut changes = self.decisions.changes();
         let mut followed = (Instant::now(), None);
         loop {
+            self.release_if_revoked(&mut ended).await;
             if let Err(error) = self.follow_once(&mut followed).await {
                 log!("{error}");
                 sleep(TICK).await;
@@ -630,6 +633,28 @@ impl Node {
             sleep(COPY_PAUSE).await;
         }
         copied
+    }
+
+    /// Gives a node an order, and waits until it confirms that or is declared dead. There is no
+    /// timeout, because a copy may take hours.
+    pub(crate) async fn give_order(&self, to: NodeId, order: Order) -> Result<(), Failure> {
+        self.decisions.apply(Decision::Order(to, order)).await?;
+        let mut changes = self.decisions.changes();
+        while self.decided().orders.contains_key(&to) {
+            let members = self.manager.get_cluster_members().await?;
+            if to != self.me && !members.iter().any(|it| it.node == to && it.state.is_live()) {
+                // Otherwise the node would run the order whenever it returns.
+                let outcome = match self.decisions.apply(Decision::Done(to)).await {
+                    Ok(()) => "is withdrawn, but may have begun: see `list`".into(),
+                    Err(error) => format!("may still run when it returns: {error}"),
+                };
+                return Err(format!("{to} went down. The order {outcome}").into());
+            }
+            if let Ok(None) = timeout(TICK, changes.next()).await {
+                return Err("the node has stopped".into());
+            }
+        }
+        Ok(())
     }
 
     /// Does what an operator wants of this standby.

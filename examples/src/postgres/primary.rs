@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use quorate_tokio::core::voters::Voters;
 use quorate_tokio::id::Epoch;
-use quorate_tokio::{HeldRole, NodeId, TokioRuntime};
+use quorate_tokio::{Error, HeldRole, NodeId, TokioRuntime};
 use rustix::process::{Signal, kill_process, test_kill_process};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
@@ -98,17 +98,9 @@ impl Node {
             self.report_stop().await;
         }
         let state = self.role.state().unwrap_or_default();
-        if state.holder.is_none() && self.decided().pause.is_none() {
-            // The role is revoked. Without a confirmation the next holder waits for the lease.
-            // What still runs here is a standby, or was started by an operator during a pause.
-            if self.server.runs() || self.server.stop_unmanaged().await.is_ok() {
-                let _moved_already = timeout(self.config.lease, held.release()).await;
-            }
-            return;
-        }
         if held.deadline().is_none() && !self.manager.is_draining() {
-            // The lease is over, so nobody waits for this node. A release would be final, and after
-            // an outage of the whole cluster this node is the best one to go on.
+            // A release would be final, and after an outage of the whole cluster this node is the
+            // best one to go on. So it releases the role only once that is revoked.
             return;
         }
         if state.holder == Some(self.manager.me()) && state.epoch == held.epoch() {
@@ -123,6 +115,30 @@ impl Node {
                 self.role.confirm_stopped(state.epoch).await
             };
             let _moved_already = timeout(self.config.lease, given_back).await;
+        }
+    }
+
+    /// Releases the role if the cluster has revoked it, so that the next holder need not wait for
+    /// the lease. `ended` is the epoch that this node held last, until no release is left to do. A
+    /// node that was cut off learns of the revocation only when it is back.
+    pub(crate) async fn release_if_revoked(&self, ended: &mut Option<Epoch>) {
+        let (Some(epoch), Some(state)) = (*ended, self.role.state()) else {
+            return;
+        };
+        if state.holder.is_some() {
+            *ended = ended.filter(|it| *it == state.epoch);
+            return;
+        }
+        // What still runs here is a standby, or was started by an operator during a pause.
+        if self.decided().pause.is_none()
+            && (self.server.runs() || self.server.stop_unmanaged().await.is_ok())
+        {
+            match timeout(self.config.lease, self.role.confirm_stopped(epoch)).await {
+                Ok(Ok(())) => log!("has released the revoked role"),
+                Ok(Err(Error::NotDecided(_))) => {}
+                Ok(Err(_)) | Err(_) => return,
+            }
+            *ended = None;
         }
     }
 
