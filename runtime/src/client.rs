@@ -10,7 +10,7 @@ use futures_lite::future::or;
 use quorate_core::balance::Viewpoint;
 use quorate_core::control::{self, Refused};
 use quorate_core::durable::{self, backup::Backup};
-use quorate_core::id::{ClusterId, NodeId};
+use quorate_core::id::{ClusterId, NodeId, Term};
 use quorate_core::membership::Member;
 use quorate_core::node::{Answer, Command, Config, Refusal, Status};
 use quorate_core::payload::Payload;
@@ -352,15 +352,13 @@ impl<S: Runtime> Client<S> {
     }
 
     /// Returns a client that tries the leader first, if one is known, and then this client's
-    /// addresses.
-    pub(crate) async fn near_leader(&self) -> Self {
-        let asked = async { Ok::<_, Error>((self.status().await?, self.members().await?)) };
-        let Ok((status, members)) = asked.await else {
-            return self.clone();
-        };
+    /// addresses. With it comes that leader's term.
+    pub(crate) async fn near_leader(&self) -> Result<(Self, Option<Term>), Error> {
+        let (status, members) = (self.status().await?, self.members().await?);
+        let term = status.leader.map(|_| status.term);
         let leader = status.leader.filter(|leader| *leader != status.me.node);
         let Some(leader) = members.iter().find(|it| Some(it.node) == leader) else {
-            return self.clone();
+            return Ok((self.clone(), term));
         };
         // Former leaders may have moved, and each dead address costs a timeout.
         let is_current = |address: &SocketAddr| {
@@ -371,7 +369,7 @@ impl<S: Runtime> Client<S> {
         let others = self.inner.addresses.iter().copied();
         let others = others.filter(|address| *address != leader && is_current(address));
         let addresses = [leader].into_iter().chain(others);
-        self.with_addresses(addresses.collect())
+        Ok((self.with_addresses(addresses.collect()), term))
     }
 
     pub(crate) fn address_count(&self) -> usize {
@@ -387,27 +385,16 @@ impl<S: Runtime> Client<S> {
         Some(self.inner.context.directory.any_connected()?.node())
     }
 
-    /// Returns a client that tries the same addresses, starting with the next one.
+    /// Returns a client that tries the same addresses, starting after the one in use. Without a
+    /// connection, that is the first.
     pub(crate) fn of_next_node(&self) -> Self {
-        self.with_addresses(self.rotated_addresses())
-    }
-
-    /// Returns a client for all addresses but the one in use.
-    pub(crate) fn of_other_nodes(&self) -> Self {
-        let mut addresses = self.rotated_addresses();
-        addresses.pop();
-        self.with_addresses(addresses)
-    }
-
-    /// The addresses, ending with the one in use. Without a connection, that is the first.
-    fn rotated_addresses(&self) -> Vec<SocketAddr> {
         let mut addresses = self.inner.addresses.clone();
         let peer = self.inner.context.directory.any_connected();
         let connected = peer.and_then(|peer| peer.address());
         let place = addresses.iter().position(|it| Some(*it) == connected);
         let step = addresses.len().min(place.unwrap_or(0) + 1);
         addresses.rotate_left(step);
-        addresses
+        self.with_addresses(addresses)
     }
 
     /// Returns a client with the same identity, settings and clock for other addresses.
@@ -593,7 +580,7 @@ fn check_complete(snapshot: &Snapshot) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::id::{LogIndex, Term};
+    use quorate_core::id::LogIndex;
 
     use super::*;
 

@@ -6,12 +6,12 @@
 //!   each. So there is a number for each request that may be on its way.
 //! * I3. Each caller has its own timeout. A request is repeated for 10 s, and longer only while one
 //!   of its callers with a longer timeout still waits.
-//! * I4. A slow attempt ends early when another node knows a new leader. Each term ends the
-//!   attempts only once, so a request that is just slow is not repeated again and again.
+//! * I4. A slow attempt ends early only when another node names the leader of a later term. So a
+//!   request that is just slow is not repeated again and again.
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -40,6 +40,8 @@ const REQUESTS_IN_FLIGHT: usize = 2;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this time without an answer, the client begins to ask another node who leads.
 const LEADER_CHECK_DELAY: Duration = Duration::from_millis(100);
+/// It asks one node for this long, and each next one for twice as long: that one may hang, too.
+const LEADER_CHECK_TURN: Duration = Duration::from_millis(500);
 /// A request is repeated for at least this long, which is also the limit of one attempt. So a short
 /// timeout of one caller never makes the client leave a healthy node, or stay with a silent one.
 const RETRY_MIN: Duration = Duration::from_secs(10);
@@ -91,8 +93,8 @@ impl<S: Runtime> Client<S> {
     pub fn replicated<M: StateMachine>(&self, name: &str) -> Result<RemoteState<S, M>, Error> {
         let machine = MachineName::new(name)?;
         let access = Arc::new(Access {
-            used: Mutex::new(Used::new(self.clone(), false)),
-            term: AtomicU64::new(0),
+            used: Mutex::new(Choice::new(self.clone(), false, None)),
+            may_read: AtomicBool::new(true),
             useless: AtomicUsize::new(0),
             is_silent: AtomicBool::new(false),
         });
@@ -153,83 +155,111 @@ impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
 
 /// The connection in use: to the leader, where it is known, since others pass everything on to it.
 struct Access<S: Runtime> {
-    used: Mutex<Used<S>>,
-    /// The latest term whose leader another node has named during a slow attempt.
-    term: AtomicU64,
+    used: Mutex<Arc<Choice<S>>>,
+    /// False if the last search for the leader was forbidden.
+    may_read: AtomicBool,
     /// How many nodes could not help since the leader was looked for.
     useless: AtomicUsize,
     /// An attempt has timed out since the last answer.
     is_silent: AtomicBool,
 }
 
-struct Used<S: Runtime> {
+/// The node to which attempts go, and what the client knew when it chose that node.
+struct Choice<S: Runtime> {
     client: Client<S>,
     /// Whether the leader was looked for.
     is_settled: bool,
+    /// The latest term whose leader was known.
+    term: Option<Term>,
     /// A connection to another node, from the first slow attempt on.
-    other: Option<Client<S>>,
+    other: Mutex<Option<Client<S>>>,
 }
 
-impl<S: Runtime> Used<S> {
-    fn new(client: Client<S>, is_settled: bool) -> Self {
-        Used {
+impl<S: Runtime> Choice<S> {
+    fn new(client: Client<S>, is_settled: bool, term: Option<Term>) -> Arc<Self> {
+        Arc::new(Choice {
             client,
             is_settled,
-            other: None,
+            term,
+            other: Mutex::new(None),
+        })
+    }
+
+    /// Asks the other nodes in turn, until one names a later leader that is not the chosen node.
+    /// Returns that one's client and the term.
+    async fn new_leader(&self) -> (Client<S>, Term) {
+        let runtime = self.client.runtime();
+        let kept = || self.other.lock().unwrap_or_else(PoisonError::into_inner);
+        let (start, mut turn) = (runtime.now(), LEADER_CHECK_TURN);
+        runtime.sleep(LEADER_CHECK_DELAY).await;
+        loop {
+            let next = || self.client.of_next_node();
+            let other = kept().get_or_insert_with(next).clone();
+            let asked = async {
+                loop {
+                    if let Ok(status) = other.status().await
+                        && status.leader.is_some()
+                        && status.leader != self.client.node()
+                        && Some(status.term) > self.term
+                    {
+                        return status.term;
+                    }
+                    // The pauses grow, so that many clients do not load a cluster without a leader.
+                    runtime.sleep(runtime.now().since(start) / 4).await;
+                }
+            };
+            if let Some(term) = runtime.within(turn, asked).await {
+                return (other, term);
+            }
+            // Another attempt may have gone on already.
+            if let Some(kept) = kept().as_mut().filter(|it| it.is_same(&other)) {
+                *kept = other.of_next_node();
+            }
+            turn = turn.saturating_mul(2);
         }
     }
 }
 
 impl<S: Runtime> Access<S> {
-    fn lock(&self) -> MutexGuard<'_, Used<S>> {
+    fn lock(&self) -> MutexGuard<'_, Arc<Choice<S>>> {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn client(&self) -> Client<S> {
-        let client = match &*self.lock() {
-            used if used.is_settled => return used.client.clone(),
-            used => used.client.clone(),
-        };
+    async fn choice(&self) -> Arc<Choice<S>> {
+        loop {
+            let choice = self.lock().clone();
+            if choice.is_settled {
+                return choice;
+            }
+            or(self.settle(&choice), self.follow_new_leader(&choice)).await;
+        }
+    }
+
+    /// Looks for the leader, and uses it from now on, unless another request has settled on a node.
+    async fn settle(&self, choice: &Choice<S>) {
+        let Choice { client, term, .. } = choice;
         let found = client.near_leader();
         let found = client.runtime().within(ATTEMPT_TIMEOUT, found).await;
-        self.settle(found.unwrap_or(client))
-    }
-
-    /// Uses a client from now on, unless another request has settled on one.
-    fn settle(&self, client: Client<S>) -> Client<S> {
+        let is_forbidden = matches!(found, Some(Err(Error::Forbidden { .. })));
+        self.may_read.store(!is_forbidden, Ordering::Relaxed);
+        let (client, led) = found.and_then(Result::ok).unwrap_or((client.clone(), None));
         let mut used = self.lock();
         if !used.is_settled {
-            *used = Used::new(client, true);
+            *used = Choice::new(client, true, led.max(*term));
         }
-        used.client.clone()
     }
 
-    /// Returns when another node knows a new leader that is not the node of `client` (I4). A leader
-    /// that hangs or has lost power closes no connection, and is replaced long before an attempt
-    /// times out.
-    async fn leader_changed(&self, client: &Client<S>) {
-        let runtime = client.runtime();
-        let (start, known) = (runtime.now(), Term(self.term.load(Ordering::Relaxed)));
-        runtime.sleep(LEADER_CHECK_DELAY).await;
-        let other = match &mut *self.lock() {
-            used if used.client.is_same(client) => {
-                let other = used.other.get_or_insert_with(|| client.of_other_nodes());
-                other.clone()
-            }
-            _left_by_another_request => client.of_other_nodes(),
-        };
-        loop {
-            if let Ok(status) = other.status().await
-                && status.leader.is_some()
-                && status.term > known
-            {
-                self.term.fetch_max(status.term.0, Ordering::Relaxed);
-                if status.leader != client.node() {
-                    return;
-                }
-            }
-            // The pauses grow, so that many clients do not load a cluster that has no leader.
-            runtime.sleep(runtime.now().since(start) / 4).await;
+    /// Leaves the chosen node when another one names a new leader (I4). A leader that hangs or has
+    /// lost power closes no connection, and is replaced long before an attempt times out.
+    async fn follow_new_leader(&self, choice: &Choice<S>) {
+        if !self.may_read.load(Ordering::Relaxed) {
+            return std::future::pending().await;
+        }
+        let (other, term) = choice.new_leader().await;
+        let mut used = self.lock();
+        if used.client.is_same(&choice.client) {
+            self.useless.store(0, Ordering::Relaxed);
+            *used = Choice::new(other, false, Some(term));
         }
     }
 
@@ -247,7 +277,7 @@ impl<S: Runtime> Access<S> {
             if !is_settled {
                 self.useless.store(0, Ordering::Relaxed);
             }
-            *used = Used::new(client.of_next_node(), is_settled);
+            *used = Choice::new(client.of_next_node(), is_settled, used.term);
         }
     }
 }
@@ -395,12 +425,13 @@ impl<S: Runtime> Requests<S> {
         let (mut is_sent, mut forgotten, mut unanswered) = (false, 0, 0);
         let (mut attempt_timeout, mut pause) = (ATTEMPT_TIMEOUT, PAUSE);
         loop {
-            let client = self.access.client().await;
+            let choice = self.access.choice().await;
+            let client = &choice.client;
             let runtime = client.runtime();
             let limit = end().since(runtime.now()).min(attempt_timeout);
             let attempt_end = runtime.now() + limit;
             let abandoned = async {
-                self.access.leader_changed(&client).await;
+                self.access.follow_new_leader(&choice).await;
                 Err(Refusal::Unknown.into())
             };
             let reply = or(client.ask_state(&body, limit), abandoned).await;
@@ -477,7 +508,7 @@ impl<S: Runtime> Requests<S> {
                     || has_hung
                     || matches!(error, Error::StateHalted { .. });
                 let is_late = matches!(error, Error::Timeout { .. });
-                self.access.leave(&client, is_useless, is_late);
+                self.access.leave(client, is_useless, is_late);
             }
         }
     }

@@ -140,12 +140,16 @@ async fn ready<S: Runtime>(
     machine: &MachineName,
 ) -> Option<Arc<Slot>> {
     let slot = context.machines.find(machine)?;
-    if slot.is_missing.load(Ordering::Relaxed) {
-        return None;
-    }
-    let confirmed = slot.confirm_read(context, None);
-    let confirmed = context.runtime.within(APPLY_TIMEOUT, confirmed).await?;
-    confirmed.ok().map(|()| slot)
+    // A node that has just started may find out only now that it has to fetch the state.
+    let missing = async {
+        while !slot.is_missing.load(Ordering::Relaxed) {
+            context.runtime.sleep(LOOK_AGAIN).await;
+        }
+        None
+    };
+    let confirmed = missing.or(async { slot.confirm_read(context, None).await.ok() });
+    context.runtime.within(APPLY_TIMEOUT, confirmed).await??;
+    Some(slot)
 }
 
 /// Syncs a state as of the entry that this node has applied. With only the index of its last
