@@ -462,7 +462,7 @@ impl Node {
         }
         if decided.pause.is_none() {
             self.run_order(&decided, primary.as_ref()).await?;
-            self.bring_up(primary.as_ref(), followed).await?;
+            self.bring_up(&decided, primary.as_ref(), followed).await?;
         }
         if !self.server.runs() {
             *followed = Instant::now();
@@ -571,6 +571,7 @@ impl Node {
     /// Starts a standby that does not run, after making its data fit.
     async fn bring_up(
         &self,
+        decided: &Decisions,
         primary: Option<&Status>,
         followed: &mut Instant,
     ) -> Result<(), Failure> {
@@ -593,15 +594,8 @@ impl Node {
             }
             self.change(|it| it.state = State::Creating);
             self.server.stop().await;
-            let rewound = match self.server.may_rewind() {
-                true => self.server.rewind(primary.server).await,
-                false if self.server.has_data() => Err("rewinding would not help".into()),
-                false => Err("this node has no data".into()),
-            };
-            if let Err(error) = rewound {
-                log!("copies {}: {error}", primary.node);
-                self.copy_from(primary).await?;
-            }
+            self.while_primary_stays(decided, self.rewind_or_copy(primary))
+                .await?;
             self.follow_primary().await?;
         }
         self.change(|it| it.state = State::Starting);
@@ -620,6 +614,43 @@ impl Node {
             }
         }
         *followed = Instant::now();
+        Ok(())
+    }
+
+    /// Gives up a copy or rewind when the primary is no longer that of `decided`, because both wait
+    /// for ever for a silent one. The question of a later holder of the role counts, too: its
+    /// promotion may wait for this node's answer.
+    async fn while_primary_stays(
+        &self,
+        decided: &Decisions,
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let is_fenced = |(_, epoch): (NodeId, Epoch)| epoch.0 < self.fence.load(Ordering::SeqCst);
+        let changed = async {
+            while self.decided().primary == decided.primary
+                && !decided.primary.is_some_and(is_fenced)
+            {
+                sleep(TICK).await;
+            }
+        };
+        tokio::select! {
+            // A rewind that begins too late would cost a whole copy.
+            biased;
+            () = changed => Err("gives up the copy or rewind: the primary changes".into()),
+            end = work => end,
+        }
+    }
+
+    async fn rewind_or_copy(&self, primary: &Status) -> Result<(), Failure> {
+        let rewound = match self.server.may_rewind() {
+            true => self.server.rewind(primary.server).await,
+            false if self.server.has_data() => Err("rewinding would not help".into()),
+            false => Err("this node has no data".into()),
+        };
+        if let Err(error) = rewound {
+            log!("copies {}: {error}", primary.node);
+            self.copy_from(primary).await?;
+        }
         Ok(())
     }
 
@@ -671,7 +702,8 @@ impl Node {
                 self.change(|it| it.state = State::Creating);
                 self.server.stop().await;
                 self.server.stop_unmanaged().await?;
-                self.copy_from(primary).await?;
+                self.while_primary_stays(decided, self.copy_from(primary))
+                    .await?;
                 self.follow_primary().await?;
             }
         }

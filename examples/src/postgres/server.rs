@@ -15,7 +15,7 @@ use std::time::Duration;
 use quorate_tokio::NodeId;
 use rustix::fs::{Access, access};
 use rustix::process::{Pid, test_kill_process};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use crate::Failure;
 use crate::config::Config;
 use crate::decisions::Checkpoint;
+use crate::watchdog::kill_tree;
 
 /// The user of PostgreSQL by which nodes replicate. Only certificates of nodes are let in.
 const USER: &str = "quorate";
@@ -511,7 +512,7 @@ impl Server {
         // Each promotion copies a segment, and another node fills one.
         program.arg("--wal-segsize=4");
         program.args(["--auth-local=peer", "--auth-host=scram-sha-256"]);
-        succeeded(program.kill_on_drop(true)).await?;
+        succeeded(&mut program).await?;
         self.replace(&new)
     }
 
@@ -538,15 +539,17 @@ impl Server {
         remove(&self.partial())
     }
 
-    /// Makes the data that of a standby of another server, though it was a primary.
+    /// Makes the data that of a standby of another server, though it was a primary. After a failure
+    /// or an interruption the data stays partial, until a copy replaces it.
     pub(crate) async fn rewind(&self, source: SocketAddr) -> Result<(), Failure> {
         fs::write(self.partial(), "")?;
+        fs::File::open(self.partial().with_file_name("."))?.sync_all()?;
         let was_primary = !self.is_standby();
         let mut program = Command::new(self.config.programs.join("pg_rewind"));
         let source = self.address_of(Some(source), "copy");
         program.arg("--target-pgdata").arg(&self.config.data);
         program.args(["--source-server", &source]);
-        let stderr = succeeded(program.env("LC_ALL", "C").kill_on_drop(true)).await?;
+        let stderr = succeeded(program.env("LC_ALL", "C")).await?;
         if was_primary && stderr.contains("on the same timeline") {
             // The other was promoted before it learned of this one's promotion.
             return Err("both have begun a timeline of this number".into());
@@ -585,7 +588,7 @@ impl Server {
         let mut program = Command::new(self.config.programs.join("psql"));
         program.args(["-XAtq", "-c", "SELECT 1"]);
         program.arg("-d").arg(self.address_of(Some(source), "copy"));
-        let asked = succeeded(program.kill_on_drop(true));
+        let asked = succeeded(&mut program);
         let answer = timeout(QUERY_TIMEOUT, asked).await;
         let answer = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let mut last = self.connection_error.lock().await;
@@ -596,7 +599,7 @@ impl Server {
         last.is_none()
     }
 
-    /// Copies another server.
+    /// Copies another server. The data stays as it is until the copy is complete.
     pub(crate) async fn copy_from(&self, source: SocketAddr) -> Result<(), Failure> {
         let new = self.beside_data("new");
         remove(&new)?;
@@ -606,7 +609,7 @@ impl Server {
         let source = self.address_of(Some(source), "copy");
         program.arg("-D").arg(&new);
         program.args(["-X", "stream", "-c", "fast", "-d", &source]);
-        for warning in succeeded(program.kill_on_drop(true)).await?.lines() {
+        for warning in succeeded(&mut program).await?.lines() {
             log!("pg_basebackup: {warning}");
         }
         // Without it the copy would count as an old primary, and be replaced by another copy.
@@ -917,11 +920,30 @@ fn remove(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Runs a program to its end, and returns its messages.
+/// Kills a program with its children when dropped. The WAL streamer of `pg_basebackup` and the
+/// crash recovery of `pg_rewind` would outlive their parent, and go on writing.
+struct KillOnDrop(Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        if let Some(process) = self
+            .0
+            .id()
+            .and_then(|id| Pid::from_raw(id.try_into().ok()?))
+        {
+            kill_tree(process);
+        }
+    }
+}
+
+/// Runs a program to its end, and returns its messages. Dropping the future kills the program.
 async fn succeeded(program: &mut Command) -> Result<String, Failure> {
-    let output = program.stdin(Stdio::null()).output().await?;
-    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if output.status.success() {
+    program.stdin(Stdio::null()).stdout(Stdio::null());
+    let mut child = KillOnDrop(program.stderr(Stdio::piped()).spawn()?);
+    let (mut pipe, mut stderr) = (child.0.stderr.take().ok_or("no output")?, Vec::new());
+    pipe.read_to_end(&mut stderr).await?;
+    let stderr = String::from_utf8_lossy(&stderr).trim().to_owned();
+    if child.0.wait().await?.success() {
         return Ok(stderr);
     }
     let name = program.as_std().get_program().display().to_string();

@@ -89,7 +89,7 @@ pub(crate) fn run(mut until: u64, program: &[String]) -> io::Result<()> {
         }
         if is_over {
             let kill = |it| signal(it, Signal::KILL);
-            children()?.into_iter().for_each(kill);
+            children(getpid())?.into_iter().for_each(kill);
         }
     }
     // Only now, because a log that blocks must not keep PostgreSQL alive.
@@ -119,9 +119,15 @@ fn await_children(postmaster: Pid, events: &Sender<Event>) {
     let _over = events.send(Event::AllEnded);
 }
 
-/// The processes whose parent is this one.
-fn children() -> io::Result<Vec<Pid>> {
-    let me = getpid().as_raw_nonzero().to_string();
+/// Kills a process and its descendants. It stops each first, so that none starts another one.
+pub(crate) fn kill_tree(process: Pid) {
+    signal(process, Signal::STOP);
+    children(process).into_iter().flatten().for_each(kill_tree);
+    signal(process, Signal::KILL);
+}
+
+fn children(parent: Pid) -> io::Result<Vec<Pid>> {
+    let parent = parent.as_raw_nonzero().to_string();
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
         let name = entry?.file_name();
@@ -131,7 +137,7 @@ fn children() -> io::Result<Vec<Pid>> {
         // `PID (NAME) STATE PARENT …`; a process that has just ended has no such file.
         let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
         let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
-        if fields.split(' ').nth(1) == Some(&me) {
+        if fields.split(' ').nth(1) == Some(&parent) {
             found.extend(Pid::from_raw(process));
         }
     }
