@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_channel::Receiver;
@@ -49,8 +50,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// do.
 ///
 /// It is connected to one node at a time, the first of its addresses that answers. When the
-/// connection breaks, calls under way fail, and the next call connects again. Clones share the
-/// connection; it ends with the last of them.
+/// connection breaks, calls under way fail, and the next call connects again, beginning with the
+/// next address. Clones share the connection; it ends with the last of them.
 ///
 /// If the identity comes from [`Identity::load`] and was not restricted in code, each new
 /// connection uses the files as they are then, so a renewed certificate needs no restart.
@@ -64,6 +65,8 @@ struct Inner<S: Runtime> {
     configured: Arc<[SocketAddr]>,
     /// Those and the addresses of leaders, in the order in which to try them.
     addresses: Vec<SocketAddr>,
+    /// The place in `addresses` of the last connection, counted from 1; 0 before the first.
+    last: Arc<AtomicUsize>,
     /// The connection attempt that all calls share. A node starts a new session for each
     /// connection, so a client must not open two.
     connecting: SingleFlight<(), Result<Arc<Peer>, Error>>,
@@ -158,6 +161,7 @@ impl<S: Runtime> Client<S> {
             transport,
             proposal_timeout: ANSWER_TIMEOUT,
             leave_timeout: Duration::ZERO,
+            election_timeout: Duration::ZERO,
             mailbox,
             inbox,
             event_bus: EventBus::new(),
@@ -175,6 +179,7 @@ impl<S: Runtime> Client<S> {
             context,
             configured,
             addresses,
+            last: Arc::default(),
             connecting: SingleFlight::new(),
         };
         Client {
@@ -385,14 +390,17 @@ impl<S: Runtime> Client<S> {
         Some(self.inner.context.directory.any_connected()?.node())
     }
 
-    /// Returns a client that tries the same addresses, starting after the one in use. Without a
-    /// connection, that is the first.
+    /// The address of the last connection, or the first address if there was none.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        let last = self.inner.last.load(Ordering::Relaxed);
+        self.inner.addresses.get(last.saturating_sub(1)).copied()
+    }
+
+    /// Returns a client that tries the same addresses, starting after [`address`](Self::address).
     pub(crate) fn of_next_node(&self) -> Self {
         let mut addresses = self.inner.addresses.clone();
-        let peer = self.inner.context.directory.any_connected();
-        let connected = peer.and_then(|peer| peer.address());
-        let place = addresses.iter().position(|it| Some(*it) == connected);
-        let step = addresses.len().min(place.unwrap_or(0) + 1);
+        let last = self.inner.last.load(Ordering::Relaxed);
+        let step = addresses.len().min(last.max(1));
         addresses.rotate_left(step);
         self.with_addresses(addresses)
     }
@@ -458,10 +466,11 @@ impl<S: Runtime> Client<S> {
         }
         let attempt = self.inner.connecting.join((), |completer| {
             let (shared, addresses) = (context.clone(), self.inner.addresses.clone());
+            let last = self.inner.last.clone();
             // A task of its own: a caller that gives up leaves no half-made connection to the next.
-            context
-                .tasks
-                .spawn(async move { completer.complete(connect(&shared, &addresses).await) });
+            context.tasks.spawn(async move {
+                completer.complete(connect(&shared, &addresses, &last).await);
+            });
         });
         attempt.result().await.unwrap_or(Err(Error::Stopped))
     }
@@ -470,6 +479,7 @@ impl<S: Runtime> Client<S> {
 async fn connect<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     addresses: &[SocketAddr],
+    last: &AtomicUsize,
 ) -> Result<Arc<Peer>, Error> {
     if let Some(peer) = context.directory.any_connected() {
         return Ok(peer);
@@ -478,7 +488,9 @@ async fn connect<S: Runtime>(
         tracing::warn!(%error, "cannot reload the client's identity: the last one stays");
     }
     let mut tried = Vec::new();
-    for &address in addresses {
+    // The node of the last connection comes last: if it hangs, the attempt takes seconds.
+    let all = addresses.iter().zip(1..).cycle();
+    for (&address, place) in all.skip(last.load(Ordering::Relaxed)).take(addresses.len()) {
         let mut events = context.event_bus.subscribe();
         let (token, dial_ended) = async_channel::bounded::<()>(1);
         let dial = connecting::dial(context.clone(), address, None, false);
@@ -492,6 +504,7 @@ async fn connect<S: Runtime>(
             None
         };
         if let Some(peer) = or(reached, failed).await {
+            last.store(place, Ordering::Relaxed);
             return Ok(peer);
         }
         let refusal = events.so_far().find_map(|event| {

@@ -51,6 +51,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) proposal_timeout: Duration,
     /// `membership.leave_timeout`.
     pub(crate) leave_timeout: Duration,
+    /// `raft.election_timeout_max`.
+    pub(crate) election_timeout: Duration,
     pub(crate) mailbox: Sender<DriverEvent>,
     pub(crate) inbox: Inbox,
     pub(crate) event_bus: EventBus,
@@ -104,6 +106,8 @@ pub(crate) struct NodeContextParts<S: Runtime> {
     pub(crate) proposal_timeout: Duration,
     /// `membership.leave_timeout`.
     pub(crate) leave_timeout: Duration,
+    /// `raft.election_timeout_max`.
+    pub(crate) election_timeout: Duration,
     pub(crate) mailbox: Sender<DriverEvent>,
     pub(crate) inbox: Inbox,
     pub(crate) event_bus: EventBus,
@@ -132,6 +136,7 @@ impl<S: Runtime> NodeContext<S> {
             transport: parts.transport,
             proposal_timeout: parts.proposal_timeout,
             leave_timeout: parts.leave_timeout,
+            election_timeout: parts.election_timeout,
             mailbox: parts.mailbox,
             inbox: parts.inbox,
             event_bus: parts.event_bus,

@@ -25,6 +25,9 @@ use quorate_core::transaction;
 
 use crate::participant::AnyParticipant;
 
+/// A message that only asks for its acknowledgement. Other first bytes name a service.
+pub(crate) const PROBE: u8 = 3;
+
 /// Messages of other nodes that may wait here; more are dropped, and repeated by their senders.
 const RECEIVED_MAX: usize = 16 * 1024;
 /// The maximum bytes of waiting messages from one node.

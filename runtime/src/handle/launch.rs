@@ -189,6 +189,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             transport: config.transport.clone(),
             proposal_timeout: config.control.proposal_timeout,
             leave_timeout: config.membership.leave_timeout,
+            election_timeout: config.raft.election_timeout_max,
             mailbox: mailbox.clone(),
             inbox: self.inner.inbox.clone(),
             event_bus: self.inner.event_bus.clone(),

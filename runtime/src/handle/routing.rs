@@ -1,11 +1,14 @@
 //! Load balancing: which node serves a request, and what this node offers to the others.
 
+use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
 
+use futures_lite::future::or;
 use quorate_core::balance::{Change, NoTarget, Request, Snapshot, Tried};
-use quorate_core::control::{self, Strategy};
+use quorate_core::control::{self, RoleState, Strategy};
 use quorate_core::fixed::Permille;
-use quorate_core::id::{NodeId, RoleName};
+use quorate_core::id::{Epoch, NodeId, RoleName};
 use quorate_core::node::{Answer, Command};
 use quorate_core::payload::Payload;
 use quorate_core::transport::Priority;
@@ -14,8 +17,10 @@ use super::ClusterNetworkManager;
 use crate::error::Error;
 use crate::event::ClusterEvent;
 use crate::link::requests::Answered;
+use crate::node_context::NodeContext;
 use crate::router::{RequestOutcome, RoutedTarget};
 use crate::runtime::Runtime;
+use crate::services::PROBE;
 use crate::sql::Analysis;
 use crate::yielding::yield_on_error;
 
@@ -116,6 +121,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// or had no room, this tries another node, up to three attempts in all while the retry budget
     /// lasts. It never resends a request that may have been executed.
     ///
+    /// A request to a role's holder ends with [`Error::Disconnected`] when the role has moved and
+    /// that node is then silent for `raft.election_timeout_max`.
+    ///
     /// If this future is dropped, the request may still be executed, but no longer counts as in
     /// flight.
     ///
@@ -126,7 +134,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         request: &Request,
         payload: impl AsRef<[u8]> + Send + Sync,
     ) -> Result<Payload, Error> {
-        let router = &self.running()?.context.router;
+        let context = &self.running()?.context;
+        let router = &context.router;
         let until = self.now() + request.timeout;
         let mut tried: Tried = None;
         router.allow_retries();
@@ -142,7 +151,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 return yield_on_error::<S, _, _>(Err(Error::Timeout { target, timeout })).await;
             }
             let asked = self.exchange(node, payload.as_ref(), request.priority, timeout);
-            let error = match asked.await {
+            let epoch = target.epoch;
+            let abandoned = async {
+                until_replaced(context, epoch).await;
+                until_silent(context, node).await;
+                Err(Error::Disconnected { target: node })
+            };
+            let error = match or(asked, abandoned).await {
                 Ok(Answered::Reply(reply, report)) => {
                     target.done(Some(report));
                     return Ok(reply);
@@ -292,5 +307,47 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`Error::NotStarted`].
     pub fn routes(&self) -> Result<Arc<Snapshot>, Error> {
         Ok(self.running()?.context.router.snapshot())
+    }
+}
+
+/// Returns when the role that was granted under `epoch` has a later one; never without such a role.
+async fn until_replaced<S: Runtime>(context: &NodeContext<S>, epoch: Option<Epoch>) {
+    let Some(epoch) = epoch else {
+        return pending().await;
+    };
+    let published = &context.published;
+    let is_held = |roles: &BTreeMap<_, RoleState>| roles.values().any(|it| it.epoch == epoch);
+    let roles = || {
+        published
+            .view()
+            .map(|it| it.roles.clone())
+            .unwrap_or_default()
+    };
+    let (mut changed, mut before) = (published.roles_changed.listen(), roles());
+    loop {
+        changed.await;
+        changed = published.roles_changed.listen();
+        let now = roles();
+        // Most notifications only renew a lease.
+        if !Arc::ptr_eq(&before, &now) && is_held(&before) && !is_held(&now) {
+            return;
+        }
+        before = now;
+    }
+}
+
+/// Returns when a node has sent nothing for an election timeout, although it was probed. A leader
+/// that hangs is replaced seconds before it is declared dead.
+async fn until_silent<S: Runtime>(context: &NodeContext<S>, node: NodeId) {
+    loop {
+        let probed = context.directory.connected(node).map(|peer| {
+            let received = peer.link_stats().bytes_received;
+            let _earlier_messages_serve_too = peer.send_service(Priority::Critical, &[PROBE]);
+            (peer, received)
+        });
+        context.runtime.sleep(context.election_timeout).await;
+        if probed.is_some_and(|(peer, received)| peer.link_stats().bytes_received == received) {
+            return;
+        }
     }
 }

@@ -220,8 +220,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Certainly not done: [`Error::Unreachable`] (no connection within `timeout`),
     /// [`Error::Backlog`] (no room to send it), [`Error::PeerBusy`], [`Error::TooLarge`] (longer
     /// than a quarter of `transport.credit_bytes`). Perhaps done:
-    /// [`Error::Timeout`], [`Error::Unanswered`], and [`Error::Disconnected`], which comes as soon
-    /// as `target` is declared dead.
+    /// [`Error::Timeout`], [`Error::Unanswered`], and [`Error::Disconnected`], which comes when
+    /// `target` is declared dead while the request waits.
     pub async fn request(
         &self,
         target: NodeId,

@@ -169,7 +169,7 @@ struct Choice<S: Runtime> {
     client: Client<S>,
     /// Whether the leader was looked for.
     is_settled: bool,
-    /// The latest term whose leader was known.
+    /// The leader of this term, or of an earlier one, is no reason to leave the node.
     term: Option<Term>,
     /// A connection to another node, from the first slow attempt on.
     other: Mutex<Option<Client<S>>>,
@@ -195,14 +195,17 @@ impl<S: Runtime> Choice<S> {
         loop {
             let next = || self.client.of_next_node();
             let other = kept().get_or_insert_with(next).clone();
+            let mut knows_leader = false;
             let asked = async {
                 loop {
+                    knows_leader = false;
                     if let Ok(status) = other.status().await
                         && status.leader.is_some()
-                        && status.leader != self.client.node()
-                        && Some(status.term) > self.term
                     {
-                        return status.term;
+                        if status.leader != self.client.node() && Some(status.term) > self.term {
+                            return status.term;
+                        }
+                        knows_leader = Some(status.me.node) != self.client.node();
                     }
                     // The pauses grow, so that many clients do not load a cluster without a leader.
                     runtime.sleep(runtime.now().since(start) / 4).await;
@@ -212,8 +215,11 @@ impl<S: Runtime> Choice<S> {
                 return (other, term);
             }
             // Another attempt may have gone on already.
-            if let Some(kept) = kept().as_mut().filter(|it| it.is_same(&other)) {
+            if !knows_leader && let Some(kept) = kept().as_mut().filter(|it| it.is_same(&other)) {
                 *kept = other.of_next_node();
+                if kept.address() == self.client.address() {
+                    *kept = kept.of_next_node();
+                }
             }
             turn = turn.saturating_mul(2);
         }
@@ -277,7 +283,9 @@ impl<S: Runtime> Access<S> {
             if !is_settled {
                 self.useless.store(0, Ordering::Relaxed);
             }
-            *used = Choice::new(client.of_next_node(), is_settled, used.term);
+            // The next node may hang, so a search also ends when another names the known leader.
+            let earlier = |term: Term| Term(term.0.saturating_sub(u64::from(!is_settled)));
+            *used = Choice::new(client.of_next_node(), is_settled, used.term.map(earlier));
         }
     }
 }

@@ -20,7 +20,7 @@ use quorate_core::time::{Deadline, Time};
 use quorate_core::transaction::{self, Transactions};
 use quorate_core::wire::codec;
 
-use super::ServiceEvent;
+use super::{PROBE, ServiceEvent};
 use crate::event::ClusterEvent;
 use crate::link::connecting;
 use crate::link::resettable_timer::ResettableTimer;
@@ -270,6 +270,7 @@ impl<S: Runtime> Task<S> {
                 .map(|message| self.step_sessions(sessions::Input::Received { from, message }))
                 .is_ok(),
             Some((&STATES, body)) => transfer::receive(&self.context, from, body),
+            Some((&PROBE, _)) => true,
             Some(_) | None => false,
         };
         if !is_decoded

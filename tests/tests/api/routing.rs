@@ -468,3 +468,66 @@ async fn reported_load_reaches_the_router_of_another_node() {
     assert_eq!(ask(router, &normal).await, Ok(2));
     assert_eq!(router.route(&low), Ok(NodeId(2)));
 }
+
+/// No node is declared dead here and no connection times out, so only the role's move can end the
+/// second request before its timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn request_to_a_replaced_holder_ends_only_if_that_node_is_silent() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let start = |node| {
+        let builder = cluster.node::<TokioRuntime>(node, 3).configure(|config| {
+            config.membership.probe_interval = Duration::from_secs(60);
+            config.transport.idle_timeout = Duration::from_secs(600);
+            config.raft.election_timeout_min = Duration::from_secs(1);
+            config.raft.election_timeout_max = Duration::from_secs(2);
+        });
+        async {
+            let manager = builder.role(primary(), Placement::Leader).build().await;
+            let manager = manager.expect("a node");
+            manager.start().await.expect("it starts");
+            manager
+        }
+    };
+    // All tasks of n1 run on one thread, which the test can block.
+    let mut own = tokio::runtime::Builder::new_multi_thread();
+    let own = own.worker_threads(1).enable_all().build();
+    let own = std::mem::ManuallyDrop::new(own.expect("a runtime"));
+    let one = own.spawn(start(1)).await.expect("it starts");
+    let all = [one, start(2).await, start(3).await];
+    for node in &all[1..] {
+        let seeds = Vec::from_iter(all[0].local_addr());
+        node.join_cluster(seeds).await.expect("n1 answers");
+    }
+    let move_to = async |to| {
+        let moved = async {
+            while held(&all[1]).await.0 != NodeId(to) {
+                let leader = usize::try_from(leader(&all[1]).await.0).expect("small");
+                let _may_be_early = all[leader - 1].transfer_leadership(Some(NodeId(to))).await;
+                runtime.sleep(Duration::from_millis(10)).await;
+            }
+        };
+        with_timeout(&runtime, "the role's move", moved).await;
+    };
+    let (mut request, messages) = (Request::to_role(primary()), all[0].messages());
+    request.timeout = Duration::from_secs(25);
+
+    move_to(1).await;
+    let slow_reply = async {
+        let reply = messages.next().await.and_then(|it| it.reply);
+        move_to(3).await;
+        runtime.sleep(Duration::from_secs(3)).await;
+        let _checked_below = reply.expect("a request").send(1u64.to_le_bytes());
+    };
+    assert_eq!(tokio::join!(ask(&all[1], &request), slow_reply).0, Ok(1));
+
+    move_to(1).await;
+    let (_until_the_end, hangs) = std::sync::mpsc::channel::<()>();
+    let hang = async {
+        let unanswered = messages.next().await;
+        own.spawn(async move { hangs.recv() });
+        unanswered
+    };
+    let (asked, _unanswered) = tokio::join!(ask(&all[1], &request), hang);
+    assert_eq!(asked, Err(Error::Disconnected { target: NodeId(1) }));
+}
