@@ -671,9 +671,13 @@ impl Node {
     pub(crate) async fn give_order(&self, to: NodeId, order: Order) -> Result<(), Failure> {
         self.decisions.apply(Decision::Order(to, order)).await?;
         let mut changes = self.decisions.changes();
-        while self.decided().orders.contains_key(&to) {
+        let is_down = async || {
             let members = self.manager.get_cluster_members().await?;
-            if to != self.me && !members.iter().any(|it| it.node == to && it.state.is_live()) {
+            let is_live = members.iter().any(|it| it.node == to && it.state.is_live());
+            Ok::<_, Failure>(to != self.me && !is_live)
+        };
+        while self.decided().orders.contains_key(&to) {
+            if is_down().await? {
                 // Otherwise the node would run the order whenever it returns.
                 let outcome = match self.decisions.apply(Decision::Done(to)).await {
                     Ok(()) => "is withdrawn, but may have begun: see `list`".into(),
@@ -685,7 +689,11 @@ impl Node {
                 return Err("the node has stopped".into());
             }
         }
-        Ok(())
+        // Another command that waited for this node may have withdrawn the order.
+        match is_down().await? {
+            true => Err(format!("{to} went down, perhaps before it ran the order").into()),
+            false => Ok(()),
+        }
     }
 
     /// Does what an operator wants of this standby.
