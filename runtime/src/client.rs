@@ -65,7 +65,7 @@ struct Inner<S: Runtime> {
     configured: Arc<[SocketAddr]>,
     /// Those and the addresses of leaders, in the order in which to try them.
     addresses: Vec<SocketAddr>,
-    /// The place in `addresses` of the last connection, counted from 1; 0 before the first.
+    /// The place in `addresses` of the last dial, counted from 1; 0 before the first.
     last: Arc<AtomicUsize>,
     /// The connection attempt that all calls share. A node starts a new session for each
     /// connection, so a client must not open two.
@@ -390,7 +390,7 @@ impl<S: Runtime> Client<S> {
         Some(self.inner.context.directory.any_connected()?.node())
     }
 
-    /// The address of the last connection, or the first address if there was none.
+    /// The address of the last dial, or the first address if there was none.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         let last = self.inner.last.load(Ordering::Relaxed);
         self.inner.addresses.get(last.saturating_sub(1)).copied()
@@ -491,6 +491,7 @@ async fn connect<S: Runtime>(
     // The node of the last connection comes last: if it hangs, the attempt takes seconds.
     let all = addresses.iter().zip(1..).cycle();
     for (&address, place) in all.skip(last.load(Ordering::Relaxed)).take(addresses.len()) {
+        last.store(place, Ordering::Relaxed);
         let mut events = context.event_bus.subscribe();
         let (token, dial_ended) = async_channel::bounded::<()>(1);
         let dial = connecting::dial(context.clone(), address, None, false);
@@ -504,7 +505,6 @@ async fn connect<S: Runtime>(
             None
         };
         if let Some(peer) = or(reached, failed).await {
-            last.store(place, Ordering::Relaxed);
             return Ok(peer);
         }
         let refusal = events.so_far().find_map(|event| {

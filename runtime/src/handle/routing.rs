@@ -1,12 +1,11 @@
 //! Load balancing: which node serves a request, and what this node offers to the others.
 
-use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 
 use futures_lite::future::or;
 use quorate_core::balance::{Change, NoTarget, Request, Snapshot, Tried};
-use quorate_core::control::{self, RoleState, Strategy};
+use quorate_core::control::{self, Strategy};
 use quorate_core::fixed::Permille;
 use quorate_core::id::{Epoch, NodeId, RoleName};
 use quorate_core::node::{Answer, Command};
@@ -26,6 +25,9 @@ use crate::yielding::yield_on_error;
 
 /// The maximum number of attempts for one request.
 const TRIES: u32 = 3;
+/// A role's former holder counts as silent after this many probes, one election timeout apart. With
+/// one, a stall of this process would look the same.
+const PROBES: u32 = 2;
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Chooses the node for an SQL query by the tables that it names. A write, or a query that
@@ -122,7 +124,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// lasts. It never resends a request that may have been executed.
     ///
     /// A request to a role's holder ends with [`Error::Disconnected`] when the role has moved and
-    /// that node is then silent for `raft.election_timeout_max`.
+    /// that node is then silent for twice `raft.election_timeout_max`.
     ///
     /// If this future is dropped, the request may still be executed, but no longer counts as in
     /// flight.
@@ -153,8 +155,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             let asked = self.exchange(node, payload.as_ref(), request.priority, timeout);
             let epoch = target.epoch;
             let abandoned = async {
-                until_replaced(context, epoch).await;
-                until_silent(context, node).await;
+                match epoch {
+                    Some(epoch) => until_replaced_and_silent(context, node, epoch).await,
+                    None => pending().await,
+                }
                 Err(Error::Disconnected { target: node })
             };
             let error = match or(asked, abandoned).await {
@@ -310,44 +314,25 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 }
 
-/// Returns when the role that was granted under `epoch` has a later one; never without such a role.
-async fn until_replaced<S: Runtime>(context: &NodeContext<S>, epoch: Option<Epoch>) {
-    let Some(epoch) = epoch else {
-        return pending().await;
-    };
-    let published = &context.published;
-    let is_held = |roles: &BTreeMap<_, RoleState>| roles.values().any(|it| it.epoch == epoch);
-    let roles = || {
-        published
-            .view()
-            .map(|it| it.roles.clone())
-            .unwrap_or_default()
-    };
-    let (mut changed, mut before) = (published.roles_changed.listen(), roles());
-    loop {
-        changed.await;
-        changed = published.roles_changed.listen();
-        let now = roles();
-        // Most notifications only renew a lease.
-        if !Arc::ptr_eq(&before, &now) && is_held(&before) && !is_held(&now) {
-            return;
-        }
-        before = now;
-    }
-}
-
-/// Returns when a node has sent nothing for an election timeout, although it was probed. A leader
-/// that hangs is replaced seconds before it is declared dead.
-async fn until_silent<S: Runtime>(context: &NodeContext<S>, node: NodeId) {
-    loop {
-        let probed = context.directory.connected(node).map(|peer| {
-            let received = peer.link_stats().bytes_received;
-            let _earlier_messages_serve_too = peer.send_service(Priority::Critical, &[PROBE]);
-            (peer, received)
-        });
+/// Returns when the role that `node` held under `epoch` has moved, and the node has then ignored
+/// [`PROBES`] probes in a row. A leader that hangs is replaced seconds before it is declared dead.
+async fn until_replaced_and_silent<S: Runtime>(
+    context: &NodeContext<S>,
+    node: NodeId,
+    epoch: Epoch,
+) {
+    let (mut received, mut ignored) = (None, 0);
+    while ignored < PROBES {
         context.runtime.sleep(context.election_timeout).await;
-        if probed.is_some_and(|(peer, received)| peer.link_stats().bytes_received == received) {
-            return;
+        let has_moved = context.published.view().is_some_and(|view| {
+            let epochs = || view.roles.values().map(|it| it.epoch);
+            epochs().all(|it| it != epoch) && epochs().any(|it| it > epoch)
+        });
+        if has_moved && let Some(peer) = context.directory.connected(node) {
+            let now = Some(peer.link_stats().bytes_received);
+            ignored = if now == received { ignored + 1 } else { 0 };
+            received = now;
+            let _queued_messages_serve_too = peer.send_service(Priority::Critical, &[PROBE]);
         }
     }
 }

@@ -479,6 +479,7 @@ async fn request_to_a_replaced_holder_ends_only_if_that_node_is_silent() {
         let builder = cluster.node::<TokioRuntime>(node, 3).configure(|config| {
             config.membership.probe_interval = Duration::from_secs(60);
             config.transport.idle_timeout = Duration::from_secs(600);
+            config.transport.retry_interval = Duration::from_secs(60);
             config.raft.election_timeout_min = Duration::from_secs(1);
             config.raft.election_timeout_max = Duration::from_secs(2);
         });
@@ -492,7 +493,7 @@ async fn request_to_a_replaced_holder_ends_only_if_that_node_is_silent() {
     // All tasks of n1 run on one thread, which the test can block.
     let mut own = tokio::runtime::Builder::new_multi_thread();
     let own = own.worker_threads(1).enable_all().build();
-    let own = std::mem::ManuallyDrop::new(own.expect("a runtime"));
+    let own = own.expect("a runtime");
     let one = own.spawn(start(1)).await.expect("it starts");
     let all = [one, start(2).await, start(3).await];
     for node in &all[1..] {
@@ -513,10 +514,11 @@ async fn request_to_a_replaced_holder_ends_only_if_that_node_is_silent() {
     request.timeout = Duration::from_secs(25);
 
     move_to(1).await;
+    let arrived = || with_timeout(&runtime, "the request", messages.next());
     let slow_reply = async {
-        let reply = messages.next().await.and_then(|it| it.reply);
+        let reply = arrived().await.and_then(|it| it.reply);
         move_to(3).await;
-        runtime.sleep(Duration::from_secs(3)).await;
+        runtime.sleep(Duration::from_secs(7)).await;
         let _checked_below = reply.expect("a request").send(1u64.to_le_bytes());
     };
     assert_eq!(tokio::join!(ask(&all[1], &request), slow_reply).0, Ok(1));
@@ -524,10 +526,13 @@ async fn request_to_a_replaced_holder_ends_only_if_that_node_is_silent() {
     move_to(1).await;
     let (_until_the_end, hangs) = std::sync::mpsc::channel::<()>();
     let hang = async {
-        let unanswered = messages.next().await;
+        let unanswered = arrived().await;
         own.spawn(async move { hangs.recv() });
         unanswered
     };
     let (asked, _unanswered) = tokio::join!(ask(&all[1], &request), hang);
+    let alive = all[1].get_alive_members().await.expect("it runs");
+    own.shutdown_background();
     assert_eq!(asked, Err(Error::Disconnected { target: NodeId(1) }));
+    assert_eq!(alive.len(), 3, "{alive:?}");
 }
