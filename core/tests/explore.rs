@@ -12,13 +12,13 @@
 //!
 //! | test | nodes | terms | timeouts | crashes | other events | states |
 //! |---|---|---|---|---|---|---|
-//! | `one_term_with_a_crash` | 3 | 1 | any | 1 | | 90 950 |
+//! | `one_term_with_a_crash` | 3 | 1 | any | 1 | | 137 040 |
 //! | the same, optimised | 3 | 1 | any | 1 | a proposal | 3 388 800 |
-//! | `two_terms` | 3 | 2 | 2 | 0 | suspicions | 43 015 |
+//! | `two_terms` | 3 | 2 | 2 | 0 | suspicions | 43 475 |
 //! | the same, optimised | 3 | 2 | 3 | 0 | | 516 580 |
 //! | `two_terms_with_a_crash` | 3 | 2 | 2 | 1 | | 426 513 |
 //! | `two_nodes_in_two_terms_with_a_crash` | 2 | 2 | any | 1 | suspicions | 105 193 |
-//! | `a_change_of_the_voters` | 3 | 1 | 1 | 0 | a voter is replaced | 6 601 |
+//! | `a_change_of_the_voters` | 3 | 1 | 1 | 0 | a voter is replaced | 4 079 |
 //! | the same, optimised | 3 | 2 | 2 | 1 | a voter is replaced | 942 517 |
 //! | `an_entry_of_an_old_term`, optimised only | 3 | 5, from 3 | 2 | 0 | suspicions | 630 612 |
 //!
