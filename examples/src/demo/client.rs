@@ -269,11 +269,14 @@ impl Client {
     /// one, since the node that was asked may be dead.
     async fn insist(&self, write: &Write, events: &mut Events) -> io::Result<()> {
         let payload = serde_json::to_vec(&Ask::Write(write.clone()))?;
+        let begun = Instant::now();
         loop {
             if let Some(holder) = self.holder() {
                 let priority = MessagePriority::Normal;
+                // With a fixed limit, a cluster that needs longer for a write would finish none.
+                let limit = ATTEMPT + begun.elapsed();
                 let answer = tokio::select! {
-                    answer = self.manager.request(holder, &payload, priority, ATTEMPT) => {
+                    answer = self.manager.request(holder, &payload, priority, limit) => {
                         answer.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok())
                     }
                     () = self.moved(holder, events) => None,

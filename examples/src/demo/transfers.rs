@@ -48,7 +48,10 @@ pub(crate) struct Books {
 /// The account of a node. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Account {
-    file: PathBuf,
+    /// Locked during a change, by a thread that may block.
+    file: Arc<Mutex<PathBuf>>,
+    /// Never locked during I/O. A task that waited for it would block its thread, and with that the
+    /// node's heartbeats.
     books: Arc<Mutex<Books>>,
 }
 
@@ -68,7 +71,7 @@ impl Account {
             Err(error) if error.kind() == io::ErrorKind::NotFound => new(),
             Err(error) => return Err(error),
         };
-        let books = Arc::new(Mutex::new(books));
+        let (file, books) = (Arc::new(Mutex::new(file)), Arc::new(Mutex::new(books)));
         Ok(Account { file, books })
     }
 
@@ -82,18 +85,17 @@ impl Account {
     async fn change(&self, change: impl FnOnce(&mut Books) + Send + 'static) -> Result<(), String> {
         let account = self.clone();
         let changed = tokio::task::spawn_blocking(move || {
-            let books = account.books.lock();
-            let mut books = books.unwrap_or_else(PoisonError::into_inner);
-            let mut after = books.clone();
+            let path = account.file.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut after = account.books();
             change(&mut after);
-            let new = account.file.with_extension("new");
+            let new = path.with_extension("new");
             let mut file = File::create(&new)?;
             file.write_all(&serde_json::to_vec(&after)?)?;
             file.sync_all()?;
-            std::fs::rename(new, &account.file)?;
+            std::fs::rename(new, &*path)?;
             // Now the new file is the one that a power failure leaves.
-            File::open(account.file.parent().unwrap_or(&account.file))?.sync_all()?;
-            *books = after;
+            File::open(path.parent().unwrap_or(&path))?.sync_all()?;
+            *account.books.lock().unwrap_or_else(PoisonError::into_inner) = after;
             io::Result::Ok(())
         });
         match changed.await {

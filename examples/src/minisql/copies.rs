@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_tokio::{NodeId, Participant, Payload, TransactionId, Vote};
+use tokio::task::block_in_place;
 use tokio::time::timeout;
 
 use crate::Failure;
@@ -23,7 +24,10 @@ type Tables = BTreeMap<u64, Arc<Table>>;
 pub(crate) struct Copies {
     me: NodeId,
     directory: Arc<Path>,
+    /// Never locked during I/O: tasks that waited for it would delay the node's heartbeats.
     tables: Arc<Mutex<Tables>>,
+    /// Locked while the files of a table are created or removed.
+    files: Arc<Mutex<()>>,
 }
 
 impl Copies {
@@ -34,6 +38,7 @@ impl Copies {
             me,
             directory: directory.into(),
             tables: Arc::default(),
+            files: Arc::default(),
         };
         for entry in fs::read_dir(directory)? {
             let name = entry?.file_name();
@@ -71,30 +76,38 @@ impl Copies {
 
     /// The copy of a table; an empty one if there was none.
     pub(crate) fn get_or_begin(&self, table: u64) -> Result<Arc<Table>, SqlError> {
-        let mut tables = self.tables();
-        if let Some(known) = tables.get(&table) {
-            return Ok(known.clone());
-        }
-        let new = Arc::new(Table::open(&self.file(table, "db"))?);
-        tables.insert(table, new.clone());
-        Ok(new)
+        block_in_place(|| {
+            let _files = self.files.lock();
+            if let Ok(known) = self.get(table) {
+                return Ok(known);
+            }
+            let new = Arc::new(Table::open(&self.file(table, "db"))?);
+            self.tables().insert(table, new.clone());
+            Ok(new)
+        })
     }
 
     /// Takes over the file of another node's copy.
     pub(crate) fn adopt(&self, table: u64, bytes: &[u8]) -> Result<(), SqlError> {
         let file = self.file(table, "adopted");
-        fs::write(&file, bytes).map_err(|error| SqlError::new("58030", error))?;
+        block_in_place(|| fs::write(&file, bytes))
+            .map_err(|error| SqlError::new("58030", error))?;
         self.get_or_begin(table)?.restore(&file)?;
-        fs::remove_file(file).map_err(|error| SqlError::new("58030", error))
+        block_in_place(|| fs::remove_file(file)).map_err(|error| SqlError::new("58030", error))
     }
 
     /// The table was dropped.
     pub(crate) fn remove(&self, table: u64) {
-        self.tables().remove(&table);
-        for extension in ["db", "db-wal", "db-shm"] {
-            // Not all of them are there, and what stays does no harm.
-            let _ = fs::remove_file(self.file(table, extension));
-        }
+        block_in_place(|| {
+            let _files = self.files.lock();
+            let removed = self.tables().remove(&table);
+            // Closing the database syncs it.
+            drop(removed);
+            for extension in ["db", "db-wal", "db-shm"] {
+                // Not all of them are there, and what stays does no harm.
+                let _ = fs::remove_file(self.file(table, extension));
+            }
+        });
     }
 
     async fn try_prepare(
