@@ -27,6 +27,8 @@ impl io::Write for Log {
             String::from_utf8_lossy(line),
             *FATAL.lock().expect("unpoisoned"),
         );
+        // After a panic, the subscriber's buffer of that thread still holds the earlier lines.
+        let text = text.lines().last().unwrap_or_default();
         assert!(!fatal.iter().any(|it| text.contains(it)), "a full disk");
         Ok(line.len())
     }

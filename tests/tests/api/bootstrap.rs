@@ -1,16 +1,22 @@
 //! Bootstrap of a cluster from new nodes that start in any order.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_tests::cluster::{TestCluster, event, leader, members, wait_for_status};
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{ClusterEvent, ClusterNetworkManager, NodeId, Waiting};
+use tokio::net::TcpSocket;
 
-fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    listener.local_addr().expect("bound")
+/// An address that refuses connections until a node listens there. While the socket is open, the
+/// system gives the port to no other test. Only Linux lets a node bind it meanwhile.
+fn reserved_address() -> (SocketAddr, Option<TcpSocket>) {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).expect("an option");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let address = socket.local_addr().expect("bound");
+    (address, cfg!(target_os = "linux").then_some(socket))
 }
 
 /// Starts one of three voters. Node 1 listens on `first`, the seed address of all nodes.
@@ -33,7 +39,7 @@ async fn new_nodes_started_in_any_order_elect_one_leader() {
     for order in [[1, 2, 3], [3, 2, 1], [2, 1, 3]] {
         let directory = tempfile::tempdir().expect("a directory");
         let test_cluster = TestCluster::new(directory.path());
-        let first = free_address();
+        let (first, _reservation) = reserved_address();
         let mut joining = Vec::new();
         for node in order {
             let manager = started(&test_cluster, node, first).await;
@@ -62,7 +68,7 @@ async fn new_nodes_started_in_any_order_elect_one_leader() {
 async fn no_leader_before_the_bootstrap_and_health_check_names_missing_voters() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let first = free_address();
+    let (first, _reservation) = reserved_address();
     let one = started(&test_cluster, 1, first).await;
     let mut events = one.subscribe_to_events();
     let two = started(&test_cluster, 2, first).await;
