@@ -1,6 +1,7 @@
 //! [`Client`]: a connection to a cluster for operators and clients, which are not members.
 
 use std::fmt;
+use std::iter::repeat_n;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,7 +28,7 @@ use crate::handle::Applied;
 use crate::handle::traffic::send_all;
 use crate::holder::Name;
 use crate::identity::Identity;
-use crate::link::connecting;
+use crate::link::connecting::{self, Authenticated};
 use crate::link::external::{NO_NODE, TO_HOST, TO_NODE, TO_PAGE, TO_STATE};
 use crate::link::peer::Peer;
 use crate::mailbox::{DriverEvent, MAILBOX};
@@ -44,6 +45,8 @@ use crate::yielding::yield_on_error;
 const BACKUP_ATTEMPTS: usize = 5;
 /// How long a node may take to answer a command. Nodes give up two seconds later (`ANSWER_MAX`).
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// An address gets `idle_timeout` divided by this, before the next one is dialled beside it.
+const HEAD_START_DIVISOR: u32 = 10;
 
 /// A connection to a cluster for an operator or a client program. It is not a member: it does not
 /// vote, holds no role, and no failure detector watches it. `docs/security.md` lists what it may
@@ -51,7 +54,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// It is connected to one node at a time, the first of its addresses that answers. When the
 /// connection breaks, calls under way fail, and the next call connects again, beginning with the
-/// next address. Clones share the connection; it ends with the last of them.
+/// next address. A silent address delays the next one by a tenth of `transport.idle_timeout`, 0.5 s
+/// by default. Clones share the connection; it ends with the last of them.
 ///
 /// If the identity comes from [`Identity::load`] and was not restricted in code, each new
 /// connection uses the files as they are then, so a renewed certificate needs no restart.
@@ -65,7 +69,7 @@ struct Inner<S: Runtime> {
     configured: Arc<[SocketAddr]>,
     /// Those and the addresses of leaders, in the order in which to try them.
     addresses: Vec<SocketAddr>,
-    /// The place in `addresses` of the last dial, counted from 1; 0 before the first.
+    /// The place in `addresses` of the connection or the last dial, counted from 1; 0 at first.
     last: Arc<AtomicUsize>,
     /// The connection attempt that all calls share. A node starts a new session for each
     /// connection, so a client must not open two.
@@ -390,7 +394,7 @@ impl<S: Runtime> Client<S> {
         Some(self.inner.context.directory.any_connected()?.node())
     }
 
-    /// The address of the last dial, or the first address if there was none.
+    /// The address of the connection or the last dial, or the first address if there was none.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         let last = self.inner.last.load(Ordering::Relaxed);
         self.inner.addresses.get(last.saturating_sub(1)).copied()
@@ -476,6 +480,8 @@ impl<S: Runtime> Client<S> {
     }
 }
 
+/// Races the TLS handshakes with the addresses, each with a head start over the next. Only one
+/// connection at a time goes on to its hello, which begins a session.
 async fn connect<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     addresses: &[SocketAddr],
@@ -487,35 +493,66 @@ async fn connect<S: Runtime>(
     if let Err(error) = reload_identity(context).await {
         tracing::warn!(%error, "cannot reload the client's identity: the last one stays");
     }
-    let mut tried = Vec::new();
-    // The node of the last connection comes last: if it hangs, the attempt takes seconds.
-    let all = addresses.iter().zip(1..).cycle();
-    for (&address, place) in all.skip(last.load(Ordering::Relaxed)).take(addresses.len()) {
-        last.store(place, Ordering::Relaxed);
-        let mut events = context.event_bus.subscribe();
-        let (token, dial_ended) = async_channel::bounded::<()>(1);
-        let dial = connecting::dial(context.clone(), address, None, false);
-        context.tasks.spawn(async move {
-            dial.await;
-            drop(token);
-        });
-        let reached = async { Some(context.directory.wait_for_any().await) };
-        let failed = async {
-            let _closed = dial_ended.recv().await;
-            None
-        };
-        if let Some(peer) = or(reached, failed).await {
-            return Ok(peer);
+    let mut events = context.event_bus.subscribe();
+    // The node of the last connection comes last, because it may hang.
+    let all = addresses.iter().copied().zip(1..).cycle();
+    let all = all.skip(last.load(Ordering::Relaxed)).take(addresses.len());
+    let (finished, handshakes) = async_channel::unbounded();
+    // The channel closes when the last handshake has ended.
+    let mut dials = all.clone().zip(repeat_n(finished, addresses.len()));
+    loop {
+        if handshakes.is_empty()
+            && let Some(((address, place), finished)) = dials.next()
+        {
+            last.store(place, Ordering::Relaxed);
+            let shared = context.clone();
+            context.tasks.spawn(async move {
+                let dial = connecting::dial_and_authenticate(&shared, address, None, false);
+                let _another_was_first = finished.try_send((place, dial.await));
+            });
         }
-        let refusal = events.so_far().find_map(|event| {
-            if let ClusterEvent::PeerRefused { reason, .. } = event {
-                return Some(reason);
+        let head_start = context.transport.idle_timeout / HEAD_START_DIVISOR;
+        match context.runtime.within(head_start, handshakes.recv()).await {
+            Some(Ok((place, Some(authenticated)))) => {
+                last.store(place, Ordering::Relaxed);
+                if let Some(peer) = exchange_hellos(context, authenticated).await {
+                    return Ok(peer);
+                }
             }
-            None
-        });
-        tried.push((address, refusal));
+            Some(Ok((_, None))) | None => {}
+            Some(Err(_closed)) => break,
+        }
+    }
+    let mut tried = Vec::from_iter(all.map(|(address, _)| (address, None)));
+    for event in events.so_far() {
+        if let ClusterEvent::PeerRefused {
+            address, reason, ..
+        } = event
+            && let Some((_, refusal)) = tried.iter_mut().find(|(at, _)| *at == address)
+        {
+            *refusal = Some(reason);
+        }
     }
     Err(Error::NotConnected { tried })
+}
+
+/// Serves a connection in the background, and returns its node unless that rejects the client.
+async fn exchange_hellos<S: Runtime>(
+    context: &Arc<NodeContext<S>>,
+    authenticated: Box<Authenticated<S>>,
+) -> Option<Arc<Peer>> {
+    let (token, ended) = async_channel::bounded::<()>(1);
+    let connection = connecting::run_authenticated(context.clone(), authenticated);
+    context.tasks.spawn(async move {
+        connection.await;
+        drop(token);
+    });
+    let reached = async { Some(context.directory.wait_for_any().await) };
+    let failed = async {
+        let _closed = ended.recv().await;
+        None
+    };
+    or(reached, failed).await
 }
 
 /// Loads the files of the identity again, if they have changed.

@@ -29,7 +29,7 @@ use crate::mailbox::{DriverEvent, Window};
 use crate::node_context::NodeContext;
 use crate::peer_refusal::PeerRefusal;
 use crate::runtime::{Reader, Runtime, Writer};
-use crate::tls::Session;
+use crate::tls::{Session, Settings};
 use crate::yielding::yield_now;
 
 /// A node shows a relay its source address at most this often.
@@ -202,7 +202,20 @@ pub(crate) async fn dial<S: Runtime>(
     expected: Option<NodeId>,
     is_solicited: bool,
 ) -> bool {
-    let connecting = connect(&context, address);
+    match dial_and_authenticate(&context, address, expected, is_solicited).await {
+        Some(authenticated) => run_authenticated(context, authenticated).await,
+        None => false,
+    }
+}
+
+/// Connects and completes the TLS handshake.
+pub(crate) async fn dial_and_authenticate<S: Runtime>(
+    context: &Arc<NodeContext<S>>,
+    address: SocketAddr,
+    expected: Option<NodeId>,
+    is_solicited: bool,
+) -> Option<Box<Authenticated<S>>> {
+    let connecting = connect(context, address);
     let connecting = context.runtime.within(CONNECT_TIMEOUT, connecting);
     let connected = async {
         connecting
@@ -217,8 +230,8 @@ pub(crate) async fn dial<S: Runtime>(
                 is_solicited,
                 relay: None,
             };
-            let socket = Socket::new(&context, stream);
-            run_connection(context, socket, address, origin, None).await
+            let socket = Socket::new(context, stream);
+            authenticate(context, socket, address, origin, None).await
         }
         Err(error) => {
             tracing::debug!(node = %context.name.node, %address, %error, "dial failed");
@@ -229,7 +242,7 @@ pub(crate) async fn dial<S: Runtime>(
                 };
                 let _driver_gone = context.mailbox.send(failed).await;
             }
-            false
+            None
         }
     }
 }
@@ -252,13 +265,40 @@ fn connect<S: Runtime>(
 /// Serves a connection until it ends. Says whether the certificate of the other end was in order.
 async fn run_connection<S: Runtime>(
     context: Arc<NodeContext<S>>,
-    mut socket: Socket<S>,
+    socket: Socket<S>,
     address: SocketAddr,
     origin: Origin,
     permit: Option<Permit>,
 ) -> bool {
+    match authenticate(&context, socket, address, origin, permit).await {
+        Some(authenticated) => run_authenticated(context, authenticated).await,
+        None => false,
+    }
+}
+
+/// A connection between its TLS handshake and its hello. Dropping it affects no session.
+pub(crate) struct Authenticated<S: Runtime> {
+    socket: Socket<S>,
+    address: SocketAddr,
+    origin: Origin,
+    permit: Option<Permit>,
+    /// The settings by which the certificate was checked.
+    settings: Settings,
+    session: Session,
+    holder: Holder,
+}
+
+/// Completes the TLS handshake, or reports why it has failed. The result is boxed, or each future
+/// that passes it on would keep room for it as long as the connection lasts.
+async fn authenticate<S: Runtime>(
+    context: &Arc<NodeContext<S>>,
+    mut socket: Socket<S>,
+    address: SocketAddr,
+    origin: Origin,
+    permit: Option<Permit>,
+) -> Option<Box<Authenticated<S>>> {
     let settings = context.access.settings();
-    let handshake = introduce(&context, &settings, &mut socket, origin);
+    let handshake = introduce(context, &settings, &mut socket, origin);
     let limit = context.transport.hello_timeout;
     let limited = async {
         let late = || Err(ConnectionEnd::Refused(PeerRefusal::NoHandshake(limit)));
@@ -276,17 +316,40 @@ async fn run_connection<S: Runtime>(
         Err(ConnectionEnd::Local)
     };
     let introduced = context.tasks.until_stopped(or(limited, revoked)).await;
-    let introduced = introduced.unwrap_or(Err(ConnectionEnd::Local));
-    let ends = (address, origin.relay());
-    let connected = introduced.and_then(|(session, holder)| {
-        open(&context, session, holder, ends).ok_or(ConnectionEnd::Local)
-    });
-    let connection = match connected {
-        Ok(connection) => connection,
+    match introduced.unwrap_or(Err(ConnectionEnd::Local)) {
+        Ok((session, holder)) => Some(Box::new(Authenticated {
+            socket,
+            address,
+            origin,
+            permit,
+            settings,
+            session,
+            holder,
+        })),
         Err(end) => {
-            report(&context, address, origin, None, end).await;
-            return false;
+            report(context, address, origin, None, end).await;
+            None
         }
+    }
+}
+
+/// Serves a connection from its hello to its end. Returns false before the node has started.
+pub(crate) async fn run_authenticated<S: Runtime>(
+    context: Arc<NodeContext<S>>,
+    authenticated: Box<Authenticated<S>>,
+) -> bool {
+    let Authenticated {
+        socket,
+        address,
+        origin,
+        permit,
+        settings,
+        session,
+        holder,
+    } = *{ authenticated };
+    let Some(connection) = open(&context, session, holder, (address, origin.relay())) else {
+        report(&context, address, origin, None, ConnectionEnd::Local).await;
+        return false;
     };
     if let Some(permit) = &permit {
         permit.on_authenticated();

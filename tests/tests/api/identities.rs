@@ -278,6 +278,36 @@ async fn client_validates_and_uses_its_transport_config<S: Runtime>() {
     assert_eq!(connected.err(), Some(Error::NotConnected { tried }));
 }
 
+#[tokio::test]
+async fn client_connects_past_addresses_that_hang_or_reject_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    // This node rejects the client only after the client's side of the TLS handshake is done.
+    let exclusive = test_cluster.authority.certificates(2, CLUSTER).identity();
+    let rejecting = test_cluster.node::<TokioRuntime>(2, 1);
+    let rejecting = rejecting.identity(exclusive.allow_only([NodeId(1), NodeId(2)]));
+    let rejecting = rejecting.build().await.expect("a node");
+    rejecting.start().await.expect("it starts");
+    let silent = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
+    let addresses = [
+        silent.local_addr().ok(),
+        rejecting.local_addr(),
+        node.local_addr(),
+    ];
+    let addresses = addresses.map(|address| address.expect("it listens"));
+    let identity = identity(&test_cluster, "client-billing");
+    // The handshake with the silent address outlasts the test.
+    let transport = TransportConfig {
+        hello_timeout: TIMEOUT * 2,
+        ..TransportConfig::LAN
+    };
+    let connecting = Client::<TokioRuntime>::connect_with(&identity, addresses, transport);
+    let client = with_timeout(&TokioRuntime::default(), "connect", connecting).await;
+    let status = client.expect("connected").status().await;
+    assert_eq!(status.map(|it| it.me.node), Ok(NodeId(1)));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_client_calls_share_one_dial_and_its_error() {
     let runtime = TokioRuntime::default();
@@ -292,6 +322,7 @@ async fn concurrent_client_calls_share_one_dial_and_its_error() {
     let identity = identity(&test_cluster, "client-billing");
     let transport = TransportConfig {
         hello_timeout: TIMEOUT,
+        idle_timeout: TIMEOUT * 10,
         ..TransportConfig::LAN
     };
     let connecting = Client::<TokioRuntime>::connect_with(&identity, addresses, transport);
