@@ -23,9 +23,11 @@ use crate::output::{Report, Result};
 
 /// A node whose disk hangs reports that within this time of the write.
 const STALL_NOTICED: Duration = STALL_TIMEOUT.saturating_add(Duration::from_millis(100));
+/// The nodes that are asked concurrently, so that the timeouts of silent ones overlap.
+const ASKED_AT_ONCE: usize = 32;
 
 /// Whom to ask, and as whom.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct Target {
     /// Where a node of the cluster listens, such as 10.0.0.1:7000. All addresses of a host name are
     /// tried.
@@ -161,7 +163,10 @@ impl Target {
 
     /// What a member says of itself. Another node may have taken the address of a dead member.
     async fn page_of(&self, member: &Member) -> Result<Value> {
-        let asked = async { cluster(&self.connect_to([member.address]).await?).await };
+        let asked = async {
+            let client = self.connect_to([member.address]).await?;
+            cluster(&client).await
+        };
         let asked = timeout(Duration::from_secs(3), asked).await;
         let page = asked.unwrap_or_else(|_| Err("it does not answer".into()))?;
         if page["node"] != member.node.0 {
@@ -171,20 +176,26 @@ impl Target {
     }
 
     /// What each node says of itself, or why it says nothing.
-    async fn ask_each(&self, about: &str) -> Result<Vec<Value>> {
+    async fn ask_each(&self, about: &'static str) -> Result<Vec<Value>> {
+        let mut members = self.connect().await?.members().await?;
+        members.retain(|it| it.state != State::Left);
         let mut rows = Vec::new();
-        for member in self.connect().await?.members().await? {
-            if member.state == State::Left {
-                continue;
+        for members in members.chunks(ASKED_AT_ONCE) {
+            let ask = |member: &Member| tokio::spawn(self.clone().row_of(member.clone(), about));
+            for row in Vec::from_iter(members.iter().map(ask)) {
+                rows.push(row.await?);
             }
-            let mut row = match self.page_of(&member).await {
-                Ok(mut answer) => answer[about].take(),
-                Err(error) => json!({ "problem": error.to_string() }),
-            };
-            row["node"] = json!(member.node.to_string());
-            rows.push(row);
         }
         Ok(rows)
+    }
+
+    async fn row_of(self, member: Member, about: &str) -> Value {
+        let mut row = match self.page_of(&member).await {
+            Ok(mut answer) => answer[about].take(),
+            Err(error) => json!({ "problem": error.to_string() }),
+        };
+        row["node"] = json!(member.node.to_string());
+        row
     }
 }
 
