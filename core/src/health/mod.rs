@@ -18,6 +18,8 @@
 //!
 //! When no connection to a live member can be made, a third node that reaches both forwards the
 //! bytes of one ([`Output::DialThrough`]): in the example node 1 still receives from the leader 2.
+//! A node does not wait until its direct dial has failed. It asks a relay 250 ms after the
+//! connection broke, and up to two more at that interval: no list says yet who reaches whom.
 //! Such a member stays on the list, and is dialled directly until that succeeds. The messages of
 //! the hosts also take such a route where it is faster than the direct one ([`routes`]).
 //!
@@ -54,7 +56,7 @@ use crate::cluster::Cluster;
 use crate::histogram::Histogram;
 use crate::id::{NodeId, Peer};
 use crate::id_map::IdMap;
-use crate::membership::{MemberEvent, Membership};
+use crate::membership::{MemberEvent, Membership, State};
 use crate::metric::metrics;
 use crate::payload::Payload;
 use crate::settings::{ms, secs, settings};
@@ -74,6 +76,10 @@ pub const UNREACHABLE_KEY: &str = "quorate/unreachable";
 pub const UNREACHABLE_MAX: usize = 64;
 /// The least time between two dials of one member through a relay.
 const RELAY_PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The relays that a node asks in quick succession when a direct connection has broken.
+const EARLY_RELAYS: usize = 3;
+/// Each of them gets `unreachable_after` divided by this, before the next is asked.
+const EARLY_RELAY_DIVISOR: u32 = 16;
 /// Measurements that one input may bring.
 const MEASUREMENTS_MAX: usize = 1024;
 /// A lost member that does not return counts as removed after this time.
@@ -84,6 +90,7 @@ settings! {
     pub struct Config in "health" {
         /// A live member is unreachable when its connection has been missing for this time. If it
         /// is shorter than the failure detector needs, every crash looks like a broken link first.
+        /// A node asks a relay after a sixteenth of it.
         unreachable_after: Duration = secs(4), wan secs(15); ms(10) => secs(600);
         /// How long a partition status must hold before it is reported.
         settle: Duration = secs(2), wan secs(5); ms(10) => secs(600);
@@ -261,6 +268,8 @@ pub struct Health {
     links: LinkTable,
     /// When a member that was dialled through a relay may be dialled that way again.
     relay_pauses: Timers<NodeId>,
+    /// When the next of the [`EARLY_RELAYS`] is asked for a member.
+    early_relays: Timers<NodeId>,
     /// Which relays were asked for members that are not reached directly.
     relays_asked: BTreeSet<(NodeId, NodeId)>,
     routes: DetourSelector,
@@ -297,6 +306,7 @@ impl Health {
             mesh_max,
             is_mesh: true,
             relay_pauses: Timers::default(),
+            early_relays: Timers::default(),
             relays_asked: BTreeSet::new(),
             routes: DetourSelector::default(),
             missing: Timers::default(),
@@ -368,6 +378,7 @@ impl Health {
             self.missing.deadline(Wake::Reachability),
             self.lost.deadline(Wake::Reachability),
         );
+        let timers = Deadline::earliest(timers, self.early_relays.deadline(Wake::Reachability));
         let timers = Deadline::earliest(timers, self.dial_timer.deadline(Wake::Reachability));
         let timers = Deadline::earliest(timers, self.monitor_timer.deadline(Wake::Reachability));
         Deadline::earliest(timers, self.graph_timer.deadline(Wake::Reachability))
@@ -561,7 +572,9 @@ impl Health {
             return;
         }
         self.await_connection(cx.now, node);
-        if !was_direct {
+        if was_direct {
+            self.schedule_early_relay(cx.now, node);
+        } else {
             // The relay may be gone: another one forwards at once. But the other end may also close
             // each new connection, because it keeps a half-open one.
             if let Some(until) = self.relay_pauses.moment(&node) {
@@ -598,6 +611,7 @@ impl Health {
     /// The node is neither missing nor unreachable from now on.
     fn stop_missing(&mut self, node: NodeId) {
         self.missing.stop(&node);
+        self.early_relays.stop(&node);
         self.untried.remove(&node);
         self.is_changed |= self.unreachable.remove(&node);
     }
@@ -619,6 +633,25 @@ impl Health {
 
     // ---- Relays ----
 
+    fn schedule_early_relay(&mut self, now: Time, node: NodeId) {
+        let delay = self.config.unreachable_after / EARLY_RELAY_DIVISOR;
+        self.early_relays.set(node, now + delay);
+    }
+
+    /// Asks a relay that was not asked yet. A suspect gets none: the others do not reach it either.
+    fn on_early_relay_timer(&mut self, cx: &mut Context, node: NodeId) {
+        let member = cx.cluster.live_member(node);
+        let asked = (self.relays_asked).range((node, NodeId(0))..=(node, NodeId(u64::MAX)));
+        if member.is_some_and(|it| it.state == State::Alive)
+            && asked.count() < EARLY_RELAYS
+            && let Some(relay) = self.relay_to(node, cx.cluster)
+            && !self.relays_asked.contains(&(node, relay))
+        {
+            self.ask_relay(cx, node, relay);
+            self.schedule_early_relay(cx.now, node);
+        }
+    }
+
     /// Reaches a live member through another one, at most once in `unreachable_after`.
     fn dial_through(&mut self, cx: &mut Context, node: NodeId) {
         while self.relay_pauses.fire(cx.now).is_some() {}
@@ -626,11 +659,15 @@ impl Health {
             && self.relay_pauses.moment(&node).is_none()
             && let Some(relay) = self.relay_to(node, cx.cluster)
         {
-            let until = cx.now + self.config.unreachable_after;
-            self.relay_pauses.set(node, until);
-            self.relays_asked.insert((node, relay));
-            cx.out.push(dial_through(node, relay, false));
+            self.ask_relay(cx, node, relay);
         }
+    }
+
+    fn ask_relay(&mut self, cx: &mut Context, node: NodeId, relay: NodeId) {
+        let until = cx.now + self.config.unreachable_after;
+        self.relay_pauses.set(node, until);
+        self.relays_asked.insert((node, relay));
+        cx.out.push(dial_through(node, relay, false));
     }
 
     /// The connected member with the fastest route to `node`, among those that reach it. One that
@@ -655,6 +692,7 @@ impl Health {
     fn on_detour(&mut self, cx: &mut Context, node: NodeId, relay: Option<NodeId>) {
         self.set_relay(cx, node, relay);
         if relay.is_some() && !cx.cluster.is_direct(node) {
+            self.early_relays.stop(&node);
             let address = cx.cluster.membership.live_address(node);
             cx.out.extend(address.map(Output::Dial));
         }
@@ -712,6 +750,9 @@ impl Health {
         }
         while let Some(node) = self.lost.fire(cx.now) {
             self.forget(node);
+        }
+        while let Some(node) = self.early_relays.fire(cx.now) {
+            self.on_early_relay_timer(cx, node);
         }
         self.publish_list(cx);
         self.dial_again(cx);

@@ -447,6 +447,38 @@ fn lost_member_is_reached_through_one_that_reaches_it_and_the_next_when_that_die
     assert_eq!(scenario.relays.len(), 2);
 }
 
+#[test]
+fn three_relays_are_asked_in_turn_while_the_direct_dial_hangs() {
+    let mut scenario = Scenario::of(7);
+    scenario.disconnect(2);
+    let turn = Duration::from_millis(250);
+    let all = [3, 4, 5].map(|relay| relayed(relay, false));
+    for asked in [1, 2, 3, 3, 3] {
+        scenario.run(turn);
+        assert_eq!(scenario.relays, all[..asked]);
+    }
+}
+
+#[test]
+fn no_further_relay_is_asked_once_the_member_is_connected_or_dead() {
+    let ends: [fn(&mut Scenario); 3] = [
+        |it| it.connect(2),
+        |it| it.lose(2, false),
+        |it| {
+            let (node, relay) = (NodeId(2), Some(NodeId(3)));
+            it.input(Input::Detour { node, relay });
+        },
+    ];
+    for end in ends {
+        let mut scenario = Scenario::of(7);
+        scenario.disconnect(2);
+        scenario.run(Duration::from_millis(250));
+        end(&mut scenario);
+        scenario.run(UNREACHABLE);
+        assert_eq!(scenario.relays, [relayed(3, false)]);
+    }
+}
+
 /// Node 1 reaches node 3 in 10 ms and node 2 in the given time. Node 3 publishes that it reaches
 /// node 2 in 12 ms.
 fn with_slow_link(millis: u64) -> Scenario {
