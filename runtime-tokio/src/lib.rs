@@ -54,6 +54,27 @@
 //!
 //! All other types come from [`quorate_runtime`], and can be imported from here, too.
 //!
+//! # Blocking work
+//!
+//! A task that blocks a thread of the runtime can delay the node's heartbeats, and after 0.1 s the
+//! other nodes may replace a leader. That includes waiting for a `Mutex` that another thread holds
+//! during I/O. The node then logs `the event loop has stalled`. Move such work to `spawn_blocking`,
+//! or start the node on a runtime of its own:
+//!
+//! ```no_run
+//! # use quorate_tokio::ClusterNetworkManager;
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let mut builder = tokio::runtime::Builder::new_multi_thread();
+//! let cluster = builder.worker_threads(2).enable_all().build()?;
+//! let manager = cluster.block_on(ClusterNetworkManager::new("0.0.0.0:7000".parse()?))?;
+//! cluster.block_on(manager.start())?;
+//! // Keep `cluster`, and use `manager` from your program's runtime.
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A [`Participant`] and the `apply` of a state in memory still run on the node's runtime.
+//!
 //! # Streams, readers and writers
 //!
 //! Every subscription and receiver also implements `Stream` of the `futures` crate. An

@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -52,6 +53,8 @@ use crate::wal_writer::Batch;
 const ROUND: usize = 256;
 /// An idle node is still stepped after this time, so that the view that it publishes stays fresh.
 pub(crate) const VIEW_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// The least time between two warnings of a stalled event loop.
+const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// How long connections may take to say goodbye, and the recorder to write what it has.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long queued records may take to become durable when the node stops, and the host's states on
@@ -118,6 +121,7 @@ pub(crate) struct Driver<S: Runtime> {
     last: Lsn,
     /// When the next view is published at the latest.
     view_due: Time,
+    next_stall_warning: Time,
     /// Why the node has halted.
     halted: Option<String>,
     log: NoticeLog,
@@ -141,6 +145,7 @@ impl<S: Runtime> Driver<S> {
             records,
             last: Lsn::default(),
             view_due: Time::ZERO,
+            next_stall_warning: Time::ZERO,
             halted: None,
             log: NoticeLog::default(),
             leadership: None,
@@ -169,8 +174,15 @@ impl<S: Runtime> Driver<S> {
         }
         let context = self.parts.context.clone();
         let mut timer = ResettableTimer::new(&context.runtime);
+        let mut woke_at = context.runtime.now();
         loop {
-            match self.wait(&mut timer).await {
+            let deadline = self.deadline();
+            let woken = self.wait(&mut timer, deadline).await;
+            // A deadline that means "at once" may lie far back.
+            let due = deadline.max(woke_at);
+            woke_at = context.runtime.now();
+            self.report_if_stalled(woke_at, woke_at.since(due));
+            match woken {
                 Woken::Abandoned => return StopReason::Shutdown,
                 Woken::Due => {
                     self.serve_callers();
@@ -189,12 +201,31 @@ impl<S: Runtime> Driver<S> {
         }
     }
 
-    async fn wait(&self, timer: &mut ResettableTimer<'_, S>) -> Woken {
-        let deadline = match self.machines.has_callers() {
-            true => Some(Time::ZERO),
-            false => self.parts.node.deadline().map(|deadline| deadline.at),
-        };
-        if deadline.is_some_and(|at| at <= self.parts.context.runtime.now()) {
+    /// When the next round begins at the latest.
+    fn deadline(&self) -> Time {
+        if self.machines.has_callers() {
+            return Time::ZERO;
+        }
+        let deadline = self.parts.node.deadline();
+        deadline.map_or(self.view_due, |it| it.at.min(self.view_due))
+    }
+
+    /// Reports a round that is late enough to cost a leader its leadership. The other nodes cannot
+    /// tell that from a fault of the network.
+    fn report_if_stalled(&mut self, now: Time, late: Duration) {
+        let (context, raft) = (&self.parts.context, &self.parts.node.view().config().raft);
+        if late + raft.heartbeat_interval < raft.election_timeout_min {
+            return;
+        }
+        context.event_loop_stalls.fetch_add(1, Ordering::Relaxed);
+        if now >= self.next_stall_warning {
+            self.next_stall_warning = now + STALL_WARNING_INTERVAL;
+            tracing::warn!(node = %context.name.node, ?late, "the event loop has stalled");
+        }
+    }
+
+    async fn wait(&self, timer: &mut ResettableTimer<'_, S>, deadline: Time) -> Woken {
+        if deadline <= self.parts.context.runtime.now() {
             // Queued events go before timers, so that a backlog cannot look like a silent peer.
             // Other tasks may run first.
             yield_now().await;
@@ -206,8 +237,7 @@ impl<S: Runtime> Driver<S> {
             }
         };
         let due = async {
-            let first = deadline.map_or(self.view_due, |at| at.min(self.view_due));
-            timer.until(Some(first)).await;
+            timer.until(Some(deadline)).await;
             Woken::Due
         };
         let abandoned = async {

@@ -43,6 +43,8 @@ metrics! {
         health_checks: Counter in Health,
         /// Health checks that found a problem.
         failed_checks: Counter in Health,
+        /// Times the event loop was late enough to cause an election, had this node been leader.
+        event_loop_stalls: Counter in Health,
         /// 1 while this boot is being recorded; 0 without a recorder or after the recording ends.
         recording: Gauge in Health,
         /// Sessions that this node took over from a node that was gone or handed them over.
@@ -86,6 +88,7 @@ impl Metrics {
             certificate_left_seconds: seconds(context.access.settings().validity_left()),
             health_checks: context.checks.all.load(Ordering::Relaxed),
             failed_checks: context.checks.failed.load(Ordering::Relaxed),
+            event_loop_stalls: context.event_loop_stalls.load(Ordering::Relaxed),
             recording: u64::from(Arc::strong_count(&context.recorder_token) > 1),
             ..Metrics::default()
         };

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -69,6 +70,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) router: Router,
     pub(crate) published: Published,
     pub(crate) checks: Checks,
+    /// Counted by the driver, for the metric of that name.
+    pub(crate) event_loop_stalls: AtomicU64,
     pub(crate) history: Mutex<History>,
     /// Where the node records its boots, if it does.
     pub(crate) recordings: Option<PathBuf>,
@@ -148,6 +151,7 @@ impl<S: Runtime> NodeContext<S> {
             transfers: Transfers::default(),
             published: Published::default(),
             checks: Checks::default(),
+            event_loop_stalls: AtomicU64::new(0),
             history: Mutex::default(),
             recordings: parts.recordings,
             recorder_token: Arc::default(),

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_tests::cluster::{TestCluster, with_timeout};
+use quorate_tests::cluster::{TestCluster, leader, with_timeout};
+use quorate_tokio::control::Command;
 use quorate_tokio::id::RoleName;
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
@@ -99,4 +100,25 @@ async fn request_to_a_role_fails_without_voters() {
     let request = Request::to_role(primary);
     assert_eq!(node.route(&request), Err(Error::NoVoters));
     node.shutdown().await;
+}
+
+#[tokio::test]
+async fn event_loop_that_misses_an_election_timeout_is_counted_as_stalled() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
+        config.raft.election_timeout_min = Duration::from_secs(20);
+        config.raft.election_timeout_max = Duration::from_secs(40);
+    });
+    let node = node.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    leader(&node).await;
+    for (blocked_s, stalls) in [(2, 0), (30, 1), (2, 1)] {
+        // To the node, a jump of the clock looks like a blocked thread.
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(blocked_s)).await;
+        tokio::time::resume();
+        let _after_a_round = node.propose(Command::Barrier).await.expect("applied");
+        assert_eq!(node.get_all_metrics().event_loop_stalls, stalls);
+    }
 }
