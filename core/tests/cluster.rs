@@ -11,7 +11,8 @@ use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
 use quorate_core::placement::{self, Placement};
-use quorate_core::raft::Role;
+use quorate_core::raft::{self, Role};
+use quorate_core::wire::Message;
 
 fn write(epoch: Epoch, key: &str) -> Command {
     write_value(epoch, key, b"value")
@@ -296,7 +297,20 @@ fn promises_of_a_hanging_disk_are_bounded() {
         cluster.run_for(1_000);
         most = most.max(cluster.node(follower).view().promises_held());
     }
-    assert!((1_000..=4_096).contains(&most), "{most} promises were held");
+    assert_eq!(most, 1, "each reply to a heartbeat replaces the last");
+
+    let term = cluster.node(follower).view().raft().soft_state().term;
+    let vote = raft::Message::Vote(raft::Vote {
+        term: term.next(),
+        last_index: cluster.node(leader).view().raft().commit(),
+        last_term: term,
+        by_transfer: true,
+    });
+    for _ in 0..5_000 {
+        cluster.forge(follower % 3 + 1, follower, Message::Raft(vote.clone()));
+    }
+    cluster.run_for(10);
+    assert_eq!(cluster.node(follower).view().promises_held(), 4_096);
 }
 
 /// Otherwise the sessions of a dead node would not move while clients keep the log full.

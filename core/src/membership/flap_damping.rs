@@ -2,7 +2,8 @@
 //! goes (Rapid §2.1 shows that for nodes that receive nothing). From its third death within five
 //! minutes on, it refutes only after it has received messages for a while without a break, and each
 //! time for longer. A death does not count when the node hears of it from the member that reported
-//! the last one: otherwise one liar could keep it a suspect for good.
+//! the last one: otherwise one liar could keep it a suspect for good. Nor does a node wait that
+//! has kept its quorum during a partition: the other side has declared it dead.
 //!
 //! Invariants: I1 only this node's own refutation waits; updates about others are not affected, so
 //! tables converge as usual. I2 the first two deaths cost nothing: a partition heals at once. I3
@@ -90,6 +91,14 @@ impl FlapDamping {
             return None;
         }
         self.accusation.take()
+    }
+
+    /// Takes back the death that began the wait. Returns the incarnation to rise above.
+    pub(super) fn cancel(&mut self) -> Option<Incarnation> {
+        let accusation = self.accusation.take()?;
+        self.deaths -= 1;
+        self.until.stop();
+        Some(accusation)
     }
 
     /// True while the node must not refute.

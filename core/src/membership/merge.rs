@@ -489,6 +489,13 @@ impl Membership {
         }
     }
 
+    pub(super) fn on_cancel_flap_damping(&mut self) {
+        if let Some(accusation) = self.flap_damping.cancel() {
+            self.stats.refutation_count += 1;
+            self.become_alive_above(accusation);
+        }
+    }
+
     fn refute(&mut self, accusation: &Update) {
         self.stats.refutation_count += 1;
         self.health.worsen(1);

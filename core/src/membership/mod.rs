@@ -186,6 +186,8 @@ pub enum Input {
     Removed(BTreeSet<NodeId>),
     /// The feature level in force: nobody is a member whose build does not know it.
     Level(Level),
+    /// The death that began flap damping was not this node's fault: refute it now.
+    CancelFlapDamping,
 }
 
 /// What membership wants done, and the facts it has learnt.
@@ -400,6 +402,7 @@ impl Membership {
             Input::Measure { node } => self.on_measure(now, node),
             Input::Removed(removed) => self.on_removed(now, removed),
             Input::Level(level) => self.on_level(now, level),
+            Input::CancelFlapDamping => self.on_cancel_flap_damping(),
         }
         self.on_timers(now);
         self.poll_views(now);

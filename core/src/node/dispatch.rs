@@ -19,8 +19,8 @@ use crate::notice::Notice;
 use crate::wire::Message;
 use crate::{balance, gossip, health, membership, placement, raft};
 
-/// Promises to peers that wait for the disk at a time. While a disk hangs, a leader's heartbeats
-/// would otherwise pile up one promise each.
+/// Promises to peers that wait for the disk at a time. While a disk hangs, the requests of
+/// candidates would otherwise pile up one promise each.
 const HELD_MAX: usize = 4096;
 
 /// One input for one subsystem.
@@ -323,10 +323,22 @@ impl Node {
                 reason: membership::Reason::Removed { at },
                 ..
             }) if self.was_admitted_after(at) => {}
+            membership::Output::Note(membership::Notice::FlapDamped { .. })
+                if self.has_kept_quorum_in_partition() =>
+            {
+                next.push(Work::Membership(membership::Input::CancelFlapDamping));
+            }
             membership::Output::Note(notice) => {
                 self.notify(Notice::Membership(notice));
             }
         }
+    }
+
+    /// The partition status settles slowly, so this still holds when the other side returns.
+    fn has_kept_quorum_in_partition(&self) -> bool {
+        *self.health.status() != health::PartitionStatus::Whole
+            && self.raft.has_quorum(self.now)
+            && !self.placement.is_catching_up(self.now)
     }
 
     fn on_placement(&mut self, output: placement::Output, next: &mut Vec<Work>) {
@@ -421,6 +433,11 @@ impl Node {
                             .while_syncing()
                             .map(|it| send(to, Message::Raft(it))),
                     );
+                    // Otherwise a stall would end in a burst of one reply for each heartbeat.
+                    self.gate.drop_last_if(|held| {
+                        matches!(held, Held::Promise { to: leader, message: earlier }
+                            if *leader == to && message.supersedes(earlier))
+                    });
                 }
                 // A peer repeats an unanswered request, so a full gate may drop the reply. It never
                 // drops a promise to this node; the limit on uncommitted entries bounds those.

@@ -311,6 +311,11 @@ impl Placer {
             .is_some_and(|end| now < end)
     }
 
+    /// Whether this node has started, or has been without a leader for long, in the last seconds.
+    pub(crate) fn is_catching_up(&self, now: Time) -> bool {
+        self.outage.is_catching_up(now)
+    }
+
     /// Counters so far.
     #[must_use]
     pub fn stats(&self) -> Stats {

@@ -73,6 +73,18 @@ impl Message {
         Some(Message::AppendReply(AppendReply { outcome, ..*reply }))
     }
 
+    /// Whether this acknowledgement tells a leader all that an earlier one would.
+    pub(crate) fn supersedes(&self, earlier: &Message) -> bool {
+        use AppendOutcome::Matched;
+        let (Message::AppendReply(new), Message::AppendReply(old)) = (self, earlier) else {
+            return false;
+        };
+        let (Matched { index }, Matched { index: old_index }) = (new.outcome, old.outcome) else {
+            return false;
+        };
+        new.term == old.term && new.round >= old.round && index >= old_index
+    }
+
     /// The term it is about, if it is about one.
     pub(super) fn term(&self) -> Option<Term> {
         Some(match self {
