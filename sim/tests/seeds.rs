@@ -1,6 +1,6 @@
 //! The first seeds violate no property, and a run depends only on its plan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use quorate_core::node::{Action, Event};
@@ -420,4 +420,55 @@ fn idle_cluster_replaces_a_dead_voter_although_proposals_are_repeated_seldom() {
     let plan = quorate_sim::plan::Plan::from_text("the test", text).expect("a plan");
     let report = des::run(&plan, Options::default());
     assert_eq!((&report.violation, report.unmet().count()), (&None, 0));
+}
+
+/// Each pair that is cut has one relay that works, and either end may ask another one first. The
+/// connections time out after 4 s.
+#[test]
+fn ring_is_bridged_within_a_second_after_its_connections_time_out() {
+    let mut text = String::from("nodes 5\nend at 16s\n");
+    for (a, b) in [(1, 3), (1, 4), (2, 4), (2, 5), (3, 5)] {
+        text += &format!("at 10s cut n{a} <-> n{b}\nexpect route n{a} n{b} relayed by 15s\n");
+    }
+    for seed in 1..=10 {
+        let plan = Scenario::parse("ring", &text).unwrap().plan(seed).unwrap();
+        let report = des::run(&plan, Options::default());
+        assert_eq!((&report.violation, report.unmet().count()), (&None, 0));
+    }
+}
+
+#[test]
+fn disk_stall_under_frequent_reads_ends_without_a_burst_of_replies() {
+    let text = "nodes 3\nreaders 4 every 2ms\nat 2s disk follower stall for 3s\nend at 8s";
+    let plan = Scenario::parse("stall", text).unwrap().plan(1).unwrap();
+    assert_eq!(des::run(&plan, Options::default()).violation, None);
+}
+
+#[test]
+fn timeline_tells_a_failed_sync_from_a_crash() {
+    let text = "nodes 3\nat 2s disk n3 error\nend at 6s";
+    let plan = Scenario::parse("halt", text).unwrap().plan(1).unwrap();
+    let timeline = des::run(&plan, Options { timeline: true })
+        .timeline
+        .concat();
+    assert!(timeline.contains("process ends (a sync has failed)"));
+}
+
+/// Each side declares the other dead. A damped leader would stay dead to the side that returns.
+#[test]
+fn repeated_partitions_damp_only_the_side_without_a_quorum() {
+    let text = "nodes 5\nclients 1 every 1s\nzombies 0\nreaders none\n\
+                every 70s from 10s to 430s partition n4 n5 | rest for 50s\nend at 520s";
+    let mut damped = BTreeSet::new();
+    for seed in 1..=4 {
+        let plan = Scenario::parse("flaps", text).unwrap().plan(seed).unwrap();
+        let report = des::run(&plan, Options { timeline: true });
+        assert_eq!(report.violation, None);
+        let lines = report
+            .timeline
+            .iter()
+            .filter(|it| it.contains("dead too often"));
+        damped.extend(lines.filter_map(|it| it.split_whitespace().nth(1).map(String::from)));
+    }
+    assert_eq!(Vec::from_iter(damped), ["n4", "n5"]);
 }

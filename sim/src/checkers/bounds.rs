@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use quorate_core::id::NodeId;
 use quorate_core::node::ValidConfig;
-use quorate_core::{membership, raft};
+use quorate_core::{gossip, membership, raft};
 
 use super::{
     Checkers, answered_once, core_goes_on, crash_is_noticed, cut_is_seen, leader_is_kept,
-    leader_steps_down, progress, relay_answers, suspects_may_refute, witnesses_transfer_leadership,
+    leader_steps_down, progress, relay_answers, state_converges, suspects_may_refute,
+    witnesses_transfer_leadership,
 };
 use crate::plan::{Fault, Plan, ScheduledFault, Who};
 use crate::scenario;
@@ -107,6 +108,11 @@ impl Checkers {
         };
         checkers.suspects_may_refute.less_ns =
             suspects_may_refute::TIMEOUT_NS.saturating_sub(least(probe));
+
+        let digest = most(|it| ns(it.gossip.digest_interval));
+        let bound = state_converges::bound_ns(configs.len());
+        checkers.state_converges.extra_ns =
+            grown(bound, digest, ns(gossip::Config::LAN.digest_interval)) - bound;
         checkers
     }
 
@@ -280,6 +286,7 @@ mod tests {
         for plan in drawn.chain(built_in).chain([slowest]) {
             let it = Checkers::of(&plan);
             let moved = [
+                it.state_converges.extra_ns,
                 it.leader_steps_down.extra_ns.most(),
                 it.progress.extra_ns,
                 it.core_goes_on.extra_ns,
@@ -290,7 +297,7 @@ mod tests {
                 it.suspects_may_refute.less_ns,
                 it.answered_once.extra_ns.most(),
             ];
-            assert_eq!(moved, [0; 9], "{}", plan.to_text());
+            assert_eq!(moved, [0; 10], "{}", plan.to_text());
         }
     }
 
@@ -300,6 +307,16 @@ mod tests {
         let at = |now| check(&mut Checkers::of(&plan(text)), now).is_ok();
         let (before, after) = ((ms - 1) * 1_000_000, (ms + 1) * 1_000_000);
         assert_eq!((at(before), at(after)), (is_ok, !is_ok));
+    }
+
+    #[test]
+    fn gossiped_state_gets_three_rounds_of_its_digest_interval() {
+        for (preset, ms) in [("preset lan", 22_500), ("preset wan", 67_500)] {
+            turns(preset, ms, true, |it, now| {
+                let digests = [(N1, 7), (N2, 8)].into_iter();
+                it.state_converges.check(now, 5, digests, || Some(now))
+            });
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use quorate_core::id::NodeId;
 
 use super::Verdict;
 
-/// Each node opens an exchange every 7.5 s at the latest.
+/// Under the preset `lan`, each node opens an exchange every 7.5 s at the latest.
 const ROUND_NS: u64 = 7_500_000_000;
 
 /// How long convergence may take in a cluster of this size, once the member lists agree.
@@ -21,6 +21,8 @@ pub fn bound_ns(nodes: usize) -> u64 {
 pub struct Checker {
     /// When they were last equal, in nanoseconds after the member lists agreed.
     equal_at: u64,
+    /// Added to the bound for a longer `digest_interval`.
+    pub(super) extra_ns: u64,
 }
 
 impl Checker {
@@ -40,7 +42,7 @@ impl Checker {
         let first = digests.next();
         let other = digests.find(|(_, digest)| first.is_some_and(|(_, first)| first != *digest));
         self.equal_at = self.equal_at.min(since);
-        let (differs_for, bound) = (since - self.equal_at, bound_ns(nodes));
+        let (differs_for, bound) = (since - self.equal_at, bound_ns(nodes) + self.extra_ns);
         let is_late = differs_for > bound && oldest_gap().is_none_or(|gap| gap > bound);
         match (first, other) {
             (Some((one, _)), Some((other, _))) if is_late => Err(format!(

@@ -138,6 +138,9 @@ impl Simulation {
         if host.is_disk_failing {
             // The process must end, and nothing starts it again.
             (host.pending_crash, host.condition) = (Some(Crash::default()), Condition::Halted);
+            if let Some(process) = &mut host.process {
+                (process.stop_reason, process.has_halted) = (Some("a sync has failed"), true);
+            }
             self.marks.hit(Mark::DiskFailed);
             self.execute_pending_crash(index);
             return false;
