@@ -8,6 +8,7 @@ use quorate_core::notice::Notice;
 use quorate_core::placement;
 use quorate_sim::engine::des::{self, Options};
 use quorate_sim::marks::Mark;
+use quorate_sim::plan::{Fault, NodeCommand, Plan};
 use quorate_sim::scenario::Scenario;
 use quorate_sim::{scenarios, swarm};
 
@@ -140,7 +141,7 @@ fn seeds_differ_and_two_processes_agree() {
 /// Returns the notices of all nodes, each with its second.
 fn notices(text: &str) -> Vec<(u64, Notice)> {
     let text = format!("clients 1 every 1s\nzombies none\nreaders none\nmessages none\n{text}");
-    let plan = quorate_sim::plan::Plan::from_text("the test", &text).expect("a plan");
+    let plan = Plan::from_text("the test", &text).expect("a plan");
     let (report, record) = des::record(&plan);
     assert_eq!((&report.violation, report.unmet().count()), (&None, 0));
     let mut all = Vec::new();
@@ -417,7 +418,7 @@ fn idle_cluster_replaces_a_dead_voter_although_proposals_are_repeated_seldom() {
         at 10.6s crash follower
         at 35s crash leader
         expect new leader within 5s";
-    let plan = quorate_sim::plan::Plan::from_text("the test", text).expect("a plan");
+    let plan = Plan::from_text("the test", text).expect("a plan");
     let report = des::run(&plan, Options::default());
     assert_eq!((&report.violation, report.unmet().count()), (&None, 0));
 }
@@ -471,4 +472,83 @@ fn repeated_partitions_damp_only_the_side_without_a_quorum() {
         damped.extend(lines.filter_map(|it| it.split_whitespace().nth(1).map(String::from)));
     }
     assert_eq!(Vec::from_iter(damped), ["n4", "n5"]);
+}
+
+/// Runs three nodes, of which n1 leads. Each `ask … write` has 16 000 bytes, which is more than a
+/// scenario can say. Returns the timeline.
+fn with_large_writes(events: &str) -> String {
+    let text = format!(
+        "nodes 3
+        config voter_management.target 0
+        config raft.election_priority_delay 3s on n2
+        config raft.election_priority_delay 3s on n3
+        {events}"
+    );
+    let mut plan = Plan::from_text("the test", &text).expect("a plan");
+    for scheduled in &mut plan.faults {
+        if let Fault::Ask(_, NodeCommand::Write(_, value, _)) = &mut scheduled.fault {
+            *value = "x".repeat(16_000);
+        }
+    }
+    let report = des::run(&plan, Options { timeline: true });
+    assert_eq!((&report.violation, report.unmet().next()), (&None, None));
+    report.timeline.concat()
+}
+
+#[test]
+fn follower_that_catches_up_over_a_slow_link_keeps_its_connection() {
+    let timeline = with_large_writes(
+        "network n3 bandwidth 300kB/s
+        at 2s crash n3 for 2s
+        every 5ms from 2.5s to 3.5s ask n1 write k v
+        end at 16s",
+    );
+    assert!(timeline.contains("connected to n3#2"));
+    assert!(!timeline.contains("disconnected from n3#2"));
+}
+
+/// The writes need about half of the bandwidth.
+#[test]
+fn forwarded_writes_are_fast_again_after_a_short_stall() {
+    with_large_writes(
+        "network bandwidth 1MB/s
+        every 30ms from 2s to 15s ask n2 write k v
+        at 3s stall n2 -> n1 for 1s
+        at 15.001s ask n2 barrier
+        expect answered within 100ms
+        end at 16s",
+    );
+}
+
+/// The log grows by 200 kB in a round trip. A window has 400 kB, and the state 1.6 MB.
+#[test]
+fn distant_follower_catches_up_by_snapshot_while_the_log_grows() {
+    let state = (0..100).map(|key| format!("at 5s ask n1 write k{key} v\n"));
+    let timeline = with_large_writes(&format!(
+        "preset wan
+        network n3 latency 100ms
+        config raft.bytes_per_append_max 6250
+        config raft.snapshot_bytes 100000
+        at 4s crash n3 for 5s
+        {}
+        every 16ms from 6s to 25s ask n1 write k0 v
+        end at 25.5s",
+        state.collect::<String>()
+    ));
+    // A node takes snapshots only of entries that it has committed.
+    let (_, after) = timeline.rsplit_once("n3  installs the snapshot").unwrap();
+    assert!(after.matches("n3  snapshot of").count() >= 3);
+}
+
+/// The writes need 6.4 s of the link.
+#[test]
+fn short_send_queue_does_not_make_the_leader_repeat_its_appends() {
+    with_large_writes(
+        "network bandwidth 500kB/s
+        config transport.queue_bytes_max 300000
+        every 5ms from 2s to 3s ask n1 write k v
+        at 3.1s ask n1 barrier
+        expect answered by 9s
+        end at 10s",
+    );
 }

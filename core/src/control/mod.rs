@@ -86,7 +86,8 @@ settings! {
     /// Settings of proposals.
     pub struct Config in "control" {
         /// A proposal without an answer is forwarded to the leader again after this long. Beyond
-        /// 4 KiB in all, proposals are forwarded again after 2, 4, 8, … of these intervals.
+        /// 4 KiB in all, proposals are forwarded again after 2, 4, 8, … of these intervals,
+        /// not counting those in which only older proposals were answered.
         forward_interval: Duration = ms(250), wan secs(1); ms(10) => FORWARD_INTERVAL_MAX;
         /// A proposal without an answer after this long is answered with "unknown"; it may still
         /// take effect.
@@ -247,6 +248,8 @@ pub struct Control {
     /// No proposal times out before this fires.
     give_up_timer: Timer,
     forward_timer: Timer,
+    /// The latest `give_up_at` of the proposals that were answered in turn since that timer fired.
+    answered_up_to: Option<Time>,
     /// What else this leader has appended and not yet applied, who waits for it, and for which
     /// command.
     forwarded: BTreeMap<Key, (NodeId, Arc<Envelope>)>,
@@ -268,6 +271,7 @@ impl Control {
             pending: Pending::default(),
             give_up_timer: Timer::stopped(),
             forward_timer: Timer::stopped(),
+            answered_up_to: None,
             forwarded: BTreeMap::new(),
             stats: Stats::default(),
         }
@@ -464,6 +468,7 @@ impl Control {
             envelope,
             tries: 0,
             rounds: 1,
+            is_out_of_turn: false,
             give_up_at,
             is_appended: false,
         };
@@ -472,7 +477,12 @@ impl Control {
     }
 
     /// Repeats the unanswered proposals to the leader.
+    ///
+    /// While only older proposals are being answered, a proposal waits in a queue and is not lost,
+    /// so its backoff stands still (compare RFC 6298 §5.3). Otherwise the copies would keep that
+    /// queue full long after the stall that began it.
     fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
+        let answered_up_to = self.answered_up_to.take();
         let mut pending = core::mem::take(&mut self.pending);
         let mut room = REPEATED_BYTES_MAX;
         // Oldest first: a later proposal may undo one that the host has given up on.
@@ -483,10 +493,13 @@ impl Control {
                 let bytes = codec::encoded_len(&*proposal.envelope).max(FORWARD_BYTES_MIN);
                 let left = room.checked_sub(bytes);
                 room = left.unwrap_or(room);
-                if self.leader == Some(self.me) || left.is_some() || proposal.has_backed_off() {
+                let is_queued = answered_up_to.is_some_and(|it| it <= proposal.give_up_at);
+                let is_due = !is_queued && proposal.has_backed_off();
+                if self.leader == Some(self.me) || left.is_some() || is_due {
                     self.forward(key, proposal, out);
+                    proposal.is_out_of_turn = !is_due;
                 }
-                proposal.rounds += 1;
+                proposal.rounds += u32::from(!is_queued);
                 self.forward_timer.set(now + self.config.forward_interval);
             }
         }
@@ -565,6 +578,7 @@ impl Control {
         self.leader = leader;
         self.last_leader = leader.or(self.last_leader);
         self.forwarded.clear();
+        self.answered_up_to = None;
         for proposal in self.pending.iter_mut() {
             proposal.is_appended = false;
             proposal.rounds = 0;
@@ -721,6 +735,9 @@ impl Control {
         if self.pending.len() == 0 {
             self.forward_timer.stop();
             self.give_up_timer.stop();
+            self.answered_up_to = None;
+        } else if !proposal.is_out_of_turn && matches!(result, ProposalResult::Applied { .. }) {
+            self.answered_up_to = self.answered_up_to.max(Some(proposal.give_up_at));
         }
         for &ticket in proposal.ticket.iter().chain(&proposal.repeated) {
             let result = result.clone();
@@ -942,19 +959,48 @@ mod tests {
         );
     }
 
-    #[test]
-    fn many_small_proposals_are_forwarded_with_backoff() {
+    /// A follower that has forwarded 1000 proposals, ten in each millisecond.
+    fn with_many_forwarded() -> Control {
         let mut control = control();
         control.config.proposals_max = 1000;
         step(&mut control, 0, Input::Leader(Some(OTHER)));
-        for ticket in (0..1000).map(Ticket) {
-            let small = Input::Propose {
-                ticket,
-                request: None,
-                command: Command::Barrier,
-            };
-            assert_eq!(step(&mut control, 0, small).len(), 1);
+        for number in 0..1000 {
+            assert_eq!(
+                step(&mut control, number / 10, propose(number, number)).len(),
+                1
+            );
         }
+        control
+    }
+
+    #[test]
+    fn proposals_behind_answered_ones_are_not_repeated_until_a_later_one_is_answered() {
+        let mut control = with_many_forwarded();
+        let mut round = |at, answered: core::ops::Range<u64>| {
+            for number in answered {
+                commit(&mut control, number + 1, &envelope(number));
+            }
+            step(&mut control, at, Input::Tick).len()
+        };
+        assert_eq!(round(100, 0..0), 64);
+        assert_eq!(round(200, 0..100), 64);
+        assert_eq!(round(300, 100..200), 64);
+        assert_eq!(round(400, 500..510), 300, "200 to 499 are lost");
+    }
+
+    #[test]
+    fn answers_to_early_repetitions_do_not_delay_the_other_lost_proposals() {
+        let mut control = with_many_forwarded();
+        assert_eq!(step(&mut control, 100, Input::Tick).len(), 64);
+        for number in 0..64 {
+            commit(&mut control, number + 1, &envelope(number));
+        }
+        assert_eq!(step(&mut control, 200, Input::Tick).len(), 1000 - 64);
+    }
+
+    #[test]
+    fn many_small_proposals_are_forwarded_with_backoff() {
+        let mut control = with_many_forwarded();
         let repeated =
             [100, 200, 300, 400, 500].map(|at| step(&mut control, at, Input::Tick).len());
         assert_eq!(repeated, [64, 1000, 64, 1000, 64]);

@@ -23,8 +23,10 @@ pub(super) struct Proposal {
     pub(super) envelope: Arc<Envelope>,
     /// Times it was forwarded to a leader.
     pub(super) tries: u64,
-    /// Rounds of forwarding under the present leader, also those that skipped it.
+    /// Rounds of forwarding under the present leader, except those in which it waited in a queue.
     pub(super) rounds: u32,
+    /// It was last repeated ahead of its backoff. Its answer then says nothing about the others.
+    pub(super) is_out_of_turn: bool,
     /// When it is answered with "unknown".
     pub(super) give_up_at: Time,
     /// This node leads, and has appended it.
@@ -128,6 +130,7 @@ mod tests {
                     envelope,
                     tries,
                     rounds: 0,
+                    is_out_of_turn: false,
                     give_up_at: Time::ZERO,
                     is_appended: false,
                 };

@@ -118,7 +118,8 @@ settings! {
         entries_per_append_max: usize = 512; 1 => 65_536;
         /// Payload bytes in one message (one entry may exceed it alone).
         bytes_per_append_max: usize = 48 * 1024; 1024 => 1 << 20;
-        /// Unanswered messages with entries per follower. A long entry counts as several.
+        /// Unanswered messages per follower, with entries or parts of a snapshot. A long one
+        /// counts as several, so that they fit into `transport.queue_bytes_max`.
         appends_in_flight_max: usize = 64; 1 => 4096;
         /// Entries that are proposed but not committed; beyond that proposals are refused. Internal
         /// proposals, such as the grant of a role, may use as many again.
@@ -411,6 +412,8 @@ pub struct SoftState {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Raft {
     config: Config,
+    /// A follower's window has `appends_in_flight_max` slots of this many bytes.
+    slot_bytes: usize,
     me: NodeId,
     /// The voters in force: the last ones in the log, committed or not (thesis §4.1).
     voters: Voters,
@@ -544,6 +547,7 @@ impl Raft {
             leader: None,
         };
         let mut raft = Raft {
+            slot_bytes: config.bytes_per_append_max.max(1),
             config,
             me,
             voters,
@@ -723,6 +727,13 @@ impl Raft {
             || state.followers.get(&node).is_some_and(|it| {
                 !it.is_catching_up() && it.matched >= index && it.is_reachable(now, timeout)
             })
+    }
+
+    /// Keeps a follower's window within three quarters of its connection's queue. A full queue
+    /// drops a message, and the follower then rejects all that were sent after it.
+    pub(crate) fn fit_window_to_queue(&mut self, queue_bytes: usize) {
+        let fitting = queue_bytes / 4 * 3 / self.config.appends_in_flight_max;
+        self.slot_bytes = self.slot_bytes.min(fitting);
     }
 
     /// Whether this node is the only voter, and that configuration is committed.

@@ -129,14 +129,14 @@ impl Progress {
         self.is_idle() && self.commit_sent < commit.min(self.matched)
     }
 
-    /// An append went out that ends at `last` and carries `commit`. It counts as `messages` in the
-    /// window, which is 0 without entries.
-    pub(super) fn on_sent(&mut self, last: LogIndex, messages: usize, commit: LogIndex) {
+    /// An append went out that ends at `last` and carries `commit`. It takes `slots` of the
+    /// window, none without entries.
+    pub(super) fn on_sent(&mut self, last: LogIndex, slots: usize, commit: LogIndex) {
         self.commit_sent = self.commit_sent.max(commit);
         self.sent = self.sent.max(last);
-        if !self.is_catching_up() && messages > 0 {
+        if !self.is_catching_up() && slots > 0 {
             self.next = last.next();
-            self.in_flight.extend(core::iter::repeat_n(last, messages));
+            self.in_flight.extend(core::iter::repeat_n(last, slots));
         }
     }
 
@@ -223,17 +223,14 @@ impl Progress {
     }
 }
 
-// A snapshot on its way to one follower.
-//
-// Several parts are on their way at a time. The follower says how much it holds; what it holds is
-// in order, so a part that was lost shows when it is asked afterwards and holds less than was
-// sent. Once some of it has arrived the snapshot stays the same even if the leader takes a newer
-// one, or a delivery that takes long would begin again and again.
-
-/// Parts that may be on their way.
-const PARTS_IN_FLIGHT: u64 = 8;
-
-/// How much of a snapshot a follower has.
+/// A snapshot on its way to one follower.
+///
+/// Its parts have the same window as appends. With a smaller one the log could outrun every
+/// snapshot, although the follower could keep up with the log itself.
+///
+/// The follower accepts parts only in order, and answers with the bytes that it holds, so a later
+/// answer reveals a lost part. A transfer that has begun goes on when the leader takes a newer
+/// snapshot. Otherwise a slow one would never end.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SnapshotTransfer {
     snapshot: Snapshot,
@@ -287,8 +284,12 @@ impl SnapshotTransfer {
         true
     }
 
-    pub(super) fn next_part(&mut self, round: u64, bytes: usize) -> Option<SnapshotPart> {
-        let window = PARTS_IN_FLIGHT.saturating_mul(bytes as u64);
+    pub(super) fn next_part(
+        &mut self,
+        round: u64,
+        bytes: usize,
+        window: u64,
+    ) -> Option<SnapshotPart> {
         let is_open = self.is_offset_known && self.sent < self.held.saturating_add(window);
         if !is_open || self.sent >= self.snapshot.meta().len {
             return None;

@@ -135,6 +135,7 @@ pub(super) struct SendContext<'a> {
     log: &'a Log,
     snapshot: Option<&'a Snapshot>,
     config: &'a Config,
+    slot_bytes: usize,
     voters: &'a Voters,
     out: &'a mut Vec<Output>,
 }
@@ -177,7 +178,10 @@ impl SendContext<'_> {
             return self.send(to, progress, false);
         }
         let bytes = self.config.bytes_per_append_max;
-        while let Some(part) = transfer.next_part(*self.round + 1, bytes) {
+        let window = self
+            .slot_bytes
+            .saturating_mul(self.config.appends_in_flight_max);
+        while let Some(part) = transfer.next_part(*self.round + 1, bytes, window as u64) {
             *self.round += 1;
             self.send_part(to, part);
         }
@@ -197,11 +201,9 @@ impl SendContext<'_> {
     ) {
         let prev_index = LogIndex(progress.next.0.saturating_sub(1));
         let last = entries.last().map_or(prev_index, |entry| entry.index);
-        // A long entry goes alone. It counts as the messages that it would fill, or a window of
-        // such entries would overflow the connection's queue.
-        let first_bytes = entries.first().map_or(0, log::size_of);
-        let messages = first_bytes.div_ceil(self.config.bytes_per_append_max.max(1));
-        progress.on_sent(last, messages, self.commit);
+        let bytes: usize = entries.iter().map(log::size_of).sum();
+        let slots = bytes.div_ceil(self.slot_bytes);
+        progress.on_sent(last, slots, self.commit);
         let message = Message::Append(Append {
             term: self.term,
             round,
@@ -567,6 +569,7 @@ impl Raft {
             log: &self.log,
             snapshot: self.snapshot.as_ref(),
             config: &self.config,
+            slot_bytes: self.slot_bytes,
             voters: &self.voters,
             out: &mut self.out,
         };

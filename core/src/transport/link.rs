@@ -11,8 +11,9 @@
 //!   is left alone and the peer's host is not heard.
 //! * A frame is acknowledged over the connection that brought it. If that one ends, the sender
 //!   retransmits over the next, so a lost acknowledgement is always asked for again.
-//! * A frame leaves when no more urgent class has one. `Low` alone is exempt: it sends a segment
-//!   after the others have sent [`DEFERRED_BYTES_MAX`].
+//! * A frame leaves when no more urgent class has one, with two exceptions. `Low` sends a segment
+//!   after the others have sent [`DEFERRED_BYTES_MAX`]. A backlog of the node's own messages leaves
+//!   an eighth of the bytes to the frames behind it.
 //! * Frames below `Critical` leave within the congestion window. `High` and `Normal` may exceed it,
 //!   so that they do not wait for acknowledgements of `Low`.
 //! * Memory is bounded: one incomplete frame, one partial message per class, `queue_bytes_max` per
@@ -502,16 +503,17 @@ impl Link {
     ) -> Option<&'a [u8]> {
         loop {
             let numbered = self.next_segment(session);
-            // Of the same class, datagrams go first: nobody retransmits them.
-            let is_first = |class: &usize| numbered.is_none_or(|(other, _)| *class <= other);
-            let datagrams = self.datagrams.iter().position(|queue| !queue.is_empty());
-            if let Some(class) = datagrams.filter(is_first) {
+            if let Some(class) = self.datagrams_before(numbered) {
                 let before = record.len();
                 self.datagrams[class].send(version, record);
-                if record.len() == before {
+                let len = record.len() - before;
+                if len == 0 {
                     return None;
                 }
-                self.count_deferred(session, class, record.len() - before);
+                self.count_deferred(session, class, len);
+                for queue in &mut self.datagrams[..class] {
+                    queue.on_passed(len);
+                }
                 continue;
             }
             let Some((class, len)) = numbered else {
@@ -522,12 +524,28 @@ impl Link {
                 return None;
             }
             self.count_deferred(session, class, len);
+            for queue in &mut self.datagrams[..=class] {
+                queue.on_passed(len);
+            }
             let sample = self.window.on_sent(now, session.has_one_segment_waiting());
             if record.is_empty() && len > SEGMENT_BYTES / 2 {
                 return session.send_segment(now, class, sample);
             }
             record.extend_from_slice(session.send_segment(now, class, sample).unwrap_or_default());
         }
+    }
+
+    /// The class whose datagrams leave next, unless the `numbered` segment does. Within a class,
+    /// datagrams go first: nobody retransmits them.
+    fn datagrams_before(&self, numbered: Option<(usize, usize)>) -> Option<usize> {
+        let (last, mut len) = numbered.unwrap_or((LOW, usize::MAX));
+        let mut next = None;
+        for (class, queue) in self.datagrams[..=last].iter().enumerate().rev() {
+            if !queue.lets_pass(len) {
+                (next, len) = (Some(class), queue.next_len());
+            }
+        }
+        next
     }
 
     /// The numbered segment that leaves next: its class and length.

@@ -106,7 +106,7 @@ settings! {
         message_bytes_max: usize = 64 << 20; Limits::MIN.message_bytes_max => 1 << 30;
         /// Bytes that may wait in one class, headers included. Beyond that `submit` returns
         /// [`SubmitError::Full`]; an empty class accepts any message, and a reply may exceed it.
-        /// It also bounds Raft's messages: with much less than the default, nodes catch up slowly.
+        /// Raft sends a follower about three quarters of this in a round trip, at most.
         queue_bytes_max: usize = 4 << 20; 64 * 1024 => 1 << 30;
         /// Flow-control window of each class and each stream, in bytes. That of a stream of unknown
         /// length begins at 256 KiB and grows while the host reads, as long as those of all streams

@@ -329,9 +329,15 @@ pub(super) struct DatagramQueue {
     frames: Vec<u8>,
     /// How many of these bytes were sent.
     sent: usize,
+    /// How many bytes of other queues may pass this one; at most a segment.
+    shared_bytes: usize,
 }
 
 impl DatagramQueue {
+    /// For this many bytes that a backlog sends, one byte may pass it. Raft fills a connection for
+    /// as long as a follower catches up. Without a share the session would get no acknowledgement,
+    /// and would close a connection that works.
+    const BYTES_PER_SHARED: usize = 7;
     /// An empty queue keeps this much memory, so that heartbeats and probes allocate nothing.
     const IDLE_BYTES_MAX: usize = 512;
 
@@ -364,6 +370,20 @@ impl DatagramQueue {
         self.frames.is_empty()
     }
 
+    /// The most bytes that the next [`send`](Self::send) appends.
+    pub(super) fn next_len(&self) -> usize {
+        SEGMENT_BYTES.min(self.frames.len() - self.sent)
+    }
+
+    /// Whether `len` bytes of a less urgent queue may leave first.
+    pub(super) fn lets_pass(&self, len: usize) -> bool {
+        self.is_empty() || len <= self.shared_bytes
+    }
+
+    pub(super) fn on_passed(&mut self, len: usize) {
+        self.shared_bytes = self.shared_bytes.saturating_sub(len);
+    }
+
     /// Appends complete frames to `record` until it is a full segment.
     pub(super) fn send(&mut self, version: u8, record: &mut Vec<u8>) {
         let waiting = &mut self.frames[self.sent..];
@@ -374,6 +394,10 @@ impl DatagramQueue {
         if self.sent >= self.frames.len() / 2 {
             self.frames.drain(..mem::take(&mut self.sent));
         }
+        self.shared_bytes = match self.is_empty() {
+            true => 0,
+            false => SEGMENT_BYTES.min(self.shared_bytes + len.div_ceil(Self::BYTES_PER_SHARED)),
+        };
         if self.is_empty() && self.held_bytes() > Self::IDLE_BYTES_MAX {
             self.frames = Vec::new();
         }

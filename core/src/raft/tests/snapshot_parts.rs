@@ -84,7 +84,7 @@ fn snapshot_transfer(len: usize) -> SnapshotTransfer {
 
 fn offsets(snapshot_transfer: &mut SnapshotTransfer, rounds: &mut u64) -> Vec<u64> {
     let mut offsets = Vec::new();
-    while let Some(part) = snapshot_transfer.next_part(*rounds + 1, 10) {
+    while let Some(part) = snapshot_transfer.next_part(*rounds + 1, 10, 80) {
         *rounds += 1;
         offsets.push(part.offset);
     }

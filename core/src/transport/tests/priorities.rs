@@ -89,6 +89,37 @@ fn low_gets_a_sixteenth_when_critical_is_busy() {
 }
 
 #[test]
+fn backlog_of_the_node_leaves_an_eighth_to_the_host() {
+    for class in [Priority::Critical, Priority::High] {
+        let (mut a, mut b) = large_pair();
+        for _ in 0..100 {
+            a.send_node(class, 1, 16_000);
+            a.send(Priority::Normal, &[1; 16_000]).unwrap();
+        }
+        let mut delivered = 0;
+        for _ in 0..80 {
+            delivered += classes(&b.receive(&a.transmit())).len();
+            a.receive(&b.transmit_all());
+        }
+        assert_eq!(delivered, 10);
+    }
+}
+
+#[test]
+fn gossip_passes_a_backlog_of_raft_but_nothing_passes_the_next_heartbeat() {
+    let (mut a, mut b) = large_pair();
+    a.send_node(Priority::Critical, 1, 500_000);
+    a.send_node(Priority::High, 2, 100);
+    assert_eq!(b.receive(&a.transmit()), []);
+    assert_eq!(b.receive(&a.transmit()), [Event::Node(2, 100)]);
+    assert_eq!(b.receive(&a.transmit_all()), [Event::Node(1, 500_000)]);
+
+    a.send_node(Priority::High, 2, 100);
+    a.send_node(Priority::Critical, 1, 3);
+    assert_eq!(b.receive(&a.transmit())[0], Event::Node(1, 3));
+}
+
+#[test]
 fn acknowledgements_are_cumulative_per_class() {
     let (mut a, mut b) = pair();
     for (class, number) in [(Priority::Low, 1), (Priority::Low, 2), (Priority::High, 1)] {
