@@ -432,14 +432,14 @@ fn draining_leader_does_not_try_a_voter_that_drains() {
     });
 }
 
-/// The holder cannot renew its lease, so the leader must not take its attempts for renewals.
-#[test]
-fn exclusive_role_moves_off_a_holder_whose_disk_stalls() {
+/// Whether a role moves when the disk of its holder stalls for 8 s. The holder reports `position`
+/// and the others nothing. `writes` is how many entries the log gets meanwhile, 100 a second.
+fn moves_in_a_stall(exclusive: bool, position: u64, writes: u64) -> bool {
     let mut cluster = formed_cluster(3, 5);
     let leader = cluster.leader().expect("there is a leader");
     let role = RoleName::new("writer").expect("a name");
     let spec = RoleSpec {
-        exclusive: true,
+        exclusive,
         ..RoleSpec::new(role.clone(), Placement::Voter)
     };
     let command = control::Command::Placement(PlacementCommand::CreateRole(spec));
@@ -452,13 +452,33 @@ fn exclusive_role_moves_off_a_holder_whose_disk_stalls() {
     };
     let stalled = holder(&cluster).expect("it is granted");
     assert_ne!(stalled, leader);
+    let (key, value) = (
+        "role/writer".into(),
+        format!("{position} 1").into_bytes().into(),
+    );
+    cluster.command(stalled, Command::SetState { key, value });
     cluster.hang_disk(stalled);
     cluster.report_stall(stalled);
-    for _ in 0..800 {
+    for _ in 0..writes {
         cluster.command(leader, write(epoch(&cluster), "key"));
         cluster.run_for(10);
     }
-    assert!(holder(&cluster).is_some_and(|it| it != stalled));
+    cluster.run_for(8_000 - 10 * writes);
+    holder(&cluster).is_some_and(|it| it != stalled)
+}
+
+/// The holder cannot renew its lease, so the leader must not take its attempts for renewals.
+#[test]
+fn role_moves_off_a_holder_whose_disk_stalls() {
+    for exclusive in [true, false] {
+        assert!(moves_in_a_stall(exclusive, 0, 800));
+    }
+}
+
+#[test]
+fn role_stays_with_a_stalled_holder_that_has_more_data_or_still_renews_its_lease() {
+    assert!(!moves_in_a_stall(false, 1, 800));
+    assert!(!moves_in_a_stall(false, 0, 5));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::id::{NodeId, Peer};
 use crate::membership;
 use crate::notice::Notice;
 use crate::payload::Payload;
-use crate::placement::STALLED_KEY;
+use crate::placement::{self, STALLED_KEY};
 use crate::wire::Message;
 
 /// Passes the value of a reserved key to the subsystem that reads it.
@@ -24,7 +24,8 @@ fn to_reader(owner: Peer, key: &str, value: Option<Payload>) -> Option<Work> {
         (UNREACHABLE_KEY, list) => Work::Health(health::Input::Published { owner, list }),
         (LINKS_KEY, links) => Work::Health(health::Input::LinksPublished { owner, links }),
         (OFFER_KEY, _) => Work::Balance(balance::Input::Node(owner.node)),
-        // Placement reads its key in place, and a later version may reserve more keys.
+        (STALLED_KEY, _) => Work::Placement(placement::Input::Changed),
+        // A later version may reserve more keys.
         _ => return None,
     })
 }

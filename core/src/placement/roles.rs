@@ -16,6 +16,8 @@
 //!   request for a renewal. The holder counts its lease from before that request, so it has stopped
 //!   by then. A new leader begins to count after its election, because no earlier leader has
 //!   confirmed a later request. A holder that does not renew loses the role even if it is alive.
+//! * I5: as an exception to I2, any other role leaves a live holder that has lost its lease to a
+//!   stalled disk, but only for a node that follows the log and reports as much data.
 //!
 //! Example of a choice: n2, n3 and n4 report positions 90, 90 and 70, and n3 has priority 5. The
 //! role goes to n3: n4 lacks data, and n2 has the default priority of 1.
@@ -150,8 +152,10 @@ impl Roles {
             holder,
             kind: (spec.placement, spec.exclusive),
         };
+        let live_holder = state.holder.filter(|it| is_well_placed(spec, *it, cluster));
         if let Some(holder) = state.holder {
-            if is_well_placed(spec, holder, cluster) {
+            if live_holder.is_some() {
+                let stopped = stopped.or_else(|| lease_end_in_stall(holder, lease, review));
                 match stopped.filter(|_| holder != cluster.me) {
                     None => return,
                     Some(stopped) if now < stopped => return review.again_at(stopped),
@@ -183,7 +187,9 @@ impl Roles {
         if self.awaits_report(spec, review) {
             return review.again_at(now + REPORT_POLL);
         }
-        let Some(holder) = self.candidate(spec, review) else {
+        let is_better =
+            |new: &Peer| live_holder.is_none_or(|old| can_relieve(*new, old, &role, cluster));
+        let Some(holder) = self.candidate(spec, review).filter(is_better) else {
             // Placement is not notified of a better report.
             return review.again_at(now + RETRY);
         };
@@ -283,6 +289,24 @@ impl Roles {
 /// How fit a node says that it is for a role.
 fn report(peer: Peer, role: &RoleName, cluster: &Cluster<'_>) -> Option<Candidate> {
     Candidate::of_text(cluster.published(peer, &format!("{CANDIDATE_PREFIX}{role}"))?)
+}
+
+/// If the disk of a holder stalls: when it has stopped, unless it asks for a renewal again (I5).
+fn lease_end_in_stall(holder: Peer, lease: Duration, review: &Review) -> Option<Time> {
+    let cluster = review.cluster;
+    let requests = cluster
+        .lease_requests
+        .filter(|_| is_stalled(cluster, holder))?;
+    let asked = requests.get(&holder.node).copied();
+    Some(asked.unwrap_or(review.leading) + lease + lease / 10)
+}
+
+/// Whether `new` can serve a role in place of the stalled `old`, and reports as much data (I5).
+fn can_relieve(new: Peer, old: Peer, role: &RoleName, cluster: &Cluster<'_>) -> bool {
+    let position = |peer| report(peer, role, cluster).unwrap_or_default().position;
+    !is_stalled(cluster, new)
+        && !cluster.behind.contains(&new.node)
+        && position(new) >= position(old)
 }
 
 /// Whether a voter holds a role, or is its only possible successor among `others` and itself.

@@ -1,6 +1,6 @@
 //! Placement: a role has one grant in flight at a time and is not granted again to its holder. A
-//! role placed on any voter moves only if its holder has ended, was seen as gone, or is unknown to
-//! the leader. Epoch fencing makes a move safe; this rule makes it rare.
+//! role placed on any voter moves only if its holder has ended, was seen as gone, has had a stalled
+//! disk, or is unknown to the leader. Epoch fencing makes a move safe; this rule makes it rare.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,8 +31,8 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A boot has ended, some node sees it as dead or left, or a leader that had time to learn of
-    /// it does not know it.
+    /// A boot has ended, its disk stalls, some node sees it as dead or left, or a leader that had
+    /// time to learn of it does not know it.
     pub fn gone(&mut self, peer: Peer) {
         self.gone.insert(peer);
     }

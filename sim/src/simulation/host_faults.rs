@@ -168,6 +168,9 @@ impl Simulation {
         const AGAIN_NS: u64 = 2_000_000_000;
         if self.hosts[index].is_syncing(sync) {
             self.push_for(index, self.now + AGAIN_NS, ProcessDue::Stalled { sync });
+            if let Some(view) = self.hosts[index].view() {
+                self.checkers.roles_stay.gone(view.me());
+            }
             self.step(index, Event::DiskStalled);
         }
     }
