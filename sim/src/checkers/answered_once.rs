@@ -1,18 +1,37 @@
-//! Every proposal is answered exactly once, within its timeout, as long as its process runs.
+//! Every command is answered exactly once, within its timeout, as long as its process runs.
 //! Exactly-once semantics at the client (Raft thesis §6.3) rest on this.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::id::{NodeId, Ticket};
+use quorate_core::node::{Command, Config};
 
 use super::Verdict;
-use super::bounds::Extra;
+use super::bounds::{Extra, ns};
 
-/// The unanswered proposals of the running processes.
+/// How much longer than a proposal a command may take, by its own timeout.
+#[must_use]
+pub fn longer_ns(command: &Command, config: &Config) -> u64 {
+    let timeout = if let Command::Leave = command {
+        // One timeout to hand over the vote, and one to announce the leave.
+        config.membership.leave_timeout * 2
+    } else if let Command::ReadLatest { .. }
+    | Command::ConfirmRead
+    | Command::TransferLeadership { .. } = command
+    {
+        config.raft.election_timeout_max * 5
+    } else {
+        return 0;
+    };
+    ns(timeout.saturating_sub(config.control.proposal_timeout)) * 11 / 10
+}
+
+/// The unanswered commands of the running processes.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    open: BTreeMap<(NodeId, Ticket), u64>,
+    /// Since when each waits, and its [`longer_ns`].
+    open: BTreeMap<(NodeId, Ticket), (u64, u64)>,
     pub(super) bound_ns: u64,
     /// What a longer timeout and a slow clock add to the bound of each node.
     pub(super) extra_ns: Extra,
@@ -28,9 +47,9 @@ impl Checker {
         }
     }
 
-    /// A client hands a proposal to a node.
-    pub fn asked(&mut self, node: NodeId, ticket: Ticket, now: u64) {
-        self.open.insert((node, ticket), now);
+    /// A client hands a command to a node.
+    pub fn asked(&mut self, node: NodeId, ticket: Ticket, now: u64, longer_ns: u64) {
+        self.open.insert((node, ticket), (now, longer_ns));
     }
 
     /// A node answers.
@@ -45,7 +64,7 @@ impl Checker {
         )
     }
 
-    /// A process has ended, so its open proposals need no answer.
+    /// A process has ended, so its open commands need no answer.
     pub fn ended(&mut self, node: NodeId) {
         self.open.retain(|(asked, _), _| *asked != node);
     }
@@ -54,19 +73,21 @@ impl Checker {
     pub fn excused(&mut self, node: NodeId, now: u64) {
         let open = self.open.iter_mut();
         open.filter(|((asked, _), _)| *asked == node)
-            .for_each(|(_, since)| *since = now);
+            .for_each(|(_, (since, _))| *since = now);
     }
 
-    /// Checks the open proposals against their timeout.
+    /// Checks the open commands against their timeout.
     ///
     /// # Errors
-    /// A proposal has been unanswered for too long.
+    /// A command has been unanswered for too long.
     pub fn check(&self, now: u64) -> Verdict {
-        let is_late = |node, since: u64| now - since > self.bound_ns + self.extra_ns.of(node);
+        let is_late = |node, (since, longer): (u64, u64)| {
+            now - since > self.bound_ns + longer + self.extra_ns.of(node)
+        };
         let mut open = self.open.iter();
-        match open.find(|((node, _), since)| is_late(*node, **since)) {
+        match open.find(|((node, _), wait)| is_late(*node, **wait)) {
             None => Ok(()),
-            Some(((node, ticket), since)) => Err(format!(
+            Some(((node, ticket), (since, _))) => Err(format!(
                 "{node} has left {ticket:?} unanswered for {} ms",
                 (now - since) / 1_000_000
             )),
@@ -82,8 +103,8 @@ mod tests {
     fn missing_and_second_answers_are_rejected() {
         let bound_ns = 11_000_000_000;
         let (mut checker, node) = (Checker::with_timeout(Duration::from_secs(10)), NodeId(1));
-        checker.asked(node, Ticket(1), 0);
-        checker.asked(node, Ticket(2), 0);
+        checker.asked(node, Ticket(1), 0, 0);
+        checker.asked(node, Ticket(2), 0, 0);
         assert_eq!(checker.answered(node, Ticket(1)), Ok(()));
         assert!(checker.answered(node, Ticket(1)).is_err());
         assert_eq!(checker.check(bound_ns), Ok(()));

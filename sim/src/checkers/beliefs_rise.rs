@@ -19,6 +19,9 @@ pub struct Checker {
     held: Vec<Vec<Option<Belief>>>,
     /// The pairs of believer and member whose suspicion or death nobody confirmed.
     alone: BTreeSet<(NodeId, NodeId)>,
+    /// The cluster has more nodes than a list has tombstones. A node may then forget a death or a
+    /// leave, and learn of that member anew.
+    pub(super) may_forget: bool,
 }
 
 impl Checker {
@@ -49,6 +52,7 @@ impl Checker {
         let takes_back = is_alive && self.alone.remove(&(believer, member));
         match held.replace(belief) {
             Some(before) if takes_back && before.0 == belief.0 => Ok(()),
+            Some((_, State::Dead | State::Left)) if self.may_forget => Ok(()),
             Some(before) if before > belief => Err(format!(
                 "{believer} held {member} {:?} at incarnation {} and now holds it {:?} at {}",
                 before.1, before.0, belief.1, belief.0

@@ -109,6 +109,9 @@ impl Checkers {
         checkers.suspects_may_refute.less_ns =
             suspects_may_refute::TIMEOUT_NS.saturating_sub(least(probe));
 
+        checkers.beliefs_rise.may_forget =
+            plan.nodes > 1 + least(|it| it.membership.tombstones_max as u64);
+
         let digest = most(|it| ns(it.gossip.digest_interval));
         let bound = state_converges::bound_ns(configs.len());
         checkers.state_converges.extra_ns =
@@ -222,7 +225,7 @@ fn grown(time: u64, over: u64, under: u64) -> u64 {
     u64::try_from(grown).unwrap_or(u64::MAX)
 }
 
-fn ns(time: Duration) -> u64 {
+pub(super) fn ns(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -267,6 +270,9 @@ mod tests {
             "clients none\nsessions 3 every 1s\nat 3s clock all jump 61min\nend at 10s",
             "at 1s disk n1 slow 40s for 1s\nheal at 3s\nend at 28s",
             "at 1s disk n2 slow 60s\nheal at 3s\nend at 28s",
+            "config control.proposal_timeout 1s\nat 2s isolate n3\nat 3s leave n3\nend at 9s",
+            "nodes 28\nconfig membership.tombstones_max 16\nat 2s partition leader + 9 | rest\n\
+             heal at 40s\nend at 50s",
         ];
         let mut alarms = Vec::new();
         for case in cases {
@@ -298,6 +304,7 @@ mod tests {
                 it.answered_once.extra_ns.most(),
             ];
             assert_eq!(moved, [0; 10], "{}", plan.to_text());
+            assert!(!it.beliefs_rise.may_forget);
         }
     }
 
@@ -349,7 +356,7 @@ mod tests {
             it.crash_is_noticed.check(now, (N1, N2), true, 0)
         });
         turns(slow, 104_500, true, |it, now| {
-            it.answered_once.asked(N1, Ticket(1), 0);
+            it.answered_once.asked(N1, Ticket(1), 0, 0);
             it.answered_once.check(now)
         });
     }
@@ -378,7 +385,7 @@ mod tests {
                 it.crash_is_noticed.check(now, (N1, N2), true, 0)
             });
             turns(text, 11_000 + more, true, |it, now| {
-                it.answered_once.asked(N1, Ticket(1), 0);
+                it.answered_once.asked(N1, Ticket(1), 0, 0);
                 it.answered_once.check(now)
             });
         }

@@ -8,6 +8,7 @@ use quorate_core::wire::Message;
 
 use super::Simulation;
 use super::host::Host;
+use crate::checkers::answered_once;
 use crate::checkers::election_restriction::End;
 
 /// The parts of a step's event that the checkers need.
@@ -32,7 +33,10 @@ pub(super) enum StepInput {
     RelayedAck,
     Up(Arrival),
     Down(LinkId),
-    Asked(Ticket),
+    Asked {
+        ticket: Ticket,
+        longer_ns: u64,
+    },
     Other,
 }
 
@@ -102,7 +106,10 @@ impl Simulation {
             },
             Event::LinkUp(arrival) => StepInput::Up(*arrival),
             Event::LinkDown { link } => StepInput::Down(*link),
-            Event::Command { ticket, .. } if *ticket != Ticket(0) => StepInput::Asked(*ticket),
+            Event::Command { ticket, command } if *ticket != Ticket(0) => StepInput::Asked {
+                ticket: *ticket,
+                longer_ns: answered_once::longer_ns(command, &self.hosts[index].config),
+            },
             Event::Command { .. }
             | Event::Tick
             | Event::DialFailed { .. }

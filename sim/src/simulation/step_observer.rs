@@ -118,7 +118,10 @@ impl Simulation {
                 self.checkers.duplicates_settle.up(id, link, peer, rank);
             }
             StepInput::Down(link) => self.checkers.duplicates_settle.down(id, link),
-            StepInput::Asked(ticket) => self.checkers.answered_once.asked(id, ticket, self.now),
+            StepInput::Asked { ticket, longer_ns } => {
+                let checker = &mut self.checkers.answered_once;
+                checker.asked(id, ticket, self.now, longer_ns);
+            }
             StepInput::RelayedAck => self.marks.hit(Mark::RelaySaved),
             _ => {}
         }
