@@ -499,3 +499,33 @@ fn failover_gaps_of_transfers_and_of_failures_are_counted_apart() {
     cluster.run_for(1_000);
     assert_eq!([first, third].map(|node| gaps(&cluster, node)), [(1, 1); 2]);
 }
+
+#[test]
+fn one_sync_of_many_appends_causes_one_acknowledgement_or_one_commit() {
+    for is_leader_slow in [false, true] {
+        let mut cluster = formed_cluster(3, 5);
+        let leader = cluster.leader().expect("there is a leader");
+        let follower = leader % 3 + 1;
+        let (slow, fast) = match is_leader_slow {
+            true => (leader, follower),
+            false => (follower, leader),
+        };
+        cluster.kill(follower % 3 + 1);
+        cluster.run_for(100);
+        cluster.hang_disk(slow);
+        let tickets = [(); 10].map(|()| {
+            let ticket = cluster.command(follower, write(epoch(&cluster), "key"));
+            cluster.run_for(5);
+            ticket
+        });
+        let on_the_way = |cluster: &mut Cluster| {
+            let messages = cluster.messages_to(fast);
+            messages.filter(|it| matches!(it, Message::Raft(_))).count()
+        };
+        let before = on_the_way(&mut cluster);
+        cluster.resume_disk(slow);
+        assert_eq!(on_the_way(&mut cluster) - before, 1);
+        cluster.run_for(10);
+        assert!(tickets.iter().all(|it| cluster.answers[it].is_ok()));
+    }
+}

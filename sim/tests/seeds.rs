@@ -552,3 +552,14 @@ fn short_send_queue_does_not_make_the_leader_repeat_its_appends() {
         end at 10s",
     );
 }
+
+/// `actions_per_step` fails if a single acknowledgement commits all of them.
+#[test]
+fn thousands_of_writes_behind_one_sync_are_answered_in_several_steps() {
+    notices(
+        "nodes 2
+        every 200us from 2s to 2.4s ask leader write k v
+        at 2s disk follower stall for 450ms
+        end at 6s",
+    );
+}

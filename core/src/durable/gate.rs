@@ -56,11 +56,15 @@ impl<T> Gate<T> {
 
     /// The next item whose records are durable, in the order they were held.
     pub fn release(&mut self) -> Option<T> {
-        let (lsn, _) = self.held.front()?;
-        if *lsn > self.durable {
-            return None;
-        }
+        self.peek()?;
         self.held.pop_front().map(|(_, item)| item)
+    }
+
+    /// The item that [`release`](Self::release) would return.
+    #[must_use]
+    pub fn peek(&self) -> Option<&T> {
+        let (lsn, item) = self.held.front()?;
+        (*lsn <= self.durable).then_some(item)
     }
 
     /// Whether an item would be released as soon as it is held.

@@ -76,6 +76,14 @@ pub(super) enum Held {
     Promise { to: NodeId, message: raft::Message },
 }
 
+impl Held {
+    /// Whether this is an acknowledgement that `later`, sent to `receiver`, makes needless.
+    fn is_superseded(&self, receiver: NodeId, later: &raft::Message) -> bool {
+        matches!(self, Held::Promise { to, message }
+            if *to == receiver && later.supersedes(message))
+    }
+}
+
 /// Empty vectors with room, so that a step allocates nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Buffers {
@@ -218,6 +226,12 @@ impl Node {
     fn on_release(&mut self, next: &mut Vec<Work>) {
         let earlier = next.len();
         while let Some(held) = self.gate.release() {
+            // One sync can cover many appends. The last acknowledgement commits them all at once.
+            if let Some(Held::Promise { to, message }) = self.gate.peek()
+                && held.is_superseded(*to, message)
+            {
+                continue;
+            }
             match held {
                 Held::Start => self.on_started(next),
                 // A promise to oneself comes back as a message, now that it is durable.
@@ -433,11 +447,8 @@ impl Node {
                             .while_syncing()
                             .map(|it| send(to, Message::Raft(it))),
                     );
-                    // Otherwise a stall would end in a burst of one reply for each heartbeat.
-                    self.gate.drop_last_if(|held| {
-                        matches!(held, Held::Promise { to: leader, message: earlier }
-                            if *leader == to && message.supersedes(earlier))
-                    });
+                    // Otherwise the heartbeats of a long stall would fill the gate.
+                    self.gate.drop_last_if(|it| it.is_superseded(to, &message));
                 }
                 // A peer repeats an unanswered request, so a full gate may drop the reply. It never
                 // drops a promise to this node; the limit on uncommitted entries bounds those.

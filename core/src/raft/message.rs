@@ -73,16 +73,20 @@ impl Message {
         Some(Message::AppendReply(AppendReply { outcome, ..*reply }))
     }
 
-    /// Whether this acknowledgement tells a leader all that an earlier one would.
+    /// Whether this acknowledgement can replace an earlier one that is not sent yet.
     pub(crate) fn supersedes(&self, earlier: &Message) -> bool {
         use AppendOutcome::Matched;
+        /// Each block of this many entries keeps an acknowledgement of its own, so that the leader
+        /// applies and answers a long backlog in short steps.
+        const BLOCK: u64 = 256;
         let (Message::AppendReply(new), Message::AppendReply(old)) = (self, earlier) else {
             return false;
         };
         let (Matched { index }, Matched { index: old_index }) = (new.outcome, old.outcome) else {
             return false;
         };
-        new.term == old.term && new.round >= old.round && index >= old_index
+        let is_later = new.term == old.term && new.round >= old.round && index >= old_index;
+        is_later && index.0 / BLOCK == old_index.0 / BLOCK
     }
 
     /// The term it is about, if it is about one.

@@ -43,7 +43,7 @@ pub(crate) struct Cluster {
     pub(crate) notices: Vec<(u64, u64, Notice)>,
     /// The work that each node has handed to its host's state machines.
     pub(crate) machine_work: Vec<(u64, MachineWork)>,
-    hanging: BTreeSet<u64>,
+    hanging: BTreeMap<u64, Vec<(Lsn, Record)>>,
     cut_off: BTreeSet<u64>,
     /// The feature levels supported by nodes that start from now on.
     pub(crate) build: LevelRange,
@@ -71,7 +71,7 @@ impl Cluster {
             answers: BTreeMap::new(),
             notices: Vec::new(),
             machine_work: Vec::new(),
-            hanging: BTreeSet::new(),
+            hanging: BTreeMap::new(),
             cut_off: BTreeSet::new(),
             build,
             halted: BTreeMap::new(),
@@ -166,7 +166,17 @@ impl Cluster {
     /// From now on nothing the node writes becomes durable.
     #[allow(dead_code)] // Not every suite hangs a disk.
     pub(crate) fn hang_disk(&mut self, node: u64) {
-        self.hanging.insert(node);
+        self.hanging.entry(node).or_default();
+    }
+
+    /// Completes all writes of a hanging disk with one sync.
+    #[allow(dead_code)] // Not every suite hangs a disk.
+    pub(crate) fn resume_disk(&mut self, node: u64) {
+        let disk = self.disks.entry(node).or_default();
+        disk.extend(self.hanging.remove(&node).into_iter().flatten());
+        if let Some(&(lsn, _)) = disk.last() {
+            self.step(node, Event::Persisted(lsn));
+        }
     }
 
     /// Tells a node that a write takes long, as the WAL writer does.
@@ -186,7 +196,7 @@ impl Cluster {
     }
 
     /// Messages on their way to a node.
-    #[allow(dead_code)] // Only a fuzz target changes them.
+    #[allow(dead_code)] // Not every suite looks at them.
     pub(crate) fn messages_to(&mut self, node: u64) -> impl Iterator<Item = &mut Message> {
         let events = self.queue.values_mut();
         events.filter_map(move |(to, event)| {
@@ -342,7 +352,9 @@ impl Cluster {
             // The harness has no relays.
             Action::DialThrough { .. } => {}
             Action::Hangup { link } => self.hang_up(link),
-            Action::Persist { .. } if self.hanging.contains(&node) => {}
+            Action::Persist { lsn, record } if self.hanging.contains_key(&node) => {
+                self.hanging.entry(node).or_default().push((lsn, record));
+            }
             Action::Persist { lsn, record } => {
                 self.disks.entry(node).or_default().push((lsn, record));
                 self.schedule(node, Event::Persisted(lsn));
