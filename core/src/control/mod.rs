@@ -436,12 +436,15 @@ impl Control {
         Some(ProposalResult::Busy)
     }
 
-    /// Ignores an internal proposal that is pending already. `proposals_max` does not count here:
-    /// many callers must not delay the placement of roles.
+    /// Ignores an internal proposal that is pending already, or has timed out and waits for its
+    /// commit. `proposals_max` does not count here: many callers must not delay placement.
     fn on_internal_proposal(&mut self, now: Time, command: Command, out: &mut Vec<Output>) {
-        let is_same =
-            |it: &mut Proposal| it.ticket.is_none() && is_redundant(&command, &it.envelope.command);
-        if self.leader == Some(self.me) && !self.pending.iter_mut().any(is_same) {
+        let internal = self.pending.iter_mut().filter(|it| it.ticket.is_none());
+        let timed_out = self.forwarded.values().filter(|(by, _)| *by == self.me);
+        let is_repeated = (internal.map(|it| &it.envelope))
+            .chain(timed_out.map(|(_, envelope)| envelope))
+            .any(|it| is_redundant(&command, &it.command));
+        if self.leader == Some(self.me) && !is_repeated {
             self.stats.commands_proposed += 1;
             if let Some(request) = self.client_ids.take() {
                 self.propose(now, None, Envelope::shared(request, command), out);
@@ -1494,6 +1497,17 @@ mod tests {
         step(&mut control, 5, Input::Leader(Some(ME)));
         let again = propose_internally(&mut control, 6);
         assert_ne!(again, given, "another one");
+    }
+
+    #[test]
+    fn internal_proposal_is_not_appended_again_while_its_commit_outlasts_the_timeout() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        let appended = propose_internally(&mut control, 0);
+        step(&mut control, 60_000, Input::Tick);
+        assert_eq!(propose_internally(&mut control, 60_000), []);
+        commit(&mut control, 1, &appended[0]);
+        assert_eq!(propose_internally(&mut control, 60_001).len(), 1);
     }
 
     #[test]
