@@ -1,6 +1,7 @@
 //! Placement: a role has one grant in flight at a time and is not granted again to its holder. A
-//! role placed on any voter moves only if its holder has ended, was seen as gone, has had a stalled
-//! disk, or is unknown to the leader. Epoch fencing makes a move safe; this rule makes it rare.
+//! role placed on any voter moves only if its holder has ended, was seen as gone, has lost its
+//! lease after a disk stall, or is unknown to the leader. Epoch fencing makes a move safe; this
+//! rule makes it rare.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,16 +26,27 @@ pub struct Checker {
     /// What was appended once may be appended again by a later leader.
     requests: BTreeSet<(ClientId, RequestId)>,
     gone: BTreeSet<Peer>,
+    stalled: BTreeSet<Peer>,
     holders: BTreeMap<RoleName, Peer>,
     /// Roles that a host has granted or released explicitly.
     asked: BTreeSet<RoleName>,
 }
 
 impl Checker {
-    /// A boot has ended, its disk stalls, some node sees it as dead or left, or a leader that had
-    /// time to learn of it does not know it.
+    /// A boot has ended, some node sees it as dead or left, or a leader that had time to learn of
+    /// it does not know it.
     pub fn gone(&mut self, peer: Peer) {
         self.gone.insert(peer);
+    }
+
+    /// The disk of a boot stalls. That alone moves no role.
+    pub fn stalled(&mut self, peer: Peer) {
+        self.stalled.insert(peer);
+    }
+
+    /// A boot holds a role, but has been without a lease.
+    pub fn lease_lapsed(&mut self, peer: Peer) {
+        self.gone.extend(self.stalled.get(&peer));
     }
 
     /// A host grants or releases this role explicitly. From now on any move of it is accepted.
@@ -121,6 +133,17 @@ mod tests {
         assert_eq!(checker.granted(&role, peer(2), true), Ok(()));
         checker.released(&role);
         assert_eq!(checker.granted(&role, peer(3), true), Ok(()));
+    }
+
+    #[test]
+    fn role_may_leave_a_stalled_holder_only_after_its_lease() {
+        let (mut checker, role) = (Checker::default(), RoleName::new("archive").unwrap());
+        assert_eq!(checker.granted(&role, peer(1), true), Ok(()));
+        checker.lease_lapsed(peer(1));
+        checker.stalled(peer(1));
+        assert!(checker.clone().granted(&role, peer(2), true).is_err());
+        checker.lease_lapsed(peer(1));
+        assert_eq!(checker.granted(&role, peer(2), true), Ok(()));
     }
 
     #[test]

@@ -169,7 +169,7 @@ impl Simulation {
         if self.hosts[index].is_syncing(sync) {
             self.push_for(index, self.now + AGAIN_NS, ProcessDue::Stalled { sync });
             if let Some(view) = self.hosts[index].view() {
-                self.checkers.roles_stay.gone(view.me());
+                self.checkers.roles_stay.stalled(view.me());
             }
             self.step(index, Event::DiskStalled);
         }

@@ -77,7 +77,12 @@ impl Simulation {
     fn observe_lease(&mut self, index: usize) -> Option<()> {
         let process = self.hosts[index].process.as_mut()?;
         let end = process.node.view().role_lease_end();
-        end.filter(|_| std::mem::replace(&mut process.lease_end, end) != end)?;
+        end.filter(|_| process.lease_end != end)?;
+        if std::mem::replace(&mut process.lease_end, end) <= Some(process.clock.at(self.now)) {
+            // The leader may have proposed a move just before this renewal.
+            let me = process.node.view().me();
+            self.checkers.roles_stay.lease_lapsed(me);
+        }
         let role = RoleName::new(EXCLUSIVE).ok()?;
         let holder = self.checkers.no_stale_epoch_write.role(&role).1?;
         let (now, beliefs) = (self.now, self.beliefs_of(&role));
@@ -237,10 +242,14 @@ impl Simulation {
         match self.checkers.no_stale_epoch_write.role(role) {
             (epoch, Some(holder)) if epoch == Epoch(index.0) => {
                 let is_settled = *role != self.primary;
+                let leases = &self.checkers.exclusive_roles_wait;
+                let has_waited = leases.granted(self.now, role, holder, &self.beliefs_of(role));
+                if let (Ok(()), Some(old)) = (&has_waited, self.checkers.roles_stay.holder(role)) {
+                    self.checkers.roles_stay.lease_lapsed(old);
+                }
                 verify!(self: roles_stay.granted(role, holder, is_settled));
                 if role.as_str() == EXCLUSIVE {
-                    let (now, beliefs) = (self.now, self.beliefs_of(role));
-                    verify!(self: exclusive_roles_wait.granted(now, role, holder, &beliefs));
+                    self.verify("exclusive_roles_wait", has_waited);
                 }
                 if !self.checkers.roles_stay.is_asked(role) {
                     let is_witness = self.witnesses().contains(&holder.node);
