@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_core::gossip::NodeState;
+use quorate_core::gossip::{NodeState, Update};
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::id_map::IdMap;
 
@@ -40,6 +40,21 @@ impl Checker {
                 == state,
             "{owner} wrote twice under version {version}"
         )
+    }
+
+    /// An update that an owner sent between two writes of one step, and its state before the step.
+    /// Only the update shows that version.
+    ///
+    /// # Errors
+    /// The owner had another state at that version before.
+    pub fn sent(&mut self, now: u64, before: Option<&NodeState>, update: &Update) -> Verdict {
+        let mut state = update.state.clone();
+        for (key, entry) in before.iter().flat_map(|it| &it.entries) {
+            if entry.value.is_some() || entry.version > state.watermark {
+                state.entries.entry(key.clone()).or_insert(entry.clone());
+            }
+        }
+        self.wrote(now, &state)
     }
 
     /// When an owner made the first write that a copy at `version` lacks.
@@ -111,6 +126,21 @@ mod tests {
         assert_eq!(checker.wrote(0, &state(5, "a")), Ok(()));
         assert_eq!(checker.wrote(0, &state(5, "a")), Ok(()));
         assert!(checker.wrote(0, &state(5, "b")).is_err());
+    }
+
+    #[test]
+    fn version_between_two_writes_of_a_step_counts_as_its_owner_sent_it() {
+        let (mut checker, before, delta) = (Checker::default(), state(1, "a"), state(2, "b"));
+        let mut whole = NodeState::clone(&delta);
+        whole.entries.extend(before.entries.clone());
+        let whole = Arc::new(whole);
+        let holds = |it: &mut Checker, state| it.holds(NodeId(2), [(NodeId(1), state)].into_iter());
+        assert!(holds(&mut checker, &whole).is_err(), "never sent");
+        let state = NodeState::clone(&delta);
+        let update = Update { since: 1, state };
+        assert_eq!(checker.sent(0, Some(&before), &update), Ok(()));
+        assert!(holds(&mut checker, &delta).is_err(), "lacks a key");
+        assert_eq!(holds(&mut checker, &whole), Ok(()));
     }
 
     #[test]

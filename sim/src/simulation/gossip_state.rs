@@ -1,12 +1,15 @@
 //! The gossip workload: nodes write state about themselves, and checkers verify how it spreads.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use quorate_core::gossip::{self, NodeState, Update};
 use quorate_core::health::PartitionStatus;
 use quorate_core::id::Ticket;
 use quorate_core::membership::State;
-use quorate_core::node::Command;
+use quorate_core::node::{Action, Command, Event, View};
 use quorate_core::payload::Payload;
+use quorate_core::wire::Message;
 
 use super::Simulation;
 use super::host::Host;
@@ -54,25 +57,37 @@ impl Simulation {
         self.command(index, Ticket(0), Command::SetState { key, value });
     }
 
-    /// Shows the checker any change that a step made to the node's own gossip state.
-    pub(super) fn observe_gossip_state(&mut self, index: usize) -> Option<()> {
-        let process = self.hosts[index].process.as_mut()?;
-        let view = process.node.view();
-        let (me, gossip) = (view.me(), view.gossip());
-        let writes = gossip.stats().state_writes;
-        if process.state_writes == writes {
+    /// A node's own state, if the event can release the messages of a held connection. That step
+    /// may write, send an update and write again. Before other steps, it would only cost a copy.
+    pub(super) fn own_state_before(&self, index: usize, event: &Event) -> Option<Arc<NodeState>> {
+        if !matches!(event, Event::LinkUp(_) | Event::DialFailed { .. }) {
             return None;
         }
-        process.state_writes = writes;
-        let own = gossip.states().find(|(node, _)| *node == me.node);
-        let own = own.map(|(_, state)| state).filter(|it| it.owner == me);
-        if own.is_some_and(|own| own.watermark > 0) {
+        own_state(self.hosts[index].view()?)
+    }
+
+    /// Shows the checker any change that a step made to the node's own gossip state.
+    pub(super) fn observe_gossip_state(
+        &mut self,
+        index: usize,
+        before: Option<Arc<NodeState>>,
+        actions: &[Action],
+    ) -> Option<()> {
+        let process = self.hosts[index].process.as_mut()?;
+        let view = process.node.view();
+        let writes = view.gossip().stats().state_writes;
+        let written = writes - std::mem::replace(&mut process.state_writes, writes);
+        let own = (written > 0).then(|| own_state(view))??;
+        if own.watermark > 0 {
             self.marks.hit(Mark::TombstoneDropped);
         }
-        let verdict = own.map_or(Ok(()), |own| {
-            self.checkers.state_is_owned.wrote(self.now, own)
-        });
-        self.verify("state_is_owned", verdict);
+        verify!(self: state_is_owned.wrote(self.now, &own));
+        for update in actions.iter().flat_map(updates_in) {
+            let (owner, version) = (update.state.owner, update.state.version);
+            if written > 1 && owner == own.owner && version < own.version {
+                verify!(self: state_is_owned.sent(self.now, before.as_deref(), update));
+            }
+        }
         Some(())
     }
 
@@ -170,6 +185,20 @@ impl Simulation {
         verify!(self: state_is_owned.holds(id, gossip.states()));
         Some(())
     }
+}
+
+fn own_state(view: View<'_>) -> Option<Arc<NodeState>> {
+    let mut states = view.gossip().states().map(|(_, state)| state);
+    states.find(|it| it.owner == view.me()).cloned()
+}
+
+fn updates_in(action: &Action) -> &[Update] {
+    if let Action::Send { message, .. } = action
+        && let Message::Gossip(gossip::Message::Updates(it)) = message
+    {
+        return &it.updates;
+    }
+    &[]
 }
 
 /// For how long the most outdated copy has lacked a write. A copy of an ended process always has.

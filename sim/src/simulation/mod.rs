@@ -465,6 +465,7 @@ impl Simulation {
             process.contacts.insert(Host::id_of(from), now);
         }
         let before = self.before(index, &event, from);
+        let own_state = self.own_state_before(index, &event);
         let host = &mut self.hosts[index];
         let (Some(process), Some(before)) = (host.process.as_mut(), before) else {
             return;
@@ -500,7 +501,7 @@ impl Simulation {
         verify!(self: event_rate.stepped(now, index, nodes as u64));
         verify!(self: actions_per_step::check(&actions, nodes));
         self.observe_step(index, &before, &actions);
-        self.observe_gossip_state(index);
+        self.observe_gossip_state(index, own_state, &actions);
         self.observe_raft(index, &actions);
         let mut must_crash = false;
         for action in &actions {
